@@ -133,6 +133,12 @@ impl Rules {
         }
     }
 
+    /// Whether the account's permissions allow publishing to `topic`, white lists aside.
+    /// `None` if the access key is not listed.
+    pub(super) fn may_publish(&self, access_key: &str, topic: &[u8]) -> Option<bool> {
+        Some(self.accounts.get(access_key)?.may_send_to(&String::from_utf8_lossy(topic)))
+    }
+
     /// Whose request that is; `None`: nobody looks at that, since its address is on a white list.
     pub(super) fn identify(
         &self,

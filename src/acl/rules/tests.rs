@@ -70,6 +70,14 @@ fn it_judges_as_a_broker_does() {
 }
 
 #[test]
+fn may_publish_tells_denied_from_unlisted() {
+    let rules = rules(STOCK).unwrap();
+    assert_eq!(rules.may_publish("RocketMQ", b"topicB"), Some(true));
+    assert_eq!(rules.may_publish("RocketMQ", b"topicC"), Some(false));
+    assert_eq!(rules.may_publish("unlisted", b"topicB"), None);
+}
+
+#[test]
 fn whoever_asks_for_something_else_is_known_by_the_signature_alone() {
     let rules = rules(STOCK).unwrap();
     let is_known = |key: &str, secret: &str, from: &str| {

@@ -196,6 +196,11 @@ impl Keys {
             && self.table.read().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
+    /// True from a failure of the index until the rebuilt index serves lookups.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.progress.borrow().failed
+    }
+
     fn ask_for(&self, generation: u64) {
         let mut news = self.lock();
         if !news.asked || news.wanted < generation {
