@@ -1,15 +1,13 @@
 //! Clusters that check who sends (`aclEnable`): what is known of their accounts, and the proxy's own.
 //!
-//! ```text
-//! session: a message that is to be held ─► may its sender send it? ─► leaves under the sender's signature, or under ours
-//! upstream: what leaves ─► signed, if it is marked
-//! ```
-//!
-//! The proxy signs for a sender only what the rules allow that one to send: its own account is no way around them.
+//! The proxy signs for a client only what the rules allow that client to do. Signing takes a
+//! [`Grant`], which cannot be built from anything in a request.
 
 mod addresses;
 mod rules;
+pub(crate) mod seal;
 pub(crate) mod signature;
+mod signer;
 mod yaml;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -21,15 +19,46 @@ use tokio::task::spawn_blocking;
 pub(crate) use self::rules::By;
 use self::rules::Rules;
 use self::signature::Secret;
+pub(crate) use self::signer::{Signer, has_reserved_field};
 use crate::config::Invalid;
 use crate::config::acl::AclSettings;
 use crate::followed::{self, Followed, read_text};
+use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
 
 /// Bytes of a secret.
 const MOST: u64 = 4_096;
 /// What a broker's remark begins with where it refuses somebody.
 const REFUSED: &str = "org.apache.rocketmq.acl.common.AclException: ";
+
+/// Permission to sign with the proxy's account. It comes from [`Acl::authorize`], or from a record or
+/// a sealed export line that stores such a decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Grant(());
+
+impl Grant {
+    /// For CLI commands, which sign with credentials that the operator has supplied.
+    pub(crate) fn for_operator() -> Self {
+        Self(())
+    }
+}
+
+/// What a request needs from the rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Right {
+    /// Any valid account or white-listed address.
+    Connect,
+    /// PUB on the request's topic.
+    Publish,
+}
+
+/// A request that the rules allow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Authorized {
+    pub(crate) by: By,
+    /// `None` if the proxy has no account.
+    pub(crate) grant: Option<Grant>,
+}
 
 /// What the proxy signs with.
 #[derive(Debug)]
@@ -85,38 +114,35 @@ impl Acl {
         }
     }
 
-    /// Why the rules let the sender at `client`, an address with a port, send that, or not, in a broker's words; `None`:
-    /// there are no rules.
-    pub(crate) fn judge(&self, send: &Command, client: &str) -> Option<Result<By, String>> {
-        let judged = self.rules.as_ref()?.load().judge(send, ip(client));
-        Some(judged.map_err(|why| format!("{REFUSED}{why}")))
-    }
-
-    /// As [`Acl::judge`], of somebody who wants to take held messages back; who only `looks` needs no right to a topic.
-    pub(crate) fn admits(
+    /// Applies the rules to a request from `client`, an address with a port. A denial is worded like
+    /// a broker's. `None`: there are no rules.
+    pub(crate) fn authorize(
         &self,
         request: &Command,
         client: &str,
-        looks: bool,
-    ) -> Option<Result<(), String>> {
-        if looks {
-            self.rules.as_ref()?;
-            return Some(self.identify(request, client));
-        }
-        Some(self.judge(request, client)?.map(drop))
+        right: Right,
+    ) -> Option<Result<Authorized, String>> {
+        let rules = self.rules.as_ref()?.load();
+        let by = match right {
+            Right::Publish => rules.judge(request, ip(client)),
+            Right::Connect => rules
+                .identify(request, ip(client))
+                .map(|account| account.map_or(By::Address, |_| By::Signature)),
+        };
+        let grant = self.own.as_ref().map(|_| Grant(()));
+        Some(by.map(|by| Authorized { by, grant }).map_err(|why| format!("{REFUSED}{why}")))
     }
 
-    /// Whether the proxy signs for others: it needs an account, and rules that say for whom.
-    pub(crate) fn vouches(&self) -> bool {
-        self.rules.is_some() && self.own.is_some()
+    /// Whether the rules list the proxy's account without PUB on this topic.
+    pub(crate) fn denies_own_account(&self, topic: &[u8]) -> bool {
+        let (Some(rules), Some(own)) = (&self.rules, &self.own) else { return false };
+        rules.load().may_publish(&own.access_key, topic) == Some(false)
     }
+}
 
-    /// Why a request of `client` is nobody's that the rules know, in a broker's words.
-    pub(crate) fn identify(&self, request: &Command, client: &str) -> Result<(), String> {
-        let Some(rules) = &self.rules else { return Ok(()) };
-        let known = rules.load().identify(request, ip(client)).map(drop);
-        known.map_err(|why| format!("{REFUSED}{why}"))
-    }
+/// Whether a broker's response denies a request for its credentials or permissions.
+pub(crate) fn is_denial(code: i32, remark: &str) -> bool {
+    code == NO_PERMISSION || remark.starts_with("org.apache.rocketmq.acl.")
 }
 
 /// Of an address with a port.
@@ -135,13 +161,15 @@ impl Account {
         Ok(Self { access_key: key.to_owned(), secret: secret? })
     }
 
-    /// By which a message that the proxy is to sign is known again elsewhere, as it was: its sender's right went into that.
-    pub(crate) fn seal(&self, send: &Command) -> String {
-        self.secret.load().signature(send)
+    /// A signed request of the proxy's own. It has no fields, so nothing in it comes from a client.
+    pub(crate) fn request(&self, code: i32) -> Command {
+        let mut request = Command::request(code, &[], Default::default());
+        self.sign(&mut request, Grant(()));
+        request
     }
 
-    /// Signs a request as the proxy's own.
-    pub(crate) fn sign(&self, request: &mut Command) {
+    /// Replaces the request's credentials with this account's.
+    pub(crate) fn sign(&self, request: &mut Command, _: Grant) {
         self.secret.load().sign(&self.access_key, request);
     }
 }

@@ -42,11 +42,11 @@ use crate::requests::{self, Requests};
 use crate::session;
 use crate::shutdown::{self, Stop, Stopping};
 use crate::store::{self, Notice, OpenError, Opening, Recovery, Store};
+use crate::upstream::brokers::Brokers;
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::upstream::order::{self, OrderSettings, OrderTopics};
 use crate::upstream::pool::{Pool, PoolSettings};
-use crate::upstream::topics::Topics;
 
 /// Bytes of frames that may be buffered whole at one time, on all broker ports.
 const FRAMES: usize = 64 << 20;
@@ -192,7 +192,8 @@ impl App {
         let config = &common.settings.config;
         let settings = OrderSettings::in_dir(&config.data_dir);
         let (ordered, ordered_kept_true) = order::watch(common.nameservers.clone(), settings);
-        let sessions = common.sessions(&store, ordered);
+        let brokers = common.broker_states();
+        let sessions = common.sessions(&store, ordered, Arc::clone(&brokers));
         let mut app = Self {
             namesrv: namesrv.local_addr()?,
             admin: admin.local_addr()?,
@@ -212,7 +213,7 @@ impl App {
             tasks: JoinSet::new(),
         };
         app.spawn_admin(admin, &common);
-        app.follow(&common.access);
+        app.follow(&common, brokers);
         app.tasks.spawn(async move {
             ordered_kept_true.await;
             Ok(())
@@ -404,10 +405,8 @@ impl Common {
         &self,
         store: &Store,
         ordered: watch::Receiver<Arc<OrderTopics>>,
+        brokers: Arc<Brokers>,
     ) -> Arc<session::Shared> {
-        let levels = &self.settings.config.policy.delay_levels_ms;
-        let (names, cluster) = (self.nameservers.clone(), self.cluster.clone());
-        let topics = Topics::new(names, cluster, self.brokers.clone(), levels);
         let parts = session::Parts {
             clock: Arc::clone(&self.clock),
             policy: self.settings.config.policy.clone(),
@@ -429,10 +428,10 @@ impl Common {
             pool: self.brokers.clone(),
             budget: self.budget.clone(),
             metrics: self.metrics.clone(),
-            acl: self.access.acl.clone(),
+            stopping: self.stopping.clone(),
             others: self.others(),
         });
-        session::Shared::with(parts, Some(topics), Some(requests), self.for_sessions())
+        session::Shared::with(parts, Some(brokers), Some(requests), self.for_sessions())
     }
 }
 

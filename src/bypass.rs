@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::{Buf, Bytes};
 
-use crate::acl::{Account, signature};
+use crate::acl::{Account, Grant};
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::stamp;
 use crate::config::units::Millis;
@@ -203,8 +203,8 @@ impl Queues<'_> {
     }
 
     async fn ask(&self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
-        let mut request = Command::request(code, ext, Bytes::new());
-        signature::take_over(&mut request.header);
+        let request = Command::request(code, ext, Bytes::new());
+        let request = self.client.signed(request, Some(Grant::for_operator()));
         Ok(self.client.request(request, PATIENCE).await?)
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 
-use crate::acl::{Acl, signature};
+use crate::acl::{Acl, Grant};
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::units::Bytes as Size;
 use crate::config::{BrokerPorts, Settings};
@@ -142,15 +142,16 @@ async fn brokers(address: &str, line: &Line) -> anyhow::Result<Vec<(String, Stri
 /// Whether the broker takes what the proxy signs; one that cannot be reached was told of before.
 async fn look_at_account(found: &mut Findings, name: &str, address: &str, line: &Line) {
     let what = format!("--access-key at broker {name}");
-    let mut ask = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
-    signature::take_over(&mut ask.header);
+    let ask = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
     let Ok(client) = Client::connect_over(address, PATIENCE, &Metrics::new(), line).await else {
         return;
     };
+    let ask = client.signed(ask, Some(Grant::for_operator()));
     let Ok(answer) = client.request(ask, PATIENCE).await else { return };
-    match BrokerConfig::of(&answer).unwrap_or_default().signatures {
-        Signatures::Checked(words) => found.bad(&what, words),
-        _ => found.well(&what, "it is known"),
+    match BrokerConfig::of(&answer).map(|config| config.signatures) {
+        Some(Signatures::Checked(words)) => found.bad(&what, words),
+        None => found.warn(&what, format!("not verified: {}", answer.remark())),
+        Some(_) => found.well(&what, "it is known"),
     }
 }
 

@@ -15,6 +15,7 @@
 //! - [`remoting`]: bytes to frames, headers, send requests, properties, routes, and back; no I/O.
 //! - [`session`]: one accepted broker connection and its twin to the real broker.
 //! - [`intercept`]: the pure decision relay, hold or refuse; a send becomes a held record.
+//! - `admission`: scope, authorization and broker limits, for every request that is not relayed.
 //! - `requests`: what clients ask of held messages and of transactions, and what is answered.
 //! - [`store`]: the timerlog and the wheel; bytes, due times and ids, nothing of the protocol.
 //! - [`dispatch`]: due records go out, lane by lane, until a broker has stored them.
@@ -49,6 +50,7 @@ macro_rules! note {
 mod accept;
 mod acl;
 pub mod admin;
+mod admission;
 pub mod app;
 mod background;
 mod backoff;

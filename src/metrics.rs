@@ -67,12 +67,14 @@ pub mod why {
 
     /// P19: its broker would refuse its signature, or the want of one.
     pub const SIGNATURE: &str = "signature";
+    /// A fact that admission needs is unknown; the client may retry.
+    pub(crate) const UNAVAILABLE: &str = "unavailable";
 
     /// Properties by which sends are held.
     pub const HELD: [&str; 5] =
         ["DELAY", "__STARTDELIVERTIME", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"];
     /// What refusals may have to do with the broker.
-    pub(super) const BY_BROKER: [&str; 3] = [TOPIC, ILLEGAL, SIGNATURE];
+    pub(super) const BY_BROKER: [&str; 4] = [TOPIC, ILLEGAL, SIGNATURE, UNAVAILABLE];
     /// Reasons to relay that somebody has set.
     pub(super) const BY_FLAG: [&str; 2] = [OBSERVED, LEFT_ALONE];
     /// All reasons of our own to refuse, and to drop what is one-way.
@@ -219,6 +221,8 @@ pub struct Metrics {
     pub upstream_white_listed: Gauge,
     /// Brokers that do not know the proxy's own account.
     pub upstream_account_refused: Gauge,
+    /// Transactions whose commit has not completed and is being retried.
+    pub(crate) transactions_open_commits: Gauge,
     /// Name-server requests that moved on to another name server.
     pub upstream_failovers: Counter,
     /// Route queries answered with what was last known, since no name server answered.
@@ -290,6 +294,8 @@ impl Metrics {
                 seconds(),
             ),
             tls_expires_at: f.add("tls_expires_at", "When the first own certificate expires"),
+            transactions_open_commits: f
+                .add("transactions_open_commits", "Commits that are being retried"),
             upstream_late_answers: f.add("upstream_late_answers", "Answers nobody waits for"),
             upstream_account_refused: f
                 .add("upstream_account_refused", "Brokers that refuse what the proxy signs"),

@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::acl::{Account, signature};
+use crate::acl::{Account, Grant};
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::{parse_time, stamp};
 use crate::metrics::Metrics;
@@ -247,8 +247,8 @@ impl Post {
         ];
         let body = STANDARD.decode(&letter.body_base64).context("bodyBase64")?;
         let client = Client::connect_over(&address, PATIENCE, &self.metrics, &self.line).await?;
-        let mut send = Command::request(request::SEND_MESSAGE, &ext, Bytes::from(body));
-        signature::take_over(&mut send.header);
+        let send = Command::request(request::SEND_MESSAGE, &ext, Bytes::from(body));
+        let send = client.signed(send, Some(Grant::for_operator()));
         let answer = client.request(send, PATIENCE).await?;
         if !STORED.contains(&answer.header.code) {
             bail!("refused with code {}: {}", answer.header.code, remark(&answer));

@@ -53,3 +53,27 @@ tests:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
               summary: "a: a certificate expires in 13d 23h 0m 0s; whoever checks it connects no more then"
+  - name: commits stay open until the key index is rebuilt
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_transactions_open_commits{instance="a"}'
+        values: "3x6 0x3"
+      - series: 'rocketmq_timer_proxy_store_keys_ready{instance="a"}'
+        values: "0x6 1x3"
+      - series: 'rocketmq_timer_proxy_store_keys_failed_total{instance="a"}'
+        values: "1x10"
+    alert_rule_test:
+      - { alertname: TimerProxyCommitsOpen, eval_time: 1m, exp_alerts: [] }
+      - alertname: TimerProxyCommitsOpen
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: "a: transaction commits have not completed (3); fix the cause in the log, and avoid a restart"
+      - alertname: TimerProxyKeyIndexFailed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: "a: the key index has failed; lookups, cancels and delayed transactions are rejected"
+      - { alertname: TimerProxyKeyIndexFailed, eval_time: 8m, exp_alerts: [] }

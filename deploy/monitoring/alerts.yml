@@ -33,6 +33,18 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize1024 }}B are free; below --min-free delayed messages are refused"
+      - alert: TimerProxyCommitsOpen
+        expr: rocketmq_timer_proxy_transactions_open_commits > 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }}: transaction commits have not completed ({{ $value }}); fix the cause in the log, and avoid a restart"
+      - alert: TimerProxyKeyIndexFailed
+        expr: rocketmq_timer_proxy_store_keys_ready == 0 and rocketmq_timer_proxy_store_keys_failed_total > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }}: the key index has failed; lookups, cancels and delayed transactions are rejected"
       - alert: TimerProxyDamage
         expr: increase(rocketmq_timer_proxy_store_damaged_total[1h]) > 0
         labels: { severity: page }

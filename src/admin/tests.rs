@@ -125,7 +125,7 @@ async fn stats_show_what_was_counted() {
         assert_eq!(stats[field], value, "{field}");
     }
     for (family, counted, all) in [
-        ("refused", "seconds", 8),
+        ("refused", "seconds", 9),
         ("relayed", "past", 10),
         ("dropped", "batch", 6),
         ("held", "__STARTDELIVERTIME", 5),

@@ -8,8 +8,10 @@ const TRUSTED: &str = "a broker takes everything from the address of this proxy,
 const OBSERVES: &str =
     "--mode observe: nothing is held, and every message with a time goes to its broker at once";
 
-const KEYS_FAILED: &str = "the index of messages that are due later has failed: until a restart, which builds it again, they can be neither \
-                           found nor cancelled; they will come at their times";
+const KEYS_FAILED: &str = "the key index has failed and is being rebuilt (the log has the cause): until then lookups, cancels \
+                           and delayed transactions are rejected; held messages are still delivered on time";
+const OPEN_COMMITS: &str =
+    "some transaction commits have not completed and are being retried: the log has the cause";
 
 /// `flags` are those in force.
 pub(super) fn warnings(metrics: &Metrics, flags: &[(&'static str, String)]) -> Vec<&'static str> {
@@ -19,8 +21,10 @@ pub(super) fn warnings(metrics: &Metrics, flags: &[(&'static str, String)]) -> V
     ];
     let brokers = brokers.into_iter().filter(|(brokers, _)| brokers.get() > 0);
     let mode = observes(flags).then_some(OBSERVES);
-    let keys = (metrics.store_keys_failed.get() > 0).then_some(KEYS_FAILED);
-    mode.into_iter().chain(brokers.map(|(_, words)| words)).chain(keys).collect()
+    let keys = (metrics.store_keys_failed.get() > 0 && metrics.store_keys_ready.get() == 0)
+        .then_some(KEYS_FAILED);
+    let commits = (metrics.transactions_open_commits.get() > 0).then_some(OPEN_COMMITS);
+    mode.into_iter().chain(brokers.map(|(_, words)| words)).chain(keys).chain(commits).collect()
 }
 
 /// Whether nothing is held.

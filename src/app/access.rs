@@ -13,6 +13,8 @@ use crate::config::Settings;
 use crate::requests::recall::{Named, Others};
 use crate::session;
 use crate::tls::Tls;
+use crate::upstream::brokers::Brokers;
+use crate::upstream::config_poller::PollSettings;
 use crate::upstream::line::Line;
 
 /// See the module. Clones share it.
@@ -55,6 +57,12 @@ impl Common {
         (!self.settings.peers.is_empty()).then(|| Arc::new(ask) as Others)
     }
 
+    pub(super) fn broker_states(&self) -> Arc<Brokers> {
+        let (nameservers, cluster) = (self.nameservers.clone(), self.cluster.clone());
+        let data_dir = &self.settings.config.data_dir;
+        Arc::new(Brokers::new(nameservers, cluster, self.brokers.clone(), data_dir))
+    }
+
     pub(super) fn for_sessions(&self) -> session::More {
         session::More {
             tls: self.access.tls.clone(),
@@ -66,17 +74,12 @@ impl Common {
 }
 
 impl App {
-    /// Follows the files to the end.
-    pub(super) fn follow(&mut self, access: &Access) {
+    /// Keeps certificates, ACL files and the brokers' configurations up to date.
+    pub(super) fn follow(&mut self, common: &Common, brokers: Arc<Brokers>) {
+        let access = &common.access;
         self.tasks.spawn(access.tls.clone().follow(self.metrics.clone()));
         self.tasks.spawn(access.acl.clone().follow());
-        if access.acl.counts() {
-            let (cluster, sessions) = (self.cluster.clone(), Arc::clone(&self.sessions));
-            self.tasks.spawn(async move {
-                cluster.refresh().await;
-                sessions.look_at_brokers().await;
-                Ok(())
-            });
-        }
+        let levels = common.settings.config.policy.delay_levels_ms[..].into();
+        self.tasks.spawn(brokers.poll(PollSettings { acl: access.acl.clone(), levels }));
     }
 }

@@ -8,12 +8,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::answer::{Judgement, leaves_open};
-use super::forward;
+use super::forward::{self, Credentials};
 use super::lane::Try;
-use crate::acl::signature;
 use crate::clock::{Clock, EpochMs};
 use crate::remoting::command::Command;
-use crate::remoting::stored;
 use crate::store::{Held, Identity, ReadError};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Answer, Client, Request, Silence};
@@ -45,6 +43,8 @@ pub(super) struct Job {
     pub(super) open: bool,
     /// Whether it stands for a request in the broker's [`super::flow`].
     pub(super) is_counted: bool,
+    /// Known once it was read.
+    pub(super) credentials: Credentials,
 }
 
 impl Job {
@@ -58,6 +58,7 @@ impl Job {
             shares: None,
             open: false,
             is_counted,
+            credentials: Credentials::default(),
         }
     }
 
@@ -99,6 +100,12 @@ impl Fate {
         matches!(self, Self::HungUp { .. } | Self::Judged { open: true, .. })
     }
 
+    /// Whether the broker's ACL denied the request.
+    pub(super) fn is_denied(&self) -> bool {
+        matches!(self, Self::Judged { judgement: Judgement::RetrySlowly { code, words }, .. }
+            if crate::acl::is_denial(*code, words))
+    }
+
     /// Whether the broker has judged the message, so that the next one of its lane may go.
     pub(super) fn lets_others_go(&self) -> bool {
         use Judgement::{RetrySlowly, Stored};
@@ -108,8 +115,7 @@ impl Fate {
 
 /// Whether a message leaves in another way where the broker is of 5.x.
 pub(super) fn heeds_release(held: &Result<Held, ReadError>) -> bool {
-    let header = held.as_ref().ok().and_then(|held| stored::decode(&held.hold.header).ok());
-    header.is_some_and(|mut header| signature::is_kept_whole(&mut header))
+    held.as_ref().is_ok_and(forward::depends_on_release)
 }
 
 /// What to send for a message, as it was read, if it goes in a batch, to a broker of that release.
@@ -123,7 +129,9 @@ pub(super) fn member(
         Ok(held) => forward::member(held, job.queue, release).map_err(|err| err.to_string()),
         Err(err) => Err(err.to_string()),
     };
-    request.map_err(|words| Fate::Unreadable { words })
+    let (send, credentials) = request.map_err(|words| Fate::Unreadable { words })?;
+    job.credentials = credentials;
+    Ok(send)
 }
 
 /// What the outcome of a request means.

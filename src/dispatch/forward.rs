@@ -2,27 +2,40 @@
 //!
 //! Pure. What is removed is rule P10: the relative delays, and the delay level where a broker would
 //! obey it again, which it does in a plain send and not in a batch. In their place stands when the message
-//! was due, for consumers. Absolute times stay. Nothing else changes. Called by the couriers of
+//! was due, for consumers. Absolute times stay, unless a 5.x broker would wait for one. Called by the couriers of
 //! [`super::dispatcher`].
 
 use bytes::Bytes;
 
-use crate::acl::signature;
+use crate::acl::signature::remove_credentials;
+use crate::acl::{Grant, Signer};
 use crate::clock::EpochMs;
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::{Header, LAST_4};
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{SIGNATURE, SendField};
-use crate::remoting::stored::{self, StoredError};
+use crate::remoting::stored::StoredError;
 use crate::store::{Held, Hold};
+
+/// With longer properties, an added due time could exceed the broker's limit of 32,767 bytes.
+const MAX_STAMPED_BYTES: usize = 32_000;
 
 /// The send that delivers `held`, to `queue` in place of the one asked for when that is given.
 ///
 /// It always wants an answer, also where the producer did not, since a message is complete only
 /// when a broker says so. The opaque is the connection's to set.
 pub fn command(held: &Held, queue: Option<i32>) -> Result<Command, StoredError> {
-    member(held, queue, None).map(|member| plain(member, held.hold.due_ms))
+    member(held, queue, None).map(|(member, _)| plain(member, held.hold.due_ms))
+}
+
+/// How a delivery gets past the broker's ACL.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Credentials {
+    /// Permission to sign it with the proxy's account.
+    pub(super) grant: Option<Grant>,
+    /// The request exactly as its sender signed it, to send if the broker denies the first one.
+    pub(super) fallback: Option<Box<Command>>,
 }
 
 /// As [`command`], with the delay level: for a batch alone. `release` is the broker's.
@@ -30,54 +43,82 @@ pub(super) fn member(
     held: &Held,
     queue: Option<i32>,
     release: Option<i32>,
-) -> Result<Command, StoredError> {
-    let mut header = stored::decode(&held.hold.header)?;
+) -> Result<(Command, Credentials), StoredError> {
+    let (header, signer) = Signer::decode(&held.hold.header)?;
+    let mut send = Command { serialize: SerializeType::Json, header, body: held.hold.body.clone() };
     let Hold { due_ms, accepted_ms, .. } = held.hold;
-    let is_4 = release.is_some_and(|release| release <= LAST_4);
-    if signature::is_kept_whole(&mut header) && is_4 && queue.is_none() {
-        return Ok(Command {
-            serialize: SerializeType::Json,
-            header,
-            body: held.hold.body.clone(),
-        });
+    let [level, seconds, millis, start, deliver] = properties(&send.header).find([
+        name::DELAY,
+        name::TIMER_DELAY_SEC,
+        name::TIMER_DELAY_MS,
+        name::START_DELIVER_TIME,
+        name::TIMER_DELIVER_MS,
+    ]);
+    let [start, deliver] =
+        [start, deliver].map(|time| std::str::from_utf8(time?).ok()?.parse::<EpochMs>().ok());
+    let is_4 = release.map(|release| release <= LAST_4);
+    // After a reschedule, or beside another delay property, this time can still be ahead.
+    let has_live_timer = is_4 == Some(false) && deliver.is_some_and(|time| time > due_ms);
+    let would_delay_again =
+        level.is_some() || has_live_timer || (is_4 != Some(true) && seconds.or(millis).is_some());
+    let is_signed = send.header.ext.get(SIGNATURE).is_some();
+    let can_go_verbatim = is_signed && !would_delay_again && queue.is_none();
+    if can_go_verbatim && signer == Signer::SenderVerbatim {
+        return Ok((send, Credentials::default()));
     }
+    let original = can_go_verbatim.then(|| Box::new(send.clone()));
+
     let mut gone = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
-    if due_ms > accepted_ms && header.ext.get(SIGNATURE).is_none() {
-        // Of an earlier delivery. What was due before it was accepted is a transaction's, and says when that was.
-        gone.push(name::DUE_TIMESTAMP);
-    }
-    remove(&mut header, &gone, due_ms);
+    gone.extend(has_live_timer.then_some(name::TIMER_DELIVER_MS));
+    // A message that was due on arrival already says when it was due, if it ever had a delay.
+    let was_delayed = due_ms != accepted_ms;
+    gone.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
+    let names_another_time =
+        start.or(deliver).is_some() && ![start, deliver].contains(&Some(due_ms));
+    remove(&mut send.header, &gone, due_ms, was_delayed && names_another_time);
     if let Some(queue) = queue {
-        let key = SendField::QueueId.key(header.code).as_bytes();
-        header.ext.set(Bytes::from_static(key), queue.to_string().into());
+        let key = SendField::QueueId.key(send.header.code).as_bytes();
+        send.header.ext.set(Bytes::from_static(key), queue.to_string().into());
     }
-    Ok(Command { serialize: SerializeType::Json, header, body: held.hold.body.clone() })
+    let grant = signer.grant();
+    if grant.is_some() {
+        remove_credentials(&mut send.header);
+    }
+    let fallback = original.filter(|original| original.header != send.header);
+    Ok((send, Credentials { grant, fallback }))
+}
+
+/// Whether the request for this message differs between 4.x and 5.x brokers.
+pub(super) fn depends_on_release(held: &Held) -> bool {
+    member(held, None, Some(LAST_4)) != member(held, None, Some(LAST_4 + 1))
 }
 
 /// What [`member`] made, as a send of its own.
 pub(super) fn plain(mut member: Command, due_ms: EpochMs) -> Command {
-    remove(&mut member.header, &[name::DELAY], due_ms);
+    remove(&mut member.header, &[name::DELAY], due_ms, false);
     member
 }
 
-/// Has the message say when it was due in place of these.
-fn remove(header: &mut Header, names: &[&str], due_ms: EpochMs) {
-    let key = SendField::Properties.key(header.code);
-    if let Some(properties) = header.ext.get(key) {
-        let without = Properties::new(properties).without(names);
-        if without.len() != properties.len() {
-            // One that it has is of an earlier delivery.
-            let without = Properties::new(&without).without(&[name::DUE_TIMESTAMP]);
-            let due = due_ms.to_string();
-            let with = Properties::new(&without).with(&[(name::DUE_TIMESTAMP, &due)]);
-            header.ext.set(Bytes::from_static(key.as_bytes()), with.into());
-        }
+fn properties(header: &Header) -> Properties<'_> {
+    Properties::new(header.ext.get(SendField::Properties.key(header.code)).map_or(&[], |text| text))
+}
+
+/// Removes these properties. Adds the due time if any was there, or if `always_stamp` is set.
+fn remove(header: &mut Header, names: &[&str], due_ms: EpochMs, always_stamp: bool) {
+    let before = properties(header);
+    let without = before.without(names);
+    if without.len() != before.len() || (always_stamp && before.len() <= MAX_STAMPED_BYTES) {
+        // One that it has is of an earlier delivery.
+        let without = Properties::new(&without).without(&[name::DUE_TIMESTAMP]);
+        let with = Properties::new(&without).with(&[(name::DUE_TIMESTAMP, &due_ms.to_string())]);
+        header.ext.set(SendField::Properties.key(header.code).into(), with.into());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remoting::stored;
     use crate::store::{LaneKey, TimerId};
 
     fn held(code: i32, ext: &[(&str, &str)]) -> Held {
@@ -146,7 +187,7 @@ mod tests {
             assert_eq!(command.body.as_ptr(), held.hold.body.as_ptr());
             let level = format!("DELAY\u{1}3\u{2}{left}");
             let after = [(queue, "3"), (key, level.as_str()), ("x", "é\u{1}"), ("i2", "")];
-            assert_eq!(ext(&member(&held, None, None).unwrap()), pairs(&after));
+            assert_eq!(ext(&member(&held, None, None).unwrap().0), pairs(&after));
         }
     }
 
@@ -154,12 +195,11 @@ mod tests {
     fn what_is_to_keep_its_signature_goes_as_it_came_to_those_who_heed_no_relative_time() {
         let signed = [("i", "TIMER_DELAY_MS\u{1}9\u{2}"), (SIGNATURE, "s"), ("e", "3")];
         let mut held = held(310, &signed);
-        let mut header = stored::decode(&held.hold.header).unwrap();
-        signature::keep_whole(&mut header);
-        held.hold.header = stored::encode(&header);
+        let header = stored::decode(&held.hold.header).unwrap();
+        held.hold.header = Signer::SenderVerbatim.encode(&header);
         let changed = pairs(&[("i", "DUE_TIMESTAMP\u{1}77\u{2}"), signed[1], signed[2]]);
         for (release, sent) in [(407, pairs(&signed)), (LAST_4 + 1, changed)] {
-            assert_eq!(ext(&member(&held, None, Some(release)).unwrap()), sent, "{release}");
+            assert_eq!(ext(&member(&held, None, Some(release)).unwrap().0), sent, "{release}");
         }
     }
 
@@ -167,12 +207,24 @@ mod tests {
     fn what_an_earlier_delivery_said_is_not_said_again() {
         let stale = "__STARTDELIVERTIME\u{1}77\u{2}DUE_TIMESTAMP\u{1}5\u{2}a\u{1}b";
         let anew = "__STARTDELIVERTIME\u{1}77\u{2}a\u{1}b\u{2}DUE_TIMESTAMP\u{1}77\u{2}";
-        for (accepted_ms, signed, left) in [(0, "x", anew), (77, "x", stale), (0, SIGNATURE, stale)]
+        for (accepted_ms, signed, left) in [(0, "x", anew), (77, "x", stale), (0, SIGNATURE, anew)]
         {
             let mut held = held(310, &[("i", stale), (signed, "s")]);
             held.hold.accepted_ms = accepted_ms;
             assert_eq!(ext(&command(&held, None).unwrap()), pairs(&[("i", left), (signed, "s")]));
         }
+    }
+
+    #[test]
+    fn a_rescheduled_message_reports_its_new_time_and_is_not_delayed_again() {
+        let signed = [("i", "TIMER_DELIVER_MS\u{1}99\u{2}"), (SIGNATURE, "s")];
+        let held = held(310, &signed);
+        let due = "DUE_TIMESTAMP\u{1}77\u{2}";
+        let (send, credentials) = member(&held, None, Some(LAST_4)).unwrap();
+        assert_eq!(ext(&send)[0].1, format!("{}{due}", signed[0].1));
+        assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
+        let (send, credentials) = member(&held, None, Some(LAST_4 + 1)).unwrap();
+        assert_eq!((&*ext(&send)[0].1, credentials.fallback), (due, None));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::attempt::Job;
 use super::forward;
 use super::taker::Taker;
+use crate::acl::Grant;
 use crate::remoting::batch::put_entry;
 use crate::remoting::code::request::SEND_BATCH_MESSAGE;
 use crate::remoting::command::Command;
@@ -63,7 +64,9 @@ pub(super) fn pack(messages: Vec<(Job, Command)>, taker: Option<&Taker>) -> VecD
     let mut parcels: VecDeque<Parcel> = VecDeque::new();
     for (job, send) in messages {
         let own = taker.and_then(|_| own(&send.header));
-        let last = parcels.back_mut().filter(|last| last.has_room_for(&send, own));
+        let last = parcels
+            .back_mut()
+            .filter(|last| last.grant() == job.credentials.grant && last.has_room_for(&send, own));
         if let Some(last) = last {
             last.jobs.push(job);
             last.sends.push(send);
@@ -119,6 +122,20 @@ impl Parcel {
         let both_share = own.into_iter().chain(self.own.first().copied()).filter(|own| own.shares);
         let first = self.sends.first().filter(|_| both_share.count() == 2);
         first.is_some_and(|first| alike(&first.header, &send.header))
+    }
+
+    /// Permission to sign the request. Either every message in it has one, or none does.
+    pub(super) fn grant(&self) -> Option<Grant> {
+        self.jobs.first()?.credentials.grant
+    }
+
+    /// Switches a single message to its sender's signature, once. `false` if that is not possible.
+    pub(super) fn use_fallback(&mut self) -> bool {
+        let [job] = &mut self.jobs[..] else { return false };
+        let Some(original) = job.credentials.fallback.take() else { return false };
+        job.credentials.grant = None;
+        (self.sends, self.own, self.was_refused) = (vec![*original], Vec::new(), false);
+        true
     }
 
     /// Whether another message could be in the same request.

@@ -72,6 +72,9 @@ impl Turn {
         let mut takes = false;
         while let Some(mut parcel) = self.parcels.pop_front() {
             fate = self.send(&parcel, &*clock).await;
+            if fate.is_denied() && parcel.use_fallback() {
+                fate = self.send(&parcel, &*clock).await;
+            }
             parcel.jobs.iter_mut().for_each(|job| job.open |= fate.leaves_open());
             if let Fate::Judged { place: Some((queue, first)), .. } = fate {
                 for (job, offset) in parcel.jobs.iter_mut().zip(first..) {
@@ -106,7 +109,8 @@ impl Turn {
             (true, 1) => judge_batch_of_one,
             (true, _) => judge_batch,
         };
-        match parcel.request(self.taker.as_deref()) {
+        let request = parcel.request(self.taker.as_deref());
+        match request.map(|request| self.client.signed(request, parcel.grant())) {
             Some(request) => deliver(&self.client, &parcel.jobs, request, judge, clock).await,
             None => {
                 let (left, took) = (Duration::ZERO, Duration::ZERO);

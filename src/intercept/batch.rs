@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::delay::Ask;
+use crate::acl::signature::remove_credentials;
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::batch::{Entries, Entry};
@@ -63,6 +64,8 @@ pub(crate) fn members(batch: &Command, arrival_ms: EpochMs, policy: &Policy) -> 
         set(SendField::Batch, Bytes::from_static(b"false"));
         set(SendField::Flag, entry.flag.to_string().into());
         set(SendField::Properties, properties.into());
+        // The signature covers the whole batch, not this message.
+        remove_credentials(&mut header);
         if header.code == SEND_BATCH_MESSAGE {
             header.code = SEND_MESSAGE_V2;
         }

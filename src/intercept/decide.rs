@@ -104,7 +104,7 @@ pub(crate) fn behind_others(
 }
 
 /// P11 and P18: sends that are relayed whatever they ask for.
-fn never_held(send: &Send<'_>, master: bool) -> Option<&'static str> {
+pub(crate) fn never_held(send: &Send<'_>, master: bool) -> Option<&'static str> {
     const SYSTEM: [&[u8]; 3] = [b"%RETRY%", b"%DLQ%", b"RMQ_SYS_"];
     let topic = send.topic();
     if !master {

@@ -29,17 +29,30 @@ const OF_HALVES: [&str; 6] = [
 /// Begins a word among the keys of a held message that no producer wrote.
 pub(super) const MARK: char = '\u{1}';
 
-/// The half that goes to the broker in place of this one, which is due then. `None`: it says so itself.
-pub(crate) fn forwarded(send: &Command, kind: &str, due_ms: EpochMs) -> Option<Command> {
-    if [Kind::StartDeliverTime, Kind::DeliverMs].iter().any(|kept| kept.property() == kind) {
+/// The half message to store at the broker; `None` if it can go unchanged.
+///
+/// It carries exactly one delay property, an absolute time that the broker ignores. A 5.x broker
+/// would move a half message with `TIMER_DELIVER_MS` into its own timer, and lose it there.
+pub(crate) fn forwarded(
+    send: &Command,
+    kind: &str,
+    due_ms: EpochMs,
+    is_4: bool,
+) -> Option<Command> {
+    let original = Send::of(&send.header)?.properties();
+    let is_kept = kind == name::START_DELIVER_TIME || (kind == name::TIMER_DELIVER_MS && is_4);
+    let all = Kind::ALL.map(Kind::property).into_iter().chain([name::DUE_TIMESTAMP]);
+    let removed: Vec<_> = all.filter(|name| !is_kept || *name != kind).collect();
+    let mut properties = original.without(&removed);
+    if !is_kept {
+        let due = due_ms.to_string();
+        let added = [(name::START_DELIVER_TIME, &*due), (name::DUE_TIMESTAMP, &*due)];
+        properties = Properties::new(&properties).with(&added);
+    } else if properties == original.bytes() {
         return None;
     }
-    let due = due_ms.to_string();
-    let added = [(name::START_DELIVER_TIME, due.as_str()), (name::DUE_TIMESTAMP, due.as_str())];
-    let without = Send::of(&send.header)?.properties().without(&Kind::ALL.map(Kind::property));
     let mut forwarded = send.clone();
     let key = SendField::Properties.key(send.header.code).as_bytes();
-    let properties = Properties::new(&without).with(&added);
     forwarded.header.ext.set(Bytes::from_static(key), properties.into());
     Some(forwarded)
 }
@@ -106,50 +119,6 @@ pub(crate) fn committed(
     Some(Committed { send, due_ms, kind: kind.property() })
 }
 
-/// By what it is known that a half has been held: words among the keys of the held message.
-///
-/// A broker that has not been told what became of a half stores it again and asks. So a commit names a place, and
-/// the same half may have another one by then; what stays are its unique key and when it was born. These two alone
-/// do not tell two halves apart that were made of one message object within a millisecond: where neither commit
-/// answers a question of the broker, the place does.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Marks {
-    place: String,
-    answered: String,
-    first: String,
-    is_answer: bool,
-}
-
-// === impl Marks ===
-
-impl Marks {
-    /// Of a half of that broker. `is_answer`: it is committed since the broker has asked.
-    pub(crate) fn of(half: &BrokerMessage, broker: &str, is_answer: bool) -> Self {
-        let key = half.properties().get(name::UNIQ_KEY).unwrap_or_default();
-        let word = |text: String| text.replace(' ', "_");
-        let born = format!("{}@{broker}@{}", half.born_ms, String::from_utf8_lossy(key));
-        Self {
-            place: word(format!("{MARK}{}@{broker}", half.log_offset)),
-            answered: word(format!("{MARK}a{born}")),
-            first: word(format!("{MARK}f{born}")),
-            is_answer,
-        }
-    }
-
-    /// One of these is among the keys if the half has been held.
-    pub(crate) fn known(&self) -> Vec<&[u8]> {
-        let first = self.is_answer.then_some(&self.first);
-        let all = [&self.place, &self.answered].into_iter().chain(first);
-        all.map(|mark| mark.as_bytes()).collect()
-    }
-
-    /// The keys of the message that is held, with these behind them.
-    pub(crate) fn behind(&self, keys: &[u8]) -> Bytes {
-        let born = if self.is_answer { &self.answered } else { &self.first };
-        [keys, b" ", self.place.as_bytes(), b" ", born.as_bytes()].concat().into()
-    }
-}
-
 /// The keys that a producer gave a held message.
 pub(crate) fn keys_of_producer(keys: &[u8]) -> &[u8] {
     let end = keys.iter().position(|byte| char::from(*byte) == MARK).unwrap_or(keys.len());
@@ -181,17 +150,28 @@ mod tests {
         for (code, key) in [(10, "properties"), (310, "i")] {
             let text = "TIMER_DELAY_SEC\u{1}5\u{2}KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}TRAN_MSG\u{1}true";
             let send = Command::request(code, &[(key, text)], Bytes::from_static(b"body"));
-            let sent = forwarded(&send, "DELAY", NOW + 5).unwrap();
+            let sent = forwarded(&send, "DELAY", NOW + 5, true).unwrap();
             let due = NOW + 5;
             let wanted = format!(
                 "KEYS\u{1}k\u{2}TRAN_MSG\u{1}true\u{2}__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}"
             );
             assert_eq!(properties(&sent), wanted);
             assert_eq!((sent.header.code, sent.body), (code, send.body.clone()));
-            for kind in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"] {
-                assert_eq!(forwarded(&send, kind, NOW), None, "byte for byte");
-            }
         }
+    }
+
+    #[test]
+    fn a_half_keeps_only_a_time_that_its_broker_ignores() {
+        let (start, timer) = ("__STARTDELIVERTIME\u{1}9\u{2}", "TIMER_DELIVER_MS\u{1}9\u{2}");
+        let sent = |text: &str, is_4| {
+            let send = Command::request(310, &[("i", text)], Bytes::new());
+            let kind = text.split('\u{1}').next().unwrap();
+            forwarded(&send, kind, 9, is_4).map(|send| properties(&send))
+        };
+        assert_eq!((sent(start, false), sent(timer, true)), (None, None), "byte for byte");
+        assert_eq!(sent(timer, false), Some(format!("{start}DUE_TIMESTAMP\u{1}9\u{2}")));
+        let second_delay = format!("{start}TIMER_DELAY_SEC\u{1}5\u{2}");
+        assert_eq!(sent(&second_delay, true).as_deref(), Some(start));
     }
 
     #[test]
@@ -221,25 +201,5 @@ mod tests {
             let left = format!("PGROUP\u{1}shop\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
             assert_eq!(properties(&held.send), left);
         }
-    }
-
-    #[test]
-    fn a_half_that_has_been_held_is_known_again() {
-        let first = half("UNIQ_KEY\u{1}A1\u{2}");
-        let again = BrokerMessage { log_offset: 77, ..first.clone() };
-        let is_known = |held: (&BrokerMessage, bool), now: (&BrokerMessage, bool)| {
-            let keys = Marks::of(held.0, "broker a", held.1).behind(b"k1 k2");
-            assert_eq!(keys_of_producer(&keys), b"k1 k2");
-            let marks = Marks::of(now.0, "broker a", now.1);
-            let words: Vec<_> = keys.split(|byte| *byte == b' ').collect();
-            marks.known().iter().any(|mark| words.contains(mark))
-        };
-        assert!(is_known((&first, false), (&first, false)), "a commit that is repeated");
-        assert!(is_known((&first, false), (&again, true)), "the broker has asked since");
-        assert!(is_known((&again, true), (&first, false)), "the first commit comes last");
-        assert!(!is_known((&first, false), (&again, false)), "two halves of one message object");
-        let later = BrokerMessage { born_ms: first.born_ms + 1, ..again.clone() };
-        assert!(!is_known((&first, false), (&later, true)));
-        assert_eq!(keys_of_producer(b"k1 "), b"k1 ");
     }
 }

@@ -8,6 +8,8 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
+use super::transaction_marks::without_marks;
+use crate::acl::Signer;
 use crate::clock::EpochMs;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
@@ -20,7 +22,6 @@ use crate::remoting::recall_handle::RecallHandle;
 use crate::remoting::receipt::Receipt;
 use crate::remoting::send::Send;
 pub use crate::remoting::send::Stamp;
-use crate::remoting::stored;
 use crate::store::{Hold, HoldError, LaneKey, Outcome, TimerId};
 
 /// A send that no stock broker would take, whatever its time: it would close the connection it comes on.
@@ -48,11 +49,24 @@ pub fn record(
     client: String,
     ordered: bool,
 ) -> Hold {
+    signed_record(send, Signer::Sender, broker, due_ms, arrival_ms, client, ordered)
+}
+
+/// As [`record`], with the signer that admission has chosen.
+pub(crate) fn signed_record(
+    send: &Command,
+    signer: Signer,
+    broker: &str,
+    due_ms: EpochMs,
+    arrival_ms: EpochMs,
+    client: String,
+    ordered: bool,
+) -> Hold {
     let view = Send::of(&send.header);
     let properties = view.map(|view| view.properties());
     let names = [name::UNIQ_KEY, name::KEYS];
     let [unique_key, keys] = properties.map_or([None; 2], |properties| properties.find(names));
-    let own = |value: Option<&[u8]>| value.map_or_else(Bytes::new, Bytes::copy_from_slice);
+    let own = |value: Option<&[u8]>| value.map_or_else(Bytes::new, without_marks);
     Hold {
         due_ms,
         accepted_ms: arrival_ms,
@@ -60,7 +74,7 @@ pub fn record(
         unique_key: own(unique_key),
         keys: own(keys),
         client,
-        header: stored::encode(&send.header),
+        header: signer.encode(&send.header),
         body: send.body.clone(),
     }
 }
@@ -192,11 +206,6 @@ impl Pending {
         self.reply(code, Some(Bytes::copy_from_slice(remark.as_bytes())), &[])
     }
 
-    /// Whether nobody waits for the answer.
-    pub(crate) fn is_oneway(&self) -> bool {
-        self.oneway
-    }
-
     fn reply(&self, code: i32, remark: Option<Bytes>, ids: &[TimerId]) -> Option<Command> {
         if self.oneway {
             return None;
@@ -246,6 +255,7 @@ fn code_of(err: &HoldError) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remoting::stored;
 
     fn send(code: i32, serialize: SerializeType, flag: i32, queue: &'static str) -> Command {
         let keys = match code {

@@ -12,6 +12,7 @@ pub(crate) mod moved;
 mod number;
 pub(crate) mod observed;
 pub mod order;
-pub(crate) mod proof;
 mod request;
+pub(crate) mod signature_status;
+pub(crate) mod transaction_marks;
 pub(crate) mod validate;

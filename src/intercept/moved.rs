@@ -18,8 +18,9 @@ use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::half::MARK;
+use super::signature_status::SignatureStatus;
 use super::{hold, validate};
-use crate::acl::{Account, signature};
+use crate::acl::{Account, Signer, seal};
 use crate::clock::EpochMs;
 use crate::remoting::command::Command;
 use crate::remoting::header::{ExtFields, Header};
@@ -60,7 +61,7 @@ struct Line<'a> {
     /// What proxies have noted among the keys.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     marks: String,
-    /// Of a message that the proxy is to sign: see [`Account::seal`].
+    /// Of a message that the proxy is to sign: the legacy [`seal`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     seal: Option<String>,
 }
@@ -115,11 +116,9 @@ impl Origin {
 pub(crate) fn write(held: &Held, own: Option<&Account>, out: &mut Vec<u8>) -> Result<(), String> {
     let hold = &held.hold;
     let header = stored::decode(&hold.header).map_err(|err| err.to_string())?;
-    let seal = own.filter(|_| signature::is_ours(&header)).map(|own| {
-        let mut send = Command::request(header.code, &[], hold.body.clone());
-        send.header.ext.clone_from(&header.ext);
-        own.seal(&send)
-    });
+    let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
+    let seal = own.and_then(|own| seal::apply(&mut send, own));
+    let header = send.header;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let body = std::str::from_utf8(&hold.body).ok();
     let line = Line {
@@ -189,25 +188,41 @@ pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Resul
         let key = SendField::Topic.key(code).as_bytes();
         send.header.ext.set(Bytes::from_static(key), line.topic.into());
     }
-    if signature::is_ours(&send.header) {
-        let is_sealed = own.is_some_and(|own| line.seal.as_deref() == Some(&own.seal(&send)));
-        if !is_sealed {
-            return Err("the proxy is to sign this message for its sender, so that nothing but its time may be changed, and the proxy \
-                        needs the same --access-key"
-                .to_owned());
-        }
-    }
+    let signer = signer_of(&mut send, line.seal.as_deref(), own)?;
     validate::check(&send, "")?;
     let (due_ms, accepted_ms) = (line.due_ms, line.accepted_ms);
-    let mut hold =
-        hold::record(&send, &line.broker, due_ms, accepted_ms, line.client, line.ordered);
+    let mut hold = hold::signed_record(
+        &send,
+        signer,
+        &line.broker,
+        due_ms,
+        accepted_ms,
+        line.client,
+        line.ordered,
+    );
     let last = Origin::new(id, accepted_ms, &hold.unique_key);
-    let marks = [line.marks.as_str(), &last.word].into_iter().filter(|mark| !mark.is_empty());
+    let marks = line.marks.split(' ').filter(|mark| mark.starts_with(MARK)).chain([&*last.word]);
     let keys =
         marks.fold(hold.keys.to_vec(), |keys, mark| [&keys, &b" "[..], mark.as_bytes()].concat());
     hold.keys = keys.into();
     let origins = line.marks.split(' ').filter_map(Origin::read).chain([last]);
     Ok(Arrival { id: line.id, origins: origins.collect(), hold })
+}
+
+/// Who signs an imported send.
+fn signer_of(
+    send: &mut Command,
+    legacy_seal: Option<&str>,
+    own: Option<&Account>,
+) -> Result<Signer, &'static str> {
+    match seal::verify(send, legacy_seal, own) {
+        Some(signer) => Ok(signer),
+        None if own.is_none() && SignatureStatus::of(send).is_valid_on_4() => Ok(Signer::Sender),
+        None => Err(
+            "the proxy signs this message for its sender: only its time and broker may be edited, and \
+                     the importing proxy needs the --access-key and secret of the exporting one",
+        ),
+    }
 }
 
 /// What no producer wrote among the keys.
@@ -262,9 +277,8 @@ mod tests {
         };
         let (own, other) = (account("12345678"), account("87654321"));
         let mut held = held(b"x");
-        let mut header = stored::decode(&held.hold.header).unwrap();
-        signature::take_over(&mut header);
-        held.hold.header = stored::encode(&header);
+        let header = stored::decode(&held.hold.header).unwrap();
+        held.hold.header = Signer::Proxy(crate::acl::Grant::for_operator()).encode(&header);
         let mut line = Vec::new();
         write(&held, Some(&own), &mut line).unwrap();
         let line = String::from_utf8(line).unwrap();
@@ -274,6 +288,12 @@ mod tests {
         for (line, own) in [
             (line.replace("\"Orders\"", "\"Forbidden\""), Some(&own)),
             (line.replace("\"body\":\"x\"", "\"body\":\"y\""), Some(&own)),
+            // The same concatenation of values, with another topic.
+            (
+                line.replace("\"group\"", "\"groupOr\"").replace("\"Orders\"", "\"ders\""),
+                Some(&own),
+            ),
+            (line.replace("\"code\":310", "\"code\":320"), Some(&own)),
             (line.clone(), Some(&other)),
             (line, None),
         ] {

@@ -21,6 +21,11 @@ pub struct Command {
 }
 
 impl Command {
+    /// The remark as text; empty when absent.
+    pub(crate) fn remark(&self) -> String {
+        String::from_utf8_lossy(self.header.remark.as_deref().unwrap_or_default()).into_owned()
+    }
+
     /// Reads a frame's header; the body is shared, not copied.
     pub fn decode(frame: &Frame) -> Result<Self, HeaderError> {
         let header = Header::decode_shared(frame.serialize(), &frame.shared_header())?;

@@ -64,6 +64,15 @@ pub fn may_be_half(header: &[u8]) -> bool {
     HALF.find(header).is_some()
 }
 
+/// The unique key in a raw header, if it is alphanumeric as those of stock clients are. Any other
+/// result merely fails to match the commit, which then costs a fetch.
+pub(crate) fn unique_key(header: &[u8]) -> Option<&[u8]> {
+    static NAME: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("UNIQ_KEY"));
+    let rest = after(header, NAME.find(header)? + NAME.needle().len());
+    let value = rest.strip_prefix(&[NAME_END]).or_else(|| rest.strip_prefix(b"\\u0001"))?;
+    value.split(|byte| !byte.is_ascii_alphanumeric()).next()
+}
+
 /// Whether a header whose code is not written as clients do may end a transaction.
 pub(crate) fn may_end_transaction(header: &[u8]) -> bool {
     END.find(header).is_some()

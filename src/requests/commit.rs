@@ -1,301 +1,380 @@
-//! The end of a transaction. A half whose time lies ahead is held when it is committed, and its broker is told to
-//! drop it; all others are the broker's.
+//! Commits of transactions. A half message with a delay is held when it is committed, and then rolled
+//! back at its broker; the broker commits all others.
 //!
 //! ```text
-//! commit ─► fetch the half ─┬─ no time ahead ─────────────────────► the broker commits it
-//!                           ├─ held before ───────────────────────► roll back
-//!                           └─ hold ─► on disk ───────────────────► roll back
+//! commit ─► fetch the half ─┬─ no delay, or out of scope ─► forward the commit
+//!                           ├─ held before ───────────────► roll back
+//!                           └─ admit ─► hold ─► on disk ──► roll back
 //! ```
 //!
-//! Whatever fails before the message is on disk leaves the half where it is: its broker asks the producer again, and
-//! the answer comes here. What fails after that leaves it, too, and then it is known that it has been held.
+//! A commit is never forwarded on a guess. If a step fails, the commit stays open and is retried
+//! here, because brokers stop checking back after about 15 minutes.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+mod fetch;
+mod locks;
+mod open;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{sleep, timeout};
+use dashmap::DashSet;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
 
+use self::fetch::{broker_would_commit, fetch_half};
+use self::locks::Locks;
+use self::open::{OpenCommit, OpenCommits};
 use super::{ANSWER_WITHIN, Origin, Requests, number, text};
-use crate::acl::signature;
-use crate::intercept::half::{Committed, Marks, committed, names_a_time};
-use crate::intercept::hold::record;
+use crate::acl::{Grant, Signer, is_denial};
+use crate::admission::{Action, Admission, Scope};
+use crate::backoff::Backoff;
+use crate::clock::EpochMs;
+use crate::intercept::half::{Committed, committed, names_a_time};
+use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
-use crate::metrics::Why;
+use crate::intercept::transaction_marks::Marks;
+use crate::metrics::{Metrics, Why};
 use crate::remoting::broker_message::BrokerMessage;
-use crate::remoting::code::request::VIEW_MESSAGE_BY_ID;
-use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR};
+use crate::remoting::code::response::{
+    SERVICE_NOT_AVAILABLE, SLAVE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY,
+};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
-use crate::remoting::route::BrokerId;
+use crate::remoting::stored;
+use crate::shutdown::Stage;
 use crate::store::{FindAllError, NotReady, Outcome, WantedEnds};
+use crate::upstream::client::Client;
 
-/// How a transaction ends, in `commitOrRollback`.
+/// Values of `commitOrRollback`.
 const COMMIT: u64 = 8;
-const ROLLBACK: &str = "12";
-/// For the store to know what it holds: after a start it reads its log, and makes its index of far messages. What is put off
-/// comes again when the broker asks for it, in a minute as a rule: one that nobody waits for has more time.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
-const AT_LEISURE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(20);
-/// Commits under way, some hundred bytes each.
-pub(super) const MOST: usize = 20_000;
-/// In what a broker says of a request without a signature that it wants one for.
-const ACL: &str = "AclException";
-/// Where brokers keep halves.
-const HALVES: &[u8] = b"RMQ_SYS_TRANS_HALF_TOPIC";
-/// A half: its broker, and its unique key.
-type Half = (String, Bytes);
+const ROLLBACK: u64 = 12;
+/// How long an attempt waits for the store to recover and open its key index.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_IN_FLIGHT: usize = 20_000;
+/// A larger request is not kept for retries. Clients send about 300 bytes.
+const MAX_RETRIED_BYTES: usize = 4_096;
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+/// The response timeout of a retry, which no client waits for.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default `fileReservedTime`, after which a broker has deleted the half message.
+const RETRY_PERIOD: Duration = Duration::from_secs(72 * 3_600);
 
-/// Commits of one half come one after the other.
-#[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<Half, Arc<Semaphore>>>);
+/// A broker's name and the `msgId` of a transaction.
+type TransactionKey = (String, Bytes);
 
-/// A commit's, until it is dropped.
-struct Turn<'a> {
-    turns: &'a Turns,
-    half: Half,
-    /// There until then.
-    place: Option<Arc<Semaphore>>,
-    permit: Option<OwnedSemaphorePermit>,
+/// The state of all commits.
+pub(super) struct Commits {
+    locks: Locks,
+    open: Arc<OpenCommits>,
+    /// Marks of records that were written but whose sync is not confirmed.
+    unconfirmed: DashSet<String>,
+    in_flight: Semaphore,
 }
 
-impl Turns {
-    async fn take(&self, half: Half) -> Turn<'_> {
-        let place = Arc::clone(
-            self.lock().entry(half.clone()).or_insert_with(|| Arc::new(Semaphore::new(1))),
-        );
-        // Never closed.
-        let permit = Arc::clone(&place).acquire_owned().await.ok();
-        Turn { turns: self, half, place: Some(place), permit }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Half, Arc<Semaphore>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        drop(self.permit.take());
-        let mut turns = self.turns.lock();
-        // The map's own, and this one: nobody waits.
-        if self.place.take().is_some_and(|place| Arc::strong_count(&place) == 2) {
-            turns.remove(&self.half);
+impl Commits {
+    pub(super) fn new(metrics: &Metrics) -> Self {
+        Self {
+            locks: Locks::default(),
+            open: Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone())),
+            unconfirmed: DashSet::new(),
+            in_flight: Semaphore::new(MAX_IN_FLIGHT),
         }
     }
 }
 
-/// Marks of halves that the disk has and has not confirmed: whether they are held is not known yet.
-#[derive(Default)]
-pub(super) struct Unsure(Mutex<HashSet<Vec<u8>>>);
+/// Why an attempt did not complete.
+enum CommitError {
+    /// Retrying is pointless or unsafe. The client gets this response.
+    Final {
+        code: i32,
+        remark: String,
+    },
+    Retry(String),
+}
 
-impl Unsure {
-    fn note(&self, marks: &Marks) {
-        self.lock().extend(marks.known().into_iter().map(<[u8]>::to_vec));
-    }
-
-    fn has(&self, marks: &Marks) -> bool {
-        let unsure = self.lock();
-        marks.known().into_iter().any(|mark| unsure.contains(mark))
-    }
-
-    fn forget(&self, marks: &Marks) {
-        let known = marks.known();
-        self.lock().retain(|mark| !known.contains(&&mark[..]));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashSet<Vec<u8>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl CommitError {
+    fn retry(cause: impl ToString) -> Self {
+        Self::Retry(cause.to_string())
     }
 }
 
-/// What is to be done about a commit.
-enum Verdict {
-    /// The broker does as it is asked.
-    Pass,
-    /// The message is held: the broker drops the half.
-    Held,
-    /// The broker does not show the half, and says this.
-    Unseen(String),
-    /// Nothing, for now: the broker will ask again.
-    Open(String),
+/// One END_TRANSACTION request and its progress.
+struct Commit {
+    request: Command,
+    admission: Arc<Admission>,
+    key: TransactionKey,
+    /// The message is on disk; only the rollback remains.
+    is_held: bool,
 }
 
 impl Requests {
-    /// Whether it commits a half that may have a delay.
-    pub(super) fn ends_a_delayed(&self, request: &Command, broker: &BrokerId) -> bool {
-        let place = number(request, "commitLogOffset");
-        let is_plain = place.is_some_and(|place| self.halves.take(&broker.name, place));
-        !is_plain && number(request, "commitOrRollback") == Some(COMMIT)
+    /// Whether an END_TRANSACTION request has to be handled here rather than relayed. This applies
+    /// to a slave's port too, since that broker may just have been promoted.
+    pub(crate) fn must_inspect(&self, request: &Command, broker: &str) -> bool {
+        let offset = number(request, "commitLogOffset");
+        match number(request, "commitOrRollback") {
+            Some(COMMIT) => {
+                !offset.is_some_and(|at| self.plain_halves.take(broker, at, text(request, "msgId")))
+            }
+            Some(ROLLBACK) => self.commits.open.contains(&key_of(request, broker)),
+            _ => false,
+        }
     }
 
-    pub(super) async fn commit(&self, request: &Command, origin: &Origin) -> Command {
-        // What is asked in the proxy's name is to be nobody's way around the rules.
-        if let Err(words) = self.parts.acl.identify(request, &origin.client) {
-            return request.reply(SYSTEM_ERROR, Some(&words));
-        }
-        let Ok(_place) = self.commits.try_acquire() else {
-            return request.reply(SYSTEM_BUSY, Some("too many commits wait"));
+    pub(crate) async fn end_transaction(
+        self: &Arc<Self>,
+        request: &Command,
+        origin: &Origin,
+    ) -> Command {
+        let Ok(_permit) = self.commits.in_flight.try_acquire() else {
+            return request.reply(SYSTEM_BUSY, Some("too many commits are in flight"));
         };
-        let patience = if request.is_oneway() { AT_LEISURE } else { KNOWN_WITHIN };
-        // In vain: then it is put off.
-        drop(timeout(patience, self.known.get_or_init(|| self.await_store())).await);
-        let verdict = {
-            let key = Bytes::copy_from_slice(text(request, "msgId"));
-            let _turn = self.turns.take((origin.broker.name.clone(), key)).await;
-            self.judge(request, origin).await
-        };
-        let mut ended = request.clone();
-        match verdict {
-            Verdict::Pass => {}
-            Verdict::Held => {
-                ended.header.ext.set("commitOrRollback".into(), ROLLBACK.into());
-                self.sign(&mut ended);
+        let admission = Arc::clone(&origin.admission);
+        let key = key_of(request, &admission.broker.name);
+        let _lock = self.commits.locks.acquire(key.clone()).await;
+        let mut commit = Commit { request: request.clone(), admission, key, is_held: false };
+        match self.attempt(&mut commit, &origin.address, ANSWER_WITHIN).await {
+            Ok(()) => request.reply(SUCCESS, None),
+            Err(CommitError::Final { code, remark }) => request.reply(code, Some(&remark)),
+            Err(CommitError::Retry(cause)) => {
+                self.log_open(&commit, &cause);
+                let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
+                self.retry_in_background(commit);
+                request.reply(
+                    code,
+                    Some(&format!("the transaction is still open at the broker: {cause}")),
+                )
             }
-            // It would say the same of the commit, unless it finds the half by then: that must not come at once.
-            Verdict::Unseen(why) => return request.reply(SYSTEM_ERROR, Some(&why)),
-            Verdict::Open(why) => {
-                if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
-                    let (client, broker) = (&origin.client, &origin.broker.name);
-                    tracing::warn!(
-                        client,
-                        broker,
-                        why,
-                        unlogged,
-                        "a delayed commit waits for the broker to ask again"
-                    );
+        }
+    }
+
+    /// Beyond the limits, the commit is left to the broker's check-back.
+    fn retry_in_background(self: &Arc<Self>, mut commit: Commit) {
+        // Copies, so that the frame's memory is released.
+        let (header, body) = (stored::encode(&commit.request.header), &commit.request.body);
+        if header.len() + body.len() <= MAX_RETRIED_BYTES
+            && let Ok(header) = stored::decode(&header)
+            && let Some(open) = self.commits.open.insert(&commit.key, &commit.request)
+        {
+            commit.request = Command { header, body: body.to_vec().into(), ..commit.request };
+            let (requests, mut stopping) = (Arc::clone(self), self.parts.stopping.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = requests.retry(commit, open) => {}
+                    () = stopping.reached(Stage::Draining) => {}
                 }
-                return request.reply(SYSTEM_BUSY, Some(&why));
-            }
+            });
         }
-        let answer = self.ask(&origin.address, ended, ANSWER_WITHIN).await;
-        answer.unwrap_or_else(|| request.reply(SYSTEM_BUSY, Some("the broker does not answer")))
     }
 
-    async fn judge(&self, request: &Command, origin: &Origin) -> Verdict {
-        let broker = &origin.broker.name;
-        let place = String::from_utf8_lossy(text(request, "commitLogOffset"));
-        let mut fetch =
-            Command::request(VIEW_MESSAGE_BY_ID, &[("offset", &place)], Default::default());
-        self.sign(&mut fetch);
-        let Some(fetched) = self.ask(&origin.address, fetch, ANSWER_WITHIN).await else {
-            return Verdict::Open("the broker does not show the half".to_owned());
-        };
-        let half = match fetched.header.code {
-            SUCCESS => BrokerMessage::read(&fetched.body).filter(|half| is_meant(half, request)),
-            code => {
-                let remark = fetched.header.remark.unwrap_or_default();
-                let remark = String::from_utf8_lossy(&remark);
-                return match code {
-                    // Shown to nobody without a signature, and then none has a delay.
-                    SYSTEM_ERROR if remark.contains(ACL) => Verdict::Pass,
-                    SYSTEM_ERROR => Verdict::Unseen(remark.into_owned()),
-                    code => {
-                        Verdict::Open(format!("the broker shows no half: code {code}: {remark}"))
-                    }
-                };
+    async fn retry(&self, mut commit: Commit, open: OpenCommit) {
+        let (mut backoff, started) = (RETRY_BACKOFF, Instant::now());
+        let cause = loop {
+            sleep(backoff.next()).await;
+            let _lock = self.commits.locks.acquire(commit.key.clone()).await;
+            if open.is_resolved() {
+                return;
+            }
+            let result = match self.parts.cluster.master(&commit.key.0) {
+                Some(address) => self.attempt(&mut commit, &address, RETRY_TIMEOUT).await,
+                None => Err(CommitError::retry("the broker has no master")),
+            };
+            match result {
+                Ok(()) => return,
+                Err(CommitError::Retry(cause)) if started.elapsed() < RETRY_PERIOD => {
+                    self.log_open(&commit, &cause)
+                }
+                Err(CommitError::Retry(cause) | CommitError::Final { remark: cause, .. }) => {
+                    break cause;
+                }
             }
         };
+        if !commit.is_held {
+            let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
+            tracing::error!(broker, %msg_id, cause, "stopped retrying a commit; it now depends on the broker's check-back");
+        }
+    }
+
+    fn log_open(&self, commit: &Commit, cause: &str) {
+        if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
+            let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
+            let (client, is_held) = (&commit.admission.client, commit.is_held);
+            tracing::warn!(client, broker, %msg_id, is_held, cause, unlogged, "a commit has not completed");
+        }
+    }
+
+    /// Uses one connection throughout: on another, the offset could belong to a different message.
+    async fn attempt(
+        &self,
+        commit: &mut Commit,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<(), CommitError> {
+        let Commit { request, admission, key, is_held } = commit;
+        let client = self.parts.pool.client(address).await.map_err(CommitError::retry)?;
+        let grant = admission.read_grant(request);
+        let half = fetch_half(&client, request, grant, timeout).await?;
+        let is_delayed = broker_would_commit(&half, request)
+            && admission.scope(real_topic(&half)) == Scope::Held
+            && names_a_time(&half, self.now_ms(), &self.parts.policy);
+        if is_delayed && !*is_held && number(request, "commitOrRollback") == Some(COMMIT) {
+            *is_held = self.hold_once(&half, request, admission).await?;
+        }
+        if *is_held {
+            roll_back(&client, request, grant, timeout).await?;
+        } else {
+            forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;
+        }
+        self.commits.open.resolve(key, request);
+        Ok(())
+    }
+
+    /// Whether the message is or was held. `false`: it is due, and the broker can commit it.
+    async fn hold_once(
+        &self,
+        half: &BrokerMessage,
+        request: &Command,
+        admission: &Admission,
+    ) -> Result<bool, CommitError> {
+        let admitted = match admission.admit(request, Action::Commit).await {
+            Err(rejection) if rejection.is_denial() => {
+                return Err(CommitError::Final { code: rejection.code, remark: rejection.remark });
+            }
+            other => other,
+        };
+        if let Some(cause) = self.parts.store.poisoned() {
+            // What a lookup finds now may be gone after a restart.
+            return Err(CommitError::Retry(cause));
+        }
+        let marks = Marks::of(half, &admission.broker.name, is_check_back(request));
+        let unconfirmed = &self.commits.unconfirmed;
+        if self.was_held(real_topic(half), &marks).await.map_err(CommitError::retry)? {
+            marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
+            return Ok(true);
+        }
+        if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {
+            return Err(CommitError::retry("the disk has not confirmed the write yet"));
+        }
         let now_ms = self.now_ms();
-        let Some(half) = half else { return Verdict::Pass };
-        if !names_a_time(&half, now_ms, &self.parts.policy) {
-            return Verdict::Pass;
+        let Some(message) = committed(half, now_ms, &self.parts.policy) else { return Ok(false) };
+        match admitted {
+            Ok(it) => self.hold(&message, marks, it.signer, now_ms, admission).await.map(|()| true),
+            Err(_) if message.due_ms <= now_ms => Ok(false),
+            Err(rejection) => Err(CommitError::Retry(rejection.remark)),
         }
-        // As a hold does until it is on disk.
-        let _paid = self.parts.budget.take(half.body.len()).await;
-        if let Some(why) = self.parts.store.poisoned() {
-            // What it knows of may be nowhere after a restart.
-            return Verdict::Open(why);
-        }
-        let is_answer = text(request, "fromTransactionCheck") == b"true";
-        let marks = Marks::of(&half, broker, is_answer);
-        let topic = half.properties().get(name::REAL_TOPIC).unwrap_or_default();
-        match self.has_held(topic, &marks).await {
-            Ok(true) => {
-                self.unsure.forget(&marks);
-                Verdict::Held
+    }
+
+    async fn was_held(&self, topic: &[u8], marks: &Marks) -> Result<bool, NotReady> {
+        let (store, started) = (&self.parts.store, Instant::now());
+        let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
+        loop {
+            match store.find_all(Some(topic), &names, &[], names.len()).await {
+                Ok(held) if held.is_empty() => break,
+                Ok(_) | Err(FindAllError::TooMany) => return Ok(true),
+                Err(_) if started.elapsed() < LOOKUP_TIMEOUT && !store.key_index_failed() => {
+                    sleep(LOOKUP_INTERVAL).await
+                }
+                Err(FindAllError::NotReady(err)) => return Err(err),
             }
-            Ok(false) if self.unsure.has(&marks) => {
-                Verdict::Open("the disk has not confirmed it yet".to_owned())
-            }
-            Ok(false) => match committed(&half, now_ms, &self.parts.policy) {
-                Some(committed) => self.hold(&committed, &marks, now_ms, origin).await,
-                None => Verdict::Pass,
-            },
-            Err(why) => Verdict::Open(why.to_string()),
         }
-    }
-
-    /// Returns when it can be told whether a message is held.
-    async fn await_store(&self) {
-        while self.parts.store.find_all(None, &[], &[], 1).await.is_err() {
-            sleep(PAUSE).await;
-        }
-    }
-
-    /// Has it leave under the proxy's name, if it has one.
-    pub(super) fn sign(&self, request: &mut Command) {
-        if self.parts.acl.vouches() {
-            signature::take_over(&mut request.header);
-        }
-    }
-
-    async fn has_held(&self, topic: &[u8], marks: &Marks) -> Result<bool, NotReady> {
-        let names = marks.known();
-        let ids = vec![None; names.len()];
-        match self.parts.store.find_all(Some(topic), &names, &ids, names.len()).await {
-            Ok(held) if held.is_empty() => {}
-            Ok(_) | Err(FindAllError::TooMany) => return Ok(true),
-            Err(FindAllError::NotReady(why)) => return Err(why),
-        }
-        let wanted = names
-            .iter()
-            .fold(WantedEnds::default(), |wanted, name| wanted.or_key(Some(topic), name));
-        Ok(!self.parts.store.lives(wanted, 1).await?.is_empty())
+        let wanted =
+            names.iter().fold(WantedEnds::default(), |all, name| all.or_key(Some(topic), name));
+        Ok(!store.lives(wanted, 1).await?.is_empty())
     }
 
     async fn hold(
         &self,
-        committed: &Committed,
-        marks: &Marks,
-        now_ms: i64,
-        origin: &Origin,
-    ) -> Verdict {
-        let Committed { send, due_ms, kind } = committed;
-        let (parts, broker) = (&self.parts, &origin.broker);
-        if let Some(why) = parts.bound.borrow().refusal(&broker.cluster) {
-            return Verdict::Open(why);
+        message: &Committed,
+        marks: Marks,
+        signer: Signer,
+        now_ms: EpochMs,
+        admission: &Admission,
+    ) -> Result<(), CommitError> {
+        let Committed { send, due_ms, kind } = message;
+        let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
+        if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
+            return Err(CommitError::Retry(cause));
         }
+        let _budget = parts.budget.take(send.body.len()).await;
         let ordered = is_ordered(send, &parts.policy.ordered_topics, &parts.ordered.borrow());
-        let send = signature::kept(send, parts.acl.vouches());
-        let mut hold = record(&send, &broker.name, *due_ms, now_ms, origin.client.clone(), ordered);
-        hold.keys = marks.behind(&hold.keys);
-        let (told, outcome) = oneshot::channel();
-        // Whoever waits for it may have given up.
-        parts.store.submit(hold, Box::new(move |outcome| drop(told.send(outcome))));
+        let mut hold =
+            signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
+        hold.keys = marks.append_to(&hold.keys);
+        let (sender, outcome) = oneshot::channel();
+        parts.store.submit(hold, Box::new(move |outcome| drop(sender.send(outcome))));
         match outcome.await {
             Ok(Outcome::Held(_)) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
-                Verdict::Held
+                Ok(())
             }
             Ok(Outcome::Unconfirmed { why, .. }) => {
-                self.unsure.note(marks);
-                Verdict::Open(why.to_string())
+                for mark in marks.written {
+                    self.commits.unconfirmed.insert(mark);
+                }
+                Err(CommitError::retry(why))
             }
-            Ok(Outcome::Refused(why)) => Verdict::Open(why.to_string()),
-            Err(_) => Verdict::Open("shutting down".to_owned()),
+            Ok(Outcome::Refused(why)) => Err(CommitError::retry(why)),
+            Err(_) => Err(CommitError::retry("shutting down")),
         }
     }
 }
 
-/// Whether a broker would commit this half for that request.
-fn is_meant(half: &BrokerMessage, request: &Command) -> bool {
-    let is = |place: i64, key| number(request, key).map(i64::try_from) == Some(Ok(place));
-    half.topic == HALVES
-        && is(half.log_offset, "commitLogOffset")
-        && is(half.queue_offset, "tranStateTableOffset")
-        && half.properties().get(name::PGROUP) == Some(text(request, "producerGroup"))
+/// Removes the half message of a held transaction from the broker.
+async fn roll_back(
+    client: &Client,
+    commit: &Command,
+    grant: Option<Grant>,
+    timeout: Duration,
+) -> Result<(), CommitError> {
+    let mut rollback = commit.clone();
+    rollback.header.ext.set("commitOrRollback".into(), ROLLBACK.to_string().into());
+    let response =
+        client.call(client.signed(rollback, grant), timeout).await.map_err(CommitError::retry)?;
+    match response.header.code {
+        SUCCESS => Ok(()),
+        code => Err(CommitError::Retry(format!(
+            "cannot remove the half message: code {code}: {}",
+            response.remark()
+        ))),
+    }
+}
+
+/// Sends the client's request to the broker. The grant is for clients that are authorized by their
+/// address, which the broker does not see.
+async fn forward(
+    client: &Client,
+    request: &Command,
+    grant: Option<Grant>,
+    timeout: Duration,
+) -> Result<(), CommitError> {
+    if !client.is_open() {
+        return Err(CommitError::retry("the connection to the broker has closed"));
+    }
+    let mut result = client.call(request.clone(), timeout).await;
+    if grant.is_some() && result.as_ref().is_ok_and(|it| is_denial(it.header.code, &it.remark())) {
+        result = client.call(client.signed(request.clone(), grant), timeout).await;
+    }
+    match result.map(|response| (response.header.code, response.remark())) {
+        Ok((SUCCESS, _)) => Ok(()),
+        Ok((code @ (SYSTEM_BUSY | SLAVE_NOT_AVAILABLE | SERVICE_NOT_AVAILABLE), remark)) => {
+            Err(CommitError::Retry(format!("code {code}: {remark}")))
+        }
+        Ok((code, remark)) => Err(CommitError::Final { code, remark }),
+        // It may have been executed, and a broker delivers once per commit.
+        Err(err) => Err(CommitError::Final { code: SYSTEM_BUSY, remark: err.to_string() }),
+    }
+}
+
+fn key_of(request: &Command, broker: &str) -> TransactionKey {
+    (broker.to_owned(), Bytes::copy_from_slice(text(request, "msgId")))
+}
+
+fn is_check_back(request: &Command) -> bool {
+    text(request, "fromTransactionCheck").eq_ignore_ascii_case(b"true")
+}
+
+fn real_topic(half: &BrokerMessage) -> &[u8] {
+    half.properties().get(name::REAL_TOPIC).unwrap_or_default()
 }

@@ -8,17 +8,21 @@ use bytes::{Buf, Bytes};
 use tokio::time::timeout;
 
 use super::{ANSWER_WITHIN, Origin, Requests, SEARCHED_WITHIN, number, reply, text};
+use crate::acl::Grant;
+use crate::admission::Admitted;
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::request::{PULL_AT_ONCE, PULL_MESSAGE};
-use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS, SYSTEM_ERROR};
+use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::stored;
 use crate::store::{End, Held, Life, NotReady, TimerId, WantedEnds};
+use crate::upstream::broker_config::Signatures;
+use crate::upstream::config_cache::ConfigState;
 
 /// A broker that has an answer does not wait longer for ours.
 const WITHIN: Duration = Duration::from_millis(1_500);
@@ -32,7 +36,12 @@ const HELD_UNTIL: &str = "HELD_UNTIL";
 
 impl Requests {
     /// The held message with an id, or what the broker has of one that was delivered.
-    pub(super) async fn view(&self, request: &Command, origin: &Origin) -> Command {
+    pub(super) async fn view(
+        &self,
+        request: &Command,
+        origin: &Origin,
+        grant: Option<Grant>,
+    ) -> Command {
         let id = TimerId(number(request, "offset").unwrap_or_default() & !TIMER_BIT);
         let nothing = |why: &str| request.reply(SYSTEM_ERROR, Some(why));
         match self.find(id).await {
@@ -44,7 +53,7 @@ impl Requests {
                     None => nothing("the held message cannot be shown in the form of a broker's"),
                 }
             }
-            Ok(Seen::Ended(life)) => match self.delivered(&life).await {
+            Ok(Seen::Ended(life)) => match self.delivered(&life, grant).await {
                 Some(body) => Command { body, ..reply(request, SUCCESS, &[]) },
                 None => {
                     let how = match life.ending.end {
@@ -69,7 +78,7 @@ impl Requests {
     }
 
     /// The message at the place where its broker has put it.
-    async fn delivered(&self, life: &Life) -> Option<Bytes> {
+    async fn delivered(&self, life: &Life, grant: Option<Grant>) -> Option<Bytes> {
         let story = life.story.as_ref()?;
         let (queue, offset) = (story.queue.to_string(), story.offset?.to_string());
         let text = |name| std::str::from_utf8(name).ok();
@@ -80,24 +89,38 @@ impl Requests {
             ("maxMsgNums", "1"),
         ];
         let pull = [&place[..], &PULL_AT_ONCE].concat();
-        let mut pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
-        self.sign(&mut pull);
+        let pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
         let broker = self.parts.cluster.master(text(&story.broker)?)?;
-        let found = self.ask(&broker, pull, ANSWER_WITHIN).await?;
+        let found = self.ask(&broker, pull, grant, ANSWER_WITHIN).await?;
         let size = usize::try_from(found.body.as_ref().try_get_i32().ok()?).ok()?;
         (found.header.code == SUCCESS && size <= found.body.len()).then(|| found.body.slice(..size))
     }
 
     /// What the broker knows of a key, and what is held for it.
-    pub(super) async fn query(&self, request: &Command, origin: &Origin) -> Command {
+    pub(super) async fn query(
+        &self,
+        request: &Command,
+        origin: &Origin,
+        admitted: &Admitted,
+    ) -> Command {
         let held = timeout(WITHIN, self.held_messages(request, origin));
-        let found = self.ask(&origin.address, request.clone(), SEARCHED_WITHIN);
+        let found = self.ask(&origin.address, request.clone(), None, SEARCHED_WITHIN);
         let (found, held) = tokio::join!(found, held);
-        // Of what is not known in time the broker may know all the same.
-        let held = held.ok().and_then(Result::ok).unwrap_or_default();
-        let found = found.unwrap_or_else(|| {
-            request.reply(QUERY_NOT_FOUND, Some("the broker does not answer, and nothing is held"))
-        });
+        let busy = |cause: &str| request.reply(SYSTEM_BUSY, Some(&format!("{cause}; retry later")));
+        let held = held.ok().and_then(Result::ok);
+        // Under ACL, only the broker's response shows that the client may read the topic.
+        let is_public = matches!(&admitted.config, ConfigState::Current(it) if it.signatures == Signatures::Unchecked);
+        let found = match found {
+            Some(found) => found,
+            None if is_public && held.as_ref().is_some_and(|held| !held.is_empty()) => {
+                request.reply(QUERY_NOT_FOUND, None)
+            }
+            None => return busy("the broker did not respond"),
+        };
+        if held.is_none() && found.header.code == QUERY_NOT_FOUND {
+            return busy("held messages cannot be searched at the moment");
+        }
+        let held = held.unwrap_or_default();
         let takes_more = matches!(found.header.code, SUCCESS | QUERY_NOT_FOUND);
         if held.is_empty() || found.body.len() > BYTES || !takes_more {
             return found;
@@ -123,7 +146,7 @@ impl Requests {
         let (mut body, mut count) = (Vec::new(), 0);
         for found in self.parts.store.find_key(Some(topic), key, LOOKED_AT).await? {
             let hold = &found.held.hold;
-            let is_wanted = hold.lane.broker == origin.broker.name
+            let is_wanted = hold.lane.broker == origin.admission.broker.name
                 && accepted.contains(&hold.accepted_ms)
                 && (hold.unique_key == key) == is_unique;
             if is_wanted

@@ -10,8 +10,8 @@
 //! meanwhile.
 
 mod commit;
-pub(crate) mod halves;
 mod look;
+pub(crate) mod plain_halves;
 pub(crate) mod recall;
 
 use std::net::{IpAddr, SocketAddr};
@@ -19,12 +19,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use self::commit::{Turns, Unsure};
-use self::halves::Halves;
+use self::commit::Commits;
+use self::plain_halves::PlainHalves;
 use self::recall::Others;
-use crate::acl::Acl;
+use crate::acl::Grant;
+use crate::admission::{Admission, Admitted};
 use crate::budget::Budget;
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
@@ -32,12 +33,11 @@ use crate::metrics::Metrics;
 use crate::quiet::Quiet;
 use crate::remoting::code::request;
 use crate::remoting::command::Command;
-use crate::remoting::header::FLAG_ONEWAY;
 use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::route::BrokerId;
+use crate::shutdown::Stopping;
 use crate::store::Store;
 use crate::upstream::bound::Bound;
-use crate::upstream::client::{Request, Silence};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::order::OrderTopics;
 use crate::upstream::pool::Pool;
@@ -62,16 +62,27 @@ pub(crate) fn only_looks(code: i32) -> bool {
     matches!(code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID)
 }
 
+/// Whether a request is a lookup that may find held messages. `may_hold` tells whether there can be
+/// any in the request's topic.
+pub(crate) fn looks_at_held(
+    request: &Command,
+    broker: &BrokerId,
+    may_hold: impl Fn() -> bool,
+) -> bool {
+    match request.header.code {
+        request::QUERY_MESSAGE => broker.id == 0 && !text(request, "key").is_empty() && may_hold(),
+        request::VIEW_MESSAGE_BY_ID => {
+            number(request, "offset").is_some_and(|offset| offset & TIMER_BIT != 0)
+        }
+        _ => false,
+    }
+}
+
 /// Answers them.
 pub(crate) struct Requests {
     parts: Parts,
-    /// Those whose commits are the broker's.
-    pub(crate) halves: Halves,
-    turns: Turns,
-    unsure: Unsure,
-    commits: Semaphore,
-    /// Set once the store knows what it holds.
-    known: OnceCell<()>,
+    pub(crate) plain_halves: PlainHalves,
+    commits: Commits,
     /// Answers to look-ups may be large.
     look_ups: Arc<Semaphore>,
     log: Quiet,
@@ -88,92 +99,78 @@ pub(crate) struct Parts {
     pub(crate) pool: Pool,
     pub(crate) budget: Budget,
     pub(crate) metrics: Metrics,
-    pub(crate) acl: Acl,
+    pub(crate) stopping: Stopping,
     /// The other proxies, if there are any.
     pub(crate) others: Option<Others>,
 }
 
 /// Where a request came in.
-#[derive(Debug, Clone)]
 pub(crate) struct Origin {
-    /// The broker that it is for.
-    pub(crate) broker: BrokerId,
-    /// Where that is.
+    pub(crate) admission: Arc<Admission>,
+    /// The broker's address.
     pub(crate) address: String,
     /// What is in the ids of messages that are held for this broker.
     pub(crate) host: IpAddr,
     pub(crate) port: u16,
-    /// Address of the client.
-    pub(crate) client: String,
 }
 
 // === impl Requests ===
 
 impl Requests {
     pub(crate) fn new(parts: Parts) -> Self {
-        let halves = Halves::new(Arc::clone(&parts.clock));
         Self {
+            plain_halves: PlainHalves::default(),
+            commits: Commits::new(&parts.metrics),
             parts,
-            halves,
-            turns: Turns::default(),
-            unsure: Unsure::default(),
-            commits: Semaphore::new(commit::MOST),
-            known: OnceCell::new(),
             look_ups: Arc::new(Semaphore::new(LOOK_UPS)),
             log: Quiet::default(),
         }
     }
 
-    /// Whether the answer has to come from here; otherwise the request is the broker's.
-    pub(crate) fn concerns(&self, request: &Command, broker: &BrokerId) -> bool {
-        let is_master = broker.id == 0;
-        match request.header.code {
-            request::END_TRANSACTION => is_master && self.ends_a_delayed(request, broker),
-            request::RECALL_MESSAGE => true,
-            request::QUERY_MESSAGE => is_master && !text(request, "key").is_empty(),
-            request::VIEW_MESSAGE_BY_ID => {
-                number(request, "offset").is_some_and(|offset| offset & TIMER_BIT != 0)
-            }
-            _ => false,
-        }
+    pub(crate) fn store(&self) -> &Store {
+        &self.parts.store
     }
 
-    /// The answer, and what is to be kept until it is written.
-    pub(crate) async fn answer(
+    /// The response to a query or a view, and a permit to keep until it is written.
+    pub(crate) async fn read(
         &self,
         request: &Command,
         origin: &Origin,
+        admitted: &Admitted,
     ) -> (Command, Option<OwnedSemaphorePermit>) {
-        match request.header.code {
-            request::END_TRANSACTION => (self.commit(request, origin).await, None),
-            request::RECALL_MESSAGE => (self.recall(request).await, None),
-            code => {
-                // Never closed.
-                let turn = Arc::clone(&self.look_ups).acquire_owned().await.ok();
-                let answer = match code {
-                    request::QUERY_MESSAGE => self.query(request, origin).await,
-                    _ => self.view(request, origin).await,
-                };
-                (answer, turn)
-            }
-        }
+        // The semaphore is never closed.
+        let permit = Arc::clone(&self.look_ups).acquire_owned().await.ok();
+        let response = match request.header.code {
+            request::QUERY_MESSAGE => self.query(request, origin, admitted).await,
+            _ => self.view(request, origin, admitted.signer.grant()).await,
+        };
+        (response, permit)
+    }
+
+    /// Sends a client's request to its broker. If the broker does not respond, neither does the
+    /// proxy: an error would claim that the request had no effect.
+    pub(crate) async fn forward(&self, request: Command, origin: &Origin) -> Option<Command> {
+        self.ask(&origin.address, request, None, SEARCHED_WITHIN).await
     }
 
     /// Asks a broker in the client's place; `None`: there is no answer.
-    async fn ask(&self, broker: &str, mut request: Command, within: Duration) -> Option<Command> {
-        request.header.flag &= !FLAG_ONEWAY;
+    async fn ask(
+        &self,
+        broker: &str,
+        request: Command,
+        grant: Option<Grant>,
+        within: Duration,
+    ) -> Option<Command> {
         let asked = async {
             let client = match request.header.code {
                 // An answer that is too large ends its connection.
                 request::QUERY_MESSAGE => self.parts.pool.own(broker).await?,
                 _ => self.parts.pool.client(broker).await?,
             };
-            // Dispatch uses this connection, too, and has more patience with a silent broker.
-            let request = Request::Command(request);
-            client.start(request, within, Silence::Allowed).await?.answer().await
+            client.call(client.signed(request, grant), within).await
         };
         match asked.await {
-            Ok(answer) => Some(answer.into_command()),
+            Ok(answer) => Some(answer),
             Err(err) => {
                 if let Some(unlogged) = self.log.may_log("ask", self.parts.clock.monotonic()) {
                     tracing::warn!(broker, %err, unlogged, "a client's request has no answer");

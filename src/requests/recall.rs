@@ -12,15 +12,18 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{Requests, reply, text};
+use super::{Origin, Requests, reply, text};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
+use crate::intercept::hold::Pending;
 use crate::remoting::code::response::{ILLEGAL_OPERATION, SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
-use crate::remoting::send::Send;
-use crate::store::{ChangeError, Changed, End, Ending, Found, NotReady, Store, Story, WantedEnds};
+use crate::remoting::send::{Send, is_send};
+use crate::store::{
+    ChangeError, Changed, End, Ending, Found, NotReady, Store, Story, TimerId, WantedEnds,
+};
 
 /// Clients wait for 3 s.
 const WITHIN: Duration = Duration::from_millis(2_500);
@@ -30,29 +33,26 @@ const TRIES_MS: u64 = 120_000;
 const COPIES: usize = 10_000;
 
 impl Requests {
-    /// The answer to a recall by its handle.
-    pub(super) async fn recall(&self, request: &Command) -> Command {
-        let handle = std::str::from_utf8(text(request, "recallHandle"));
-        let Some(handle) = handle.ok().and_then(RecallHandle::decode) else {
-            let why = "recallHandle: no handle of a delayed message, or a damaged one";
-            return request.reply(ILLEGAL_OPERATION, Some(why));
+    /// Executes a recall or a cancelling send. `None`: it needs no response.
+    pub(crate) async fn cancel(&self, request: &Command, origin: &Origin) -> Option<Command> {
+        let result = match target_of(request) {
+            Ok(named) => self.take_back(&named).await.map(|()| named.key),
+            Err(cause) => Err((ILLEGAL_OPERATION, cause)),
         };
-        let topic = String::from_utf8_lossy(text(request, "topic"));
-        if topic != handle.topic {
-            let why =
-                format!("recallHandle: it is of a message for {:?}, not {topic:?}", handle.topic);
-            return request.reply(ILLEGAL_OPERATION, Some(&why));
+        let send = is_send(request).then(|| Pending::of(request, origin.host, origin.port));
+        match (result, send) {
+            // Clients expect a message id, although nothing is stored.
+            (Ok(_), Some(send)) => send.answer(Ok(TimerId(0))),
+            (Ok(key), None) => Some(reply(request, SUCCESS, &[("msgId", &key)])),
+            (Err((code, cause)), Some(send)) => send.refused(code, &cause),
+            (Err((code, cause)), None) => Some(request.reply(code, Some(&cause))),
         }
-        let named = Named {
-            topic: handle.topic,
-            key: handle.unique_key.clone(),
-            due_ms: Some(handle.due_ms),
-            broker: Some(handle.broker),
-        };
-        match self.take_back(&named).await {
-            Ok(()) => reply(request, SUCCESS, &[("msgId", &handle.unique_key)]),
-            Err((code, why)) => request.reply(code, Some(&why)),
-        }
+    }
+
+    /// Whether this proxy has a message with the key that a recall or a cancelling send names.
+    pub(crate) async fn holds_target(&self, request: &Command) -> Result<bool, NotReady> {
+        let Ok(Named { topic, key, .. }) = target_of(request) else { return Ok(false) };
+        Ok(!self.parts.store.find_key(Some(topic.as_bytes()), key.as_bytes(), 1).await?.is_empty())
     }
 
     /// Takes back what [`names_others`] says, whichever proxy holds it.
@@ -219,6 +219,30 @@ pub(crate) struct Named {
     /// The one that they are for, where a handle says it; a handle is right in every word.
     #[serde(default)]
     broker: Option<String>,
+}
+
+/// The messages that a recall or a cancelling send names.
+fn target_of(request: &Command) -> Result<Named, String> {
+    if let Some(named) = names_others(request) {
+        return Ok(named);
+    }
+    let handle =
+        std::str::from_utf8(text(request, "recallHandle")).ok().and_then(RecallHandle::decode);
+    let handle = handle.ok_or("recallHandle: no handle of a delayed message, or a damaged one")?;
+    // Authorization has checked the request's topic, not the handle's.
+    let topic = String::from_utf8_lossy(text(request, "topic"));
+    if topic != handle.topic {
+        return Err(format!(
+            "recallHandle: it is of a message for {:?}, not {topic:?}",
+            handle.topic
+        ));
+    }
+    Ok(Named {
+        topic: handle.topic,
+        key: handle.unique_key,
+        due_ms: Some(handle.due_ms),
+        broker: Some(handle.broker),
+    })
 }
 
 /// The messages that a send wants taken back: it is none to deliver.

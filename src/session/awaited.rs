@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::remoting::code::request;
 use crate::remoting::numbers::Numbers;
+use crate::requests::plain_halves::KeyHash;
 
 /// After this a client has given up on an answer: Java and Go after 3 s, the ONS SDK after 5 s.
 const PATIENCE_MS: u64 = 5_000;
@@ -25,12 +26,12 @@ pub(super) struct Awaited(Mutex<VecDeque<Request>>);
 struct Request {
     opaque: i32,
     relayed_ms: u64,
-    is_half: bool,
+    plain_half: Option<KeyHash>,
 }
 
 impl Awaited {
-    /// A frame of the client is relayed; `is_half`: a transactional message, to be committed as it is.
-    pub(super) fn asked(&self, numbers: Numbers, now_ms: u64, is_half: bool) {
+    /// A frame of the client is relayed; `plain_half` is its key if it is a half message.
+    pub(super) fn asked(&self, numbers: Numbers, now_ms: u64, plain_half: Option<KeyHash>) {
         if !numbers.wants_answer() || request::LONG_POLLS.contains(&numbers.code) {
             return;
         }
@@ -39,13 +40,13 @@ impl Awaited {
         if requests.len() == MOST {
             requests.pop_front();
         }
-        requests.push_back(Request { opaque: numbers.opaque, relayed_ms: now_ms, is_half });
+        requests.push_back(Request { opaque: numbers.opaque, relayed_ms: now_ms, plain_half });
     }
 
-    /// A frame of the broker is relayed. Whether it is the answer to a half.
-    pub(super) fn answered(&self, numbers: Numbers) -> bool {
+    /// A frame of the broker is relayed. Returns the key if it responds to a relayed half message.
+    pub(super) fn answered(&self, numbers: Numbers) -> Option<KeyHash> {
         if !numbers.is_answer() {
-            return false;
+            return None;
         }
         let mut requests = self.lock();
         // Mostly the first: brokers answer sends in their order.
@@ -54,7 +55,7 @@ impl Awaited {
         if requests.is_empty() {
             requests.shrink_to(KEPT);
         }
-        answered.is_some_and(|request| request.is_half)
+        answered?.plain_half
     }
 
     /// When the last answer that is still to come is given up; `None` if there is none.

@@ -13,15 +13,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::awaited::Awaited;
-use super::outbox::{Outbox, Permit};
+use super::context::RequestContext;
+use super::frames::Head;
+use super::outbox::Outbox;
 use super::port::Port;
-use crate::budget::Spent;
+use crate::admission::Admission;
 use crate::clock::EpochMs;
-use crate::remoting::code::request;
+use crate::remoting::code::{request, response};
+use crate::remoting::header::Header;
 use crate::remoting::numbers::Numbers;
-use crate::remoting::scan;
+use crate::remoting::{message_id, scan};
+use crate::requests::plain_halves::{ConnectionToken, KeyHash};
 use crate::shutdown::Stage;
-use crate::upstream::topics::TopicsOf;
 
 /// Both sides silent for this long: nobody is there any more. A broker closes after 120 s itself.
 const SILENCE: Duration = Duration::from_secs(150);
@@ -34,11 +37,9 @@ pub(super) struct Session {
     pub(super) door: Arc<Port>,
     /// Address of the client, as text.
     pub(super) client: String,
-    /// IP put into the ids of held messages.
-    pub(super) host: IpAddr,
     pub(super) outbox: Arc<Outbox>,
-    /// What is known of the broker's topics.
-    pub(super) topics: Option<Arc<TopicsOf>>,
+    pub(super) context: Arc<RequestContext>,
+    token: ConnectionToken,
     pub(super) awaited: Awaited,
     halt: CancellationToken,
     opened: Instant,
@@ -57,7 +58,7 @@ pub(super) enum Ended {
     /// There is no broker, or it cannot be reached.
     Down,
     /// The client sent what cannot be relayed.
-    Rejected(Rejection),
+    Rejected(ProtocolError),
     /// A frame that took part of the byte budget did not go on.
     Stalled,
     /// Stopping, and everything accepted is answered.
@@ -77,13 +78,29 @@ impl Session {
         peer: SocketAddr,
         local: IpAddr,
     ) -> Self {
-        Self {
+        let (client, outbox) = (peer.to_string(), Outbox::new());
+        let admission = Arc::new(Admission {
+            acl: shared.acl.clone(),
+            adoption: Arc::clone(&shared.adoption),
+            broker: door.broker.clone(),
+            state: shared.brokers.as_ref().map(|brokers| brokers.get(&door.broker)),
+            client: client.clone(),
+        });
+        let context = Arc::new(RequestContext {
+            shared: Arc::clone(&shared),
+            door: Arc::clone(&door),
             host: door.host.unwrap_or(local),
-            topics: shared.topics.as_ref().map(|topics| topics.of(&door.broker.name)),
+            outbox: Arc::clone(&outbox),
+            admission,
+            sequencer: Default::default(),
+        });
+        Self {
             shared,
             door,
-            client: peer.to_string(),
-            outbox: Outbox::new(),
+            client,
+            outbox,
+            context,
+            token: ConnectionToken::default(),
             awaited: Awaited::default(),
             halt: CancellationToken::new(),
             opened: Instant::now(),
@@ -100,13 +117,27 @@ impl Session {
     pub(super) fn relays(&self, numbers: Option<Numbers>, header: &[u8]) {
         if let Some(numbers) = numbers {
             let is_half = request::SENDS.contains(&numbers.code) && scan::may_be_half(header);
-            self.awaits(numbers, is_half);
+            let requests = self.shared.requests.as_ref().filter(|_| is_half);
+            let key = requests.and_then(|it| Some(it.plain_halves.hash(scan::unique_key(header)?)));
+            self.awaits(numbers, key);
+        }
+    }
+
+    /// The broker has responded to a relayed half message, whose commit can be relayed too.
+    pub(super) fn note_plain_half(&self, key: KeyHash, head: Head<'_>) {
+        let Some(requests) = &self.shared.requests else { return };
+        let Ok(header) = Header::decode(head.serialize, head.bytes) else { return };
+        let id = header.ext.get("msgId").and_then(|id| std::str::from_utf8(id).ok());
+        if header.code == response::SUCCESS
+            && let Some(offset) = id.and_then(message_id::offset)
+        {
+            requests.plain_halves.insert(&self.door.broker.name, offset, key, &self.token);
         }
     }
 
     /// The broker owes the client an answer.
-    pub(super) fn awaits(&self, numbers: Numbers, is_half: bool) {
-        self.awaited.asked(numbers, self.last_read_ms.load(Ordering::Relaxed), is_half);
+    pub(super) fn awaits(&self, numbers: Numbers, plain_half: Option<KeyHash>) {
+        self.awaited.asked(numbers, self.last_read_ms.load(Ordering::Relaxed), plain_half);
     }
 
     /// For how long an answer of the broker is worth waiting for, if one is to come.
@@ -175,17 +206,11 @@ impl Session {
 
 /// Why a client's bytes cannot be relayed.
 #[derive(Debug)]
-pub(super) struct Rejection {
+pub(super) struct ProtocolError {
     /// What it looks like; a metric label.
     pub(super) guess: &'static str,
     /// What is wrong, for the log.
     pub(super) detail: String,
-}
-
-/// The right to look into a frame: bytes of the budget, and an answer.
-pub(super) struct Admission {
-    pub(super) spent: Spent,
-    pub(super) permit: Permit,
 }
 
 /// Returns when the address is no longer `address`. A table that is gone changes nothing any more.

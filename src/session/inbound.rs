@@ -16,11 +16,12 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
 
 use super::chunk::{CHUNK, Chunk, read_now};
-use super::connection::{Admission, Ended, Rejection, Session};
-use super::refusal::Refusal;
+use super::connection::{Ended, ProtocolError, Session};
+use super::handler::Forward;
+use super::outbox::Reservation;
+use crate::admission::Rejection;
 use crate::clock::EpochMs;
-use crate::intercept::decide::{Decision, decide, is_half};
-use crate::metrics::{Why, why};
+use crate::metrics::why;
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::frame::{
@@ -179,9 +180,9 @@ impl<'a> Inbound<'a> {
                 Step::Judge(prefix) => {
                     let len = prefix.frame_len();
                     let arrival = *arrival.get_or_insert_with(|| self.session.wall_ms());
-                    let admission = self.admitted(len, chunk, &mut relayed).await?;
+                    let reservation = self.reserved(len, chunk, &mut relayed).await?;
                     let whole = BytesMut::from(chunk.get(at..at + len).unwrap_or_default());
-                    match self.judge(whole, arrival, admission) {
+                    match self.judge(whole, arrival, reservation) {
                         Ok(Fate::Relay(_)) => len,
                         Ok(Fate::Taken) => {
                             at += len;
@@ -200,8 +201,8 @@ impl<'a> Inbound<'a> {
                     }
                 }
                 Step::Refuse(prefix, numbers) => {
-                    let admission = self.admitted(0, chunk, &mut relayed).await?;
-                    self.refuse_too_long(prefix, numbers, admission);
+                    let reservation = self.reserved(0, chunk, &mut relayed).await?;
+                    self.refuse_too_long(prefix, numbers, reservation);
                     continue;
                 }
                 Step::Drop(len) => {
@@ -265,25 +266,25 @@ impl<'a> Inbound<'a> {
     }
 
     /// Waits until a frame may be looked into; what is relayed does not wait with it.
-    async fn admitted(
+    async fn reserved(
         &mut self,
         len: usize,
         chunk: &Chunk,
         relayed: &mut usize,
-    ) -> Result<Admission, Ended> {
-        let mut admission = pin!(admit(self.session, len));
-        if let Some(at_once) = poll_once(admission.as_mut()).await {
+    ) -> Result<Reservation, Ended> {
+        let mut reservation = pin!(reserve(self.session, len));
+        if let Some(at_once) = poll_once(reservation.as_mut()).await {
             return Ok(at_once);
         }
         self.flush(chunk, relayed).await?;
-        Ok(admission.await)
+        Ok(reservation.await)
     }
 
     /// Reads a frame beyond a chunk: its header, and its body only if the header leaves a doubt.
     /// The whole of it is paid for at once, since two that each wait for the other's second half
     /// would wait for ever.
     async fn collect(&mut self, prefix: Prefix, begun: &[u8]) -> Result<(), Ended> {
-        let admission = admit(self.session, prefix.frame_len()).await;
+        let reservation = reserve(self.session, prefix.frame_len()).await;
         let whole_by = Instant::now() + STALLED;
         let head = PREFIX_LEN + prefix.header_len;
         let len = prefix.frame_len();
@@ -304,7 +305,7 @@ impl<'a> Inbound<'a> {
             self.session.relays(numbers, header);
             return self.write(&bytes).await;
         }
-        match self.judge(bytes, arrival, admission)? {
+        match self.judge(bytes, arrival, reservation)? {
             Fate::Relay(frame) => self.write(frame.bytes()).await,
             Fate::Replaced(frame) => self.write(&frame).await,
             Fate::Taken => Ok(()),
@@ -332,7 +333,7 @@ impl<'a> Inbound<'a> {
         &mut self,
         mut bytes: BytesMut,
         arrival: EpochMs,
-        admission: Admission,
+        reservation: Reservation,
     ) -> Result<Fate, Ended> {
         let frame = match Frame::take(&mut bytes) {
             Ok(Some(frame)) => frame,
@@ -347,46 +348,35 @@ impl<'a> Inbound<'a> {
                 self.session.relays(numbers, frame.header());
                 return Ok(Fate::Relay(frame));
             }
-            Err(_) if self.session.only_observes() => {
+            Err(_) if self.session.context.admission.only_observes() => {
                 self.session.relays(numbers, frame.header());
                 return Ok(Fate::Relay(frame));
             }
-            Err(err) => return self.unread(&frame, &err, admission).map(|()| Fate::Taken),
+            Err(err) => return self.unread(&frame, &err, reservation).map(|()| Fate::Taken),
         };
-        let admission = match self.session.see_to(&command, admission) {
-            Ok(()) => return Ok(Fate::Taken),
-            Err(admission) => admission,
-        };
-        let shared = &self.session.shared;
-        let master = self.session.door.broker.id == 0;
-        let decision = decide(&command, arrival, master, &shared.policy);
-        let decision = self.session.in_its_turn(decision, &command, arrival);
-        match self.session.as_far_as_wanted(decision, &command, arrival) {
-            Decision::Relay { why } => {
-                if let Some(why) = why {
-                    let relayed = &shared.metrics.intercept_relayed;
-                    relayed.get_or_create(&Why { why }).inc();
+        Ok(match self.session.context.handle(command, arrival, reservation) {
+            None => Fate::Taken,
+            Some(Forward::Unchanged) => {
+                self.session.relays(numbers, frame.header());
+                Fate::Relay(frame)
+            }
+            Some(Forward::DelayedHalf(changed)) => {
+                if let Some(numbers) = numbers {
+                    self.session.awaits(numbers, None);
                 }
-                self.session.relays(numbers, frame.header());
-                return Ok(Fate::Relay(frame));
+                changed.map_or(Fate::Relay(frame), |half| Fate::Replaced(half.encode()))
             }
-            Decision::Hold { due_ms, kind } if is_half(&command) => {
-                let half = self.session.half(&frame, &command, (due_ms, kind), admission);
-                return Ok(half.map_or(Fate::Taken, Fate::Replaced));
-            }
-            Decision::Hold { due_ms, kind } => {
-                self.session.take(&command, arrival, (due_ms, kind), admission);
-            }
-            Decision::Refuse { code, remark, why } => {
-                self.session.refuse(&command, &Refusal { code, remark: &remark, why }, admission);
-            }
-        }
-        Ok(Fate::Taken)
+        })
     }
 
     /// A frame that names a delay, with a header that its broker may read in another way: relayed it might
     /// come early. It is refused if it says whom to answer.
-    fn unread(&self, frame: &Frame, err: &HeaderError, admission: Admission) -> Result<(), Ended> {
+    fn unread(
+        &self,
+        frame: &Frame,
+        err: &HeaderError,
+        reservation: Reservation,
+    ) -> Result<(), Ended> {
         let (serialize, header) = (frame.serialize(), frame.header());
         let numbers = Numbers::of(serialize, header).or_else(|| {
             // Brokers take `CODE`, too.
@@ -399,21 +389,21 @@ impl<'a> Inbound<'a> {
         let request = bare(numbers, serialize);
         let remark =
             format!("{err}: it cannot be told what delay is asked for; nothing was stored");
-        let refusal = Refusal { code: MESSAGE_ILLEGAL, remark: &remark, why: why::UNREADABLE };
-        self.session.refuse(&request, &refusal, admission);
+        let rejection = Rejection { code: MESSAGE_ILLEGAL, remark, why: why::UNREADABLE };
+        self.session.context.reject(&request, &rejection, reservation);
         Ok(())
     }
 
     /// Tells its sender, who would send it again if the connection were closed.
-    fn refuse_too_long(&mut self, prefix: Prefix, numbers: Numbers, admission: Admission) {
+    fn refuse_too_long(&mut self, prefix: Prefix, numbers: Numbers, reservation: Reservation) {
         self.dropped_left = prefix.frame_len();
         let remark = format!(
             "a request of {} bytes: at most {} pass here (--max-frame); nothing of it was stored",
             prefix.frame_len(),
             frame::largest(),
         );
-        let refusal = Refusal { code: MESSAGE_ILLEGAL, remark: &remark, why: why::ILLEGAL };
-        self.session.refuse(&bare(numbers, prefix.serialize), &refusal, admission);
+        let rejection = Rejection { code: MESSAGE_ILLEGAL, remark, why: why::ILLEGAL };
+        self.session.context.reject(&bare(numbers, prefix.serialize), &rejection, reservation);
     }
 
     fn reject(&self, err: FrameError, bytes: &[u8]) -> Ended {
@@ -424,7 +414,7 @@ impl<'a> Inbound<'a> {
             FrameError::HeaderTooLong { .. } => "header longer than its frame",
             FrameError::SerializeType(_) => "unknown serialize type",
         });
-        Ended::Rejected(Rejection { guess, detail: err.to_string() })
+        Ended::Rejected(ProtocolError { guess, detail: err.to_string() })
     }
 }
 
@@ -450,10 +440,10 @@ fn bare(numbers: Numbers, serialize: SerializeType) -> Command {
 }
 
 /// The permit first: a client that does not read its answers must not keep budget meanwhile.
-async fn admit(session: &Session, len: usize) -> Admission {
+async fn reserve(session: &Session, len: usize) -> Reservation {
     let permit = session.outbox.permit().await;
     let spent = session.shared.budget.take(len).await;
-    Admission { spent, permit }
+    Reservation { spent, permit }
 }
 
 /// One look at whether a future is ready.
@@ -484,7 +474,7 @@ fn body_names_a_delay(frame: &[u8], head: usize, len: usize) -> bool {
 
 /// A frame that names a delay and cannot be read, nor answered.
 fn unreadable(why: impl ToString) -> Ended {
-    Ended::Rejected(Rejection { guess: "unreadable delayed send", detail: why.to_string() })
+    Ended::Rejected(ProtocolError { guess: "unreadable delayed send", detail: why.to_string() })
 }
 
 fn received(read: io::Result<usize>) -> Result<usize, Ended> {

@@ -12,20 +12,21 @@
 //! each frame of the client, the length word of each frame of the broker, and whole frames only
 //! where a delay may be asked for. Started by [`listener`]; nothing else opens sessions.
 
-mod adoption;
 mod awaited;
 mod chunk;
+mod classify;
 mod connection;
-mod desk;
+mod context;
 mod frames;
+mod handler;
 mod hold;
 mod inbound;
 pub mod listener;
+mod mixed_batch;
 mod outbound;
 mod outbox;
 mod port;
-mod refusal;
-mod stranger;
+mod sequencer;
 mod twin;
 
 use std::collections::BTreeSet;
@@ -50,8 +51,8 @@ use crate::shutdown::Stopping;
 use crate::store::{Hold, HoldError, LaneKey, Outcome, Receipt, Store, Tell};
 use crate::tls::Tls;
 use crate::upstream::bound::Bound;
+use crate::upstream::brokers::Brokers;
 use crate::upstream::order::OrderTopics;
-use crate::upstream::topics::Topics;
 
 /// Takes messages to hold. The store does; tests put other things in its place.
 pub trait Holder: Send + Sync {
@@ -111,8 +112,8 @@ pub struct Shared {
     budget: Budget,
     metrics: Metrics,
     stopping: Stopping,
-    /// `None`: messages are held without a look at their topics.
-    topics: Option<Topics>,
+    /// `None`: messages are held without any check against their brokers.
+    brokers: Option<Arc<Brokers>>,
     /// `None`: requests about held messages are the broker's, too.
     requests: Option<Arc<Requests>>,
     connections: Arc<Semaphore>,
@@ -124,7 +125,7 @@ pub struct Shared {
     closed: watch::Sender<BTreeSet<String>>,
     tls: Tls,
     acl: Acl,
-    adoption: Adoption,
+    adoption: Arc<Adoption>,
     observed: Observed,
 }
 
@@ -169,12 +170,12 @@ impl Shared {
     /// about held messages answered.
     pub(crate) fn with(
         parts: Parts,
-        topics: Option<Topics>,
+        brokers: Option<Arc<Brokers>>,
         requests: Option<Requests>,
         More { tls, acl, adoption, observed }: More,
     ) -> Arc<Self> {
         Arc::new(Self {
-            topics,
+            brokers,
             requests: requests.map(Arc::new),
             clock: parts.clock,
             policy: parts.policy,
@@ -191,16 +192,9 @@ impl Shared {
             closed: watch::Sender::default(),
             tls,
             acl,
-            adoption,
+            adoption: Arc::new(adoption),
             observed,
         })
-    }
-
-    /// Finds out what is wrong with brokers before a message is held for them.
-    pub(crate) async fn look_at_brokers(&self) {
-        if let Some(topics) = &self.topics {
-            topics.look().await;
-        }
     }
 
     /// Names of the brokers that refuse connections: producers can send nothing to them.
@@ -236,6 +230,7 @@ impl Shared {
             Some(why) => holds
                 .into_iter()
                 .for_each(|(_, tell)| tell(Outcome::Refused(HoldError::OtherCluster(why.clone())))),
+            None if holds.is_empty() => {}
             None => self.holder.submit_all(holds),
         }
     }

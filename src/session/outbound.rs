@@ -86,8 +86,8 @@ impl<'a> Outbound<'a> {
         let bytes = chunk.get(..n).unwrap_or_default();
         let session = self.session;
         let last_end = self.frames.pass(bytes, |numbers, head| {
-            if session.awaited.answered(numbers) {
-                session.has_half(head);
+            if let Some(key) = session.awaited.answered(numbers) {
+                session.note_plain_half(key, head);
             }
         });
         match last_end {
@@ -120,7 +120,7 @@ impl<'a> Outbound<'a> {
 
     fn encode(&self, owed: &Owed, frames: &mut Vec<u8>) {
         let (pending, outcomes) = match &owed.answer {
-            Answer::Frame(frame) | Answer::Large { frame, .. } => {
+            Answer::Frame { frame, .. } => {
                 return frames.extend_from_slice(frame);
             }
             Answer::Held { pending, outcome } => (pending, std::slice::from_ref(outcome)),

@@ -40,16 +40,20 @@ pub(super) enum Answer {
     Held { pending: Pending, outcome: Outcome },
     /// What became of holds that came together.
     AllHeld { pending: Pending, outcomes: Vec<Outcome> },
-    /// A complete frame.
-    Frame(Bytes),
-    /// One of any size, of which there are few at a time.
-    Large { frame: Bytes, _turn: Option<OwnedSemaphorePermit> },
+    /// A complete frame. The permit limits how many large lookup results are in memory.
+    Frame { frame: Bytes, _lookup: Option<OwnedSemaphorePermit> },
 }
 
 /// The right to owe the client one more answer.
 #[derive(Debug)]
 pub(super) struct Permit {
     _permit: Option<OwnedSemaphorePermit>,
+}
+
+/// What decoding a frame reserves: its bytes in the memory budget, and room for its response.
+pub(super) struct Reservation {
+    pub(super) spent: Spent,
+    pub(super) permit: Permit,
 }
 
 impl Outbox {

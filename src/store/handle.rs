@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{oneshot, watch};
 
+use super::completions::{Completion, Completions};
 use super::counts::Counts;
 use super::error::{HoldError, OpenError, ReadError};
 use super::find::FindAllError;
@@ -20,7 +21,7 @@ use super::log::record;
 use super::mail::to_far::Inbox;
 use super::mail::to_wheel::Timer;
 use super::mail::to_writer::CommitQueue;
-use super::message::{Due, Held, Hold, LaneId, LaneKey, Pending, Place, Receipt, TimerId};
+use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId};
 use super::near::lanes::Lanes;
 use super::near::order_gate::Notice;
 use super::outcome::{self, Outcome, Tell};
@@ -59,6 +60,7 @@ pub(super) struct Inner {
     pub(super) largest_record: u64,
     pub(super) space: Arc<Space>,
     pub(super) ended: watch::Receiver<bool>,
+    pub(super) completions: Arc<Completions>,
 }
 
 impl Drop for Inner {
@@ -233,6 +235,24 @@ impl Store {
     /// The broker has it: a COMPLETE record goes out within 5 ms. Once per message.
     pub fn complete(&self, due: Due) {
         self.shared.queue.complete(due);
+        self.shared.completions.finish(due.lsn);
+    }
+
+    /// Returns a function that subscribes to the delivery of a new message. Call it from the
+    /// message's [`Tell`], which runs before the message can be delivered.
+    pub(crate) fn delivery_subscriber(&self) -> impl FnOnce(TimerId) -> Completion + use<> {
+        let completions = Arc::clone(&self.shared.completions);
+        move |id| completions.subscribe(Lsn(id.0))
+    }
+
+    /// Whether recovery is complete and no message is pending.
+    pub(crate) fn is_known_empty(&self) -> bool {
+        self.shared.finder.keys.latest().is_ok() && self.pending() == 0
+    }
+
+    /// Whether lookups by key fail until the index is rebuilt.
+    pub(crate) fn key_index_failed(&self) -> bool {
+        self.shared.finder.keys.has_failed()
     }
 
     /// Remembers that a message was delivered, which nobody but [`Store::ended`] needs.

@@ -12,6 +12,7 @@
 
 mod change;
 mod check;
+mod completions;
 mod counts;
 mod damage;
 mod error;
@@ -37,6 +38,7 @@ mod writer;
 
 pub use self::change::{ChangeError, Changed};
 pub use self::check::inspect::{Damaged, Depth, SegmentReport, SlotReport, Survey, survey};
+pub(crate) use self::completions::Completion;
 pub use self::error::{HoldError, OpenError, ReadError};
 pub(crate) use self::find::FindAllError;
 pub use self::find::Found;

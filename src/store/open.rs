@@ -119,6 +119,7 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
             largest_record: format.largest_record(),
             space: Arc::new(Space::of(&options, disk.clone(), metrics)),
             ended: ended_receiver,
+            completions: Arc::default(),
         };
         let engine = Engine {
             far,

@@ -1,5 +1,5 @@
 //! Questions to a broker that messages wait for: the first ones for a short while, and none while the answer is fresh.
-//! Called by [`super::topics`] and [`super::senders`].
+//! Called by [`super::topics`].
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,38 +1,25 @@
 //! How a broker is configured, as far as its clients notice: what it puts into its answers to sends, and
 //! the largest message that it takes.
 //!
-//! Asked for (code 26) by [`super::topics`], before the first message for a topic is held. A broker that
-//! does not tell, since it wants a signature for instance, counts as one with the stock configuration
-//! and without a limit.
+//! Read with code 26 by [`super::config_poller`].
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
 
-use super::client::{Request, Silence};
-use super::pool::Pool;
-use crate::acl::signature;
+use crate::acl;
 use crate::config::parse_delay_levels;
 use crate::config::units::Millis;
-use crate::remoting::code::request::GET_BROKER_CONFIG;
-use crate::remoting::code::response::SUCCESS;
+use crate::metrics::Metrics;
+use crate::remoting::code::response::{REQUEST_CODE_NOT_SUPPORTED, SUCCESS};
 use crate::remoting::command::Command;
 use crate::remoting::header::LAST_4;
 use crate::remoting::send::Stamp;
 
-/// For the answer, while messages wait for it.
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
-/// How long an answer is good for, and the want of one.
-const FRESH: Duration = Duration::from_secs(30);
 /// What that means, and the remedy.
 pub(crate) const WHITE_LISTED: &str = "the broker checks signatures, but none from the address of this proxy, which is on a white list: whoever \
     reaches the proxy passes without. Take the address off globalWhiteRemoteAddresses, and off the whiteRemoteAddress of accounts, and restart the broker";
 pub(crate) const ACCOUNT_REFUSED: &str = "the broker does not know the proxy's --access-key, or its secret is another: nothing is held that the proxy would have to sign";
-/// What the remark begins with where a request is refused for its signature.
-pub(super) const REFUSED: &str = "org.apache.rocketmq.acl.";
 /// 4.9.4, the first release whose limit is for the body alone.
 const LIMITS_BODIES: i32 = 401;
 
@@ -42,15 +29,14 @@ pub(crate) struct BrokerConfig {
     /// What it puts into its answers.
     pub(crate) stamp: Arc<Stamp>,
     /// `maxMessageSize`.
-    largest: Option<usize>,
+    pub(crate) largest: Option<usize>,
     /// Whether that is for the message as it is stored, and not for its body.
-    as_stored: bool,
+    pub(crate) as_stored: bool,
     /// `messageDelayLevel`.
-    levels: Option<Vec<i64>>,
+    pub(crate) levels: Option<Vec<i64>>,
     /// Whether it wants requests to be signed.
     pub(crate) signatures: Signatures,
-    /// It does not take what the proxy signs.
-    pub(crate) refuses_us: bool,
+    pub(crate) account: AccountStatus,
     /// As in the headers of its answers; 0 before the first.
     pub(crate) release: i32,
 }
@@ -58,7 +44,7 @@ pub(crate) struct BrokerConfig {
 /// What a broker does about the signatures of requests (`aclEnable`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) enum Signatures {
-    /// It does not look at them, or has not said.
+    /// ACL is disabled.
     #[default]
     Unchecked,
     /// It refuses requests without one, in these words.
@@ -67,14 +53,15 @@ pub(crate) enum Signatures {
     WhiteListed,
 }
 
-/// The last answer, and whether it is time for another one.
-#[derive(Debug)]
-pub(crate) struct Configured {
-    last: Mutex<(Arc<BrokerConfig>, Option<Instant>)>,
-    /// Who has it asks; the others wait for the same answer.
-    turn: Semaphore,
-    /// What levels mean here; nothing where they are left to the broker.
-    levels: Arc<[i64]>,
+/// Whether a broker accepts the proxy's account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum AccountStatus {
+    /// The proxy has no account, or the broker demands no signature.
+    #[default]
+    NotNeeded,
+    Unknown,
+    Accepted,
+    Rejected,
 }
 
 // === impl BrokerConfig ===
@@ -82,13 +69,15 @@ pub(crate) struct Configured {
 impl BrokerConfig {
     /// From its answer to a question that was not signed; `None`: that says nothing.
     pub(crate) fn of(answer: &Command) -> Option<Self> {
-        if answer.header.code == SUCCESS {
-            return Some(Self::read(&answer.body, answer.header.version));
+        let (remark, release) = (answer.remark(), answer.header.version);
+        match answer.header.code {
+            // A stock broker supports the request, so one that does not has no stock ACL.
+            SUCCESS | REQUEST_CODE_NOT_SUPPORTED => Some(Self::read(&answer.body, release)),
+            code if acl::is_denial(code, &remark) => {
+                Some(Self { signatures: Signatures::Checked(remark), release, ..Self::default() })
+            }
+            _ => None,
         }
-        let remark = String::from_utf8_lossy(answer.header.remark.as_deref()?);
-        let signatures = Signatures::Checked(remark.clone().into_owned());
-        let release = answer.header.version;
-        remark.starts_with(REFUSED).then(|| Self { signatures, release, ..Self::default() })
     }
 
     /// From the text of an answer, lines of `name=value`, and the release of the broker.
@@ -115,7 +104,7 @@ impl BrokerConfig {
             levels: value("messageDelayLevel")
                 .and_then(|levels| parse_delay_levels(std::str::from_utf8(levels).ok()?).ok()),
             signatures: if is_checked { Signatures::WhiteListed } else { Signatures::Unchecked },
-            refuses_us: false,
+            account: AccountStatus::NotNeeded,
             release,
         }
     }
@@ -130,80 +119,34 @@ impl BrokerConfig {
         let size = if self.as_stored { body.saturating_add(around) } else { body };
         self.largest.filter(|largest| size > *largest)
     }
-}
 
-// === impl Configured ===
-
-impl Configured {
-    /// Of a broker whose levels should be these; none where levels are left to it.
-    pub(crate) fn new(levels: Arc<[i64]>) -> Self {
-        Self { last: Mutex::default(), turn: Semaphore::new(1), levels }
-    }
-
-    fn compare(&self, theirs: Option<&[i64]>, address: &str) {
-        if let Some((its, ours)) = difference(theirs, &self.levels) {
+    /// Logs and counts what has changed since `before`. `levels` are the proxy's delay levels.
+    pub(super) fn report_changes(
+        &self,
+        before: &Self,
+        levels: &[i64],
+        broker: &str,
+        metrics: &Metrics,
+    ) {
+        if before.levels != self.levels
+            && let Some((its, ours)) = difference(self.levels.as_deref(), levels)
+        {
             let remedy =
                 "the broker's delay levels differ: set --delay-levels to its messageDelayLevel";
-            tracing::warn!(broker = address, its, ours, "{remedy}");
+            tracing::warn!(broker, its, ours, "{remedy}");
         }
-    }
-
-    /// What was last heard, or the stock configuration.
-    pub(crate) fn config(&self) -> Arc<BrokerConfig> {
-        Arc::clone(&self.last().0)
-    }
-
-    /// Returns when what is known is fresh, or cannot be had soon.
-    pub(crate) async fn refresh(&self, pool: &Pool, address: &str) {
-        // What is not known after this is asked again when it would be old.
-        drop(timeout(ANSWER_WITHIN, self.ask_in_turn(pool, address)).await);
-    }
-
-    async fn ask_in_turn(&self, pool: &Pool, address: &str) {
-        let turn = self.turn.acquire().await;
-        if self.is_fresh() {
-            return;
+        if before.signatures != self.signatures {
+            self.signatures.tell(broker);
         }
-        if let Some(config) = ask(pool, address).await {
-            let config = Arc::new(config);
-            let before = std::mem::replace(&mut self.last().0, Arc::clone(&config));
-            if before.levels != config.levels {
-                self.compare(config.levels.as_deref(), address);
-            }
-            if before.signatures != config.signatures {
-                config.signatures.tell(address);
-                let trusts =
-                    |one: &BrokerConfig| i64::from(one.signatures == Signatures::WhiteListed);
-                let white_listed = &pool.metrics().upstream_white_listed;
-                white_listed.inc_by(trusts(&config) - trusts(&before));
-            }
-            if before.refuses_us != config.refuses_us {
-                let refusing = &pool.metrics().upstream_account_refused;
-                refusing.inc_by(i64::from(config.refuses_us) - i64::from(before.refuses_us));
-                match config.refuses_us {
-                    true => tracing::warn!(broker = address, "{ACCOUNT_REFUSED}"),
-                    false => {
-                        tracing::info!(broker = address, "the broker knows the proxy's account")
-                    }
-                }
-            }
+        let change = |is: fn(&Self) -> bool| i64::from(is(self)) - i64::from(is(before));
+        metrics.upstream_white_listed.inc_by(change(|it| it.signatures == Signatures::WhiteListed));
+        let rejected = change(|it| it.account == AccountStatus::Rejected);
+        metrics.upstream_account_refused.inc_by(rejected);
+        match rejected {
+            1 => tracing::warn!(broker, "{ACCOUNT_REFUSED}"),
+            -1 => tracing::info!(broker, "the broker accepts the proxy's account again"),
+            _ => {}
         }
-        drop(turn);
-    }
-
-    /// Whether there is no need to ask; whoever hears that there is asks.
-    fn is_fresh(&self) -> bool {
-        let now = Instant::now();
-        let asked = &mut self.last().1;
-        let fresh = asked.is_some_and(|asked| now < asked + FRESH);
-        if !fresh {
-            *asked = Some(now);
-        }
-        fresh
-    }
-
-    fn last(&self) -> MutexGuard<'_, (Arc<BrokerConfig>, Option<Instant>)> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -230,34 +173,10 @@ impl Signatures {
     }
 }
 
-/// What a broker says of itself, and whether it says so to anybody.
-async fn ask(pool: &Pool, address: &str) -> Option<BrokerConfig> {
-    let question = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
-    let config = BrokerConfig::of(&put(pool, address, question.clone()).await?)?;
-    if !matches!(config.signatures, Signatures::Checked(_)) || !pool.signs() {
-        return Some(config);
-    }
-    let mut signed = question;
-    signature::take_over(&mut signed.header);
-    // Silence says nothing of the account.
-    let Some(answer) = put(pool, address, signed).await else { return Some(config) };
-    let Some(told) = BrokerConfig::of(&answer).filter(|told| told.largest.is_some()) else {
-        return Some(BrokerConfig { refuses_us: true, ..config });
-    };
-    Some(BrokerConfig { signatures: config.signatures, ..told })
-}
-
-async fn put(pool: &Pool, address: &str, question: Command) -> Option<Command> {
-    let client = pool.client(address).await.ok()?;
-    // Dispatch uses this connection too, and has more patience with a silent broker.
-    let asked =
-        client.start(Request::Command(question), ANSWER_WITHIN, Silence::Allowed).await.ok()?;
-    Some(asked.answer().await.ok()?.into_command())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remoting::code::request::GET_BROKER_CONFIG;
 
     #[test]
     fn its_text_is_read_like_properties() {
@@ -272,7 +191,7 @@ mod tests {
                 as_stored: false,
                 levels: Some(vec![1_000, 300_000]),
                 signatures: Signatures::Unchecked,
-                refuses_us: false,
+                account: AccountStatus::NotNeeded,
                 release: 407,
             }
         );

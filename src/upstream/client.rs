@@ -22,11 +22,11 @@ use self::writer::Outgoing;
 use super::UpstreamError;
 use super::line::Line;
 use super::opaque::readdressed;
-use crate::acl::{Account, signature};
+use crate::acl::{Account, Grant};
 use crate::metrics::Metrics;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
-use crate::remoting::header::Header;
+use crate::remoting::header::{FLAG_ONEWAY, Header};
 use crate::wire::Wire;
 
 /// Frames that wait for the socket. Their bytes are bounded by the callers' own budgets.
@@ -162,6 +162,26 @@ impl Client {
         Ok(in_flight.answer().await?.into_command())
     }
 
+    /// As [`Client::request`], but a timeout leaves the connection open for its other users, and a
+    /// one-way request gets a response too.
+    pub(crate) async fn call(
+        &self,
+        mut request: Command,
+        within: Duration,
+    ) -> Result<Command, UpstreamError> {
+        request.header.flag &= !FLAG_ONEWAY;
+        let in_flight = self.start(Request::Command(request), within, Silence::Allowed).await?;
+        Ok(in_flight.answer().await?.into_command())
+    }
+
+    /// Signs a request with this connection's account, given both an account and a grant.
+    pub(crate) fn signed(&self, mut request: Command, grant: Option<Grant>) -> Command {
+        if let (Some(account), Some(grant)) = (&self.shared.account, grant) {
+            account.sign(&mut request, grant);
+        }
+        request
+    }
+
     /// Hands a request to the writer; requests are written in the order in which this is first
     /// polled. `within` counts from now and includes the wait for room in the queue.
     pub async fn start(
@@ -239,13 +259,7 @@ impl Client {
         }
     }
 
-    fn encoded(&self, mut request: Request, opaque: i32) -> Result<Bytes, UpstreamError> {
-        if let Request::Command(command) = &mut request
-            && signature::take_off(&mut command.header)
-            && let Some(account) = &self.shared.account
-        {
-            account.sign(command);
-        }
+    fn encoded(&self, request: Request, opaque: i32) -> Result<Bytes, UpstreamError> {
         let bytes = request.encode(opaque);
         if bytes.is_empty() {
             let why =

@@ -10,7 +10,7 @@ use crate::tls::Upstream;
 pub(crate) struct Line {
     /// Encrypted, where it says how.
     pub(crate) tls: Option<Arc<Upstream>>,
-    /// Signs what is marked for that.
+    /// Used by [`super::client::Client::signed`].
     pub(crate) account: Option<Arc<Account>>,
 }
 

@@ -4,15 +4,18 @@
 pub(crate) mod asked;
 pub mod bound;
 pub(crate) mod broker_config;
+pub(crate) mod brokers;
 pub mod client;
 pub mod cluster;
+pub(crate) mod config_cache;
+pub(crate) mod config_poller;
 pub(crate) mod line;
 pub mod nameservers;
 pub mod opaque;
 pub mod order;
 pub mod pool;
 mod queues;
-pub(crate) mod senders;
+pub(crate) mod signature_probe;
 pub(crate) mod topics;
 
 use std::time::Duration;

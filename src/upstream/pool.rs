@@ -102,11 +102,6 @@ impl Pool {
         &self.shared.metrics
     }
 
-    /// Whether requests can be signed as the proxy's own.
-    pub(crate) fn signs(&self) -> bool {
-        self.shared.line.account.is_some()
-    }
-
     /// A client for `address`, connecting if there is none. Callers that arrive while a connect is
     /// under way share its outcome.
     pub async fn client(&self, address: &str) -> Result<Client, UpstreamError> {

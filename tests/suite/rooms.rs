@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::tidy::{Source, assert_none, sources};
 
 /// From the ground up; each may import what stands before it.
-const STORE: [&str; 24] = [
+#[rustfmt::skip]
+const STORE: [&str; 25] = [
     "error", "message", "layout", "damage", "thread", "level", "outcome", "tally", "counts", "log",
     "options", "space", "near", "mail", "far", "reader", "find", "writer", "recovery", "check",
-    "handle", "change", "taken", "open",
+    "completions", "handle", "change", "taken", "open",
 ];
 
 /// A path, or a module: its parts.

@@ -1,6 +1,7 @@
 //! The whole proxy in this process: clients on raw frames on one side, scripted name servers and
 //! brokers on the other, the clock in the test's hand.
 
+mod admission;
 mod adoption;
 mod batches;
 mod chained;

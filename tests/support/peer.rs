@@ -308,6 +308,14 @@ impl Drop for ScriptedPeer {
     }
 }
 
+/// A broker that reports its configuration, without ACL, and otherwise follows `script`.
+pub fn without_acl(script: impl Fn(&Seen) -> Act) -> impl Fn(&Seen) -> Act {
+    move |seen| match seen.code() {
+        GET_BROKER_CONFIG => Act::Reply(Reply::code(0)),
+        _ => script(seen),
+    }
+}
+
 /// The script of [`ScriptedPeer::broker`].
 pub fn stores(seen: &Seen) -> Act {
     let queue = ["e", "queueId"].map(|key| seen.ext(key));

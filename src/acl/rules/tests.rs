@@ -157,7 +157,7 @@ fn the_proxys_own_secret_stands_alone_in_its_file() {
         fs::write(file.path(), text).unwrap();
         let own = Own::read("timer-proxy", file.path()).unwrap();
         let mut send = signed("T", "shop-orders", "12345678");
-        own.sign(&mut send);
+        own.sign(&mut send, crate::acl::Grant::for_operator());
         let signature = send.header.ext.get(SIGNATURE).unwrap().clone();
         assert!(Secret::new("a-secret-of-ours").has_signed(&send, &signature));
         assert!(!format!("{own:?}").contains("secret-of"), "{own:?}");

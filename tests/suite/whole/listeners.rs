@@ -111,7 +111,9 @@ async fn a_role_switch_cuts_the_masters_clients_and_no_others() {
         |peer: &ScriptedPeer| -> Vec<_> { peer.requests_of(34).iter().map(body_of).collect() };
     assert_eq!(heard(&old), ["to the old"]);
     assert_eq!(heard(&new), ["to the new"]);
-    assert_eq!((heard(&other), other.log().accepted), (vec!["before".into(), "after".into()], 1));
+    assert_eq!(heard(&other), ["before", "after"]);
+    let heartbeats = other.requests_of(34);
+    assert_eq!(heartbeats[0].connection, heartbeats[1].connection);
     drop(bystander);
     proxy.stop().await;
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::rig::{Proxy, START, TestClock, hold_all, until};
 use crate::support::client::send_v2;
-use crate::support::peer::{Act, ScriptedPeer};
+use crate::support::peer::{Act, ScriptedPeer, without_acl};
 
 pub(super) fn order(number: u32, tag: &str, delay_ms: u32) -> Command {
     let properties = format!(
@@ -120,7 +120,7 @@ async fn another_tag_is_another_message() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_broker_may_have_is_not_promised_to_stay_away() {
-    let broker = ScriptedPeer::start(|_| Act::Never).await;
+    let broker = ScriptedPeer::start(without_acl(|_| Act::Never)).await;
     let clock = TestClock::new();
     let proxy = Proxy::before(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;

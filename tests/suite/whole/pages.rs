@@ -38,19 +38,13 @@ fn to_hold() -> Vec<Command> {
 }
 
 /// Sends that are refused, dropped, relayed by a rule, and plain. Six reach the broker.
-/// A half of a client that signs cannot be delayed.
-fn signed(mut send: Command) -> Command {
-    send.header.ext.set("Signature".into(), "s".into());
-    send
-}
-
 async fn send_others(client: &mut RawClient) {
     for send in [
         delayed("TIMER_DELAY_MS", "soon"),
         delayed("TIMER_DELAY_MS", -5),
         delayed("__STARTDELIVERTIME", START / 1_000 + 60),
         delayed("TIMER_DELAY_SEC", i64::MAX),
-        signed(send_v2("Orders", 0, "TRAN_MSG\u{1}true\u{2}DELAY\u{1}1", "x")),
+        send_v2("Orders", 0, "TRAN_MSG\u{1}true\u{2}TIMER_DEL_UNIQKEY\u{1}A1", "x"),
     ] {
         assert_eq!(client.call(send, 1).await.header.code, 13);
     }
@@ -129,7 +123,7 @@ fn assert_reasons(stats: &Value) {
     );
     let refused = json!({
         "over_max_delay": 1, "unreadable": 2, "seconds": 1, "batch": 0, "half": 1, "topic": 0,
-        "illegal": 0, "signature": 0,
+        "illegal": 0, "signature": 0, "unavailable": 0,
     });
     assert_eq!(stats["refused"], refused);
     let dropped = json!({

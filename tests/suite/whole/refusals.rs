@@ -413,7 +413,7 @@ async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
         (as_batch(&unreadable), "message 2 of the batch"),
         (binary(as_batch(&unreadable)), "message 2 of the batch"),
         (cut(as_batch(&[("", "one"), (&ahead, "two")])), "malformed batch"),
-        (signed(half(&ahead)), "signed transactional message"),
+        (half("TIMER_DEL_UNIQKEY\u{1}A1"), "cannot be used in a transaction"),
     ] {
         let form = send.serialize;
         let answer = scene.assert_fate(send.clone(), Fate::Refused, word).await.unwrap();
@@ -428,6 +428,8 @@ async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
         as_batch(&[("KEYS\u{1}a", "one"), (&past, "two")]),
         as_batch(&[("KEYS\u{1}DELAY", "one"), ("", "DELAY\u{2}")]),
         half(&past),
+        // The broker stores a half message until its commit, and has no ACL.
+        signed(half(&ahead)),
         half("KEYS\u{1}k"),
         binary(send_v2("Orders", 0, &past, "x")),
         binary(send_v2("Orders", 0, "KEYS\u{1}k", "x")),

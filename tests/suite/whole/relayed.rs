@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use super::rig::{Proxy, TestClock, cluster_body};
 use crate::support::bytes;
 use crate::support::client::{RawClient, send_v1, send_v2};
-use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
 
 /// First release whose name server quotes the ids.
 const VERSION_4_9_4: i32 = 401;
@@ -260,11 +260,11 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
         );
         frame_of(0, header.as_bytes(), &vec![b'a'; len])
     };
-    let broker = ScriptedPeer::start(move |seen| {
+    let broker = ScriptedPeer::start(without_acl(move |seen| {
         let opaque = seen.request.header.opaque;
         let len = usize::try_from(opaque).unwrap() * 7_919;
         Act::Raw(answer(opaque, len).into())
-    })
+    }))
     .await;
     let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;

@@ -10,7 +10,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use super::rig::{Proxy, START, TestClock, body_of, hold_all, is_ours, until};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::fault::{Fault, FaultRelay};
-use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
 
 const PULL: i32 = 11;
 
@@ -324,8 +324,8 @@ async fn a_fault_upstream_ends_its_own_connection_and_no_other() {
             }
         }
         drop(clients);
-        let log = broker.until("all twins to end", |log| log.open == 0).await;
-        let twins: HashSet<_> = log.requests.iter().map(|seen| seen.connection).collect();
+        broker.until("only the proxy's own connection to remain", |log| log.open == 1).await;
+        let twins: HashSet<_> = pulls.iter().map(|seen| seen.connection).collect();
         assert_eq!(twins.len(), (round + 1) * CLIENTS, "one twin each");
         until("the sessions to end", || proxy.metrics.session_open.get() == 0).await;
     }
@@ -351,7 +351,7 @@ async fn nobody_home(proxy: &Proxy, line: &FaultRelay) {
 /// What the proxy answers itself and what brokers answer, under one number on many connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equal_numbers_of_several_clients_never_mix() {
-    let broker = ScriptedPeer::start(|_| Act::Never).await;
+    let broker = ScriptedPeer::start(without_acl(|_| Act::Never)).await;
     let clock = TestClock::new();
     let proxy = Proxy::before(&broker.address(), clock.clone()).await;
     let mut clients = Vec::new();

@@ -1,0 +1,66 @@
+//! Carries a [`Signer`] through an export file. Anyone can edit such a file, so a message that the
+//! proxy signs is authenticated with the account's secret.
+//!
+//! The seal is the value of the reserved field, and covers the code, every field name and value with
+//! its length, and the body. Release 89519ed uses a legacy seal, a RocketMQ signature, which covers
+//! only the concatenated values and so does not fix where the topic begins. That seal is still
+//! written for that release, and accepted only on lines that never had the stronger one.
+
+use memchr::memmem;
+use subtle::ConstantTimeEq;
+
+use super::signature::{remove, signed_content};
+use super::signer::{PROXY_FIELD, RESERVED_FIELDS, VERBATIM_FIELD};
+use super::{Account, Grant, Signer};
+use crate::remoting::command::Command;
+use crate::remoting::header::Header;
+use crate::remoting::stored;
+
+const PREFIX: &str = "timerProxySeal2:";
+
+/// Seals a send that was decoded from a record, if the proxy signs it. Returns the legacy seal.
+pub(crate) fn apply(send: &mut Command, account: &Account) -> Option<String> {
+    send.header.ext.get(PROXY_FIELD)?;
+    let seal = compute(send, account);
+    send.header.ext.set(PROXY_FIELD.into(), seal.into());
+    // With the access key in its content, a legacy seal would be a valid signature at a broker.
+    (!contains(send, &account.access_key)).then(|| account.secret.load().signature(send))
+}
+
+/// Removes the reserved fields from an imported send and returns its signer. `None`: it asks for
+/// the proxy's signature without a valid seal.
+pub(crate) fn verify(
+    send: &mut Command,
+    legacy_seal: Option<&str>,
+    account: Option<&Account>,
+) -> Option<Signer> {
+    let is_valid = |seal: &[u8], account: &Account| match contains(send, PREFIX) {
+        true => compute(send, account).as_bytes().ct_eq(seal).into(),
+        false => {
+            legacy_seal.is_some_and(|seal| account.secret.load().has_signed(send, seal.as_bytes()))
+        }
+    };
+    let signer = match send.header.ext.get(PROXY_FIELD) {
+        Some(seal) => account.filter(|own| is_valid(seal, own)).map(|_| Signer::Proxy(Grant(()))),
+        None if send.header.ext.get(VERBATIM_FIELD).is_some() => Some(Signer::SenderVerbatim),
+        None => return Some(Signer::Sender),
+    };
+    remove(&mut send.header, &RESERVED_FIELDS);
+    signer
+}
+
+fn compute(send: &Command, account: &Account) -> String {
+    // An export file holds text, and JSON editors may reorder fields.
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned().into();
+    let fields = send.header.ext.iter().filter(|(name, _)| *name != PROXY_FIELD);
+    let mut fields: Vec<_> = fields.map(|(name, value)| (text(name), text(value))).collect();
+    fields.sort_unstable();
+    let ext = fields.into_iter().collect();
+    let header = Header { code: send.header.code, ext, ..Default::default() };
+    let content = [stored::encode(&header), send.body.clone()].concat();
+    format!("{PREFIX}{}", account.secret.load().derived_mac(PREFIX, &content))
+}
+
+fn contains(send: &Command, text: &str) -> bool {
+    memmem::find(&signed_content(send), text.as_bytes()).is_some()
+}

@@ -1,0 +1,119 @@
+//! Chooses the credentials that a message will be delivered with, or rejects it if the broker would
+//! accept none (policy P19). Pure.
+
+use super::Rejection;
+use crate::acl::{Authorized, By, Signer};
+use crate::intercept::signature_status::SignatureStatus;
+use crate::upstream::broker_config::{
+    ACCOUNT_REFUSED, AccountStatus, BrokerConfig, Signatures, WHITE_LISTED,
+};
+
+const NO_PUB: &str = "the proxy has to sign this message, and its account (--access-key) has no PUB \
+                      permission on the topic: grant it in the broker's ACL file";
+
+/// Everything that the choice depends on.
+pub(super) struct SigningFacts<'a> {
+    pub(super) broker: &'a str,
+    pub(super) config: &'a BrokerConfig,
+    /// The decision of the ACL rules, under `--acl file`.
+    pub(super) rules: Option<Result<Authorized, String>>,
+    pub(super) signature: SignatureStatus,
+    /// The rules deny the proxy's own account PUB on the topic.
+    pub(super) account_lacks_topic: bool,
+    pub(super) probes: bool,
+    pub(super) is_commit: bool,
+}
+
+impl SigningFacts<'_> {
+    pub(super) fn choose(self) -> Result<Signer, Rejection> {
+        let authorized = self.rules.as_ref().and_then(|rules| rules.as_ref().ok().copied());
+        let proxy = authorized.and_then(|it| it.grant).map(Signer::Proxy);
+        let unsupported = |problem: &str| Rejection::acl_setup(self.broker, problem);
+        let unsigned_remark = match (&self.config.signatures, self.rules) {
+            // The account is used anyway, in case ACL is enabled before the due time.
+            (Signatures::Unchecked, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
+            (_, Some(Err(remark))) => return Err(Rejection::denied(remark)),
+            (Signatures::WhiteListed, _) if self.probes => return Err(unsupported(WHITE_LISTED)),
+            (Signatures::WhiteListed, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
+            (Signatures::Checked(remark), _) => remark,
+        };
+        // The signature of a white-listed client is unverified, and the broker sees only the proxy.
+        let is_by_address = authorized.is_some_and(|it| it.by == By::Address);
+        let signature = if is_by_address { SignatureStatus::Missing } else { self.signature };
+        let sender = match signature {
+            SignatureStatus::Valid => Ok(Signer::Sender),
+            _ if signature.is_valid_on_4() && self.config.is_4() => Ok(Signer::SenderVerbatim),
+            SignatureStatus::Missing => Err(None),
+            SignatureStatus::Invalidated(cause) => Err(Some(cause)),
+        };
+        let Some(proxy) = proxy else {
+            return sender.map_err(|cause| match cause {
+                None => Rejection::denied(unsigned_remark.clone()),
+                Some(cause) => unsupported(&format!(
+                    "ACL is enabled, and {cause} changes the message before delivery, which invalidates its \
+                     signature. Send a single message with __STARTDELIVERTIME or TIMER_DELIVER_MS, or let the \
+                     proxy sign it (--acl file, --access-key)"
+                )),
+            });
+        };
+        match self.config.account {
+            // The half message is already acknowledged. Held, it waits for the account to be fixed.
+            _ if self.is_commit => Ok(proxy),
+            _ if self.account_lacks_topic => sender.map_err(|_| unsupported(NO_PUB)),
+            AccountStatus::Accepted => Ok(proxy),
+            // Delivery falls back to the sender's signature.
+            _ if sender.is_ok() => Ok(proxy),
+            AccountStatus::Rejected => Err(unsupported(ACCOUNT_REFUSED)),
+            AccountStatus::Unknown | AccountStatus::NotNeeded => {
+                Err(Rejection::acl_unknown(self.broker))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::Grant;
+
+    #[test]
+    fn a_message_is_accepted_only_if_some_signature_can_deliver_it() {
+        use AccountStatus::{Accepted, Rejected, Unknown};
+        use SignatureStatus::{Invalidated, Missing, Valid};
+        let grant = Grant::for_operator();
+        let allowed = |by| Some(Ok(Authorized { by, grant: Some(grant) }));
+        let (relative, level) = (Invalidated("TIMER_DELAY_MS"), Invalidated("DELAY"));
+        let proxy = Ok(Signer::Proxy(grant));
+        let cases = [
+            (None, Valid, Accepted, false, Ok(Signer::Sender)),
+            (None, relative, Accepted, false, Ok(Signer::SenderVerbatim)),
+            (None, level, Accepted, false, Err(13)),
+            (None, Missing, Accepted, false, Err(1)),
+            (Some(Err(String::new())), Valid, Accepted, false, Err(1)),
+            (allowed(By::Signature), relative, Accepted, false, proxy),
+            (allowed(By::Signature), relative, Accepted, true, Ok(Signer::SenderVerbatim)),
+            (allowed(By::Signature), level, Accepted, true, Err(13)),
+            (allowed(By::Signature), Valid, Rejected, false, proxy),
+            (allowed(By::Signature), level, Rejected, false, Err(13)),
+            (allowed(By::Signature), level, Unknown, false, Err(2)),
+            (allowed(By::Address), Missing, Accepted, false, proxy),
+            (allowed(By::Address), Valid, Rejected, false, Err(13)),
+        ];
+        for (row, (rules, signature, account, account_lacks_topic, expected)) in
+            cases.into_iter().enumerate()
+        {
+            let signatures = Signatures::Checked(String::new());
+            let config = &BrokerConfig { signatures, account, release: 407, ..Default::default() };
+            let facts = SigningFacts {
+                broker: "a",
+                config,
+                rules,
+                signature,
+                account_lacks_topic,
+                probes: false,
+                is_commit: false,
+            };
+            assert_eq!(facts.choose().map_err(|err| err.code), expected, "row {row}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Marks that identify a committed transaction, so that a repeated commit is not held twice. They are
+//! stored as extra words in the record's keys, where the key index and the history find them.
+//!
+//! An offset is no identity: a check-back stores the half message at a new one, and a replaced broker
+//! reuses old ones. The identity is a hash of what a check-back preserves. The offset only separates
+//! two identical half messages born in the same millisecond, if neither commit follows a check-back.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::half::MARK;
+use crate::remoting::broker_message::BrokerMessage;
+use crate::remoting::properties::name;
+
+const IDENTIFYING_PROPERTIES: [&str; 7] = [
+    name::UNIQ_KEY,
+    name::PGROUP,
+    name::REAL_QID,
+    name::KEYS,
+    name::TAGS,
+    name::START_DELIVER_TIME,
+    name::TIMER_DELIVER_MS,
+];
+
+/// The marks for one commit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Marks {
+    /// Stored with the message if this commit holds it.
+    pub(crate) written: Vec<String>,
+    /// If a record has one of these, the transaction has been held before.
+    pub(crate) searched: Vec<String>,
+}
+
+impl Marks {
+    pub(crate) fn of(half: &BrokerMessage, broker: &str, is_check_back: bool) -> Self {
+        let properties =
+            half.properties().find(IDENTIFYING_PROPERTIES).map(Option::unwrap_or_default);
+        let (mut hash, born) = (Xxh3::new(), half.born_ms.to_le_bytes());
+        for part in properties.into_iter().chain([&born, broker.as_bytes(), &half.body]) {
+            hash.update(&(part.len() as u64).to_le_bytes());
+            hash.update(part);
+        }
+        let any = format!("{MARK}t{:x}", hash.digest128());
+        let (checked, at_offset) = (format!("{any}.c"), format!("{any}@{}", half.log_offset));
+        let (written, mut searched) = match is_check_back {
+            true => (vec![any.clone(), checked], vec![any]),
+            false => (vec![any, at_offset.clone()], vec![at_offset, checked]),
+        };
+        // The marks of release 89519ed, except the one that consists of an offset alone.
+        let key = String::from_utf8_lossy(properties[0]);
+        let legacy =
+            |kind| format!("{MARK}{kind}{}@{broker}@{key}", half.born_ms).replace(' ', "_");
+        searched.extend(['a', 'f'].map(legacy));
+        Self { written, searched }
+    }
+
+    /// The producer's keys followed by the marks.
+    pub(crate) fn append_to(&self, keys: &[u8]) -> Bytes {
+        [keys, b" ", self.written.join(" ").as_bytes()].concat().into()
+    }
+}
+
+/// A producer's key as it is indexed: without the byte that starts a mark, so that it cannot pose as
+/// one. The delivered message keeps the original.
+pub(super) fn without_marks(key: &[u8]) -> Bytes {
+    key.iter().map(|&byte| if char::from(byte) == MARK { b'?' } else { byte }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::intercept::half::keys_of_producer;
+    use crate::intercept::hold::record;
+    use crate::remoting::broker_message::tests::sample;
+    use crate::remoting::command::Command;
+
+    fn is_repeat(held: (&BrokerMessage, bool), now: (&BrokerMessage, bool)) -> bool {
+        let keys = Marks::of(held.0, "broker a", held.1).append_to(b"k1 k2");
+        assert_eq!(keys_of_producer(&keys), b"k1 k2");
+        let searched = Marks::of(now.0, "broker a", now.1).searched;
+        keys.split(|byte| *byte == b' ').any(|word| searched.iter().any(|it| it.as_bytes() == word))
+    }
+
+    #[test]
+    fn a_transaction_is_recognized_by_its_content_and_not_by_its_offset() {
+        let first = BrokerMessage { properties: "UNIQ_KEY\u{1}A1".into(), ..sample() };
+        let moved = BrokerMessage { log_offset: 77, ..first.clone() };
+        assert!(is_repeat((&first, false), (&first, false)));
+        assert!(is_repeat((&first, false), (&moved, true)));
+        assert!(is_repeat((&moved, true), (&moved, true)));
+        assert!(is_repeat((&moved, true), (&first, false)), "the first commit arrives last");
+        assert!(!is_repeat((&first, false), (&moved, false)), "one message object sent twice");
+        for other in [
+            BrokerMessage { born_ms: first.born_ms + 1, ..first.clone() },
+            BrokerMessage { properties: "UNIQ_KEY\u{1}A2".into(), ..first.clone() },
+            BrokerMessage { body: "other".into(), ..first.clone() },
+        ] {
+            assert!(!is_repeat((&first, false), (&other, false)), "{other:?}");
+            assert!(!is_repeat((&first, false), (&other, true)), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_producer_cannot_write_a_mark() {
+        let properties = "KEYS\u{1}k \u{1}t1\u{2}UNIQ_KEY\u{1}\u{1}m2";
+        let send = Command::request(310, &[("i", properties)], Bytes::new());
+        let hold = record(&send, "a", 2, 1, String::new(), false);
+        assert_eq!((hold.keys, hold.unique_key), ("k ?t1".into(), "?m2".into()));
+    }
+}

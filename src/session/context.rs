@@ -1,0 +1,92 @@
+//! What handling a request needs to know about its connection, and how it responds.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Shared;
+use super::outbox::{Answer, Outbox, Permit, Reservation};
+use super::port::Port;
+use super::sequencer::Sequencer;
+use crate::admission::{Admission, Rejection};
+use crate::intercept::hold::Pending;
+use crate::metrics::Why;
+use crate::remoting::command::Command;
+use crate::remoting::send::is_send;
+use crate::shutdown::Stage;
+use crate::upstream::config_cache::ConfigState;
+
+/// The part of a session that its requests' tasks share.
+pub(super) struct RequestContext {
+    pub(super) shared: Arc<Shared>,
+    pub(super) door: Arc<Port>,
+    /// The IP address in the ids of held messages.
+    pub(super) host: IpAddr,
+    pub(super) outbox: Arc<Outbox>,
+    pub(super) admission: Arc<Admission>,
+    pub(super) sequencer: Sequencer,
+}
+
+/// A response, and a permit to keep until it is written.
+pub(super) type Response = (Option<Command>, Option<OwnedSemaphorePermit>);
+
+impl RequestContext {
+    pub(super) fn respond(&self, (response, _lookup): Response, permit: Permit) {
+        // An empty frame returns the permit, and wakes a session that is waiting for it to close.
+        let frame = response.map_or_else(Bytes::new, |response| response.encode());
+        self.outbox.push(Answer::Frame { frame, _lookup }, permit);
+    }
+
+    /// Runs a task that a graceful shutdown waits for.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut stopping = self.shared.stopping.clone();
+        self.shared.tasks.spawn(async move {
+            tokio::select! {
+                () = task => {}
+                () = stopping.reached(Stage::Cut) => {}
+            }
+        });
+    }
+
+    /// Responds with an error. It is logged too, since C++ and Python clients hide the remark.
+    pub(super) fn reject(
+        &self,
+        request: &Command,
+        rejection: &Rejection,
+        reservation: Reservation,
+    ) {
+        let Rejection { code, why, remark } = rejection;
+        let Shared { metrics, log, clock, .. } = &*self.shared;
+        let (counter, what) = match request.is_oneway() {
+            _ if crate::requests::CODES.contains(&request.header.code) => {
+                (None, "request rejected")
+            }
+            true => (Some(&metrics.intercept_dropped), "one-way delayed send dropped"),
+            false => (Some(&metrics.intercept_refused), "delayed send refused"),
+        };
+        if let Some(counter) = counter {
+            counter.get_or_create(&Why { why }).inc();
+        }
+        if let Some(unlogged) = log.may_log(why, clock.monotonic()) {
+            tracing::warn!(client = self.admission.client, code, remark, unlogged, "{what}");
+        }
+        let response = if is_send(request) {
+            let config = self.admission.state.as_ref().map(|state| state.config.peek());
+            self.pending(request, &config.unwrap_or(ConfigState::Unknown)).refused(*code, remark)
+        } else {
+            (!request.is_oneway()).then(|| request.reply(*code, Some(remark)))
+        };
+        self.respond((response, None), reservation.permit);
+    }
+
+    /// What is needed to respond to a send the way its broker would.
+    pub(super) fn pending(&self, send: &Command, config: &ConfigState) -> Pending {
+        let pending = Pending::of(send, self.host, self.door.port);
+        match config.value() {
+            Some(config) => pending.stamped(Arc::clone(&config.stamp)),
+            None => pending,
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Handles the requests that [`super::inbound`] decodes: classify, admit, execute, respond.
+//!
+//! With every fact cached, all of this happens inside the read loop. Otherwise the request continues
+//! in a task of its own, and the connection keeps relaying.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use super::classify::{Class, Intent};
+use super::context::{RequestContext, Response};
+use super::outbox::Reservation;
+use crate::admission::{Action, Admitted, Rejection, Scope, topic_of};
+use crate::clock::EpochMs;
+use crate::intercept::half::forwarded;
+use crate::metrics::why;
+use crate::remoting::code::response::SYSTEM_BUSY;
+use crate::remoting::command::Command;
+use crate::requests::{Origin, Requests};
+use crate::upstream::config_cache::ConfigState;
+
+/// What the broker gets for a request.
+pub(super) enum Forward {
+    /// The original frame.
+    Unchanged,
+    /// A half message with a delay: this request, or else the original frame.
+    DelayedHalf(Option<Command>),
+}
+
+/// A request that has passed through admission.
+struct Decided {
+    request: Command,
+    intent: Intent,
+    /// `Ok(None)`: it is for the broker after all.
+    result: Result<Option<Admitted>, Rejection>,
+}
+
+impl RequestContext {
+    /// Returns what the caller has to write to the broker, if anything.
+    pub(super) fn handle(
+        self: &Arc<Self>,
+        request: Command,
+        arrival: EpochMs,
+        reservation: Reservation,
+    ) -> Option<Forward> {
+        let intent = match self.classify(&request, arrival) {
+            Ok(Class::Admit(intent)) => intent,
+            Ok(Class::Relay) => return Some(Forward::Unchanged),
+            Ok(Class::EndTransaction) => {
+                self.end_transaction(request, reservation);
+                return None;
+            }
+            Err(rejection) => {
+                self.reject(&request, &rejection, reservation);
+                return None;
+            }
+        };
+        let topic = topic_of(&request).clone();
+        let mut deciding = Box::pin(Arc::clone(self).decide(request, intent));
+        if self.sequencer.is_idle(&topic)
+            && let Poll::Ready(decided) =
+                deciding.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        {
+            return self.execute(decided, reservation).map(|(forward, ..)| forward);
+        }
+        let (position, this) = (self.sequencer.enqueue(&topic), Arc::clone(self));
+        self.spawn(async move {
+            let decided = deciding.await;
+            let executed = this.sequencer.run(position, || this.execute(decided, reservation));
+            let Some((forward, original, reservation)) = executed.await else { return };
+            let request = match forward {
+                Forward::DelayedHalf(Some(changed)) => changed,
+                Forward::DelayedHalf(None) | Forward::Unchanged => original,
+            };
+            // The read loop has moved on, so this goes over the proxy's own connection.
+            this.respond_later(request, reservation, |requests, request, origin| async move {
+                (requests.forward(request, &origin).await, None)
+            });
+        });
+        None
+    }
+
+    async fn decide(self: Arc<Self>, request: Command, intent: Intent) -> Decided {
+        let result = self.admit(&request, &intent).await;
+        Decided { request, intent, result }
+    }
+
+    async fn admit(
+        &self,
+        request: &Command,
+        intent: &Intent,
+    ) -> Result<Option<Admitted>, Rejection> {
+        let action = match intent {
+            Intent::Hold(messages) | Intent::HoldForOrder(messages) => messages.action(request),
+            Intent::Prepare { .. } => self.check_store().map(|()| Action::Prepare)?,
+            Intent::Read => Action::Read,
+            Intent::Cancel => {
+                if self.admission.scope(topic_of(request)) != Scope::Held
+                    && let Some(requests) = &self.shared.requests
+                    && !Box::pin(requests.holds_target(request))
+                        .await
+                        .map_err(Rejection::unavailable)?
+                {
+                    return Ok(None);
+                }
+                Action::Cancel
+            }
+        };
+        match self.admission.admit(request, action).await {
+            Err(_) if matches!(intent, Intent::HoldForOrder(_)) => {
+                self.count_relayed(why::PAST);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Rejects a half message that could not be held if it were committed now.
+    fn check_store(&self) -> Result<(), Rejection> {
+        let index_failed =
+            self.shared.requests.as_ref().is_some_and(|it| it.store().key_index_failed());
+        let remark = match self.shared.refusal(&self.door.broker.cluster) {
+            Some(err) => err.to_string(),
+            None if index_failed => "delayed transactions are unavailable while the proxy rebuilds its key index; retry later".to_owned(),
+            None => return Ok(()),
+        };
+        Err(Rejection::new(SYSTEM_BUSY, why::HALF, remark))
+    }
+
+    /// Acts on a decision. Hands the request back if it goes to the broker.
+    fn execute(
+        self: &Arc<Self>,
+        Decided { request, intent, result }: Decided,
+        reservation: Reservation,
+    ) -> Option<(Forward, Command, Reservation)> {
+        match (result, intent) {
+            (Ok(None), _) => return Some((Forward::Unchanged, request, reservation)),
+            (Err(rejection), _) => self.reject(&request, &rejection, reservation),
+            (Ok(Some(admitted)), Intent::Hold(messages) | Intent::HoldForOrder(messages)) => {
+                self.hold(&request, messages, &admitted, reservation);
+            }
+            (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
+                let is_4 = matches!(&config, ConfigState::Current(config) if config.is_4());
+                let mut half = forwarded(&request, kind, due_ms, is_4);
+                if let (Some(account), Some(grant)) = (&self.admission.acl.own, signer.grant()) {
+                    account.sign(half.get_or_insert_with(|| request.clone()), grant);
+                }
+                return Some((Forward::DelayedHalf(half), request, reservation));
+            }
+            (Ok(Some(_)), Intent::Cancel) => {
+                self.respond_later(request, reservation, |requests, request, origin| async move {
+                    (requests.cancel(&request, &origin).await, None)
+                });
+            }
+            (Ok(Some(admitted)), Intent::Read) => {
+                self.respond_later(request, reservation, |requests, request, origin| async move {
+                    let (response, permit) = requests.read(&request, &origin, &admitted).await;
+                    (Some(response), permit)
+                });
+            }
+        }
+        None
+    }
+
+    fn end_transaction(self: &Arc<Self>, request: Command, reservation: Reservation) {
+        if !request.is_oneway() {
+            return self.respond_later(
+                request,
+                reservation,
+                |requests, request, origin| async move {
+                    (Some(requests.end_transaction(&request, &origin).await), None)
+                },
+            );
+        }
+        // The reservation is released at once, so that slow commits do not block the connection.
+        if let Some((requests, origin)) = self.shared.requests.clone().zip(self.origin()) {
+            self.spawn(async move { drop(requests.end_transaction(&request, &origin).await) });
+        }
+    }
+
+    /// `None` while the broker has no address, which also ends the session.
+    fn origin(&self) -> Option<Origin> {
+        let (address, admission) =
+            (self.door.target.borrow().clone()?, Arc::clone(&self.admission));
+        Some(Origin { admission, address, host: self.host, port: self.door.port })
+    }
+
+    fn respond_later<F: Future<Output = Response> + Send + 'static>(
+        self: &Arc<Self>,
+        request: Command,
+        reservation: Reservation,
+        work: impl FnOnce(Arc<Requests>, Command, Origin) -> F,
+    ) {
+        let Some((requests, origin)) = self.shared.requests.clone().zip(self.origin()) else {
+            let rejection = Rejection::unavailable("the broker has no address");
+            return self.reject(&request, &rejection, reservation);
+        };
+        let (this, is_oneway) = (Arc::clone(self), request.is_oneway());
+        let work = work(requests, request, origin);
+        self.spawn(async move {
+            let (response, lookup_permit) = work.await;
+            drop(reservation.spent);
+            this.respond((response.filter(|_| !is_oneway), lookup_permit), reservation.permit);
+        });
+    }
+}

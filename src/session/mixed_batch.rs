@@ -1,0 +1,102 @@
+//! A held batch that also has members without a delay, or members that cancel other messages.
+//!
+//! The batch is stored first, so a rejected one cancels nothing. The response then waits until the
+//! cancels are applied and the broker has the members that are due, so that the producer's next send
+//! cannot overtake them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::context::RequestContext;
+use super::outbox::{Answer, Reservation};
+use crate::intercept::hold::Pending;
+use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SUCCESS, SYSTEM_BUSY};
+use crate::requests::Requests;
+use crate::requests::recall::Named;
+use crate::store::{Completion, Hold, HoldError, Outcome, Tell};
+
+/// Clients time out after 3 s.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+const UNCONFIRMED: &str = "the batch is stored, but its cancels or the delivery of its messages without a delay \
+                           are not confirmed yet";
+
+impl RequestContext {
+    pub(super) fn hold_mixed_batch(
+        self: &Arc<Self>,
+        requests: &Arc<Requests>,
+        holds: Vec<Hold>,
+        cancels: Vec<Named>,
+        pending: Pending,
+        reservation: Reservation,
+    ) {
+        let with_callback = |hold: Hold| {
+            let (sender, receiver) = oneshot::channel();
+            let is_due = hold.due_ms <= hold.accepted_ms;
+            let subscribe = requests.store().delivery_subscriber();
+            let callback: Tell = Box::new(move |outcome| {
+                let delivery = match outcome {
+                    Outcome::Held(id) if is_due => Some(subscribe(id)),
+                    _ => None,
+                };
+                drop(sender.send((outcome, delivery)));
+            });
+            ((hold, callback), receiver)
+        };
+        let (holds, receivers): (Vec<_>, Vec<_>) = holds.into_iter().map(with_callback).unzip();
+        self.shared.hold_all(&self.door.broker.cluster, holds);
+
+        let (this, requests) = (Arc::clone(self), Arc::clone(requests));
+        self.spawn(async move {
+            let stored = join_all(receivers).await.into_iter();
+            let (outcomes, deliveries): (Vec<_>, Vec<_>) =
+                stored.map(|it| it.unwrap_or((Outcome::Refused(HoldError::Closed), None))).unzip();
+            let Reservation { spent, permit } = reservation;
+            drop(spent);
+            if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))) {
+                return this.outbox.push(Answer::AllHeld { pending, outcomes }, permit);
+            }
+            let cancelled = this.start_cancels(requests, cancels);
+            let confirmed = async {
+                join_all(deliveries.into_iter().flatten().map(Completion::wait)).await;
+                cancelled.await == Ok(true)
+            };
+            let mut response = pending.answer_to_all(&outcomes);
+            if let Some(success) = response.as_mut().filter(|it| it.header.code == SUCCESS)
+                && timeout(CONFIRM_TIMEOUT, confirmed).await != Ok(true)
+            {
+                success.header.code = FLUSH_DISK_TIMEOUT;
+                success.header.remark = Some(UNCONFIRMED.into());
+            }
+            this.respond((response, None), permit);
+        });
+    }
+
+    /// Applies the cancels, even after the response has been sent. Reports whether each was decided.
+    /// One that comes too late is only logged, since a batch has a single response code.
+    fn start_cancels(
+        self: &Arc<Self>,
+        requests: Arc<Requests>,
+        cancels: Vec<Named>,
+    ) -> oneshot::Receiver<bool> {
+        let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        self.spawn(async move {
+            let mut all_decided = true;
+            for named in cancels {
+                let Err((code, cause)) = requests.take_back(&named).await else { continue };
+                all_decided &= code != SYSTEM_BUSY;
+                if let Some(unlogged) =
+                    this.shared.log.may_log("cancel", this.shared.clock.monotonic())
+                {
+                    let client = &this.admission.client;
+                    tracing::warn!(client, cause, unlogged, "a cancel in a batch failed");
+                }
+            }
+            let _response_already_sent = sender.send(all_decided);
+        });
+        receiver
+    }
+}

@@ -1,0 +1,60 @@
+//! Lets a caller wait until a broker has stored a particular message.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::oneshot;
+
+use super::message::Lsn;
+
+type Waiters = HashMap<Lsn, oneshot::Sender<()>>;
+
+/// The messages that somebody waits for.
+#[derive(Default)]
+pub(super) struct Completions {
+    waiters: Mutex<Waiters>,
+    /// The size of `waiters`, so that deliveries take no lock while it is empty.
+    count: AtomicUsize,
+}
+
+/// A subscription to one message's delivery. Dropping it unsubscribes.
+pub(crate) struct Completion {
+    completions: Arc<Completions>,
+    lsn: Lsn,
+    delivered: oneshot::Receiver<()>,
+}
+
+impl Completions {
+    pub(super) fn subscribe(self: &Arc<Self>, lsn: Lsn) -> Completion {
+        let (sender, delivered) = oneshot::channel();
+        self.update(|waiters| drop(waiters.insert(lsn, sender)));
+        Completion { completions: Arc::clone(self), lsn, delivered }
+    }
+
+    /// Ends the subscription to this message, which wakes the subscriber.
+    pub(super) fn finish(&self, lsn: Lsn) {
+        if self.count.load(Ordering::Acquire) > 0 {
+            self.update(|waiters| drop(waiters.remove(&lsn)));
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Waiters)) {
+        let mut waiters = self.waiters.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut waiters);
+        self.count.store(waiters.len(), Ordering::Release);
+    }
+}
+
+impl Completion {
+    /// Never returns for a message that is cancelled or rescheduled instead.
+    pub(crate) async fn wait(mut self) {
+        let _sender_dropped = (&mut self.delivered).await;
+    }
+}
+
+impl Drop for Completion {
+    fn drop(&mut self) {
+        self.completions.finish(self.lsn);
+    }
+}

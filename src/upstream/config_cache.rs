@@ -1,0 +1,118 @@
+//! The last known configuration of one broker, and how far it can be trusted.
+//!
+//! `aclEnable` and the release change only when a broker restarts. So a value is current for as long
+//! as the connection it was read on stays open, however slow the broker is.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::broker_config::{AccountStatus, BrokerConfig};
+
+/// How long a request waits for a current value. Clients time out after 3 s.
+const WAIT_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// What is known about a broker's configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ConfigState {
+    /// The broker has never responded.
+    Unknown,
+    /// The broker may have restarted since this was read.
+    LastKnown(Arc<BrokerConfig>),
+    Current(Arc<BrokerConfig>),
+}
+
+impl ConfigState {
+    pub(crate) fn value(&self) -> Option<&Arc<BrokerConfig>> {
+        match self {
+            Self::Unknown => None,
+            Self::LastKnown(config) | Self::Current(config) => Some(config),
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        matches!(self, Self::Current(config) if config.account != AccountStatus::Unknown)
+    }
+}
+
+struct Entry {
+    state: ConfigState,
+    /// Requests that can use a last known value share one deadline, so that a broker that stays
+    /// silent delays only the first of them.
+    deadline: OnceLock<Instant>,
+}
+
+/// Written by [`super::config_poller`], read by admission.
+pub(crate) struct ConfigCache {
+    entry: watch::Sender<Entry>,
+    /// Notified when a request starts to wait.
+    pub(super) wanted: Notify,
+}
+
+impl ConfigCache {
+    pub(super) fn new(last_known: Option<Arc<BrokerConfig>>) -> Self {
+        let state = last_known.map_or(ConfigState::Unknown, ConfigState::LastKnown);
+        let entry = watch::Sender::new(Entry { state, deadline: OnceLock::new() });
+        Self { entry, wanted: Notify::new() }
+    }
+
+    pub(crate) fn peek(&self) -> ConfigState {
+        self.entry.borrow().state.clone()
+    }
+
+    /// The state, after a short wait if it is not current.
+    pub(crate) async fn get(&self) -> ConfigState {
+        let deadline = {
+            let (entry, own) = (self.entry.borrow(), || Instant::now() + WAIT_TIMEOUT);
+            match &entry.state {
+                state if state.is_complete() => return state.clone(),
+                ConfigState::Unknown => own(),
+                _ => *entry.deadline.get_or_init(own),
+            }
+        };
+        self.wanted.notify_one();
+        if Instant::now() < deadline {
+            let mut changes = self.entry.subscribe();
+            let complete = changes.wait_for(|entry| entry.state.is_complete());
+            drop(Box::pin(timeout_at(deadline, complete)).await);
+        }
+        self.peek()
+    }
+
+    pub(super) fn set(&self, config: BrokerConfig) {
+        self.entry.send_modify(|entry| entry.state = ConfigState::Current(Arc::new(config)));
+    }
+
+    /// Marks the value as last known: the connection to the broker has ended or is new.
+    pub(super) fn invalidate(&self) {
+        self.entry.send_modify(|entry| {
+            if let ConfigState::Current(config) = &entry.state {
+                entry.state = ConfigState::LastKnown(Arc::clone(config));
+            }
+            entry.deadline = OnceLock::new();
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_never_becomes_a_value_and_never_erases_one() {
+        let cache = ConfigCache::new(None);
+        assert_eq!(cache.get().await, ConfigState::Unknown);
+        let (state, ()) = tokio::join!(cache.get(), async { cache.set(BrokerConfig::default()) });
+        assert_eq!(state, ConfigState::Current(Arc::default()));
+
+        cache.invalidate();
+        let last_known = ConfigState::LastKnown(Arc::default());
+        assert_eq!(cache.get().now_or_never(), None, "the first requests wait");
+        assert_eq!(cache.get().await, last_known);
+        assert_eq!(cache.get().now_or_never(), Some(last_known), "later ones do not");
+    }
+}

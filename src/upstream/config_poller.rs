@@ -1,0 +1,177 @@
+//! Reads one master's configuration in the background: at startup, on every new connection, and
+//! periodically. It is known before the first message needs it, even if the broker is slow by then.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::broker_config::{AccountStatus, BrokerConfig, Signatures};
+use super::client::Client;
+use super::cluster::Cluster;
+use super::config_cache::{ConfigCache, ConfigState};
+use super::pool::Pool;
+use crate::acl::Acl;
+use crate::backoff::Backoff;
+use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
+use crate::remoting::command::Command;
+use crate::remoting::route::BrokerId;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// While the broker rejects the proxy's account, so that a corrected secret takes effect soon.
+const REJECTED_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(5));
+/// The shortest interval between attempts while client requests are waiting.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The same for all brokers.
+#[derive(Clone)]
+pub(crate) struct PollSettings {
+    pub(crate) acl: Acl,
+    /// `--delay-levels`, to warn about brokers that have others.
+    pub(crate) levels: Arc<[i64]>,
+}
+
+pub(super) struct ConfigPoller {
+    pub(super) master: BrokerId,
+    pub(super) cache: Arc<ConfigCache>,
+    pub(super) cluster: Cluster,
+    pub(super) pool: Pool,
+    pub(super) settings: PollSettings,
+    pub(super) without_acl: watch::Sender<BTreeSet<(String, String)>>,
+}
+
+impl ConfigPoller {
+    pub(super) async fn run(self) {
+        let mut topology = self.cluster.watch();
+        loop {
+            let address = topology.borrow_and_update().get(&self.master).cloned();
+            let poll = async {
+                match &address {
+                    Some(address) => self.poll_address(address).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                () = poll => {}
+                _ = topology.wait_for(|now| now.get(&self.master) != address.as_ref()) => {}
+            }
+            self.cache.invalidate();
+        }
+    }
+
+    async fn poll_address(&self, address: &str) {
+        let mut backoff = RETRY_BACKOFF;
+        loop {
+            let started = Instant::now();
+            if let Ok(client) = self.pool.client(address).await {
+                self.cache.invalidate();
+                tokio::select! {
+                    () = client.ended() => {}
+                    () = self.poll_connection(&client, address) => {}
+                }
+                if matches!(self.cache.peek(), ConfigState::Current(_)) {
+                    backoff.reset();
+                }
+                self.cache.invalidate();
+            }
+            self.pause(started, backoff.next()).await;
+        }
+    }
+
+    async fn poll_connection(&self, client: &Client, address: &str) {
+        loop {
+            let mut backoff = RETRY_BACKOFF;
+            // A retry does not cancel earlier attempts: their responses may just be slow.
+            let mut attempts = FuturesUnordered::new();
+            let mut is_retry = false;
+            let account = loop {
+                attempts.push(self.read_config(client, address, is_retry));
+                is_retry = true;
+                let mut results = attempts.by_ref().filter_map(std::future::ready);
+                tokio::select! {
+                    Some(account) = results.next() => break account,
+                    () = self.pause(Instant::now() + MIN_INTERVAL * 2, backoff.next()) => {}
+                }
+            };
+            drop(attempts);
+            let is_rejected = account == AccountStatus::Rejected;
+            sleep(if is_rejected { REJECTED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        }
+    }
+
+    /// Waits for `duration`, or less if a client request needs the configuration.
+    async fn pause(&self, since: Instant, duration: Duration) {
+        drop(timeout(duration, self.cache.wanted.notified()).await);
+        sleep_until(since + MIN_INTERVAL).await;
+    }
+
+    /// One attempt. Publishes what it learns, and returns `None` unless that is everything.
+    async fn read_config(
+        &self,
+        client: &Client,
+        address: &str,
+        is_retry: bool,
+    ) -> Option<AccountStatus> {
+        let fetch = |request| async move {
+            BrokerConfig::of(&client.call(request, RESPONSE_TIMEOUT).await.ok()?)
+        };
+        let unsigned = |code| Command::request(code, &[], Bytes::new());
+        let is_current = || matches!(self.cache.peek(), ConfigState::Current(_));
+        // Any unsigned request shows whether the broker demands signatures. It does not reveal a
+        // white list, which makes no difference under `--acl none`.
+        let fallback = async {
+            if is_retry
+                && !self.settings.acl.counts()
+                && !is_current()
+                && let Some(config) = fetch(unsigned(GET_BROKER_RUNTIME_INFO)).await
+                && !is_current()
+            {
+                let BrokerConfig { signatures, release, .. } = config;
+                self.publish(BrokerConfig { signatures, release, ..self.last() }, address);
+            }
+        };
+        let config = tokio::select! {
+            Some(config) = fetch(unsigned(GET_BROKER_CONFIG)) => config,
+            Some(config) = async { fallback.await; None } => config,
+            else => return None,
+        };
+        let (Signatures::Checked(_), Some(account)) = (&config.signatures, &self.settings.acl.own)
+        else {
+            self.publish(config, address);
+            return Some(AccountStatus::NotNeeded);
+        };
+        if self.last().account == AccountStatus::NotNeeded {
+            self.publish(
+                BrokerConfig { account: AccountStatus::Unknown, ..config.clone() },
+                address,
+            );
+        }
+        let signed = fetch(account.request(GET_BROKER_CONFIG)).await?;
+        let account = match signed.signatures {
+            Signatures::Checked(_) => AccountStatus::Rejected,
+            _ => AccountStatus::Accepted,
+        };
+        self.publish(BrokerConfig { signatures: config.signatures, account, ..signed }, address);
+        Some(account)
+    }
+
+    fn last(&self) -> BrokerConfig {
+        self.cache.peek().value().map(|last| BrokerConfig::clone(last)).unwrap_or_default()
+    }
+
+    fn publish(&self, config: BrokerConfig, address: &str) {
+        config.report_changes(&self.last(), &self.settings.levels, address, self.pool.metrics());
+        let key = (self.master.cluster.clone(), self.master.name.clone());
+        self.without_acl.send_if_modified(|brokers| match config.signatures {
+            Signatures::Unchecked => brokers.insert(key),
+            _ => brokers.remove(&key),
+        });
+        self.cache.set(config);
+    }
+}
