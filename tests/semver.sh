@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Whether programs written against the last release still compile with this source: its public items have to be there, as
-# they were. A minute or two once the dependencies are built and the release has been read; tests/soak.sh does it too.
+# Checks that programs written against any release still compile with this source. Takes a minute
+# or two once the dependencies are built and the releases are cached; tests/soak.sh runs it too.
 set -euo pipefail
 shopt -s extglob
 
@@ -22,22 +22,27 @@ main() {
     # The compiler's form of public items is unstable: rustdoc has to be told, and nobody else.
     printf '#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n' >"$SCRATCH/rustdoc"
     chmod +x "$SCRATCH/rustdoc"
-    read_release
-    say "Comparing the public items with those of $RELEASED"
     public_items "$ROOT" "$SCRATCH/now.json"
-    # Minor, whatever the version says: a raised one would allow breaks.
-    cargo semver-checks --baseline-rustdoc "$RELEASE" --current-rustdoc "$SCRATCH/now.json" --release-type minor
+    local release broken=()
+    for release in "${RELEASES[@]}"; do
+        read_release "$release"
+        say "Comparing the public items with those of $release"
+        # Minor, whatever the version says: a raised one would allow breaks.
+        cargo semver-checks --baseline-rustdoc "$BASELINE" --current-rustdoc "$SCRATCH/now.json" \
+            --release-type minor || broken+=("$release")
+    done
+    ((${#broken[@]} == 0)) || fail "the semver check failed against: ${broken[*]}"
 }
 
-# read_release: sets RELEASE to the public items of the last release, which are kept for this compiler.
+# read_release RELEASE: sets BASELINE to the file with its public items, cached per compiler.
 read_release() {
-    RELEASE=$CACHE/released/$RELEASED-$(rustc --version | cut -d ' ' -f 2).json
-    [[ ! -f $RELEASE ]] || return 0
-    say "Reading the public items of $RELEASED, once"
+    BASELINE=$CACHE/released/$1-$(rustc --version | cut -d ' ' -f 2).json
+    [[ ! -f $BASELINE ]] || return 0
+    say "Reading the public items of $1, once"
     mkdir -p "$CACHE/released"
-    unpack_release "$SCRATCH/released"
-    public_items "$SCRATCH/released" "$SCRATCH/released.json"
-    mv "$SCRATCH/released.json" "$RELEASE"
+    unpack_release "$SCRATCH/$1" "$1"
+    public_items "$SCRATCH/$1" "$SCRATCH/$1.json"
+    mv "$SCRATCH/$1.json" "$BASELINE"
 }
 
 # public_items SOURCE FILE
