@@ -20,6 +20,7 @@ use rocketmq_timer_proxy::config::{
 use rocketmq_timer_proxy::metrics::{Metrics, OfTopic, Why};
 use rocketmq_timer_proxy::{cli, clock};
 
+use crate::compat::Release;
 use crate::support::process::{ProxyProcess, Settings as Start};
 
 /// How the lines begin, and what it means to lose one.
@@ -50,9 +51,13 @@ fn nothing_that_users_rely_on_is_lost() {
     let kept = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
     let kept = kept.unwrap_or_default();
     let kept = kept.splitn(3, "---\n").nth(2).unwrap_or_default().lines();
+    // Frozen copies, which accepting or editing the snapshot does not change.
+    let released: Vec<_> = Release::all().map(|release| release.read("contract.txt")).collect();
+    let kept: BTreeSet<_> = kept.chain(released.iter().flat_map(|text| text.lines())).collect();
     // What had to be said may be left out now: whoever says it is understood.
     let serves = |have: &String, line: &str| have == line || have.replace(['[', ']'], "") == line;
     let lost: Vec<_> = kept
+        .into_iter()
         .filter(|line| !offered.iter().any(|have| serves(have, line)))
         .map(|line| {
             let kind = KINDS.iter().find(|(kind, _)| line.starts_with(kind));
@@ -62,7 +67,7 @@ fn nothing_that_users_rely_on_is_lost() {
     assert!(
         lost.is_empty(),
         "the last release offered this, and the program does not:\n{}\nBring it back; or, for a release \
-         that may break this, take the lines out of {file}.",
+         that may break this, take the lines out of {file} and tests/suite/compat/*/contract.txt.",
         lost.join("\n")
     );
     insta::assert_snapshot!("offered", offered.join("\n"));

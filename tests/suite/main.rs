@@ -11,6 +11,7 @@ mod support;
 
 mod bench;
 mod cli;
+mod compat;
 mod contract;
 mod decide;
 mod dispatch;

@@ -1,0 +1,55 @@
+//! Compatibility with released binaries. `compat/RELEASE/` holds what a release wrote and
+//! responded; the tests check this build against it and do not need the old binary.
+//!
+//! To add a release, name its binary after its commit and run
+//!
+//! ```text
+//! ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT cargo test --test suite compat:: -- --ignored
+//! ```
+//!
+//! Then copy the body of its contract snapshot to `contract.txt` in the new directory, and add the
+//! commit to `RELEASES`, here and in `deploy/lib/released.sh`.
+
+mod api;
+mod cluster;
+mod data;
+mod http;
+
+use std::path::{Path, PathBuf};
+
+const RELEASES: [&str; 1] = ["89519ed"];
+
+/// The directory with the recordings of one release.
+pub(crate) struct Release(PathBuf);
+
+impl Release {
+    fn named(name: impl AsRef<Path>) -> Self {
+        Self(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat").join(name))
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        RELEASES.into_iter().map(Self::named)
+    }
+
+    /// The release to record, and its binary.
+    fn to_record() -> (Self, PathBuf) {
+        const VARIABLE: &str = "ROCKETMQ_TIMER_PROXY_TEST_RECORD";
+        let binary = PathBuf::from(std::env::var_os(VARIABLE).expect(VARIABLE));
+        let release = Self::named(binary.file_name().unwrap());
+        std::fs::create_dir_all(&release.0).unwrap();
+        (release, binary)
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.0.join(file)
+    }
+
+    pub(crate) fn read(&self, file: &str) -> String {
+        let path = self.path(file);
+        std::fs::read_to_string(&path).unwrap_or_else(|err| panic!("{}: {err}", path.display()))
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        std::fs::write(self.path(file), text).unwrap();
+    }
+}

@@ -1,0 +1,204 @@
+//! Calls every admin endpoint on proxies that have pending, overdue, parked, delivered and
+//! cancelled messages. Step names are the keys of the recordings.
+
+use std::path::Path;
+
+use rocketmq_timer_proxy::clock::SystemClock;
+use rocketmq_timer_proxy::remoting::command::Command;
+use tempfile::TempDir;
+
+use super::{Checker, TimedOut};
+use crate::compat::cluster::Cluster;
+use crate::compat::http::Admin;
+use crate::support::client::send_v2;
+use crate::support::process::{ProxyProcess, Settings};
+
+const READS: &[(&str, &str)] = &[
+    ("live", "GET /live"),
+    ("ready", "GET /ready"),
+    ("late", "GET /late?by=1h"),
+    ("stats", "GET /api/v1/stats"),
+    ("config", "GET /api/v1/config"),
+    ("status", "GET /api/v1/status"),
+    ("topics", "GET /api/v1/topics"),
+    ("brokers", "GET /api/v1/brokers"),
+    ("forecast", "GET /api/v1/forecast"),
+    ("parked", "GET /api/v1/parked"),
+    ("list a page", "GET /api/v1/timers?topic=Orders&limit=2"),
+    ("list overdue", "GET /api/v1/timers?topic=Paused&state=overdue"),
+    ("list delivered", "GET /api/v1/timers?state=delivered"),
+    ("find by key", "GET /api/v1/timers?topic=Orders&key=key-A"),
+    ("find with a text body", "GET /api/v1/timers/A?body=true"),
+    ("find with a binary body", "GET /api/v1/timers/BINARY?body=true"),
+    ("find delivered", "GET /api/v1/timers/DELIVERED"),
+    ("find unknown", "GET /api/v1/timers/UNKNOWN"),
+    ("observed while holding", "GET /api/v1/observed"),
+    ("bad parameter", "GET /api/v1/timers?limit=x"),
+    ("bad method", "PUT /api/v1/status"),
+    ("bad path", "GET /api/v1/unknown"),
+];
+
+const WRITES: &[(&str, &str)] = &[
+    ("reschedule", r#"PATCH /api/v1/timers/A {"due": "2h"}"#),
+    ("reschedule by key", r#"PATCH /api/v1/timers?topic=Orders&key=key-B {"due": "2h"}"#),
+    ("reschedule to a bad time", r#"PATCH /api/v1/timers/A {"due": "soon"}"#),
+    ("cancel", "DELETE /api/v1/timers/A"),
+    ("cancel delivered", "DELETE /api/v1/timers/DELIVERED"),
+    ("cancel unknown", "DELETE /api/v1/timers/UNKNOWN"),
+    ("cancel with a wrong count", "DELETE /api/v1/timers?topic=Orders&key=key-B&expect=9"),
+    ("cancel by key", "DELETE /api/v1/timers?topic=Orders&key=key-B"),
+    ("cancel many", "POST /api/v1/timers/cancel C\nDELIVERED\nUNKNOWN\n"),
+    ("redirect", "PUT /api/v1/redirects?from=broker-b&to=broker-a"),
+    ("remove redirect", "DELETE /api/v1/redirects?from=broker-b"),
+    ("remove rate", "DELETE /api/v1/rates?topic=Paused"),
+    ("resume", "DELETE /api/v1/pauses?topic=Paused"),
+    ("cancel parked", "DELETE /api/v1/timers/PARKED"),
+    ("redrive", "POST /api/v1/parked/redrive?topic=Rejected"),
+    ("recall by a client", r#"POST /api/v1/recall {"topic": "Orders", "key": "D"}"#),
+];
+
+struct Proxy {
+    process: ProxyProcess,
+    admin: Admin,
+    _dir: TempDir,
+}
+
+impl Proxy {
+    fn start(binary: &Path, cluster: &Cluster, flags: &[&str]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = Settings::new(cluster.name_server.address(), dir.path()).flags(flags);
+        settings.binary = binary.to_owned();
+        // Keeps unrelated tests off the port of a killed peer.
+        settings.admin = "127.31.9.2:0".to_owned();
+        let process = ProxyProcess::start(settings);
+        Self { admin: Admin::at(&process.admin), process, _dir: dir }
+    }
+
+    /// The proxy to query, followed by its peer if it has one.
+    fn group(binary: &Path, cluster: &Cluster, has_peers: bool, flags: &[&str]) -> Vec<Self> {
+        let last = Self::start(binary, cluster, flags);
+        if !has_peers {
+            return vec![last];
+        }
+        let flags = [flags, &["--peers", &last.process.admin]].concat();
+        vec![Self::start(binary, cluster, &flags), last]
+    }
+}
+
+pub(super) async fn run(binary: &Path, has_peers: bool, to: &mut Checker) -> Result<(), TimedOut> {
+    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let mut proxies = Proxy::group(binary, &cluster, has_peers, &["--park-after", "1s"]);
+    let admin = &Admin::at(&proxies[0].process.admin);
+    populate(&cluster, &proxies, to).await?;
+    for (step, request) in READS {
+        to.read(step, admin, request).await;
+    }
+    for (step, request) in WRITES {
+        to.write(step, admin, request).await?;
+    }
+    let bulk = "DELETE /api/v1/timers?topic=Bulk&to=3h";
+    let preview = to.read("cancel by filter, preview", admin, bulk).await.json();
+    let confirmed = format!("{bulk}&confirm={}", preview["confirm"].as_str().unwrap());
+    to.write("cancel by filter", admin, &confirmed).await?;
+    to.read("list cancelled", admin, "GET /api/v1/timers?state=cancelled").await;
+    to.read("changes", admin, "GET /api/v1/changes").await;
+    if has_peers {
+        proxies.truncate(1);
+        admin.wait_for("GET /api/v1/status", r#""overdue":0,"#).await;
+        to.read("peer down, status", admin, "GET /api/v1/status").await;
+        to.read("peer down, find", admin, "GET /api/v1/timers/D").await;
+        to.read("peer down, find unknown", admin, "GET /api/v1/timers/UNKNOWN").await;
+    } else {
+        to.read("openapi", admin, "GET /api/v1/openapi.json").await;
+        between_proxies(admin, &Proxy::start(binary, &cluster, &[]), to).await?;
+        tokens(binary, &cluster, to).await;
+    }
+    let observers = Proxy::group(binary, &cluster, has_peers, &["--mode", "observe"]);
+    for proxy in &observers {
+        proxy.admin.ok("GET /ready").await;
+        let mut producer = cluster.producer(&proxy.process.namesrv).await;
+        producer.call(message("Orders", "A", "60000")).await;
+        producer.call(message("Orders", "B", "soon")).await;
+    }
+    to.read("observed", &observers[0].admin, "GET /api/v1/observed").await;
+    to.read("ready with warnings", &observers[0].admin, "GET /ready").await;
+    Ok(())
+}
+
+fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
+    let properties = format!(
+        "UNIQ_KEY\u{1}{name}\u{2}KEYS\u{1}key-{name}\u{2}TAGS\u{1}close\u{2}\
+         TIMER_DELAY_MS\u{1}{delay_ms}\u{2}"
+    );
+    send_v2(topic, 0, &properties, if name == "BINARY" { &b"\xff\0"[..] } else { b"text" })
+}
+
+/// Gives every proxy the same messages, and waits until each is in its final state.
+async fn populate(cluster: &Cluster, proxies: &[Proxy], to: &mut Checker) -> Result<(), TimedOut> {
+    const HOUR: &str = "3600000";
+    let admin = &proxies[0].admin;
+    for proxy in proxies {
+        for path in ["/ready", "/api/v1/topics", "/api/v1/timers?key=x"] {
+            proxy.admin.poll(&format!("GET {path}"), |response| !response.is_transient()).await;
+        }
+    }
+    to.read("status when empty", admin, "GET /api/v1/status").await;
+    let pause = r#"PUT /api/v1/pauses?topic=Paused {"for": "2h", "reason": "test"}"#;
+    to.write("pause", admin, pause).await?;
+    to.write("set rate", admin, r#"PUT /api/v1/rates?topic=Paused {"perSecond": 5}"#).await?;
+    let due = [("Orders", "DELIVERED"), ("Paused", "OVERDUE"), ("Rejected", "PARKED")];
+    let mut last = None;
+    for proxy in proxies {
+        let mut producer = cluster.producer(&proxy.process.namesrv).await;
+        for (topic, name) in due {
+            producer.call(message(topic, name, "1")).await;
+            // Without a later message, the topic's `nextDue` turns null at an unpredictable time.
+            producer.call(message(topic, "LATER", "7200000")).await;
+        }
+        for name in ["A", "B", "C", "D", "BINARY"] {
+            last = Some(producer.call(message("Orders", name, HOUR)).await);
+        }
+        producer.call(message("Bulk", "BULK", HOUR)).await;
+    }
+    for proxy in proxies {
+        let local = proxy.admin.with_header("x-timer-proxy-peer: 1");
+        for (_, name) in due {
+            let state = format!(r#""state":"{}""#, name.to_lowercase());
+            local.wait_for(&format!("GET /api/v1/timers/{name}"), &state).await;
+        }
+    }
+    for field in ["msgId", "recallHandle"] {
+        let id = last.as_ref().and_then(|response| response.header.ext.get(field));
+        let id = id.ok_or_else(|| TimedOut(format!("no {field} in {last:?}")))?;
+        let request = format!("GET /api/v1/timers/{}", String::from_utf8_lossy(id));
+        to.read(&format!("find by {field}"), admin, &request).await;
+    }
+    Ok(())
+}
+
+/// What proxies of different releases exchange during an upgrade.
+async fn between_proxies(admin: &Admin, other: &Proxy, to: &mut Checker) -> Result<(), TimedOut> {
+    let page = to.read("export", admin, "GET /api/v1/export?topic=Orders&limit=1").await;
+    other.admin.ok("GET /ready").await;
+    other.admin.poll("GET /api/v1/timers/D", |response| response.status == 404).await;
+    let import = format!("POST /api/v1/import {}", page.body);
+    to.write("import", &other.admin, &import).await?;
+    to.write("import again", &other.admin, &import).await?;
+    to.write("import a bad line", &other.admin, "POST /api/v1/import {}\n").await?;
+    let peer = admin.with_header("x-timer-proxy-peer: 1");
+    for key in ["D", "DELIVERED", "UNKNOWN"] {
+        let recall = format!(r#"POST /api/v1/recall {{"topic": "Orders", "key": "{key}"}}"#);
+        to.write(&format!("recall {key}"), &peer, &recall).await?;
+    }
+    to.write("evacuate", admin, &format!("POST /api/v1/evacuate?to={}", other.process.admin)).await
+}
+
+async fn tokens(binary: &Path, cluster: &Cluster, to: &mut Checker) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "viewer read 0123456789abcdef\n").unwrap();
+    let flags = ["--admin-token-file", file.path().to_str().unwrap()];
+    let proxy = Proxy::start(binary, cluster, &flags);
+    to.read("no token", &proxy.admin, "GET /api/v1/status").await;
+    let viewer = proxy.admin.with_header("Authorization: Bearer 0123456789abcdef");
+    to.read("read-only token", &viewer, "DELETE /api/v1/timers/A").await;
+}

@@ -1,0 +1,262 @@
+//! A scripted name server and 4.9.7 broker. The broker verifies signatures, keeps half messages,
+//! and stores single and batched sends alike.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use aws_lc_rs::hmac;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::{BufMut, Bytes};
+use rocketmq_timer_proxy::clock::{Clock, EpochMs};
+use rocketmq_timer_proxy::remoting::batch::Entries;
+use rocketmq_timer_proxy::remoting::command::Command;
+use rocketmq_timer_proxy::remoting::route::broker_addresses;
+use serde::{Deserialize, Serialize};
+
+use crate::support::bytes;
+use crate::support::client::RawClient;
+use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
+
+/// Access keys and secrets.
+pub(super) const SENDER: (&str, &str) = ("shop-orders", "secret-of-the-shop");
+pub(super) const PROXY: (&str, &str) = ("timer-proxy", "secret-of-the-proxy");
+pub(super) const TOPIC: &str = "Orders";
+pub(super) const QUEUE: i32 = 2;
+const VERSION_4_9_7: i32 = 407;
+
+/// A message that consumers would see.
+#[derive(Debug, Clone)]
+pub(super) struct Stored {
+    pub(super) at_ms: EpochMs,
+    pub(super) topic: String,
+    pub(super) queue: i32,
+    pub(super) flag: i32,
+    pub(super) properties: BTreeMap<String, String>,
+    pub(super) body: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct HalfMessage {
+    flag: i32,
+    properties: String,
+    body: String,
+}
+
+#[derive(Default)]
+pub(super) struct BrokerState {
+    pub(super) stored: Vec<Stored>,
+    /// Indexed by queue offset.
+    pub(super) halves: Vec<HalfMessage>,
+    /// `commitOrRollback` of each end-transaction request.
+    pub(super) transaction_ends: Vec<String>,
+}
+
+pub(super) struct Cluster {
+    pub(super) name_server: ScriptedPeer,
+    pub(super) broker: ScriptedPeer,
+    state: Arc<Mutex<BrokerState>>,
+    has_acl: bool,
+}
+
+impl Cluster {
+    pub(super) async fn start(has_acl: bool, clock: impl Clock) -> Self {
+        let state = Arc::<Mutex<BrokerState>>::default();
+        let shared = Arc::clone(&state);
+        // A loopback address of its own keeps other tests off the broker's VIP port.
+        let broker = ScriptedPeer::start_at(([127, 31, 9, 1], 0).into(), move |seen| {
+            let reply = match authenticate(seen) {
+                Err(why) if has_acl => Reply::code(1)
+                    .remark(&format!("org.apache.rocketmq.acl.common.AclException: {why}")),
+                _ if seen.code() == 26 => {
+                    Reply::body(format!("aclEnable={has_acl}\nmaxMessageSize=4194304\n"))
+                }
+                _ => shared.lock().unwrap().handle(seen, clock.wall_ms()),
+            };
+            let mut response = reply.to(&seen.request);
+            response.header.version = VERSION_4_9_7;
+            if seen.request.is_oneway() { Act::Never } else { Act::Raw(response.encode()) }
+        })
+        .await;
+        let data = format!(
+            r#"{{"brokerAddrs":{{0:"{}"}},"brokerName":"broker-a","cluster":"Shop"}}"#,
+            broker.address()
+        );
+        let queues = r#"{"brokerName":"broker-a","perm":6,"readQueueNums":4,"writeQueueNums":4}"#;
+        let route = format!(r#"{{"brokerDatas":[{data}],"queueDatas":[{queues}]}}"#);
+        let members = r#""clusterAddrTable":{"Shop":["broker-a"]}"#;
+        let cluster = format!(r#"{{"brokerAddrTable":{{"broker-a":{data}}},{members}}}"#);
+        let name_server = ScriptedPeer::name_server(&route, &cluster).await;
+        Self { name_server, broker, state, has_acl }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, BrokerState> {
+        self.state.lock().unwrap()
+    }
+
+    /// Connects to the broker through the proxy with this name server address.
+    pub(super) async fn producer(&self, proxy: &str) -> Producer {
+        let request = Command::request(105, &[("topic", TOPIC)], Bytes::new());
+        let route = Producer::connect(proxy, false).await.call(request).await;
+        let address = broker_addresses(&route.body).unwrap().into_values().next().unwrap();
+        Producer::connect(&address, self.has_acl).await
+    }
+}
+
+pub(super) struct Producer {
+    client: RawClient,
+    signs: bool,
+}
+
+impl Producer {
+    async fn connect(address: &str, signs: bool) -> Self {
+        Self { client: RawClient::connect(address).await, signs }
+    }
+
+    /// Expects success (or a slow flush), retrying while the proxy is busy.
+    pub(super) async fn call(&mut self, mut request: Command) -> Command {
+        if self.signs {
+            request.header.ext.set(bytes("AccessKey"), bytes(SENDER.0));
+            let signature = signature(&request, SENDER.1);
+            request.header.ext.set(bytes("Signature"), signature.into());
+        }
+        crate::support::soon("a response other than busy", async {
+            loop {
+                let response = self.client.call(request.clone(), 1).await;
+                match response.header.code {
+                    0 | 10 => return response,
+                    2 => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
+                    _ => panic!("{request:?}: {response:?}"),
+                }
+            }
+        })
+        .await
+    }
+
+    /// Commits the half message at this queue offset.
+    pub(super) async fn commit(&mut self, half: usize, unique_key: &str, is_check_back: bool) {
+        let ext = [
+            ("producerGroup", "group"),
+            ("tranStateTableOffset", &half.to_string()),
+            ("commitLogOffset", &log_offset(half).to_string()),
+            ("commitOrRollback", "8"),
+            ("fromTransactionCheck", &is_check_back.to_string()),
+            ("msgId", unique_key),
+        ];
+        self.call(Command::request(37, &ext, Bytes::new())).await;
+    }
+}
+
+impl BrokerState {
+    /// Stores a half message again, as a check-back does. Returns the copy's queue offset.
+    pub(super) fn check_back(&mut self, half: usize) -> usize {
+        let mut copy = self.halves[half].clone();
+        if !copy.properties.contains("TRANSACTION_CHECK_TIMES") {
+            copy.properties.push_str("TRANSACTION_CHECK_TIMES\u{1}1\u{2}");
+        }
+        self.halves.push(copy);
+        self.halves.len() - 1
+    }
+
+    fn handle(&mut self, seen: &Seen, now_ms: EpochMs) -> Reply {
+        match seen.code() {
+            310 | 320 => self.store(seen, now_ms),
+            33 => (0..self.halves.len())
+                .find(|half| log_offset(*half).to_string() == seen.ext("offset"))
+                .map_or(Reply::code(1), |half| Reply::body(self.halves[half].encode(half))),
+            37 => {
+                self.transaction_ends.push(seen.ext("commitOrRollback"));
+                Reply::code(0)
+            }
+            _ => Reply::code(0),
+        }
+    }
+
+    fn store(&mut self, seen: &Seen, at_ms: EpochMs) -> Reply {
+        let (queue, flag) = (seen.ext("e").parse().unwrap(), seen.ext("h").parse().unwrap());
+        let (properties, body) = (seen.ext("i"), &seen.request.body);
+        if queue >= 4 {
+            return Reply::code(1).remark(&format!("request queueId[{queue}] is illegal"));
+        }
+        if seen.ext("b") == "Rejected" {
+            return Reply::code(13).remark("the message is illegal");
+        }
+        if properties.contains("TRAN_MSG") {
+            let (half, body) = (self.halves.len(), String::from_utf8(body.to_vec()).unwrap());
+            self.halves.push(HalfMessage { flag, properties, body });
+            let id = format!("7F00000100002A9F{:016X}", log_offset(half));
+            return Reply::stored(queue, half as i64).with("msgId", &id);
+        }
+        let reply = Reply::stored(queue, self.stored.len() as i64);
+        let mut store = |flag, properties: &[u8], body: &[u8]| {
+            let pairs = std::str::from_utf8(properties).unwrap().split('\u{2}');
+            let pairs = pairs.filter_map(|pair| pair.split_once('\u{1}'));
+            let properties = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+            let (topic, body) = (seen.ext("b"), body.to_vec());
+            self.stored.push(Stored { at_ms, topic, queue, flag, properties, body });
+        };
+        if seen.ext("m") == "true" {
+            for entry in Entries::new(body).map(Result::unwrap) {
+                store(entry.flag, &entry.properties.without(&[]), entry.body);
+            }
+        } else {
+            store(flag, properties.as_bytes(), body);
+        }
+        reply
+    }
+}
+
+impl HalfMessage {
+    /// The commit log record.
+    fn encode(&self, queue_offset: usize) -> Vec<u8> {
+        const HALF_TOPIC: &[u8] = b"RMQ_SYS_TRANS_HALF_TOPIC";
+        let properties =
+            format!("REAL_TOPIC\u{1}{TOPIC}\u{2}REAL_QID\u{1}{QUEUE}\u{2}{}", self.properties);
+        let mut record = Vec::new();
+        record.put_u32(0xDAA3_20A7);
+        record.put_u32(crc32fast::hash(self.body.as_bytes()) & 0x7FFF_FFFF);
+        record.put_u32(0); // Queue.
+        record.put_i32(self.flag);
+        record.put_u64(queue_offset as u64);
+        record.put_u64(log_offset(queue_offset));
+        record.put_u32(0); // System flag.
+        let born_ms = 1_700_000_000_000;
+        for time in [born_ms, born_ms + 1 + queue_offset as u64] {
+            record.put_u64(time);
+            record.put_slice(&[127, 0, 0, 1]);
+            record.put_u32(10_911);
+        }
+        record.put_bytes(0, 12); // Reconsume count, prepared transaction offset.
+        record.put_u32(self.body.len() as u32);
+        record.put_slice(self.body.as_bytes());
+        record.put_u8(HALF_TOPIC.len() as u8);
+        record.put_slice(HALF_TOPIC);
+        record.put_u16(properties.len() as u16);
+        record.put_slice(properties.as_bytes());
+        [&(record.len() as u32 + 4).to_be_bytes()[..], &record].concat()
+    }
+}
+
+fn log_offset(half: usize) -> u64 {
+    5_000 + 1_000 * half as u64
+}
+
+fn authenticate(seen: &Seen) -> Result<(), String> {
+    let key = seen.ext("AccessKey");
+    match [SENDER, PROXY].into_iter().find(|account| account.0 == key) {
+        None => Err("No accessKey is configured".to_owned()),
+        Some((_, secret)) if signature(&seen.request, secret) == seen.ext("Signature") => Ok(()),
+        Some(_) => Err(format!("Check signature failed for accessKey={key}")),
+    }
+}
+
+fn signature(request: &Command, secret: &str) -> String {
+    let fields: BTreeMap<_, _> = request.header.ext.iter().collect();
+    let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
+    let mut context = hmac::Context::with_key(&key);
+    for (_, value) in fields.into_iter().filter(|(name, _)| *name != "Signature") {
+        context.update(value);
+    }
+    context.update(&request.body);
+    STANDARD.encode(context.sign())
+}

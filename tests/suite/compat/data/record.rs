@@ -1,0 +1,190 @@
+//! Has a released binary write a data directory, as `kill -9` leaves it, and an export file.
+
+use std::path::Path;
+use std::process::Command;
+
+use rocketmq_timer_proxy::clock::{Clock, SystemClock};
+
+use super::{FLAG, Manifest, Message, Setup, body_of, write_acl_files};
+use crate::compat::Release;
+use crate::compat::cluster::{Cluster, PROXY, QUEUE, TOPIC};
+use crate::compat::http::Admin;
+use crate::support::PATIENCE;
+use crate::support::client::send_v2;
+use crate::support::process::{ProxyProcess, Settings};
+
+/// Name, delay property and value. Absolute times are given in seconds from the start.
+type Sample = (&'static str, &'static str, i64);
+
+const HOUR: i64 = 3_600;
+const DAY: i64 = 24 * HOUR;
+
+/// Held before a restart, so that the far ones are in slot files and in the key index.
+const EARLY: &[Sample] = &[
+    ("delivered", "TIMER_DELAY_MS", 1),
+    ("near-relative", "TIMER_DELAY_SEC", 90),
+    ("near-cancelled", "TIMER_DELAY_SEC", 91),
+    ("far-relative", "TIMER_DELAY_MS", 3_000_000),
+    ("far-cancelled", "TIMER_DELAY_SEC", 3 * HOUR),
+    ("same-time-1", "__STARTDELIVERTIME", 30 * HOUR),
+    ("same-time-2", "__STARTDELIVERTIME", 30 * HOUR),
+    ("binary", "TIMER_DELIVER_MS", 300 * DAY),
+    ("rescheduled-sooner", "TIMER_DELIVER_MS", 20 * DAY),
+    ("rescheduled-later", "TIMER_DELAY_SEC", 92),
+    ("far-level", "DELAY", 18),
+    ("transaction-far", "TIMER_DELAY_SEC", 4 * HOUR),
+    ("transaction-checked-back", "TIMER_DELIVER_MS", 5 * HOUR),
+    ("transaction-delivered", "TIMER_DELAY_SEC", 3),
+];
+/// Held by another proxy, exported there and imported here.
+const IMPORTED: &[Sample] =
+    &[("imported-relative", "TIMER_DELAY_SEC", 6 * HOUR), ("imported-level", "DELAY", 17)];
+/// Held just before the kill, so that they are only in the timerlog.
+const LATE: &[Sample] = &[
+    ("far-in-log", "TIMER_DELAY_SEC", 7 * HOUR),
+    ("near-level", "DELAY", 5),
+    ("transaction-near", "TIMER_DELAY_SEC", 100),
+];
+const CHANGES: [&str; 5] = [
+    "DELETE /api/v1/timers/near-cancelled",
+    "DELETE /api/v1/timers/far-cancelled",
+    r#"PATCH /api/v1/timers/rescheduled-sooner {"due": "40m"}"#,
+    r#"PATCH /api/v1/timers/rescheduled-later {"due": "2d"}"#,
+    r#"PUT /api/v1/pauses?topic=Paused {"for": "2h", "reason": "stock-taking"}"#,
+];
+
+struct Recorder {
+    setup: Setup,
+    cluster: Cluster,
+    start_ms: i64,
+    /// Names, and the half messages of transactions.
+    sent: Vec<(&'static str, Option<usize>)>,
+}
+
+impl Recorder {
+    fn start_proxy(&self, binary: &Path, dir: &Path) -> ProxyProcess {
+        let mut settings = Settings::new(self.cluster.name_server.address(), dir);
+        settings.binary = binary.to_owned();
+        if self.setup == Setup::ProxyAccount {
+            settings.flags = vec![
+                "--acl=file".to_owned(),
+                format!("--acl-dir={}", dir.display()),
+                format!("--access-key={}", PROXY.0),
+                format!("--secret-key-file={}", write_acl_files(dir).display()),
+            ];
+        }
+        ProxyProcess::start(settings)
+    }
+
+    async fn send(&mut self, proxy: &ProxyProcess, samples: &[Sample]) {
+        Admin::at(&proxy.admin).ok("GET /ready").await;
+        let mut producer = self.cluster.producer(&proxy.namesrv).await;
+        for &(name, property, value) in samples {
+            let is_transaction = name.starts_with("transaction");
+            if self.setup == Setup::SenderSigned && (is_transaction || property == "DELAY") {
+                continue;
+            }
+            let is_absolute = property.contains("DELIVER");
+            let value = if is_absolute { self.start_ms + 1_000 * value } else { value };
+            let mut properties = format!(
+                "UNIQ_KEY\u{1}{name}\u{2}KEYS\u{1}key-{name}\u{2}TAGS\u{1}close\u{2}\
+                 shop\u{1}café\u{2}WAIT\u{1}true\u{2}{property}\u{1}{value}\u{2}"
+            );
+            if is_transaction {
+                properties.push_str("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}group\u{2}");
+            }
+            let mut send = send_v2(TOPIC, QUEUE, &properties, body_of(name));
+            send.header.ext.set("h".into(), FLAG.to_string().into());
+            let half = is_transaction.then(|| self.cluster.state().halves.len());
+            producer.call(send).await;
+            match half {
+                Some(half) if name.ends_with("checked-back") => {
+                    let copy = self.cluster.state().check_back(half);
+                    producer.commit(copy, name, true).await;
+                }
+                Some(half) => producer.commit(half, name, false).await,
+                None => {}
+            }
+            self.sent.push((name, half));
+        }
+    }
+
+    async fn manifest(&self, admin: &Admin) -> Manifest {
+        let mut messages = Vec::new();
+        for &(name, half) in &self.sent {
+            let state = ["delivered", "cancelled"].into_iter().find(|end| name.ends_with(end));
+            let state = state.unwrap_or("pending").to_owned();
+            let request = format!("GET /api/v1/timers/{name}");
+            let found = admin.wait_for(&request, &format!(r#""state":"{state}""#)).await.json();
+            let id = found["messages"][0]["id"].as_str().unwrap().to_owned();
+            let due_ms = found["messages"][0]["dueMs"].as_i64().unwrap();
+            messages.push(Message { name: name.to_owned(), id, state, due_ms, half });
+        }
+        Manifest {
+            killed_ms: SystemClock::new().wall_ms(),
+            broker_address: self.cluster.broker.address(),
+            halves: self.cluster.state().halves.clone(),
+            messages,
+        }
+    }
+}
+
+async fn record_setup(release: &Release, binary: &Path, setup: Setup) {
+    let cluster = Cluster::start(setup != Setup::NoAcl, SystemClock::new()).await;
+    let start_ms = SystemClock::new().wall_ms();
+    let mut recorder = Recorder { setup, cluster, start_ms, sent: Vec::new() };
+    let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let other = recorder.start_proxy(binary, other_dir.path());
+    recorder.send(&other, IMPORTED).await;
+    release.write(&setup.file("imported.jsonl"), &run_command(&other, &["export"]));
+
+    let mut proxy = recorder.start_proxy(binary, dir.path());
+    let admin = Admin::at(&proxy.admin);
+    recorder.send(&proxy, EARLY).await;
+    run_command(&proxy, &["import", release.path(&setup.file("imported.jsonl")).to_str().unwrap()]);
+    // Far messages reach their slot files within 15 s, and the key index 3 s later.
+    tokio::time::sleep(std::time::Duration::from_secs(25)).await;
+    assert!(dir.path().join("data/far/0000000001.slot").exists());
+    for request in CHANGES {
+        admin.ok(request).await;
+    }
+    proxy.terminate();
+    assert!(proxy.exit_within(PATIENCE).success());
+    proxy.spawn();
+    proxy.await_ready();
+    recorder.send(&proxy, LATE).await;
+
+    release.write(&setup.file("export.jsonl"), &run_command(&proxy, &["export"]));
+    let manifest = serde_json::to_string_pretty(&recorder.manifest(&admin).await).unwrap();
+    release.write(&setup.file("manifest.json"), &(manifest + "\n"));
+    proxy.kill();
+    archive(&dir.path().join("data"), &release.path(&setup.file("data.tar.gz")));
+}
+
+/// Runs a command of the proxy's binary against it, and returns the output.
+fn run_command(proxy: &ProxyProcess, args: &[&str]) -> String {
+    let mut command = Command::new(&proxy.settings.binary);
+    let output = command.args(args).args(["--admin", &proxy.admin]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Segments are preallocated, so their zeros are turned into holes first.
+fn archive(data: &Path, archive: &Path) {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut copy = Command::new("cp");
+    copy.args(["-a", "--sparse=always"]).arg(data).arg(scratch.path());
+    let mut tar = Command::new("tar");
+    tar.args(["--sparse", "--sort=name", "--owner=0", "--group=0", "-czf"]);
+    tar.arg(archive).arg("data").current_dir(&scratch);
+    assert!(copy.status().unwrap().success() && tar.status().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "writes into the source tree: see compat.rs"]
+async fn record() {
+    let (release, binary) = Release::to_record();
+    for setup in Setup::ALL {
+        record_setup(&release, &binary, setup).await;
+    }
+}
