@@ -1,8 +1,22 @@
 //! White lists in the forms that brokers take: one address, `a,b`, `10.0.0.{1,2}`, `10.0.0.1-20`, `10.0.*.*`, `*`, and the
 //! same for IPv6.
+//!
+//! Brokers match a pattern by text: a fixed prefix, then one range. Whatever follows is ignored.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
+
+/// Completes the sentence "white list X ...".
+type Warning = Option<&'static str>;
+
+const BAD_ADDRESS: &str = "is ignored because brokers reject or never match an address in \
+    it; remove spaces, zones and prefix lengths, and write IPv6 as eight hexadecimal groups";
+const BAD_PATTERN: &str = "is ignored because brokers reject it or never match it; write fixed \
+    parts without leading zeros, then one range or *, as in 10.0.1-9.* or fd00:0:1-9:*";
+const IGNORED_TAIL: &str = "matches more than it says, because brokers ignore everything after \
+    the first range or *; write * there, or list the addresses";
+const AMBIGUOUS: &str = "matches only what all broker versions match, because they disagree on :: \
+    directly before a range or *; write out the zero groups";
 
 /// Addresses that need no signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,20 +30,37 @@ pub(super) enum Addresses {
 }
 
 impl Addresses {
-    /// `None`: that is no form that a broker takes.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let text = text.trim();
-        let address = |one: &str| one.trim().parse::<IpAddr>().ok();
+    /// What every broker matches, with a warning if the text suggests otherwise. `None` if it does
+    /// not resemble any form.
+    pub(super) fn parse(text: &str) -> Option<(Self, Warning)> {
+        let items = |list: &str, prefix: &str| {
+            let items = list.split(',').filter(|item| !item.is_empty());
+            exact(&items.map(|item| format!("{prefix}{item}")).collect::<Vec<_>>())
+        };
         match text {
-            "" => Some(Self::Nobody),
-            "*" | "*.*.*.*" | "*:*:*:*:*:*:*:*" => Some(Self::Everybody),
-            _ if text.ends_with('}') => {
-                let (start, ends) = text.strip_suffix('}')?.split_once('{')?;
-                let all = ends.split(',').map(|end| address(&format!("{start}{}", end.trim())));
-                all.collect::<Option<_>>().map(Self::These)
+            _ if text.trim().is_empty() => Some((Self::Nobody, None)),
+            "*" | "*.*.*.*" | "*:*:*:*:*:*:*:*" => Some((Self::Everybody, None)),
+            _ if text.trim() == "*" => Some((Self::Nobody, Some(BAD_ADDRESS))),
+            _ if text.contains('{') => {
+                let (prefix, list) = text.trim_end().strip_suffix('}')?.split_once('{')?;
+                let is_last_part = prefix.ends_with(['.', ':'])
+                    && !list.contains(['.', ':'])
+                    && text.ends_with('}');
+                let parsed = items(list, prefix)?;
+                Some(if is_last_part { parsed } else { (Self::Nobody, Some(BAD_PATTERN)) })
             }
-            _ if text.contains(['*', '-']) => within(text).map(Self::Within),
-            _ => text.split(',').map(address).collect::<Option<_>>().map(Self::These),
+            _ if text.contains(',') || !text.contains(['*', '-']) => items(text, ""),
+            _ => {
+                let pattern = if text.contains(':') {
+                    let is_part =
+                        |part: &str| part.is_empty() || range(part, 16, u16::MAX).is_some();
+                    text.split(':').all(is_part).then(|| ipv6_pattern(text))?
+                } else {
+                    let ranges = text.split('.').map(|part| range(part, 10, 255));
+                    ipv4_pattern(text, ranges.collect::<Option<Vec<_>>>()?.try_into().ok()?)
+                };
+                Some(pattern.unwrap_or((Self::Nobody, Some(BAD_PATTERN))))
+            }
         }
     }
 
@@ -55,24 +86,132 @@ fn parts(address: IpAddr) -> Vec<u16> {
     }
 }
 
-fn within(text: &str) -> Option<Vec<RangeInclusive<u16>>> {
-    let (separator, count, radix, largest) =
-        if text.contains(':') { (':', 8, 16, u16::MAX) } else { ('.', 4, 10, 255) };
+/// Trims as Java does, which keeps no-break and ideographic spaces.
+pub(super) fn java_trim(text: &str) -> &str {
+    text.trim_matches(|c| c <= ' ')
+}
+
+fn exact(items: &[String]) -> Option<(Addresses, Warning)> {
+    let mut addresses = Vec::new();
+    for item in items {
+        let is_ipv6 = item.contains(':');
+        let bare = if is_ipv6 { item.split(['%', '/']).next()? } else { item };
+        let address: IpAddr = bare.replace(char::is_whitespace, "").parse().ok()?;
+        if item.parse() == Ok(address) && (!is_ipv6 || ipv6_groups(item, 8).is_some()) {
+            addresses.push(address);
+        }
+    }
+    if addresses.len() < items.len() {
+        return Some((Addresses::Nobody, Some(BAD_ADDRESS)));
+    }
+    Some((Addresses::These(addresses), None))
+}
+
+/// A number, `FROM-TO` or `*`.
+fn range(part: &str, radix: u32, largest: u16) -> Option<RangeInclusive<u16>> {
     let number = |digits: &str| {
         u16::from_str_radix(digits.trim(), radix).ok().filter(|number| *number <= largest)
     };
-    let range = |part: &str| match part.trim().split_once('-') {
+    match part.split_once('-') {
         _ if part.trim() == "*" => Some(0..=largest),
         Some((from, to)) => Some(number(from)?..=number(to)?).filter(|range| !range.is_empty()),
         None => number(part).map(|only| only..=only),
+    }
+}
+
+/// Whether brokers recognize `part` as this range. They overlook one that ends at 0.
+fn is_wildcard(part: &str, range: &RangeInclusive<u16>) -> bool {
+    part.contains(['*', '-']) && !java_trim(part).contains(char::is_whitespace) && *range.end() > 0
+}
+
+fn ipv4_pattern(text: &str, mut ranges: [RangeInclusive<u16>; 4]) -> Option<(Addresses, Warning)> {
+    let mut parts = text.split('.').zip(&ranges).enumerate();
+    let (at, (part, range)) =
+        parts.find(|(_, (part, range))| java_trim(part) != range.start().to_string())?;
+    if at == 0 || !is_wildcard(part, range) {
+        return None;
+    }
+    let tail = ranges.get_mut(at + 1..)?;
+    let warning = tail.iter().any(|range| *range != (0..=255)).then_some(IGNORED_TAIL);
+    tail.fill(0..=255);
+    Some((Addresses::Within(ranges.to_vec()), warning))
+}
+
+/// `PREFIX:*`, `PREFIX:FROM-TO` or `PREFIX:FROM-TO:*`.
+fn ipv6_pattern(text: &str) -> Option<(Addresses, Warning)> {
+    let (text, width) = match text.strip_suffix(":*") {
+        Some(rest) if rest.contains('-') => (rest, 6),
+        _ => (text, 7),
     };
-    let ranges: Vec<_> = text.split(separator).map(range).collect::<Option<_>>()?;
-    (ranges.len() == count).then_some(ranges)
+    let (prefix, part) = text.rsplit_once(':')?;
+    let range = range(part, 16, u16::MAX)
+        .filter(|range| is_wildcard(part, range) && (part.ends_with('*') || part.contains('-')))?;
+    let shortened = prefix.strip_suffix(':').filter(|prefix| !prefix.contains("::"));
+    let groups = ipv6_groups(shortened.unwrap_or(prefix), width)?;
+    let mut ranges: Vec<_> = groups.into_iter().map(|group| group..=group).collect();
+    // In `fd00::1-9` the range is the second group for 4.8, and the third, after a 0, for 4.9.
+    if shortened.is_some() {
+        if !range.contains(&0) {
+            return Some((Addresses::Nobody, Some(AMBIGUOUS)));
+        }
+        ranges.push(0..=0);
+    }
+    ranges.push(range);
+    if ranges.len() > 8 {
+        return None;
+    }
+    ranges.resize(8, 0..=u16::MAX);
+    Some((Addresses::Within(ranges), shortened.map(|_| AMBIGUOUS)))
+}
+
+/// The groups of `text`, with `::` expanded to make `width` of them.
+fn ipv6_groups(text: &str, width: usize) -> Option<Vec<u16>> {
+    let group = |digits: &str| {
+        let is_valid = digits.len() <= 4 && !digits.starts_with('+');
+        u16::from_str_radix(digits, 16).ok().filter(|_| is_valid)
+    };
+    let groups = |text: &str| text.split(':').map(group).collect::<Option<Vec<_>>>();
+    let Some((head, tail)) = text.split_once("::") else { return groups(text) };
+    // Versions expand it differently when there is no room to spare.
+    if text.matches(':').count() >= width {
+        return None;
+    }
+    let side = |text: &str| if text.is_empty() { Some(Vec::new()) } else { groups(text) };
+    let (mut head, tail) = (side(head)?, side(tail)?);
+    head.resize(width.checked_sub(tail.len())?, 0);
+    Some([head, tail].concat())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn misleading_forms_match_what_all_brokers_match_and_warn() {
+        for (text, matched, unmatched, expected) in [
+            ("10.0.*.5", Some("10.0.1.6"), "10.1.0.5", IGNORED_TAIL),
+            ("fd00::*", Some("fd00:0:1::"), "fd00:1::", AMBIGUOUS),
+            ("fd00::1-200", None, "fd00::1", AMBIGUOUS),
+            ("10.0.0.1, 10.0.0.2", None, "10.0.0.1", BAD_ADDRESS),
+            ("10.0.0.{1, 2}", None, "10.0.0.1", BAD_ADDRESS),
+            (" *", None, "10.0.0.1", BAD_ADDRESS),
+            ("fd00::/64", None, "fd00::", BAD_ADDRESS),
+            ("fd00::0.5.0.1", None, "fd00::5:1", BAD_ADDRESS),
+            ("::2:3:4:5:6:7:8", None, "0:2:3:4:5:6:7:8", BAD_ADDRESS),
+            ("10.0.0.1{0,5}", None, "10.0.0.10", BAD_PATTERN),
+            ("*.0.0.1", None, "10.0.0.1", BAD_PATTERN),
+            ("1-20.*.*.*", None, "10.0.0.1", BAD_PATTERN),
+            ("10.0.01.*", None, "10.0.1.1", BAD_PATTERN),
+            ("10.0.0-0.*", None, "10.0.0.1", BAD_PATTERN),
+            ("1:2:3:4:5:6:*:*", None, "1:2:3:4:5:6:7:8", BAD_PATTERN),
+            ("::*", None, "::1", BAD_PATTERN),
+        ] {
+            let (list, warning) = Addresses::parse(text).unwrap_or_else(|| panic!("{text}"));
+            let has = |address: &str| list.has(address.parse().unwrap());
+            assert!(matched.is_none_or(has) && !has(unmatched), "{text}");
+            assert_eq!(warning, Some(expected), "{text}");
+        }
+    }
 
     #[test]
     fn every_form_of_a_white_list_is_understood() {
@@ -88,8 +227,15 @@ mod tests {
             (" ", &[], &["1.2.3.4"]),
             ("fe80::1", &["fe80::1"], &["fe80::2"]),
             ("1:2:3:4:5:6:7:*", &["1:2:3:4:5:6:7:ffff"], &["1:2:3:4:5:6:8:1", "1.2.3.4"]),
+            ("10.0.0.1,,10.0.0.9,", &["10.0.0.9"], &["10.0.0.2"]),
+            ("fd00::5:1-200", &["fd00::5:1", "fd00::5:200"], &["fd00::5:201", "fd00::6:1"]),
+            ("2001:db8::5:*", &["2001:db8::5:9"], &["2001:db8::5:1:9"]),
+            ("fd00::5:1-200:*", &["fd00::5:1:ffff"], &["fd00::5:1"]),
+            ("FD00:5:*", &["fd00:5:1::1"], &["fd00::5:1"]),
+            ("fd00::{1,a}", &["fd00::a"], &["fd00::2"]),
         ] {
-            let list = Addresses::parse(text).unwrap_or_else(|| panic!("{text}"));
+            let (list, warning) = Addresses::parse(text).unwrap_or_else(|| panic!("{text}"));
+            assert_eq!(warning, None, "{text}");
             let has = |address: &&str| list.has(address.parse().unwrap());
             assert!(on_it.iter().all(has), "{text}");
             assert!(!others.iter().any(has), "{text}");

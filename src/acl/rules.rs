@@ -2,24 +2,32 @@
 //!
 //! Judges as a broker does (`PlainPermissionManager` of 4.9): first the address, then the key, then its signature, then the
 //! topic.
+//!
+//! Where brokers from 4.4 to 4.9 read the same text differently, only what all of them grant is
+//! granted. A feature that older brokers lack altogether is not such a difference: `conf/acl`
+//! (before 4.9.3), IPv6 and `10.*.*.*` (before 4.6), default permissions and `admin` (4.4).
 
-use std::collections::HashMap;
+mod definition;
+
+use std::collections::{HashMap, HashSet};
 use std::fs;
+use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use self::definition::{Action, Definition, RETRY_PREFIX, white_list};
 use super::addresses::Addresses;
-use super::signature::{ACCESS_KEY, Secret};
-use super::yaml::{Node, Value, parse};
+use super::signature::ACCESS_KEY;
+use super::yaml::{Node, Value, decode, parse};
 use crate::config::Invalid;
-use crate::followed::read_text;
+use crate::remoting::code::request::QUERY_MESSAGE;
 use crate::remoting::command::Command;
-use crate::remoting::send::{SIGNATURE, Send};
+use crate::remoting::send::{SIGNATURE, Send, SendField};
 
 /// Bytes of a file: ten thousand accounts.
 const MOST: u64 = 8 << 20;
-/// Brokers take no shorter keys and secrets.
-const SHORTEST: usize = 7;
+/// Limits the warnings logged each time a file is read.
+const MAX_WARNINGS: usize = 20;
 
 /// All that the files say.
 #[derive(Debug, Default)]
@@ -36,45 +44,87 @@ pub(crate) enum By {
     Signature,
 }
 
+/// Every definition of one access key. A request must satisfy all of them, because a broker may
+/// use any: the last of a file up to 4.9.2; after that the first at startup, the last after a
+/// reload, and across files the one that its file system lists first.
 #[derive(Debug)]
 pub(super) struct Account {
-    secret: Secret,
-    from: Addresses,
-    is_admin: bool,
-    /// Whether it may send to topics that are not named.
-    may_send: bool,
-    topics: HashMap<String, bool>,
-    has_groups: bool,
+    /// Never empty.
+    definitions: Vec<Definition>,
+    /// File and line of the first one.
+    location: String,
 }
 
 /// The files of a broker's `conf` that are there.
 pub(super) fn files(conf: &Path) -> Vec<PathBuf> {
-    // As brokers do: of a key that stands in two files the first counts, the folder before the file.
     let mut found = Vec::new();
     let mut folders = vec![conf.join("acl")];
+    let mut visited = HashSet::new();
     while let Some(folder) = folders.pop() {
-        let Ok(entries) = fs::read_dir(&folder) else { continue };
-        let mut paths: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
+        if folder.canonicalize().is_ok_and(|real| !visited.insert(real)) {
+            continue;
+        }
+        let paths = fs::read_dir(&folder)
+            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        let mut paths: Vec<PathBuf> = match paths {
+            Ok(paths) => paths,
+            Err(err) => {
+                // It may hold a stricter definition. Listing it makes `Rules::read` fail on it.
+                let is_absent =
+                    matches!(err.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+                found.extend((!is_absent).then_some(folder));
+                continue;
+            }
+        };
         paths.sort_unstable();
         for path in paths {
-            let is_yaml = path.extension().is_some_and(|end| end == "yml" || end == "yaml");
-            if path.is_dir() {
-                folders.push(path);
-            } else if is_yaml {
-                found.push(path);
+            let is_yaml = [".yml", ".yaml"].iter().any(|end| path.to_string_lossy().ends_with(end));
+            match (is_yaml, path.is_dir()) {
+                (true, false) => found.push(path),
+                (false, true) => folders.push(path),
+                // Brokers do not descend into a directory that is named like a YAML file.
+                _ => {}
             }
         }
     }
     found.extend(Some(conf.join("plain_acl.yml")).filter(|path| path.exists()));
+    // A Kubernetes volume shows each file under several paths.
+    let mut seen = HashSet::new();
+    found.retain(|path| path.canonicalize().map_or(true, |real| seen.insert(real)));
     found
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if fs::File::open(path)?.take(MOST).read_to_end(&mut bytes)? as u64 == MOST {
+        return Err(io::Error::other(format!("{} KiB at most", MOST >> 10)));
+    }
+    Ok(bytes)
 }
 
 impl Rules {
     pub(super) fn read(conf: &Path) -> Result<Self, Invalid> {
         let mut rules = Self::default();
-        for file in files(conf) {
-            let text = read_text(&file, MOST)?;
-            rules.add(&text).map_err(|why| Invalid(format!("{}: {why}", file.display())))?;
+        let files = files(conf);
+        for path in &files {
+            let file = path.display();
+            let warnings = read_file(path)
+                .map_err(|err| err.to_string())
+                .and_then(|bytes| rules.add(path, &decode(&bytes)?))
+                .map_err(|why| Invalid(format!("{file}: {why}")))?;
+            for warning in warnings.iter().take(MAX_WARNINGS) {
+                tracing::warn!("{file}: {warning}");
+            }
+            if warnings.len() > MAX_WARNINGS {
+                tracing::warn!("{file}: {} more warnings", warnings.len() - MAX_WARNINGS);
+            }
+        }
+        if let Some(file) = files.iter().find(|file| file.starts_with(conf.join("acl"))) {
+            tracing::info!(
+                file = %file.display(),
+                "using ACL files below acl/; remove them if your brokers are older than 4.9.3, \
+                 which ignore them"
+            );
         }
         if rules.accounts.is_empty() && rules.everywhere.is_empty() {
             let why = "neither plain_acl.yml nor acl/*.yml says anything: give the folder conf of a broker";
@@ -83,50 +133,56 @@ impl Rules {
         Ok(rules)
     }
 
-    fn add(&mut self, file: &str) -> Result<(), String> {
-        let Some(all) = parse(file)? else { return Ok(()) };
-        for address in list(all.get("globalWhiteRemoteAddresses"))? {
-            self.everywhere.push(addresses(Some(address))?);
+    /// Adds the rules of one file and returns its warnings. These and errors begin with the line.
+    fn add(&mut self, file: &Path, text: &str) -> Result<Vec<String>, String> {
+        let mut warnings = Vec::new();
+        let Some(all) = parse(text)?.filter(|all| !all.is_nothing()) else { return Ok(warnings) };
+        if !matches!(all.value, Value::Table(_)) {
+            let line = all.line;
+            return Err(format!("line {line}: expected accounts: or globalWhiteRemoteAddresses:"));
         }
-        for account in list(all.get("accounts"))? {
-            let need = |name| match account.get(name).map(own_text).transpose()? {
-                Some(text) if text.len() >= SHORTEST => Ok(text),
-                _ => Err(format!(
-                    "line {}: an account without {name}, or with one of less than {SHORTEST} characters",
-                    account.line
-                )),
-            };
-            let (key, secret) = (need("accessKey")?, Secret::new(&need("secretKey")?));
-            let mut topics = HashMap::new();
-            for entry in list(account.get("topicPerms"))? {
-                let perm = text(entry)?;
-                let (topic, may) = perm.split_once('=').ok_or_else(|| {
-                    format!("line {}: {perm} is not TOPIC=PUB, or SUB, PUB|SUB, DENY", entry.line)
-                })?;
-                topics.insert(topic.trim().to_owned(), may_send(may));
+        let list = |name| all.get(name).map_or(Ok(&[][..]), Node::list);
+        for node in list("globalWhiteRemoteAddresses")? {
+            self.everywhere.push(white_list(node, &mut warnings)?);
+        }
+        for node in list("accounts")? {
+            let definition = Definition::read(node, &mut warnings)?;
+            let (key, line) = (&definition.access_key, node.line);
+            let account = self.accounts.entry(key.clone()).or_insert_with(|| Account {
+                definitions: Vec::new(),
+                location: format!("{} line {line}", file.display()),
+            });
+            if !account.definitions.is_empty() {
+                warnings.push(format!(
+                    "line {line}: accessKey {key} is also defined in {}. Brokers differ in which \
+                     definition they use, so only what all of them allow is granted, and no \
+                     signature is accepted if their secrets differ; keep one definition",
+                    account.location
+                ));
             }
-            let is = |name: &str| account.get(name).map(text).transpose();
-            let account = Account {
-                secret,
-                from: addresses(account.get("whiteRemoteAddress"))?,
-                is_admin: is("admin")?.is_some_and(|text| text.eq_ignore_ascii_case("true")),
-                may_send: is("defaultTopicPerm")?.is_some_and(may_send),
-                topics,
-                has_groups: !list(account.get("groupPerms"))?.is_empty(),
-            };
-            self.accounts.entry(key).or_insert(account);
+            account.definitions.push(definition);
         }
-        Ok(())
+        Ok(warnings)
     }
 
-    /// Why the sender may send that, or not, in the words of a broker.
+    /// Why the sender may send that, or not, in the words of a broker. A query needs SUB on its
+    /// topic; every other request needs PUB.
     pub(super) fn judge(&self, send: &Command, from: IpAddr) -> Result<By, String> {
         let Some(account) = self.identify(send, from)? else { return Ok(By::Address) };
         // What is no send may name a topic, too.
         let named = || send.header.ext.get("topic").map_or(&[][..], |topic| topic);
         let topic = Send::of(&send.header).map_or_else(named, |view| view.topic());
         let topic = String::from_utf8_lossy(topic);
-        if account.may_send_to(&topic) {
+        let code = send.header.code;
+        let action = if code == QUERY_MESSAGE { Action::Subscribe } else { Action::Publish };
+        // For a send to a retry topic, brokers from 4.9.4 on check SUB on the sender's group.
+        let allows_group = || {
+            send.header.ext.get(SendField::ProducerGroup.key(code)).is_none_or(|group| {
+                let group = format!("{RETRY_PREFIX}{}", String::from_utf8_lossy(group));
+                account.allows(Action::Subscribe, &group)
+            })
+        };
+        if account.allows(action, &topic) && (!topic.starts_with(RETRY_PREFIX) || allows_group()) {
             Ok(By::Signature)
         } else {
             Err(format!("No default permission for {topic}"))
@@ -136,7 +192,9 @@ impl Rules {
     /// Whether the account's permissions allow publishing to `topic`, white lists aside.
     /// `None` if the access key is not listed.
     pub(super) fn may_publish(&self, access_key: &str, topic: &[u8]) -> Option<bool> {
-        Some(self.accounts.get(access_key)?.may_send_to(&String::from_utf8_lossy(topic)))
+        Some(
+            self.accounts.get(access_key)?.allows(Action::Publish, &String::from_utf8_lossy(topic)),
+        )
     }
 
     /// Whose request that is; `None`: nobody looks at that, since its address is on a white list.
@@ -151,10 +209,12 @@ impl Rules {
         let ext = |name| request.header.ext.get(name).map(|value| String::from_utf8_lossy(value));
         let key = ext(ACCESS_KEY).ok_or("No accessKey is configured")?;
         let account = self.accounts.get(&*key).ok_or_else(|| format!("No acl config for {key}"))?;
-        if account.from.has(from) {
+        if account.definitions.iter().all(|it| it.white_list.has(from)) {
             return Ok(None);
         }
-        if !account.secret.has_signed(request, ext(SIGNATURE).unwrap_or_default().as_bytes()) {
+        let signature = ext(SIGNATURE).unwrap_or_default();
+        if !account.definitions.iter().all(|it| it.secret.has_signed(request, signature.as_bytes()))
+        {
             return Err(format!("Check signature failed for accessKey={key}"));
         }
         Ok(Some(account))
@@ -162,58 +222,9 @@ impl Rules {
 }
 
 impl Account {
-    fn may_send_to(&self, topic: &str) -> bool {
-        let is_free = self.is_admin && self.topics.is_empty() && !self.has_groups;
-        is_free || self.topics.get(topic).copied().unwrap_or(self.may_send)
+    fn allows(&self, action: Action, resource: &str) -> bool {
+        self.definitions.iter().all(|definition| definition.allows(action, resource))
     }
-}
-
-/// Everything else is denied.
-fn may_send(text: &str) -> bool {
-    ["PUB", "PUB|SUB", "SUB|PUB"].contains(&text.trim())
-}
-
-fn list(node: Option<&Node>) -> Result<&[Node], String> {
-    match node {
-        None => Ok(&[]),
-        Some(node) if node.is_nothing() => Ok(&[]),
-        Some(Node { value: Value::List(all), .. }) => Ok(all),
-        Some(node) => {
-            Err(format!("line {}: a list is wanted here, each entry behind a -", node.line))
-        }
-    }
-}
-
-fn text(node: &Node) -> Result<&str, String> {
-    match &node.value {
-        _ if node.is_nothing() => Ok(""),
-        Value::Text { text, .. } => Ok(text),
-        _ => Err(format!("line {}: a text is wanted here", node.line)),
-    }
-}
-
-/// A text that a broker reads as it stands. Without quotes some are numbers, and become other texts: `0123` is 83.
-fn own_text(node: &Node) -> Result<String, String> {
-    let text = text(node)?;
-    let is_plain = matches!(node.value, Value::Text { is_quoted: false, .. });
-    let is_whole = text.bytes().all(|byte| byte.is_ascii_digit()) && !text.starts_with('0');
-    let is_number = text.starts_with("0x")
-        || text.starts_with("0b")
-        || text.bytes().all(|byte| byte.is_ascii_digit() || b"_.:eE+-".contains(&byte));
-    if is_plain && is_number && !is_whole {
-        let line = node.line;
-        return Err(format!(
-            "line {line}: put this key in quotes: without them YAML takes it for a number, and brokers for another key"
-        ));
-    }
-    Ok(text.to_owned())
-}
-
-fn addresses(node: Option<&Node>) -> Result<Addresses, String> {
-    let Some(node) = node else { return Ok(Addresses::Nobody) };
-    let text = text(node)?;
-    let wrong = || format!("line {}: {text} is no address, nor a list or range of them", node.line);
-    Addresses::parse(text).ok_or_else(wrong)
 }
 
 #[cfg(test)]

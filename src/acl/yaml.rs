@@ -1,9 +1,13 @@
 //! The YAML of account files, as text: what a scalar means is for whoever knows the field.
 
+use std::collections::HashMap;
+
 use saphyr_parser::{Event, Parser, ScalarStyle};
 
 /// Lists and tables in one another. Account files have four.
 const DEPTH: usize = 16;
+/// Limits the memory that anchors and aliases expand to.
+const MAX_COPIED_BYTES: usize = 64 << 20;
 
 /// A value and where it stands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +39,88 @@ impl Node {
         matches!(&self.value, Value::Text { text, is_quoted: false }
             if ["", "~", "null", "Null", "NULL"].contains(&text.as_str()))
     }
+
+    pub(super) fn list(&self) -> Result<&[Self], String> {
+        match &self.value {
+            Value::List(items) => Ok(items),
+            _ if self.text() == Ok("") => Ok(&[]),
+            _ => Err(format!("line {}: expected a list, with a - before each entry", self.line)),
+        }
+    }
+
+    pub(super) fn text(&self) -> Result<&str, String> {
+        match &self.value {
+            _ if self.is_nothing() => Ok(""),
+            Value::Text { text, .. } => Ok(text),
+            _ => Err(format!("line {}: expected a single value", self.line)),
+        }
+    }
+
+    /// Whether brokers (YAML 1.1) may read a number or date that prints differently: `0123` is 83.
+    pub(super) fn is_converted(&self) -> bool {
+        let Value::Text { text, is_quoted: false } = &self.value else { return false };
+        let unsigned = text.strip_prefix('-').unwrap_or(text);
+        let is_canonical =
+            unsigned.bytes().all(|byte| byte.is_ascii_digit()) && !unsigned.starts_with('0');
+        !is_canonical && (is_number(text) || is_date(text))
+    }
+
+    /// Approximate bytes in memory; `None` if it is nested deeper than `depth`.
+    fn size(&self, depth: usize) -> Option<usize> {
+        let of = |child: &Self| child.size(depth.checked_sub(1)?);
+        let contents = match &self.value {
+            Value::Text { text, .. } => Some(text.len()),
+            Value::List(items) => items.iter().map(of).sum(),
+            Value::Table(members) => {
+                members.iter().map(|(name, it)| Some(name.len() + of(it)?)).sum()
+            }
+        };
+        Some(size_of::<Self>() + contents?)
+    }
+}
+
+fn is_number(text: &str) -> bool {
+    let text = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let digits = text.replace('_', "");
+    let has_radix = |prefix, radix| {
+        digits.strip_prefix(prefix).is_some_and(|rest| rest.chars().all(|c| c.is_digit(radix)))
+    };
+    // Colons separate base-60 digits.
+    let mut parts = digits.split(':').map(str::parse::<f64>);
+    let is_decimal = parts.next().is_some_and(|first| first.is_ok())
+        && parts.all(|part| part.is_ok_and(|part| part < 60.0));
+    let is_base_60 = !text.starts_with('0')
+        && !text.contains(['e', 'E'])
+        && text.split(':').skip(1).all(|part| part.find('.').unwrap_or(part.len()) <= 2);
+    text.starts_with(|c: char| c.is_ascii_digit() || c == '.')
+        && (has_radix("0x", 16)
+            || has_radix("0b", 2)
+            || (is_decimal && (is_base_60 || !text.contains(':'))))
+}
+
+fn is_date(text: &str) -> bool {
+    let shape = text.replace(|c: char| c.is_ascii_digit(), "0");
+    let has_time = shape.contains("0:00:00") && shape.chars().all(|c| "0-+:.TtZ \t".contains(c));
+    shape == "0000-00-00" || (shape.starts_with("0000-0") && has_time)
+}
+
+/// Decodes a file as brokers do: UTF-16 if it has that byte order mark, otherwise UTF-8.
+pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => {
+            return str::from_utf8(bytes).map(str::to_owned).map_err(|err| {
+                let before = bytes.iter().take(err.valid_up_to());
+                let line = 1 + before.filter(|byte| **byte == b'\n').count();
+                format!("line {line}: invalid UTF-8; save the file as UTF-8")
+            });
+        }
+    };
+    let (pairs, rest) = bytes.as_chunks();
+    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
+    let text = text.ok().filter(|_| rest.is_empty());
+    text.ok_or_else(|| "invalid UTF-16; save the file as UTF-8".to_owned())
 }
 
 /// The first line that is indented with a tab.
@@ -43,47 +129,107 @@ fn tab(text: &str) -> Option<usize> {
     text.lines().position(is).map(|at| at + 1)
 }
 
-/// The first document of a file; `None` of an empty one. An error names the line.
+/// A list or table whose end has not been read yet.
+struct Open {
+    node: Node,
+    anchor: usize,
+    /// The key whose value comes next.
+    key: Option<Node>,
+    /// The members of each table named by a merge key (`<<`).
+    merged: Vec<Vec<(String, Node)>>,
+}
+
+impl Open {
+    fn add(&mut self, child: Node) -> Result<(), &'static str> {
+        match (&mut self.node.value, self.key.take().map(|key| key.value)) {
+            (Value::List(items), _) => items.push(child),
+            (_, None) => self.key = Some(child),
+            (_, Some(Value::Text { text, is_quoted: false })) if text == "<<" => {
+                let tables = if let Value::List(items) = child.value { items } else { vec![child] };
+                for table in tables {
+                    let Value::Table(members) = table.value else {
+                        return Err("<< needs a mapping or a list of mappings");
+                    };
+                    self.merged.push(members);
+                }
+            }
+            (Value::Table(members), Some(Value::Text { text, .. })) => members.push((text, child)),
+            _ => return Err("expected a field name"),
+        }
+        Ok(())
+    }
+
+    fn close(mut self) -> (Node, usize) {
+        // The last of equal names wins: own members beat merged ones, earlier merges later ones.
+        if let Value::Table(members) = &mut self.node.value {
+            members.splice(..0, self.merged.into_iter().rev().flatten());
+        }
+        (self.node, self.anchor)
+    }
+}
+
+/// The document of a file, with aliases and merge keys resolved; `None` if the file is empty.
+/// An error names the line.
 pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
-    let text = text.trim_start_matches('\u{feff}');
-    let mut open: Vec<(Node, Option<String>)> = Vec::new();
-    for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|err| match tab(text) {
+    // YAML 1.1 has more line breaks than 1.2, and they end a comment.
+    let text =
+        text.trim_start_matches('\u{feff}').replace(['\u{85}', '\u{2028}', '\u{2029}'], "\n");
+    // The parser would take a NUL for the end of the file, and drop any restriction after it.
+    if let Some(at) = text.lines().position(|line| line.contains('\0')) {
+        return Err(format!("line {}: unexpected NUL byte; save the file as UTF-8", at + 1));
+    }
+    let (mut open, mut document) = (Vec::<Open>::new(), None);
+    let (mut anchors, mut budget) = (HashMap::new(), MAX_COPIED_BYTES);
+    for event in Parser::new_from_str(&text) {
+        let (event, span) = event.map_err(|err| match tab(&text) {
             Some(line) => format!("line {line}: there is a tab before the text: YAML wants blanks"),
             None => format!("line {}: {}", err.marker().line(), err.info()),
         })?;
         let line = span.start.line();
-        let wrong = |why: &str| Err(format!("line {line}: {why}"));
-        let done = match event {
-            Event::Scalar(text, style, ..) => {
-                let is_quoted = style != ScalarStyle::Plain;
-                Node { line, value: Value::Text { text: text.into_owned(), is_quoted } }
+        let at = |why: &str| format!("line {line}: {why}");
+        let mut copy = |node: &Node| {
+            let left = node.size(DEPTH).and_then(|size| budget.checked_sub(size));
+            budget = left.ok_or_else(|| at("aliases (*name) expand too far; write them out"))?;
+            Ok::<_, String>(node.clone())
+        };
+        let (done, anchor) = match event {
+            Event::DocumentStart(_) if document.is_some() => {
+                return Err(at("brokers reject a second YAML document; remove the ---"));
+            }
+            Event::Scalar(text, style, anchor, tag) => {
+                let is_quoted = tag.map_or(style != ScalarStyle::Plain, |tag| tag.suffix == "str");
+                (Node { line, value: Value::Text { text: text.into_owned(), is_quoted } }, anchor)
             }
             Event::SequenceStart(..) | Event::MappingStart(..) if open.len() == DEPTH => {
-                return wrong("too many lists in lists");
+                return Err(at("too many lists in lists"));
             }
-            Event::SequenceStart(..) => {
-                open.push((Node { line, value: Value::List(Vec::new()) }, None));
+            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
+                let is_list = matches!(event, Event::SequenceStart(..));
+                let value =
+                    if is_list { Value::List(Vec::new()) } else { Value::Table(Vec::new()) };
+                open.push(Open {
+                    node: Node { line, value },
+                    anchor,
+                    key: None,
+                    merged: Vec::new(),
+                });
                 continue;
             }
-            Event::MappingStart(..) => {
-                open.push((Node { line, value: Value::Table(Vec::new()) }, None));
-                continue;
+            Event::SequenceEnd | Event::MappingEnd => {
+                open.pop().ok_or_else(|| at("the end of nothing"))?.close()
             }
-            Event::SequenceEnd | Event::MappingEnd => match open.pop() {
-                Some((node, _)) => node,
-                None => return wrong("the end of nothing"),
-            },
-            Event::Alias(_) => return wrong("references (*name) are not read: write it out"),
+            Event::Alias(anchor) => {
+                (copy(anchors.get(&anchor).ok_or_else(|| at("an alias refers to itself"))?)?, 0)
+            }
             _ => continue,
         };
-        let Some((parent, name)) = open.last_mut() else { return Ok(Some(done)) };
-        match (&mut parent.value, name.take(), done) {
-            (Value::List(all), _, done) => all.push(done),
-            (Value::Table(members), Some(name), done) => members.push((name, done)),
-            (_, None, Node { value: Value::Text { text, .. }, .. }) => *name = Some(text),
-            _ => return wrong("a name is wanted"),
+        if anchor != 0 {
+            anchors.insert(anchor, copy(&done)?);
+        }
+        match open.last_mut() {
+            Some(parent) => parent.add(done).map_err(at)?,
+            None => document = Some(done),
         }
     }
-    Ok(None)
+    Ok(document)
 }

@@ -2,6 +2,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::acl::Account as Own;
+use crate::acl::signature::Secret;
 
 /// As it comes with a broker, and as people go on.
 const STOCK: &str = "
@@ -33,7 +34,7 @@ accounts:
 
 fn rules(text: &str) -> Result<Rules, String> {
     let mut rules = Rules::default();
-    rules.add(text).map(|()| rules)
+    rules.add(Path::new("a.yml"), text).map(|_| rules)
 }
 
 /// A send to a topic, signed with that key and secret.
@@ -127,6 +128,15 @@ fn what_is_wrong_is_said_with_its_line() {
         ("accounts:\n- accessKey: shop-orders\n  secretKey: 12e45678", 3, "in quotes"),
         ("accounts:\n  accessKey: shop-orders", 2, "a list"),
         ("globalWhiteRemoteAddresses:\n- 10.0.0.256", 2, "no address"),
+        ("globalWhiteRemoteAddresses:\n- 10.0.0.0/24", 2, "CIDR"),
+        ("accounts: []\n---\naccounts: []", 2, "second YAML document"),
+        ("accounts: []\n\0", 2, "NUL"),
+        ("- accessKey: shop-orders", 1, "expected accounts"),
+        ("accounts: &a [*a]", 1, "itself"),
+        (&shop("groupPerms: [G]"), 2, "NAME=PUB"),
+        (&shop("topicPerms: [T=PUB=SUB]"), 2, "NAME=PUB"),
+        (&shop("topicPerms: [], topic_perms: []"), 2, "same field"),
+        (&shop("secretKey: 密码密码"), 2, "less than 7"),
     ] {
         let why = rules(text).unwrap_err();
         assert!(why.contains(&format!("line {line}")) && why.contains(words), "{why}: {text}");
@@ -146,8 +156,146 @@ fn the_folder_of_a_broker_is_read_whole() {
     fs::write(dir.path().join("acl/notes.txt"), "no: [rules").unwrap();
     let rules = Rules::read(dir.path()).unwrap();
     let judge = |secret| rules.judge(&signed("T", "shop-orders", secret), [1, 2, 3, 4].into());
-    assert!(judge("first-one").unwrap_err().starts_with("No default permission"));
+    assert!(judge("first-one").unwrap_err().starts_with("Check signature"));
     assert!(judge("later-one").unwrap_err().starts_with("Check signature"));
+}
+
+#[test]
+fn each_file_that_brokers_read_is_listed_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let acl = dir.path().join("acl");
+    for folder in ["..data", "old.yml"] {
+        fs::create_dir_all(acl.join(folder)).unwrap();
+        fs::write(acl.join(folder).join("a.yml"), STOCK).unwrap();
+    }
+    std::os::unix::fs::symlink("..data/a.yml", acl.join("a.yml")).unwrap();
+    std::os::unix::fs::symlink(".", acl.join("loop")).unwrap();
+    assert_eq!(files(dir.path()), [acl.join("a.yml")]);
+}
+
+#[test]
+fn an_unreadable_directory_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("plain_acl.yml"), STOCK).unwrap();
+    std::os::unix::fs::symlink("acl", dir.path().join("acl")).unwrap();
+    assert!(Rules::read(dir.path()).unwrap_err().to_string().contains("/acl: "));
+}
+
+/// A file that defines the account `shop-orders` once for each `;`-separated set of fields.
+fn shop(definitions: &str) -> String {
+    definitions.split(';').fold("accounts:\n".to_owned(), |file, fields| {
+        format!("{file}- {{accessKey: shop-orders, secretKey: 12345678, {fields}}}\n")
+    })
+}
+
+fn warnings(text: &str) -> Vec<String> {
+    Rules::default().add(Path::new("a.yml"), text).unwrap()
+}
+
+#[test]
+fn a_duplicate_key_gets_only_what_every_definition_grants() {
+    let (publish, listed) = ("defaultTopicPerm: PUB", "whiteRemoteAddress: 1.2.3.*");
+    for (one, other, expected) in [
+        (publish, "topicPerms: [T=PUB]", Some(By::Signature)),
+        (publish, "defaultTopicPerm: SUB", None),
+        (publish, "admin: true, secretKey: another", None),
+        ("admin: true", "admin: false", None),
+        (listed, "whiteRemoteAddress: 1.2.3.4", Some(By::Address)),
+        (listed, "whiteRemoteAddress: 1.2.3.5", None),
+    ] {
+        for text in [shop(&format!("{one};{other}")), shop(&format!("{other};{one}"))] {
+            let send = signed("T", "shop-orders", "12345678");
+            let verdict = rules(&text).unwrap().judge(&send, [1, 2, 3, 4].into());
+            assert_eq!(verdict.ok(), expected, "{text}");
+            let start = "line 3: accessKey shop-orders is also defined in a.yml line 2";
+            assert!(warnings(&text)[0].starts_with(start));
+        }
+    }
+    assert!(warnings(STOCK).is_empty());
+}
+
+#[test]
+fn permissions_are_read_as_brokers_read_them() {
+    for (fields, may_publish, warns) in [
+        ("topicPerms: [T=PUB, T=SUB]", false, true),
+        ("topicPerms: [T=DENY, T=PUB]", true, true),
+        ("topicPerms: [T == PUB]", true, false),
+        ("topicPerms: [T=pub]", false, true),
+        ("topicPerms: [T=PUB\u{a0}]", false, true),
+        ("topicPerms: [T\u{3000}=PUB]", false, false),
+        ("defaultTopicPerm: PUB, topicperms: [T=DENY]", false, false),
+        ("default-topic-perm: PUB", true, false),
+        ("admin: yes", true, false),
+        ("isAdmin: 1, topicPerms: ''", true, false),
+        ("admin: 'yes'", false, false),
+        ("admin: true, group_perms: [G=SUB]", false, false),
+        ("admin: true, <<: {topicPerms: [T=DENY]}", false, false),
+        ("topicPerms: [T=PUB], <<: {topicPerms: [T=DENY]}", true, false),
+        ("<<: [{admin: false}, {admin: true}]", false, false),
+        ("'<<': {admin: true}", false, false),
+        ("groupPerms: &id001 [T=PUB], topicPerms: *id001", true, false),
+        ("admin: true, # note\u{2028}  topicPerms: [T=DENY]\n  ", false, false),
+        ("whiteRemoteAddress: 1:2:3:4:5:6:7:8", false, true),
+        ("whiteRemoteAddress: 0:0:0:0:0:0:0:1", false, false),
+    ] {
+        let text = shop(fields);
+        let granted = rules(&text).unwrap().may_publish("shop-orders", b"T");
+        assert_eq!((granted, !warnings(&text).is_empty()), (Some(may_publish), warns), "{fields}");
+    }
+}
+
+#[test]
+fn retry_topics_and_queries_need_their_own_permissions() {
+    let retry = Command::request(310, &[("a", "P"), ("b", "%RETRY%G")], Bytes::new());
+    let query = Command::request(QUERY_MESSAGE, &[("topic", "T")], Bytes::new());
+    for (request, fields, is_allowed) in [
+        (&retry, "defaultTopicPerm: PUB, defaultGroupPerm: SUB", false),
+        (&retry, "groupPerms: [G=PUB]", false),
+        (&retry, "groupPerms: [G=PUB, P=SUB]", true),
+        (&query, "topicPerms: [T=PUB]", false),
+        (&query, "topicPerms: [T=SUB]", true),
+    ] {
+        let mut request = request.clone();
+        Secret::new("12345678").sign("shop-orders", &mut request);
+        let verdict = rules(&shop(fields)).unwrap().judge(&request, [1, 2, 3, 4].into());
+        assert_eq!(verdict.is_ok(), is_allowed, "{fields}");
+    }
+}
+
+#[test]
+fn only_secrets_that_brokers_convert_need_quotes() {
+    let read = |secret| rules(&shop(&format!("secretKey: {secret}")));
+    for secret in
+        ["0b3f9a77c1", "0xsecret1", "1234-5678", "1.2.3.4.5", "-1234567", "!!str 01234567"]
+    {
+        assert!(read(secret).is_ok(), "{secret}");
+    }
+    let dates = ["2024-01-15", "2024-01-15T10:00:00Z"];
+    let numbers = ["-0x123456", "0b1010101", "1234_5678", "+1234567", "12:30:45", "1234.5670"];
+    for secret in dates.into_iter().chain(numbers) {
+        assert!(read(secret).unwrap_err().contains("in quotes"), "{secret}");
+    }
+}
+
+#[test]
+fn alias_expansion_is_bounded() {
+    for width in [1, 9] {
+        let level = |n| format!("a{n}: &a{n} [{}]\n", format!("*a{}, ", n - 1).repeat(width));
+        let text = format!("a0: &a0 x\n{}", (1..30).map(level).collect::<String>());
+        assert!(rules(&text).unwrap_err().contains("expand too far"));
+    }
+}
+
+#[test]
+fn utf_16_is_decoded_and_other_encodings_are_reported() {
+    let text = format!("\u{feff}{STOCK}");
+    for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+        assert_eq!(
+            decode(&text.encode_utf16().flat_map(encode).collect::<Vec<_>>()).unwrap(),
+            text
+        );
+    }
+    assert!(decode(b"accounts:\n# caf\xe9").unwrap_err().starts_with("line 2: invalid UTF-8"));
 }
 
 #[test]
