@@ -243,7 +243,7 @@ const FLIPS: usize = 4;
 
 /// Any byte of any file: RocksDB must tell of it and not end the process.
 #[test]
-fn a_single_wrong_byte_costs_another_start_at_most() {
+fn a_single_wrong_byte_costs_a_rebuild_at_most() {
     let dir = tempfile::tempdir().unwrap();
     let rig = Rig::open(options(dir.path()));
     let held = hold_on_all_levels(&rig);
@@ -264,16 +264,135 @@ fn a_single_wrong_byte_costs_another_start_at_most() {
             let at = bytes.len() * (2 * i + 1) / (2 * FLIPS);
             bytes[at] ^= 0x11;
             std::fs::write(&path, bytes).unwrap();
-            let mut rig = Rig::open(options(dir.path()));
-            if block_on(rig.store.find_key(Some(b"T"), b"order-1", 10)).is_err() {
-                rig.close();
-                rig = Rig::open(options(dir.path()));
-            }
+            let rig = Rig::open(options(dir.path()));
             assert_eq!(rig.recovery.pending, 5, "{name:?} {at}");
             all_are_found(&rig, &held);
             rig.close();
         }
     }
+}
+
+#[test]
+fn foreign_files_survive_a_rebuild() {
+    let dir = tempfile::tempdir().unwrap();
+    let rig = Rig::open(options(dir.path()));
+    let held = hold_on_all_levels(&rig);
+    rig.file_all_but(1);
+    all_are_found(&rig, &held);
+    rig.close();
+    for (written, kept) in [
+        ("keys", "keys.foreign-1"),
+        ("keys", "keys.foreign-2"),
+        ("keys/notes.log", "keys/notes.log"),
+        ("keys/LOCK/notes", "keys/LOCK.foreign-1/notes"),
+    ] {
+        std::fs::remove_dir_all(dir_of(dir.path())).unwrap();
+        let path = dir.path().join(written);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, kept).unwrap();
+        let rig = Rig::open(options(dir.path()));
+        all_are_found(&rig, &held);
+        rig.close();
+        assert_eq!(std::fs::read_to_string(dir.path().join(kept)).unwrap(), kept);
+    }
+}
+
+impl Rig {
+    fn index_has_failed(&self) -> bool {
+        self.store.shared.finder.keys.has_failed()
+    }
+}
+
+/// A running store with far messages `U0`, `U1`, ... that have left the timerlog, and whose index
+/// entries are on disk but not cached.
+fn reopened_with_far_messages(dir: &Path) -> (Rig, Vec<TimerId>) {
+    let rig = Rig::open(options(dir));
+    let hold = |number| rig.hold(named(NOW + 30 * HOUR, "T", &format!("U{number}"), "a b c"));
+    let ids: Vec<_> = (0..200).map(|number| hold(number).unwrap()).collect();
+    rig.file_all_but(0);
+    until("the first segment to go", || {
+        rig.clock.advance(ROUND);
+        std::thread::sleep(Duration::from_millis(10));
+        !files(dir, ".log").contains(&"000000000000.log".to_owned())
+    });
+    assert_eq!(rig.find_key(None, "a", 200), ids);
+    let now_ms = rig.clock.wall_ms();
+    rig.close();
+    let rig = Rig::start(options(dir), ManualClock::new(now_ms));
+    until("the index", || rig.metrics.store_keys_ready.get() == 1);
+    (rig, ids)
+}
+
+/// Corrupts the open index and looks messages up until that is noticed.
+fn corrupt_index(rig: &Rig, index: &Path) {
+    each_file(index, &|path| {
+        if path.extension().is_some_and(|kind| kind == "sst") {
+            std::fs::write(path, vec![7; path.metadata().unwrap().len() as usize]).unwrap();
+        }
+    });
+    let fails = |number| {
+        let found = block_on(rig.store.find_key(None, format!("U{number}").as_bytes(), 10));
+        found.inspect(|found| assert_eq!(found.len(), 1)).is_err()
+    };
+    until("a failure", || {
+        (0..200).any(fails);
+        rig.metrics.store_keys_failed.get() > 0
+    });
+}
+
+#[test]
+fn damage_at_run_time_is_repaired_without_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (rig, ids) = reopened_with_far_messages(dir.path());
+    corrupt_index(&rig, &dir_of(dir.path()));
+    // Polls throughout the rebuild: the first result must be complete.
+    assert_eq!(rig.find_key(None, "a", 200), ids);
+    assert!(!rig.index_has_failed());
+    assert_eq!(rig.metrics.store_keys_failed.get(), 1);
+    rig.close();
+}
+
+/// Puts a file in place of the index and takes every name that it could be moved to. Unlike
+/// permissions, this also stops root.
+fn block_index(dir: &Path) {
+    std::fs::write(dir_of(dir), "foreign").unwrap();
+    (1..=100).for_each(|n| std::fs::write(dir.join(format!("keys.foreign-{n}")), "").unwrap());
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "an operator's mv")]
+fn a_rebuild_is_retried_until_the_cause_is_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (rig, mut ids) = reopened_with_far_messages(dir.path());
+    let moved = dir.path().join("moved");
+    std::fs::rename(dir_of(dir.path()), &moved).unwrap();
+    block_index(dir.path());
+    corrupt_index(&rig, &moved);
+    ids.push(rig.hold(named(NOW + 20 * DAY, "T", "during the failure", "a")).unwrap());
+    rig.file_all_but(0);
+    until("retries", || {
+        assert!(rig.index_has_failed());
+        assert_eq!(rig.metrics.store_keys_ready.get(), 0);
+        assert_eq!(block_on(rig.store.find(ids[0])), Err(NotReady));
+        assert_eq!(block_on(rig.store.find_key(None, b"U0", 1)), Err(NotReady));
+        assert!(block_on(rig.store.find_all(None, &[b"U0"], &[None], 1)).is_err());
+        rig.metrics.store_keys_failed.get() >= 3
+    });
+    std::fs::remove_file(dir_of(dir.path())).unwrap();
+    until("a rebuild without any lookup", || rig.metrics.store_keys_ready.get() == 1);
+    assert!(!rig.index_has_failed());
+    assert_eq!(rig.find_key(None, "a", 300), ids);
+    rig.close();
+}
+
+#[test]
+fn the_store_closes_while_rebuilds_keep_failing() {
+    let dir = tempfile::tempdir().unwrap();
+    block_index(dir.path());
+    let rig = Rig::open(options(dir.path()));
+    until("a failure", || rig.index_has_failed());
+    rig.close();
+    assert_eq!(std::fs::read(dir_of(dir.path())).unwrap(), b"foreign");
 }
 
 fn each_file(dir: &Path, what: &dyn Fn(&Path)) {

@@ -5,11 +5,14 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
-use super::Keys;
 use super::entries::{Applied, Batch};
 use super::table::{KeyTable, Live};
+use super::{Keys, directory};
 use crate::background::step_back;
+use crate::backoff::Backoff;
+use crate::clock::{Clock, SystemClock};
 use crate::metrics::Metrics;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Level;
@@ -22,6 +25,11 @@ use crate::store::thread::spawn;
 const SWEEP: u64 = 100_000;
 /// So many starts without an end in order are no accident: the table may be the cause.
 const STARTS: u64 = 3;
+const REBUILD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+/// A failure after this long without one starts the backoff over.
+const BACKOFF_RESET: Duration = Duration::from_secs(600);
+/// Minimum time between two log lines about failures.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// See the module.
 pub(crate) struct Follower {
@@ -34,33 +42,50 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// The thread's loop. A failure ends it and costs lookups, and nothing else.
+    /// The thread's loop. After a failure it rebuilds the index; only lookups are affected.
     pub(crate) fn run(self) {
         step_back();
-        let Some(first) = self.keys.begin() else { return };
-        let outcome = self.follow(first);
-        self.keys.rest();
-        self.metrics.store_keys_ready.set(0);
-        self.keys.withdraw(outcome.is_err());
-        if let Err(err) = outcome {
-            self.metrics.store_keys_failed.inc();
-            tracing::error!(
-                %err,
-                "the index of far messages failed: they cannot be found by id or key until a restart, \
-                 which builds it again; nothing else is affected"
-            );
+        let (clock, mut backoff) = (SystemClock::new(), REBUILD_BACKOFF);
+        let mut next_log = Duration::ZERO;
+        let mut log_recovery = false;
+        let mut next = self.keys.begin();
+        while let Some(first) = next {
+            let started = clock.monotonic();
+            let outcome = self.follow(first, &mut log_recovery);
+            self.metrics.store_keys_ready.set(0);
+            let Err(err) = outcome else { break };
+            self.keys.withdraw(true);
             spoil(&self.dir);
+            let failures = self.metrics.store_keys_failed.inc() + 1;
+            let now = clock.monotonic();
+            if now >= started + BACKOFF_RESET {
+                backoff.reset();
+            }
+            if now >= next_log {
+                (next_log, log_recovery) = (now + LOG_INTERVAL, true);
+                tracing::error!(
+                    %err,
+                    dir = %self.dir.display(),
+                    failures,
+                    "the key index failed: lookups, cancellations and delayed transactions are \
+                     unavailable until it is rebuilt, which is retried automatically; held \
+                     messages are still delivered. If this repeats, check the data directory's \
+                     free space, permissions and disk, and the open file limit"
+                );
+            }
+            next = self.keys.wait_to_rebuild(backoff.next());
         }
+        self.keys.rest();
     }
 
-    fn follow(&self, first: Arc<Checkpoint>) -> io::Result<()> {
+    fn follow(&self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
         let live = Arc::new(Live::default());
         live.set(&first.files);
         let (table, applied) = self.open(&live, &first)?;
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
         let mut reading = Reading { follower: self, live, table, applied, topics, sweep: None };
-        let outcome = reading.run(first);
+        let outcome = reading.run(first, log_recovery);
         // Lookups let go of it first.
         self.keys.withdraw(outcome.is_err());
         let closed = reading.table.close().and_then(|()| std::fs::remove_file(starts(&self.dir)));
@@ -77,7 +102,8 @@ impl Follower {
             note_start(&self.dir)?;
             KeyTable::open(&self.dir, live)
         };
-        let found = if is_spoilt(&self.dir) {
+        let is_rebuild = self.keys.has_failed();
+        let found = if is_rebuild || is_spoilt(&self.dir) {
             Ok(None)
         } else {
             open().and_then(|table| Ok(table.applied()?.zip(Some(table))))
@@ -94,14 +120,11 @@ impl Follower {
             Ok(None) => "there is none".to_owned(),
             Err(err) => err.to_string(),
         };
-        if !files.files.is_empty() {
+        if !files.files.is_empty() && !is_rebuild {
             tracing::info!(%why, "building the index of far messages: until then they cannot be found");
         }
-        match std::fs::remove_dir_all(&self.dir) {
-            Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
-            _ => {}
-        }
-        std::fs::create_dir_all(&self.dir)?;
+        spoil(&self.dir);
+        directory::reset(&self.dir)?;
         Ok((open()?, Applied { store_id: self.format.store_id, ..Applied::default() }))
     }
 
@@ -161,17 +184,18 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    fn run(&mut self, first: Arc<Checkpoint>) -> io::Result<()> {
+    fn run(&mut self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
         let keys = &self.follower.keys;
         // Then the log says that it is being built.
-        let mut is_new = self.applied.generation == 0 && !first.files.is_empty();
+        let mut is_new =
+            self.applied.generation == 0 && !first.files.is_empty() && !keys.has_failed();
         let mut next = Some(first);
         while let Some(checkpoint) = next {
             match self.read(&checkpoint)? {
                 Read::All => {
                     keys.caught_up_with(checkpoint.generation, &self.table);
                     self.follower.metrics.store_keys_ready.set(1);
-                    if std::mem::take(&mut is_new) {
+                    if std::mem::take(&mut is_new) | std::mem::take(log_recovery) {
                         let messages = checkpoint.messages();
                         tracing::info!(
                             messages,
@@ -205,7 +229,11 @@ impl Reading<'_> {
                     return Ok(Read::Stopped);
                 }
                 Ok(_) => {}
-                Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
+                Err(err) if err.kind() != io::ErrorKind::NotFound => {
+                    let (number, dir) = (state.number, self.follower.far_dir.display());
+                    let why = format!("cannot open slot file {number} in {dir}: {err}");
+                    return Err(io::Error::new(err.kind(), why));
+                }
                 // Split since: hours have its messages, and a later checkpoint says so.
                 Err(_) if state.slot.level == Level::Day => {
                     (position, read) = (self.applied.position, Read::AllButDays);

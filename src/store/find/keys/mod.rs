@@ -8,6 +8,7 @@
 //! It follows the files, and so needs nothing of the timerlog: where it is missing, damaged or behind,
 //! it reads on from where it was. Nobody waits for it but those who look for a message.
 
+mod directory;
 mod entries;
 mod follower;
 mod table;
@@ -44,8 +45,7 @@ pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
     data_dir.join("keys")
 }
 
-/// Far messages cannot be looked for now: their index is being built, or has failed and is built
-/// again by the next start.
+/// Far messages cannot be looked for now: their index is being built, or rebuilt after a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not ready: the index of messages that are due later is being built")]
 pub struct NotReady;
@@ -151,6 +151,15 @@ impl Keys {
         }
     }
 
+    /// Waits out a backoff and returns the checkpoint to rebuild from; `None` once stopped. The
+    /// failed table must have been withdrawn, so that no lookup reports its errors any more.
+    fn wait_to_rebuild(&self, backoff: Duration) -> Option<Arc<Checkpoint>> {
+        let waited = self.bell.wait_timeout_while(self.lock(), backoff, |news| !news.stopped);
+        let mut news = waited.unwrap_or_else(PoisonError::into_inner).0;
+        news.broken = None;
+        news.latest.clone().filter(|_| !news.stopped)
+    }
+
     fn is_stopped(&self) -> bool {
         self.lock().stopped
     }
@@ -158,13 +167,14 @@ impl Keys {
     /// The table has what is in the files of that checkpoint.
     fn caught_up_with(&self, generation: u64, table: &Arc<KeyTable>) {
         *self.table.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(table));
-        self.progress.send_modify(|progress| progress.generation = generation);
+        let news = self.lock();
+        self.progress.send_replace(Progress { generation, failed: news.broken.is_some() });
     }
 
     /// Returns when no lookup has the table any more.
     fn withdraw(&self, failed: bool) {
         *self.table.write().unwrap_or_else(PoisonError::into_inner) = None;
-        self.progress.send_modify(|progress| progress.failed = failed);
+        self.progress.send_modify(|progress| progress.failed |= failed);
     }
 
     // === lookups ===
@@ -259,7 +269,9 @@ impl Keys {
         let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
         let answer = question(table.as_ref().ok_or(NotReady)?);
         answer.map_err(|err| {
-            self.lock().broken = Some(err);
+            let mut news = self.lock();
+            news.broken = Some(err);
+            self.progress.send_modify(|progress| progress.failed = true);
             self.bell.notify_all();
             NotReady
         })
