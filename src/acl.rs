@@ -48,8 +48,8 @@ impl Grant {
 pub(crate) enum Right {
     /// Any valid account or white-listed address.
     Connect,
-    /// PUB on the request's topic.
-    Publish,
+    /// Permission on the request's topic: SUB for a query, otherwise PUB.
+    Topic,
 }
 
 /// A request that the rules allow.
@@ -124,7 +124,7 @@ impl Acl {
     ) -> Option<Result<Authorized, String>> {
         let rules = self.rules.as_ref()?.load();
         let by = match right {
-            Right::Publish => rules.judge(request, ip(client)),
+            Right::Topic => rules.judge(request, ip(client)),
             Right::Connect => rules
                 .identify(request, ip(client))
                 .map(|account| account.map_or(By::Address, |_| By::Signature)),

@@ -24,6 +24,7 @@ use crate::config::adoption::{Adoption, Mode};
 use crate::intercept::signature_status::SignatureStatus;
 use crate::intercept::validate::Size;
 use crate::metrics::why;
+use crate::remoting::code::request::{QUERY_MESSAGE, RECALL_MESSAGE};
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
@@ -112,9 +113,10 @@ impl Admission {
             return Ok(Admitted { signer: Signer::Sender, config: ConfigState::Unknown });
         };
         let right = match action {
+            Action::Read if request.header.code == QUERY_MESSAGE => Right::Topic,
             // Brokers require no topic permission for these either.
             Action::Read | Action::Commit => Right::Connect,
-            Action::Hold { .. } | Action::Prepare | Action::Cancel => Right::Publish,
+            Action::Hold { .. } | Action::Prepare | Action::Cancel => Right::Topic,
         };
         if matches!(action, Action::Read | Action::Cancel | Action::Hold { cancels: true, .. }) {
             let signer = Box::pin(self.check_access(state, request, right)).await?;
@@ -165,7 +167,8 @@ impl Admission {
                     "ACL is enabled, and authorizing a cancelling send needs the broker's rules (--acl file)",
                 ));
             }
-            Signatures::Checked(_) if right == Right::Connect => {
+            // A query is forwarded, so the broker checks its topic itself.
+            Signatures::Checked(_) if request.header.code != RECALL_MESSAGE => {
                 state.signatures.verify(request).await
             }
             Signatures::Checked(_) => {

@@ -173,20 +173,19 @@ impl App {
         let (pending, latches) = (store.clone(), readiness.clone());
         let held = Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
         let helm = Helm::read(&config.data_dir, Arc::clone(&clock));
-        let peers_tls = access.tls.peers.clone();
         let common = Common {
             clock,
             metrics: metrics.clone(),
             cluster: Cluster::start_for(nameservers.clone(), watching, held),
             nameservers,
             brokers: Pool::over(PoolSettings::brokers(), metrics.clone(), access.to_brokers()),
+            peers: Peers::new(settings.peers.clone(), access.tls.peers.clone()),
             access,
             budget: Budget::new(FRAMES.max(4 * settings.max_frame as usize)),
             max_connections: connections(),
             stopping,
             helm: Arc::new(helm),
             observed: Observed::default(),
-            peers: Peers::new(settings.peers.clone(), peers_tls),
             settings,
         };
         let config = &common.settings.config;

@@ -235,16 +235,13 @@ impl Metrics {
     pub fn new() -> Self {
         let mut families = Families(Registry::with_prefix("rocketmq_timer_proxy"));
         let f = &mut families;
+        let refused = from_zero(&[why::REFUSED.as_slice(), &why::BY_BROKER].concat());
         Self {
             session_opened: f.add("session_opened", "Client connections accepted"),
             session_open: f.add("session_open", "Client connections open"),
             session_rejected: f.add("session_rejected", "Connections closed for what they sent"),
             intercept_held: f.with("intercept_held", "Sends held", from_zero(&why::HELD)),
-            intercept_refused: f.with(
-                "intercept_refused",
-                "Sends refused",
-                from_zero(&[why::REFUSED.as_slice(), &why::BY_BROKER].concat()),
-            ),
+            intercept_refused: f.with("intercept_refused", "Sends refused", refused),
             intercept_relayed: f.with(
                 "intercept_relayed",
                 "Sends relayed in spite of a delay property",

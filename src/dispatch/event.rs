@@ -18,6 +18,7 @@ pub enum DispatchError {
 
 /// What reaches the dispatcher from the tasks it started.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly every event is the large one")]
 pub(super) enum Event {
     /// A job came back.
     Tried { broker: usize, job: Job, fate: Fate },
