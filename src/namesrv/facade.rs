@@ -5,7 +5,9 @@
 //! answered as they come. Never allocates what a peer only announces, and never waits for one
 //! connection on behalf of another.
 
+mod acting_master;
 mod answer;
+mod replicas;
 
 use std::io;
 use std::net::SocketAddr;

@@ -5,6 +5,10 @@
 //! this listener lead), and by the facade (what a route answer told it). One task asks and writes
 //! the file; the table itself is a watch value.
 
+mod saved;
+mod standbys;
+mod views;
+
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,12 +16,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::saved::{Kept, read_kept};
+use self::standbys::{Polled, Standbys};
+pub(crate) use self::views::replica_ids;
+use self::views::{Views, has_replica, register};
 use super::bound::{Bound, Place};
+use super::client::{Answer, Request};
 use super::nameservers::NameServers;
 use crate::disk::table;
 use crate::remoting::code::request::GET_BROKER_CLUSTER_INFO;
@@ -91,6 +100,8 @@ impl Cluster {
                 known,
                 nameservers,
                 settings,
+                views: Views::default(),
+                standbys: Standbys::default(),
                 missing: HashMap::new(),
                 names_down: false,
                 kept: None,
@@ -143,8 +154,8 @@ impl Cluster {
         self.answered.clone()
     }
 
-    /// Whether the name servers, when they last answered, knew no broker: one that was just restarted
-    /// does not, for as long as brokers take to register again (30 s).
+    /// Whether the name server in use last listed no broker, or none of the known masters. After a
+    /// restart it knows no topic until a master has registered again (30 s).
     pub(crate) fn is_blank(&self) -> bool {
         self.blank.load(Ordering::Relaxed)
     }
@@ -176,18 +187,36 @@ impl Cluster {
         self.table.subscribe()
     }
 
-    /// Adds what a route answer told us, ahead of the next 106.
+    /// Adds what a route answer told us, ahead of the next 106. A replica that is listed under a
+    /// new id loses its old one.
     pub fn learn(&self, brokers: &Addresses) {
         self.table.send_if_modified(|table| {
-            let mut changed = false;
-            for (broker, address) in brokers {
-                if table.get(broker) != Some(address) {
-                    table.insert(broker.clone(), address.clone());
-                    changed = true;
-                }
+            let changed = brokers.iter().any(|(broker, at)| table.get(broker) != Some(at));
+            if changed {
+                register(table, brokers);
             }
             changed
         });
+    }
+
+    /// Adds the brokers that do not contradict the table, and returns whether any does. Only
+    /// [`Cluster::refresh`] can settle that: a route may be older than the table.
+    pub(crate) fn add_unless_conflicting(&self, brokers: &Addresses) -> bool {
+        let mut conflict = false;
+        self.table.send_if_modified(|table| {
+            let mut new = Vec::new();
+            for (broker, address) in brokers {
+                match table.get(broker) {
+                    Some(known) => conflict |= known != address,
+                    None if has_replica(table, broker, address) => conflict = true,
+                    None => new.push((broker.clone(), address.clone())),
+                }
+            }
+            let changed = !new.is_empty();
+            table.extend(new);
+            changed
+        });
+        conflict
     }
 
     /// Takes a broker out.
@@ -219,6 +248,8 @@ struct Poller {
     known: Known,
     nameservers: NameServers,
     settings: ClusterSettings,
+    views: Views,
+    standbys: Standbys,
     /// Since when brokers have been missing from the answers.
     missing: HashMap<BrokerId, Instant>,
     names_down: bool,
@@ -238,6 +269,14 @@ impl Poller {
         loop {
             tokio::select! {
                 _ = tick.tick() => {}
+                Some(Polled { server, requested, brokers }) = self.standbys.next() => {
+                    if let Some(brokers) = brokers {
+                        self.views.record(server, requested, brokers);
+                        self.update_table();
+                        self.keep_table().await;
+                    }
+                    continue;
+                }
                 Some(done) = asked.recv() => {
                     waiting.push(done);
                     // One answer serves all who asked before it was requested.
@@ -254,29 +293,27 @@ impl Poller {
     }
 
     async fn poll(&mut self) {
-        let ask = Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new());
-        let answered = match self.nameservers.request(ask).await {
-            Ok(answer) if answer.header.code == SUCCESS => {
-                broker_addresses(&answer.body).map_err(|err| err.to_string())
-            }
-            Ok(answer) => Err(format!(
-                "code {}: {}",
-                answer.header.code,
-                String::from_utf8_lossy(&answer.header.remark.unwrap_or_default())
-            )),
+        let requested = Instant::now();
+        let answered = match self.nameservers.read(cluster_request()).await {
+            Ok((server, response)) => parse_brokers(response).map(|brokers| (server, brokers)),
             Err(err) => Err(err.to_string()),
         };
-        if let Ok(brokers) = &answered {
-            self.known.blank.store(brokers.is_empty(), Ordering::Relaxed);
+        if let Ok((_, brokers)) = &answered {
+            let has_master = |table: &Addresses| table.keys().any(|broker| broker.id == 0);
+            let lost_masters = !has_master(brokers) && has_master(&self.known.table.borrow());
+            self.known.blank.store(brokers.is_empty() || lost_masters, Ordering::Relaxed);
             self.judge(brokers);
         }
         self.known.answered.send_replace(answered.is_ok());
         match answered {
-            Ok(brokers) => {
+            Ok((server, brokers)) => {
                 if std::mem::take(&mut self.names_down) {
                     tracing::info!(brokers = brokers.len(), "name servers answer again");
                 }
-                self.take(brokers);
+                self.views.set_current(server, requested, self.settings.gone_after);
+                self.views.record(server, requested, brokers);
+                self.update_table();
+                self.standbys.poll(&self.nameservers, server);
                 self.keep_table().await;
                 self.keep_bound().await;
             }
@@ -311,15 +348,18 @@ impl Poller {
         self.settings.adopt &= brokers.is_empty();
     }
 
-    /// Makes the table what the answer says. A broker that is missing stays for a while.
-    fn take(&mut self, answer: Addresses) {
+    /// Makes the table what the name servers say. A missing broker stays for a while, unless its
+    /// address is now listed under another id or name: two ports that lead to one process would
+    /// register each consumer there twice.
+    fn update_table(&mut self) {
+        let answer = self.views.merge(&self.known.table.borrow());
         let now = Instant::now();
         self.missing.retain(|broker, _| !answer.contains_key(broker));
         let (missing, gone_after) = (&mut self.missing, self.settings.gone_after);
         self.known.table.send_if_modified(|table| {
-            let mut next = answer;
+            let mut next = answer.clone();
             for (broker, address) in &*table {
-                if next.contains_key(broker) {
+                if answer.contains_key(broker) || answer.values().any(|listed| listed == address) {
                     continue;
                 }
                 let since = *missing.entry(broker.clone()).or_insert(now);
@@ -361,6 +401,19 @@ impl Poller {
     }
 }
 
+fn cluster_request() -> Request {
+    Request::Command(Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new()))
+}
+
+fn parse_brokers(response: Answer) -> Result<Addresses, String> {
+    let Command { header, body, .. } = response.into_command();
+    if header.code != SUCCESS {
+        let remark = header.remark.unwrap_or_default();
+        return Err(format!("code {}: {}", header.code, String::from_utf8_lossy(&remark)));
+    }
+    broker_addresses(&body).map_err(|err| err.to_string())
+}
+
 /// Whether the file has this now. If not, the next answer tries again.
 async fn write<T: Serialize + Send + 'static>(file: &Path, kept: T) -> bool {
     let written = table::write(file, kept).await;
@@ -377,42 +430,9 @@ fn log_changes(before: &Addresses, after: &Addresses) {
             old => tracing::info!(?broker, ?old, new = address, "broker's address"),
         }
     }
-    for broker in before.keys().filter(|broker| !after.contains_key(broker)) {
-        tracing::warn!(?broker, "broker is gone from the cluster");
+    for (broker, address) in before {
+        if !after.contains_key(broker) && !has_replica(after, broker, address) {
+            tracing::warn!(?broker, "broker is gone from the cluster");
+        }
     }
-}
-
-// === The file ===
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Kept {
-    brokers: Vec<KeptBroker>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct KeptBroker {
-    cluster: String,
-    name: String,
-    id: i64,
-    address: String,
-}
-
-impl Kept {
-    fn of(table: &Addresses) -> Self {
-        let brokers = table.iter().map(|(broker, address)| KeptBroker {
-            cluster: broker.cluster.clone(),
-            name: broker.name.clone(),
-            id: broker.id,
-            address: address.clone(),
-        });
-        Self { brokers: brokers.collect() }
-    }
-}
-
-fn read_kept(file: &Path) -> Addresses {
-    let brokers = table::read::<Kept>(file).unwrap_or_default().brokers.into_iter().map(|kept| {
-        let (cluster, name, id) = (kept.cluster, kept.name, kept.id);
-        (BrokerId { cluster, name, id }, kept.address)
-    });
-    brokers.collect()
 }

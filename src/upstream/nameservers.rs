@@ -125,7 +125,7 @@ impl NameServers {
     /// The same for a request in either form, with the answer's bytes.
     pub async fn ask(&self, request: Request) -> Result<Answer, UpstreamError> {
         match request.header().code {
-            GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO => self.read(request).await,
+            GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO => Ok(self.read(request).await?.1),
             _ => self.once(request).await,
         }
     }
@@ -200,8 +200,9 @@ impl NameServers {
         servers.collect::<Vec<_>>().join(", ")
     }
 
-    /// A repeatable read: tries are started one after the other and run side by side.
-    async fn read(&self, request: Request) -> Result<Answer, UpstreamError> {
+    /// A repeatable read: tries are started one after the other and run side by side. Returns the
+    /// index of the name server that responded, and its response.
+    pub(super) async fn read(&self, request: Request) -> Result<(usize, Answer), UpstreamError> {
         let settings = &self.shared.settings;
         let deadline = Instant::now() + settings.read_within;
         let order = self.starting_at_current();
@@ -229,7 +230,7 @@ impl NameServers {
                         self.note_silent(*silent);
                     }
                     self.use_server(index);
-                    return Ok(answer);
+                    return Ok((index, answer));
                 }
                 Some(Ok((index, Err(err)))) => {
                     self.note(index, Some(&err));
@@ -246,6 +247,17 @@ impl NameServers {
                 self.spawn_try(&mut tries, index, request.clone(), deadline, Silence::Ends);
             }
         }
+    }
+
+    /// A repeatable read from one name server, without effect on which one is in use.
+    pub(super) async fn read_from(
+        &self,
+        index: usize,
+        request: Request,
+    ) -> Result<Answer, UpstreamError> {
+        let within = self.shared.settings.read_within;
+        let client = connect(&self.shared.pool, &self.address(index), within).await?;
+        client.start(request, within, Silence::Ends).await?.answer().await
     }
 
     /// Any other request: sent once, to the first server that can be connected to.

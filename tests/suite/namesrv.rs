@@ -1,5 +1,6 @@
 //! The name-server facade: what clients are told, and what stands behind it.
 
+mod election;
 mod elsewhere;
 mod endpoints;
 mod facade;

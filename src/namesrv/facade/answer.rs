@@ -2,12 +2,15 @@
 //! writes that every name server must have, a refusal for what only brokers may say, and the name
 //! server's own bytes for everything else. While no name server answers, routes are those last known.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use super::acting_master::RoutePorts;
+use super::replicas;
 use crate::namesrv::endpoints::Endpoints;
 use crate::namesrv::routes::LastRoutes;
 use crate::remoting::code::request::{
@@ -21,15 +24,17 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
-use crate::remoting::route::{broker_addresses, cluster_body, rewrite};
+use crate::remoting::route::{Ours, broker_addresses, cluster_body, rewrite};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Answer, Request};
-use crate::upstream::cluster::Cluster;
+use crate::upstream::cluster::{Cluster, replica_ids};
 use crate::upstream::nameservers::NameServers;
 
 /// During an outage, how long the name servers have before the last known route is served: a client
 /// waits 3 s and a silent name server takes all of them.
 const OUTAGE_WAIT: Duration = Duration::from_millis(500);
+/// How long a route that contradicts the broker table waits for the table to be refreshed.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 /// The first release whose name server quotes ids, for clients of that release: the ordinal of 4.9.4
 /// [protocol: MQVersion].
 const STANDARD_JSON: i32 = 401;
@@ -178,10 +183,17 @@ impl Answering {
         let Some(body) = body else { return Ok(None) };
         // The table knows better than an old route where its brokers are: it learns nothing here.
         let brokers = broker_addresses(&body).map_err(unreadable)?;
-        let ensured = self.endpoints.ensure(brokers.keys()).await;
+        let table = self.cluster.watch().borrow().clone();
+        let current = brokers.keys().flat_map(|broker| table.range(replica_ids(broker)));
+        let current: BTreeSet<_> = current.map(|(replica, _)| replica).collect();
+        let needed: BTreeSet<_> = brokers.keys().chain(current.iter().copied()).collect();
+        let ensured = self.endpoints.ensure(needed).await;
         ensured.map_err(|err| (SYSTEM_ERROR, ours(&err.to_string())))?;
+        let ports =
+            current.into_iter().filter_map(|id| Some((id.clone(), self.endpoints.by_id(id)?)));
+        let body = rewrite(&body, &self.endpoints).map_err(unreadable)?;
         let mut answer = asked.reply(SUCCESS, None);
-        answer.body = rewrite(&body, &self.endpoints).map_err(unreadable)?.into();
+        answer.body = replicas::replace(&body, &ports.collect()).map_err(unreadable)?.into();
         self.routes.served();
         Ok(Some(answer.encode()))
     }
@@ -198,7 +210,10 @@ impl Answering {
     /// Makes sure that every broker in a route has its ports, and tells the cluster table.
     async fn prepare(&self, answer: &Answer) -> Result<(), Refusal> {
         let brokers = broker_addresses(&answer.frame.body()).map_err(unreadable)?;
-        self.cluster.learn(&brokers);
+        if self.cluster.add_unless_conflicting(&brokers) {
+            // The route is valid either way, since its ports follow the table.
+            drop(timeout(REFRESH_TIMEOUT, self.cluster.refresh()).await);
+        }
         let ensured = self.endpoints.ensure(brokers.keys()).await;
         ensured.map_err(|err| (SYSTEM_ERROR, ours(&err.to_string())))
     }
@@ -208,7 +223,8 @@ impl Answering {
         if body.is_empty() {
             return relayed(answer);
         }
-        let body = match rewrite(&body, &self.endpoints) {
+        let ports = RoutePorts::new(&self.endpoints, &body, &self.cluster.watch().borrow());
+        let body = match rewrite(&body, &ports) {
             Ok(body) => body,
             Err(_) => {
                 // An address that came without its broker: the table knows who it is, if anyone.
@@ -216,7 +232,7 @@ impl Answering {
                 let brokers = self.cluster.watch().borrow().clone();
                 let ensured = self.endpoints.ensure(brokers.keys()).await;
                 ensured.map_err(|err| (SYSTEM_ERROR, ours(&err.to_string())))?;
-                rewrite(&body, &self.endpoints).map_err(unreadable)?
+                rewrite(&body, &ports).map_err(unreadable)?
             }
         };
         fitting(answer.to_bytes(Some(&body)))

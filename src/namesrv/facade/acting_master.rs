@@ -1,0 +1,51 @@
+//! Ports for routes in which a slave acts as the master.
+//!
+//! With `supportActingMaster`, a 5.x name server lists a slave under id 0 in the read-only routes
+//! of a broker without a master, but under its own id in the broker list. Consumers get the
+//! slave's port, because the master's leads nowhere.
+
+use std::collections::BTreeMap;
+
+use crate::namesrv::endpoints::Endpoints;
+use crate::remoting::route::{BrokerId, Ours, broker_addresses, queues};
+use crate::upstream::cluster::replica_ids;
+
+/// The endpoints as one route should name them.
+pub(super) struct RoutePorts<'a> {
+    endpoints: &'a Endpoints,
+    /// The acting slave, by the master that it stands in for.
+    acting: BTreeMap<BrokerId, BrokerId>,
+}
+
+impl<'a> RoutePorts<'a> {
+    pub(super) fn new(
+        endpoints: &'a Endpoints,
+        route: &[u8],
+        table: &BTreeMap<BrokerId, String>,
+    ) -> Self {
+        let mut acting = BTreeMap::new();
+        // Never for a writable route: a slave's port relays delayed sends without holding them.
+        let mut read_only = queues(route).unwrap_or_default();
+        read_only.retain(|queues| !queues.takes_messages());
+        for (broker, address) in broker_addresses(route).unwrap_or_default() {
+            if broker.id == 0
+                && read_only.iter().any(|queues| queues.broker == broker.name)
+                && let Some((slave, _)) =
+                    table.range(replica_ids(&broker)).find(|(_, at)| **at == address)
+            {
+                acting.insert(broker, slave.clone());
+            }
+        }
+        Self { endpoints, acting }
+    }
+}
+
+impl Ours for RoutePorts<'_> {
+    fn by_id(&self, broker: &BrokerId) -> Option<String> {
+        self.endpoints.by_id(self.acting.get(broker).unwrap_or(broker))
+    }
+
+    fn by_address(&self, address: &str) -> Option<String> {
+        self.endpoints.by_address(address)
+    }
+}

@@ -1,0 +1,48 @@
+//! Polls the name servers that are not in use. A silent one delays nothing.
+
+use std::collections::HashSet;
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::{Addresses, cluster_request, parse_brokers};
+use crate::upstream::nameservers::NameServers;
+
+/// The requests in flight: at most one per name server.
+#[derive(Default)]
+pub(super) struct Standbys {
+    busy: HashSet<usize>,
+    requests: JoinSet<Polled>,
+}
+
+/// The outcome of one request.
+pub(super) struct Polled {
+    pub(super) server: usize,
+    pub(super) requested: Instant,
+    pub(super) brokers: Option<Addresses>,
+}
+
+impl Standbys {
+    /// Requests the broker list from every name server but `current`.
+    pub(super) fn poll(&mut self, nameservers: &NameServers, current: usize) {
+        for server in 0..nameservers.addresses().count() {
+            if server == current || !self.busy.insert(server) {
+                continue;
+            }
+            let nameservers = nameservers.clone();
+            self.requests.spawn(async move {
+                let requested = Instant::now();
+                let response = nameservers.read_from(server, cluster_request()).await;
+                let brokers = response.ok().and_then(|response| parse_brokers(response).ok());
+                Polled { server, requested, brokers }
+            });
+        }
+    }
+
+    /// The next outcome, or `None` if no request is in flight. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Polled> {
+        let polled = self.requests.join_next().await?.ok()?;
+        self.busy.remove(&polled.server);
+        Some(polled)
+    }
+}
