@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::attempt::{ANSWER_WITHIN, Fate, Job, member};
 use super::event::DispatchError;
+use super::master::Master;
 use super::source::Source;
 use super::taker::Taker;
 use super::turn::Turn;
@@ -27,8 +28,8 @@ use crate::upstream::pool::Pool;
 pub(super) struct Alone<S> {
     pub(super) source: S,
     pub(super) pool: Pool,
-    /// The broker's address; `Err` is what to tell where it has none.
-    pub(super) address: Result<String, Fate>,
+    /// The broker's master; `Err` is what to tell where it has none.
+    pub(super) master: Result<Master, Fate>,
     /// The broker, if it takes batches.
     pub(super) taker: Option<Arc<Taker>>,
     pub(super) clock: Arc<dyn Clock>,
@@ -51,19 +52,24 @@ impl<S: Source> Alone<S> {
         let (_, held) = held.pop().ok_or(DispatchError::StoreGone)?;
         let mut hung_up = None;
         loop {
-            let client = match self.connect().await {
-                Ok(client) => client,
+            let (master, client) = match self.connect().await {
+                Ok(connected) => connected,
                 Err(fate) => return Ok(Tried { job, fate, refuses: None }),
             };
             let send = match member(&held, &mut job, client.release()) {
                 Ok(send) => send,
                 Err(fate) => return Ok(Tried { job, fate, refuses: None }),
             };
-            let turn = Turn::new(vec![(job, send)], client, self.taker.clone());
-            let carried = turn.carry(Arc::clone(&self.clock), self.retries.clone()).await;
+            let turn = Turn::new(vec![(job, send)], client.clone(), self.taker.clone());
+            let sending = turn.carry(Arc::clone(&self.clock), self.retries.clone());
+            let carried = master.send(&client, sending).await;
             let (mut jobs, fate) = (carried.jobs, carried.fate);
             job = jobs.pop().ok_or_else(|| DispatchError::Panicked("a lost suspect".to_owned()))?;
             match fate {
+                // Not the message's fault. `job.open` records that the broker may have it.
+                Fate::HungUp { .. } if master.is_replaced() => {
+                    return Ok(Tried { job, fate: master.replaced_outcome(), refuses: None });
+                }
                 Fate::HungUp { .. } if self.taker.is_some() => hung_up = self.taker.take(),
                 fate => {
                     let refuses = carried.refuses.or(hung_up.filter(|_| fate.lets_others_go()));
@@ -74,13 +80,13 @@ impl<S: Source> Alone<S> {
     }
 
     /// A connection on which the broker has answered.
-    async fn connect(&mut self) -> Result<Client, Fate> {
-        let address = self.address.clone()?;
+    async fn connect(&mut self) -> Result<(Master, Client), Fate> {
+        let master = self.master.clone()?;
         let answered = tokio::select! {
-            answered = harmless(&self.pool, &address) => answered,
+            answered = master.prepare(harmless(&self.pool, &master.address)) => answered,
             () = self.stopping.reached(Stage::Draining) => return Err(Fate::NotStarted),
         };
-        answered.map_err(|err| Fate::Unreachable { why: "connect", words: err.to_string() })
+        Ok((master, answered?))
     }
 }
 

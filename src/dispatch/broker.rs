@@ -20,6 +20,8 @@ const REMEMBERED: usize = 4_096;
 /// See the module.
 pub(super) struct Broker {
     pub(super) name: String,
+    /// The master's address when the cluster last changed.
+    pub(super) master: Option<String>,
     jobs: UnboundedSender<Vec<Job>>,
     /// Jobs its courier has.
     pub(super) under_way: usize,
@@ -73,6 +75,7 @@ impl Broker {
     pub(super) fn new(name: String, jobs: UnboundedSender<Vec<Job>>) -> Self {
         Self {
             name,
+            master: None,
             jobs,
             under_way: 0,
             ready: VecDeque::new(),

@@ -10,15 +10,18 @@ use std::collections::VecDeque;
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::Either;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::alone::{Alone, Tried, greet};
 use super::attempt::{Fate, Job, heeds_release, member};
 use super::bodies::Share;
 use super::event::{DispatchError, Event};
+use super::master::Master;
 use super::source::Source;
 use super::taker::{Acquaintance, Taker};
 use super::turn::{Carried, Turn};
@@ -27,13 +30,15 @@ use crate::metrics::ByWhy;
 use crate::remoting::command::Command;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, Held, ReadError};
-use crate::upstream::UpstreamError;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
 
 /// Messages read at once: few enough that the first does not wait for the last.
 const READ: usize = 64;
+/// How often the master is looked up again while attempts are in flight and none completes. A
+/// frozen leader causes no error before the request timeout, and may be replaced much sooner.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See the module.
 pub(super) struct Courier<S> {
@@ -88,6 +93,9 @@ impl<S: Source> Courier<S> {
         let mut alone: Option<Task<Result<Tried, DispatchError>>> = None;
         // Where all of them were polled, such a set wakes its task for nothing: one of these never ends.
         let mut under_way = FuturesUnordered::from_iter([Either::Left(pending())]);
+        let mut stall_check = interval(STALL_CHECK_INTERVAL);
+        stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut progressed = true;
         loop {
             if load.is_none() {
                 loading = self.next_jobs(&mut waiting.pipelined);
@@ -96,7 +104,13 @@ impl<S: Source> Courier<S> {
             if alone.is_none() {
                 alone = self.next_alone(&mut waiting.suspects);
             }
+            let in_flight = load.is_some() || alone.is_some() || under_way.len() > 1;
             tokio::select! {
+                _ = stall_check.tick(), if in_flight => {
+                    if !std::mem::take(&mut progressed) {
+                        self.cluster.request_refresh();
+                    }
+                }
                 started = jobs.recv() => match started {
                     Some(started) => waiting.extend(started),
                     None => return Ok(()),
@@ -112,6 +126,7 @@ impl<S: Source> Courier<S> {
                     under_way.extend(begun);
                 }
                 Some(carried) = under_way.next() => {
+                    progressed = true;
                     let rest = self.carried(carried);
                     under_way.extend(rest.map(|turn| Either::Right(self.carry(turn))));
                 }
@@ -172,7 +187,7 @@ impl<S: Source> Courier<S> {
         let alone = Alone {
             source: self.source.clone(),
             pool: self.pool.clone(),
-            address: self.address(),
+            master: Master::lookup(&self.cluster, &self.broker),
             taker: self.acquaintance.last(self.clock.monotonic()),
             clock: Arc::clone(&self.clock),
             retries: self.retries.clone(),
@@ -187,30 +202,24 @@ impl<S: Source> Courier<S> {
         if self.share.take(bytes) { queued.pop_front() } else { None }
     }
 
-    /// Where the broker is now, or what becomes of its messages while it is nowhere.
-    fn address(&self) -> Result<String, Fate> {
-        self.cluster.master(&self.broker).ok_or_else(|| Fate::Unreachable {
-            why: "no_master",
-            words: format!("no master of broker {}", self.broker),
-        })
-    }
-
     /// A connection to the broker as it is now, and only then the bodies.
     fn load(&self, jobs: &[Job]) -> Load {
         let dues = jobs.iter().map(|job| job.tried.due).collect();
         let (source, pool) = (self.source.clone(), self.pool.clone());
-        let address = self.address();
+        let master = Master::lookup(&self.cluster, &self.broker);
         let release_matters = self.acquaintance.is_wanted();
         Box::pin(async move {
-            let unreachable =
-                |err: UpstreamError| Fate::Unreachable { why: "connect", words: err.to_string() };
-            let client = pool.client(&address?).await.map_err(unreachable)?;
+            let master = master?;
+            let client = master.prepare(pool.client(&master.address)).await?;
             if release_matters && client.release().is_none() {
-                greet(&client).await.map_err(unreachable)?;
+                master.prepare(greet(&client)).await?;
             }
             let held = source.read(dues).await;
             if client.release().is_none() && held.iter().any(|(_, held)| heeds_release(held)) {
-                greet(&client).await.map_err(unreachable)?;
+                master.prepare(greet(&client)).await?;
+            }
+            if master.is_replaced() {
+                return Err(master.replaced_outcome());
             }
             Ok(Loaded { client, held })
         })
@@ -259,7 +268,7 @@ impl<S: Source> Courier<S> {
 
     /// What is known of the broker behind a connection, if it takes batches.
     fn taker(&mut self, client: &Client) -> Option<Arc<Taker>> {
-        let (cluster, address) = (&self.cluster, self.address().ok()?);
+        let (cluster, address) = (&self.cluster, self.cluster.master(&self.broker)?);
         let name = || Some(cluster.broker_at(&address)?.cluster);
         self.acquaintance.taker(client.release(), name, self.clock.monotonic())
     }

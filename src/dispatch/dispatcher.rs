@@ -211,7 +211,7 @@ impl<S: Source> Dispatcher<S> {
                 Some(ask) = self.asks.recv() => self.asked(ask),
                 changed = cluster.changed(), if cluster_lives => {
                     cluster_lives = changed.is_ok();
-                    self.hurry(None);
+                    self.cluster_changed();
                 }
                 () = stopping.reached(Stage::Draining) => break,
             }
@@ -317,7 +317,9 @@ impl<S: Source> Dispatcher<S> {
             events: self.events_in.clone(),
         };
         self.tasks.spawn(courier.run(incoming));
-        self.brokers.push(Broker::new(name.to_owned(), jobs));
+        let mut broker = Broker::new(name.to_owned(), jobs);
+        broker.master = self.parts.cluster.master(name);
+        self.brokers.push(broker);
         self.by_name.insert(name.to_owned(), index);
         index
     }

@@ -23,6 +23,7 @@ mod flow;
 pub mod forward;
 pub(crate) mod helm;
 pub mod lane;
+mod master;
 pub mod source;
 pub(crate) mod steering;
 mod storm;

@@ -227,6 +227,12 @@ impl Client {
         self.shared.link.ended.clone().cancelled_owned()
     }
 
+    /// Closes the connection for all its users as soon as the peer is silent. Requests still in
+    /// flight then fail with [`UpstreamError::Closed`]; the peer may have executed them.
+    pub(crate) fn retire(&self) {
+        tokio::spawn(Arc::clone(&self.shared.link).end_when_silent());
+    }
+
     /// When something was last received, or the time of connecting.
     pub fn last_heard(&self) -> Instant {
         self.shared.link.last_heard()

@@ -175,6 +175,12 @@ impl Cluster {
         Some(address.clone())
     }
 
+    /// Returns once [`Cluster::master`] is no longer `address`.
+    pub(crate) async fn master_changed(&self, broker_name: &str, address: Option<&str>) {
+        let mut table = self.watch();
+        while self.master(broker_name).as_deref() == address && table.changed().await.is_ok() {}
+    }
+
     /// The broker with this real address.
     pub fn broker_at(&self, address: &str) -> Option<BrokerId> {
         let table = self.table.borrow();
@@ -222,6 +228,12 @@ impl Cluster {
     /// Takes a broker out.
     pub fn forget(&self, broker: &BrokerId) {
         self.table.send_if_modified(|table| table.remove(broker).is_some());
+    }
+
+    /// Starts a [`Cluster::refresh`] without waiting for it.
+    pub(crate) fn request_refresh(&self) {
+        // A full queue means that one is about to start.
+        drop(self.ask.try_send(oneshot::channel().0));
     }
 
     /// Asks the name servers now; returns when the table is as they say, or when they did not answer.

@@ -136,19 +136,33 @@ impl Pool {
         self.lock().retain(|address, _| addresses.contains(address.as_str()));
     }
 
-    /// Forgets addresses as they leave `cluster`. Returns when its sender is gone or when this was
-    /// the last clone of the pool.
+    /// Forgets addresses as they leave `cluster` or lose the master role, and fails the requests
+    /// that wait for a silent broker there. Returns when the sender of `cluster` is gone or when
+    /// this was the last clone of the pool.
     pub async fn follow(self, mut cluster: watch::Receiver<BTreeMap<BrokerId, String>>) {
         let shared = Arc::downgrade(&self.shared);
         drop(self);
+        let mut previous = cluster.borrow().clone();
         while cluster.changed().await.is_ok() {
             let Some(shared) = shared.upgrade() else {
                 return;
             };
-            let addresses = cluster.borrow_and_update().clone();
-            let addresses = addresses.values().map(String::as_str).collect();
-            Self { shared }.keep(&addresses);
+            let table = cluster.borrow_and_update().clone();
+            let listed: BTreeSet<_> = table.values().map(String::as_str).collect();
+            let demoted = &masters(&previous) - &masters(&table);
+            Self { shared }.retire_all_but(&(&listed - &demoted));
+            previous = table;
         }
+    }
+
+    fn retire_all_but(&self, addresses: &BTreeSet<&str>) {
+        self.lock().retain(|address, slot| {
+            let stays = addresses.contains(address.as_str());
+            if !stays && let Some(client) = slot.state.borrow().open() {
+                client.retire();
+            }
+            stays
+        });
     }
 
     fn slot(&self, address: &str) -> (watch::Receiver<State>, Arc<Notify>) {
@@ -178,6 +192,10 @@ impl Pool {
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<String, Slot>> {
         self.shared.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn masters(table: &BTreeMap<BrokerId, String>) -> BTreeSet<&str> {
+    table.iter().filter(|(broker, _)| broker.id == 0).map(|(_, address)| address.as_str()).collect()
 }
 
 impl State {

@@ -4,6 +4,7 @@
 
 mod busy;
 mod dledger;
+mod election;
 mod elsewhere;
 mod failover;
 mod levels;

@@ -264,11 +264,20 @@ impl<S: Source> Dispatcher<S> {
         broker.probing = true;
         let (name, events) = (broker.name.clone(), self.events_in.clone());
         let (cluster, pool) = (self.parts.cluster.clone(), self.parts.pool.clone());
+        let mut wait = wait.mul_f64(0.75 + 0.25 * jitter);
+        let mut master = cluster.master(&name);
         self.tasks.spawn(async move {
-            tokio::time::sleep(wait.mul_f64(0.75 + 0.25 * jitter)).await;
-            let up = match cluster.master(&name) {
-                Some(address) => harmless(&pool, &address).await.is_ok(),
-                None => false,
+            let up = loop {
+                let probe = async {
+                    tokio::time::sleep(wait).await;
+                    harmless(&pool, master.as_deref()?).await.ok()
+                };
+                tokio::select! {
+                    client = probe => break client.is_some(),
+                    () = cluster.master_changed(&name, master.as_deref()) => {}
+                }
+                // A new master does not inherit the old one's backoff.
+                (wait, master) = (Duration::ZERO, cluster.master(&name));
             };
             // The dispatcher is gone only when the process ends.
             drop(events.send(Event::Probed { broker: index, up }));

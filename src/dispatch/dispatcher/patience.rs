@@ -11,6 +11,20 @@ use crate::dispatch::source::Source;
 const ROUSED: usize = 2;
 
 impl<S: Source> Dispatcher<S> {
+    /// Retries all paused lanes. Those with a new master may also send batches again: without
+    /// batches, the backlog from the election would be delivered out of order.
+    pub(super) fn cluster_changed(&mut self) {
+        for (index, broker) in self.brokers.iter_mut().enumerate() {
+            let master = self.parts.cluster.master(&broker.name);
+            if broker.master != master {
+                broker.master = master;
+                let lanes = self.lanes.values_mut().filter(|slot| slot.broker == index);
+                lanes.for_each(|slot| slot.lane.resume_batches());
+            }
+        }
+        self.hurry(None);
+    }
+
     /// Lanes that pause, of one broker or of all, try again at once.
     pub(super) fn hurry(&mut self, broker: Option<usize>) {
         let now = self.parts.clock.monotonic();

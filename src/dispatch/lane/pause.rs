@@ -54,6 +54,11 @@ impl Lane {
         goes
     }
 
+    /// Undoes [`Lane::go_singly`].
+    pub(in crate::dispatch) fn resume_batches(&mut self) {
+        self.singly_until = Duration::ZERO;
+    }
+
     /// Whether a pause is on.
     pub fn is_paused(&self) -> bool {
         self.pause.is_some()

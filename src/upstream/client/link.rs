@@ -2,18 +2,22 @@
 //! and how the connection ended.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::Silence;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
 use crate::upstream::UpstreamError;
+
+/// How long a retired connection may be silent. A replaced master that still responds gets to
+/// finish its requests, which avoids duplicates; a frozen one has been silent for longer already.
+const RETIRED_SILENCE: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Debug)]
@@ -160,6 +164,17 @@ impl Link {
             // Whoever gave up meanwhile does not need to know.
             drop(waiting.answer.send(Err(self.error(why))));
         }
+    }
+
+    /// Ends the connection once nothing has been received for [`RETIRED_SILENCE`].
+    pub(super) async fn end_when_silent(self: Arc<Self>) {
+        while self.last_heard().elapsed() < RETIRED_SILENCE {
+            if timeout_at(self.last_heard() + RETIRED_SILENCE, self.ended.cancelled()).await.is_ok()
+            {
+                return;
+            }
+        }
+        self.end("the broker was replaced and does not respond");
     }
 
     /// What a request that ran out of time gets. Ends the connection when nothing came since then.

@@ -393,3 +393,17 @@ async fn without_write_permission_the_others_wait_and_raise_an_alarm() {
         rig.assert_idle(count as u64 + 10);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_master_is_probed_without_the_backoff_of_the_old_one() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let cluster = Cluster::new().await;
+    cluster.to_a.set(Fault::Refuse).await;
+    let brokers = [("a", cluster.to_a.address()), ("b", cluster.b.address())];
+    let failover = Failover::new(FailoverAfter::all(MS));
+    let (clock, pace) = (Arc::new(SystemClock::new()), Pace { pause: (HOUR, HOUR), ..pace() });
+    let rig = Rig::start_failing_over(&brokers, &cluster.names, clock, pace, failover);
+    let count = one_by_one(&rig, 0, || !sends(&cluster.b).is_empty()).await;
+    rig.meet("a", cluster.a.address());
+    one_by_one(&rig, count, || !sends(&cluster.a).is_empty()).await;
+}

@@ -63,15 +63,31 @@ impl Rig {
         pace: Pace,
         failover: Failover,
     ) -> Self {
+        let rig =
+            Self::start_in(Cluster::fixed(BTreeMap::new()), name_server, clock, pace, failover);
+        for (name, address) in brokers {
+            rig.meet(name, address.clone());
+        }
+        rig
+    }
+
+    pub(super) fn start_in(
+        cluster: Cluster,
+        name_server: &ScriptedPeer,
+        clock: Arc<dyn Clock>,
+        pace: Pace,
+        failover: Failover,
+    ) -> Self {
         let (shelf, metrics) = (Shelf::default(), Metrics::new());
         let (due, incoming) = mpsc::unbounded_channel();
         let (stop, stopping) = stop();
-        let cluster = Cluster::fixed(BTreeMap::new());
+        let pool = Pool::new(PoolSettings::brokers(), metrics.clone());
+        tokio::spawn(pool.clone().follow(cluster.watch()));
         let (dispatcher, controls) = Dispatcher::new(Parts {
             source: shelf.clone(),
             due: incoming,
             cluster: cluster.clone(),
-            pool: Pool::new(PoolSettings::brokers(), metrics.clone()),
+            pool,
             nameservers: NameServers::new(
                 &[name_server.address()],
                 NameServerSettings::default(),
@@ -83,19 +99,7 @@ impl Rig {
             pace,
             failover,
         });
-        let rig = Self {
-            shelf,
-            due,
-            cluster,
-            metrics,
-            controls,
-            stop,
-            task: tokio::spawn(dispatcher.run()),
-        };
-        for (name, address) in brokers {
-            rig.meet(name, address.clone());
-        }
-        rig
+        Self { shelf, due, cluster, metrics, controls, stop, task: tokio::spawn(dispatcher.run()) }
     }
 
     pub(super) fn meet(&self, name: &str, address: String) {
