@@ -1,5 +1,7 @@
 //! A stock name server and a stock broker of one RocketMQ, from the jars that tests/run.sh brings.
 
+pub(crate) mod replicated;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -70,6 +70,8 @@ pub(crate) struct Message {
     pub(crate) offset_msg_id: String,
     pub(crate) born_timestamp: i64,
     pub(crate) store_timestamp: i64,
+    /// When the consumer received it; absent in query results.
+    pub(crate) arrived_ms: Option<i64>,
     pub(crate) reconsume_times: i32,
     pub(crate) flag: i32,
     pub(crate) sys_flag: i32,
@@ -401,6 +403,11 @@ impl<'a> Consumer<'a> {
     /// Its consumer group.
     pub(crate) fn group(&self) -> String {
         format!("consumers-{}", self.name)
+    }
+
+    /// Everything it has received so far.
+    pub(crate) fn received(&self) -> Vec<Message> {
+        self.driver.seen(&self.name)
     }
 
     /// Everything it got, once that is at least `count` messages.

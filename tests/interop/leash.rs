@@ -1,6 +1,7 @@
 //! Child processes and free ports: a child on a leash dies with this process, however that ends.
 
 use std::fs::File;
+use std::io::Write;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -9,12 +10,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// A shell that runs the command and waits for the end of its own input, which comes when this
 /// process drops the leash or dies: then it kills the command and removes the folder. Statics of a
-/// test binary are never dropped, so a guard alone would leave the cluster behind.
+/// test binary are never dropped, so a guard alone would leave the cluster behind. Each line of
+/// input names a signal for the command.
 const LEASH: &str = r#"
 trap '' INT HUP TERM
 dir=$1; shift
 "$@" </dev/null >"$dir/output.log" 2>&1 &
-read -r _
+while read -r signal; do kill -s "$signal" $!; done
 kill -9 $!
 wait
 rm -rf "$dir"
@@ -42,6 +44,12 @@ impl Leash {
             .expect("sh starts");
         let hold = shell.stdin.take();
         Leash { shell, hold, dir }
+    }
+
+    /// Sends the process a signal, such as `STOP`.
+    pub(crate) fn signal(&self, name: &str) {
+        let mut input = self.hold.as_ref().expect("stdin is piped");
+        writeln!(input, "{name}").expect("the shell reads");
     }
 
     /// Its scratch folder.

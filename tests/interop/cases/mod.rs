@@ -12,6 +12,7 @@ mod control;
 mod crash;
 mod endings;
 mod every_version;
+mod failover;
 mod identity;
 mod java_4_3_0;
 mod java_5_3_3;

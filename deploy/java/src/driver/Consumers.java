@@ -39,6 +39,9 @@ final class Consumers {
         if (request.has("heartbeatMs")) {
             consumer.setHeartbeatBrokerInterval((int) request.number("heartbeatMs"));
         }
+        if (request.has("routePollMs")) {
+            consumer.setPollNameServerInterval((int) request.number("routePollMs"));
+        }
         if (request.has("sql")) {
             consumer.subscribe(topic, MessageSelector.bySql(request.text("sql")));
         } else {

@@ -25,7 +25,7 @@ import java.util.function.Consumer;
  * recall          producer topic handle
  * load.start      producer topic threads [and what else a send has]: synchronous sends without end, each until it succeeds
  * load.stop       producer                              replies sent failed slowestMs slowest
- * consumer.start  name namesrv topic [group expression sql vip heartbeatMs await]   then events "message"
+ * consumer.start  name namesrv topic [group expression sql vip heartbeatMs routePollMs await]   then events "message"
  * consumer.stop   name
  * topic.create    namesrv topic [queues]
  * offset.max      namesrv broker topic queue

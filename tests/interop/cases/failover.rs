@@ -1,0 +1,143 @@
+//! A replicated broker loses its master while clients send and consume through the proxy. Nothing
+//! acknowledged is lost or early, and the consumer is registered once and reads all queues.
+//!
+//! Direct clients run alongside for comparison; `--nocapture` shows the recovery times of both.
+
+mod traffic;
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use self::traffic::{Kind, Traffic, client_interval_ms};
+use crate::cluster::replicated::ReplicaGroup;
+use crate::driver::{Client, Driver};
+use crate::leash::{await_start, now_ms};
+use crate::process::{ProxyProcess, Settings};
+use crate::stage;
+
+const TOPICS: [&str; 2] = ["Proxied", "Direct"];
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
+/// The Java client's timeout for a long poll.
+const PULL_TIMEOUT_MS: i64 = 30_000;
+/// A consumer's old connection may still be closing when its new one registers.
+const MAX_OVERLAP_MS: i64 = 5_000;
+
+#[test]
+fn dledger_leader_is_killed_and_its_successor_frozen() {
+    run(ReplicaGroup::dledger, |scenario| {
+        let leader = scenario.group.await_all_members();
+        scenario.inject("kill -9 of the leader", |group| {
+            group.kill(leader);
+            group.await_new_master(leader);
+        });
+        scenario.group.restart(leader);
+        let leader = scenario.group.await_all_members();
+        scenario.inject("SIGSTOP of the leader", |group| {
+            group.signal(leader, "STOP");
+            group.await_new_master(leader);
+        });
+        scenario.group.signal(leader, "CONT");
+        scenario.group.await_all_members();
+        scenario.await_recovery(now_ms());
+    });
+}
+
+#[test]
+fn master_is_killed_and_its_slave_promoted() {
+    run(ReplicaGroup::master_and_slave, |scenario| {
+        scenario.inject("kill -9 of the master", |group| {
+            group.kill(0);
+            group.promote(1);
+            group.await_new_master(0);
+        });
+    });
+}
+
+struct Scenario<'a> {
+    group: &'a mut ReplicaGroup,
+    proxied: &'a Traffic<'a>,
+    direct: &'a Traffic<'a>,
+}
+
+/// Runs `faults` under traffic, then checks the ledger.
+fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>)) {
+    // These JVMs would make other tests' messages late.
+    let _turn = stage::take();
+    let mut group = start(&TOPICS);
+    let proxy = ProxyProcess::start(Settings::new(&group.namesrv, &group.directory("proxy")));
+    // One process each: a driver runs one command at a time, and sends to a frozen broker block.
+    let drivers = TOPICS.map(|name| Driver::start(&group.directory(name), Client::JAVA_4_9_7));
+    let kinds = [Kind::Plain, Kind::Delayed, Kind::DelayedTransaction];
+    let proxied = &Traffic::new(&drivers[0], &proxy.namesrv, TOPICS[0], kinds);
+    let kinds = [Kind::Plain, Kind::Level, Kind::Transaction];
+    let direct = &Traffic::new(&drivers[1], &group.namesrv, TOPICS[1], kinds);
+
+    thread::scope(|scope| {
+        let _stop_on_drop = [proxied, direct].map(|traffic| {
+            let (stop, stopped) = mpsc::channel();
+            scope.spawn(move || traffic.run(&stopped));
+            stop
+        });
+        let works = || (proxied.all_kinds_work(0) && direct.all_kinds_work(0)).then_some(());
+        await_start(RECOVERY_TIMEOUT, || "traffic before any fault".to_owned(), works);
+        faults(&mut Scenario { group: &mut group, proxied, direct });
+    });
+
+    let lost = || format!("acknowledged but not consumed: {:?}", proxied.missing());
+    await_start(RECOVERY_TIMEOUT, lost, || proxied.missing().is_empty().then_some(()));
+    proxied.assert_none_early();
+    println!("{}; {}", proxied.summary(), direct.summary());
+}
+
+impl Scenario<'_> {
+    /// Injects a fault, which returns once the name server lists a new master.
+    fn inject(&mut self, name: &str, fault: impl FnOnce(&mut ReplicaGroup)) {
+        // Nothing is accepted without a master, so these are what falls due during the outage.
+        for delay_ms in (500..12_000).step_by(500) {
+            self.proxied.send(Kind::Delayed, delay_ms);
+            self.proxied.send(Kind::DelayedTransaction, delay_ms);
+        }
+        let fault_ms = now_ms();
+        fault(self.group);
+        let elected_ms = now_ms();
+        println!("{name}: new master after {} ms; from then, in ms:", elected_ms - fault_ms);
+        self.await_recovery(elected_ms);
+        for (traffic, delayed) in [(self.proxied, Kind::Delayed), (self.direct, Kind::Level)] {
+            let [plain, delayed, read] = [
+                traffic.first_stored(Kind::Plain, elected_ms),
+                traffic.first_stored(delayed, elected_ms),
+                traffic.read_all_queues(elected_ms),
+            ]
+            .map(|ms| ms.map_or("not seen yet".to_owned(), |ms| (ms - elected_ms).to_string()));
+            let topic = traffic.topic;
+            println!(
+                "  {topic}: plain stored {plain}, delayed stored {delayed}, all queues read {read}"
+            );
+        }
+    }
+
+    /// Waits until every kind of message and every queue works. Only the long form waits for the
+    /// direct consumer, which stalls until its pull from the lost master times out.
+    fn await_recovery(&self, elected_ms: i64) {
+        // A second registration appears only with the consumer's next heartbeat.
+        let since_ms = elected_ms + client_interval_ms();
+        let progress = || {
+            [self.proxied, self.direct].map(|traffic| {
+                (traffic.all_kinds_work(since_ms), traffic.read_all_queues(since_ms).is_some())
+            })
+        };
+        let consumers = self.proxied.consumer.group();
+        let mut twice_since = None;
+        let what = || format!("(all kinds, all queues) of {TOPICS:?}: {:?}", progress());
+        await_start(RECOVERY_TIMEOUT, what, || {
+            let count = self.group.consumer_count(self.group.master()?, &consumers)?;
+            twice_since = (count > 1).then(|| twice_since.unwrap_or_else(now_ms));
+            let overlap_ms = twice_since.map_or(0, |since| now_ms() - since);
+            assert!(overlap_ms < MAX_OVERLAP_MS, "the consumer is registered {count} times");
+            let [proxied, direct] = progress().map(|progress| progress == (true, true));
+            (count == 1 && proxied && (direct || client_interval_ms() < PULL_TIMEOUT_MS))
+                .then_some(())
+        });
+    }
+}

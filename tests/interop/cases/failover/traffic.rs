@@ -1,0 +1,150 @@
+//! A producer and a consumer on one topic, and a ledger of the acknowledged messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cluster::replicated::QUEUES;
+use crate::driver::{Consumer, Driver, Message, Producer, Send};
+use crate::leash::now_ms;
+
+const SEND_INTERVAL: Duration = Duration::from_millis(100);
+const DELAY_MS: i64 = 2_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kind {
+    Plain,
+    /// Delay level 1 (one second), the only kind of delay that brokers offer.
+    Level,
+    Transaction,
+    Delayed,
+    DelayedTransaction,
+}
+
+pub(super) struct Traffic<'a> {
+    pub(super) topic: &'static str,
+    pub(super) consumer: Consumer<'a>,
+    driver: &'a Driver,
+    producer: Producer<'a>,
+    kinds: [Kind; 3],
+    /// Bodies of the acknowledged messages.
+    acknowledged: Mutex<BTreeSet<String>>,
+}
+
+/// The clients' heartbeat and route refresh interval. `tests/interop.sh` sets the stock 30 s.
+pub(super) fn client_interval_ms() -> i64 {
+    let value = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_INTERVAL_MS");
+    value.map_or(1_000, |ms| ms.parse().expect("milliseconds"))
+}
+
+impl<'a> Traffic<'a> {
+    pub(super) fn new(
+        driver: &'a Driver,
+        namesrv: &str,
+        topic: &'static str,
+        kinds: [Kind; 3],
+    ) -> Self {
+        let ms = client_interval_ms();
+        let options = json!({"transactions": true, "heartbeatMs": ms, "routePollMs": ms});
+        let consumer = Consumer::filtered(driver, namesrv, topic, &options);
+        let producer = Producer::with(driver, namesrv, &options);
+        Self { topic, consumer, driver, producer, kinds, acknowledged: Mutex::default() }
+    }
+
+    /// Sends each kind of message in turn until the sender of `stop` is dropped.
+    pub(super) fn run(&self, stop: &Receiver<()>) {
+        for kind in self.kinds.into_iter().cycle() {
+            if stop.recv_timeout(SEND_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+            let delay_ms = match kind {
+                Kind::Plain | Kind::Transaction => 0,
+                Kind::Level => 1_000,
+                Kind::Delayed | Kind::DelayedTransaction => DELAY_MS,
+            };
+            self.send(kind, delay_ms);
+        }
+    }
+
+    /// Sends once, without retries.
+    pub(super) fn send(&self, kind: Kind, delay_ms: i64) {
+        let due_ms = now_ms() + delay_ms;
+        let body = format!("{kind:?} {delay_ms} {due_ms}");
+        let send = Send::new(self.topic, &body).property("due", due_ms);
+        let send = match kind {
+            Kind::Plain => send,
+            Kind::Level => send.with("delayLevel", 1),
+            Kind::Transaction => send.with("mode", "transaction"),
+            Kind::Delayed => send.property("TIMER_DELAY_MS", delay_ms),
+            Kind::DelayedTransaction => {
+                send.with("mode", "transaction").property("TIMER_DELAY_MS", delay_ms)
+            }
+        };
+        if self.driver.finish(self.producer.begin(&send))["sendStatus"] == "SEND_OK" {
+            self.acknowledged.lock().unwrap().insert(body);
+        }
+    }
+
+    /// When the first message of a kind was stored at or after `since_ms`.
+    pub(super) fn first_stored(&self, kind: Kind, since_ms: i64) -> Option<i64> {
+        let received = self.received().into_iter().filter(|message| is_kind(body(message), kind));
+        received.map(|message| message.store_timestamp).filter(|ms| *ms >= since_ms).min()
+    }
+
+    /// When the consumer had received, from every queue, a message stored at or after `since_ms`.
+    pub(super) fn read_all_queues(&self, since_ms: i64) -> Option<i64> {
+        let mut first = BTreeMap::new();
+        for message in self.received().iter().filter(|m| m.store_timestamp >= since_ms) {
+            first.entry(message.queue_id).or_insert(message.arrived_ms?);
+        }
+        first.values().max().copied().filter(|_| first.len() == QUEUES)
+    }
+
+    /// Whether a message of each kind that was sent after `since_ms` was acknowledged and consumed.
+    pub(super) fn all_kinds_work(&self, since_ms: i64) -> bool {
+        let mut received = self.received();
+        let acknowledged = self.acknowledged.lock().unwrap();
+        received.retain(|m| m.born_timestamp >= since_ms && acknowledged.contains(body(m)));
+        self.kinds.iter().all(|kind| received.iter().any(|m| is_kind(body(m), *kind)))
+    }
+
+    /// The acknowledged messages that the consumer has not received.
+    pub(super) fn missing(&self) -> BTreeSet<String> {
+        let mut missing = self.acknowledged.lock().unwrap().clone();
+        for message in self.received() {
+            missing.remove(body(&message));
+        }
+        missing
+    }
+
+    pub(super) fn assert_none_early(&self) {
+        for message in self.received() {
+            let due_ms: i64 = message.properties["due"].parse().unwrap();
+            assert!(message.store_timestamp >= due_ms, "stored early: {message:?}");
+        }
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let received = self.received();
+        let copies: BTreeSet<_> = received.iter().map(|m| (m.queue_id, m.queue_offset)).collect();
+        let distinct: BTreeSet<_> = received.iter().map(body).collect();
+        let duplicates = copies.len().saturating_sub(distinct.len());
+        let acknowledged = self.acknowledged.lock().unwrap().len();
+        format!("{}: {acknowledged} acknowledged, {duplicates} duplicates stored", self.topic)
+    }
+
+    fn received(&self) -> Vec<Message> {
+        self.consumer.received()
+    }
+}
+
+fn body(message: &Message) -> &str {
+    message.body.as_deref().expect("a short text body")
+}
+
+fn is_kind(body: &str, kind: Kind) -> bool {
+    body.starts_with(&format!("{kind:?} "))
+}

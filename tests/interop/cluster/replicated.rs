@@ -1,0 +1,169 @@
+//! A stock 4.9.7 name server with one replicated broker: a DLedger group, or a master and a slave.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::{BROKER_NAME, Stock, ask, route, scratch_dir, start_namesrv, start_stock};
+use crate::leash::{Leash, await_start, free_ports};
+
+/// Queues per topic.
+pub(crate) const QUEUES: usize = 4;
+const VERSION: &str = "4.9.7";
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The running processes, killed on drop. Members are identified by their index.
+pub(crate) struct ReplicaGroup {
+    pub(crate) namesrv: String,
+    members: Vec<Member>,
+    /// Its directory holds the members' stores, so that they survive restarts.
+    namesrv_process: Leash,
+}
+
+struct Member {
+    address: String,
+    config: PathBuf,
+    process: Option<Leash>,
+}
+
+impl ReplicaGroup {
+    /// Three DLedger members. Returns once they have elected a leader.
+    pub(crate) fn dledger(topics: &[&str]) -> Self {
+        let peers = [0, 1, 2].map(|n| format!("n{n}-127.0.0.1:{}", free_ports(1))).join(";");
+        let roles = [0, 1, 2].map(|n| {
+            format!(
+                "enableDLegerCommitLog=true\ndLegerGroup={BROKER_NAME}\ndLegerSelfId=n{n}\n\
+                 dLegerPeers={peers}"
+            )
+        });
+        Self::start(&roles, topics)
+    }
+
+    /// A synchronous master (member 0) and its slave (member 1).
+    pub(crate) fn master_and_slave(topics: &[&str]) -> Self {
+        let roles = ["brokerId=0\nbrokerRole=SYNC_MASTER", "brokerId=1\nbrokerRole=SLAVE"];
+        Self::start(&roles.map(str::to_owned), topics)
+    }
+
+    fn start(roles: &[String], topics: &[&str]) -> Self {
+        let (namesrv, namesrv_process) = start_namesrv(&Stock::new(VERSION));
+        let mut group = Self { namesrv, members: Vec::new(), namesrv_process };
+        for (index, role) in roles.iter().enumerate() {
+            let store = group.directory(&format!("store-{index}"));
+            write_topics(&store, topics);
+            group.members.push(Member::configure(&group.namesrv, &store, role));
+            group.restart(index);
+        }
+        group.await_all_members();
+        group
+    }
+
+    /// A directory that is removed with the group.
+    pub(crate) fn directory(&self, name: &str) -> PathBuf {
+        let directory = self.namesrv_process.dir().join(name);
+        fs::create_dir_all(&directory).unwrap();
+        directory
+    }
+
+    /// Ends a member with kill -9. Its store remains.
+    pub(crate) fn kill(&mut self, member: usize) {
+        self.members[member].process = None;
+    }
+
+    /// Starts a member on its existing ports and store.
+    pub(crate) fn restart(&mut self, member: usize) {
+        self.kill(member);
+        let Member { config, process, .. } = &mut self.members[member];
+        let (class, home) = ("org.apache.rocketmq.broker.BrokerStartup", "interop-replica");
+        *process = Some(start_stock(&Stock::new(VERSION), class, config, scratch_dir(home)));
+    }
+
+    /// Restarts a slave as the master, as an operator does after losing the master.
+    pub(crate) fn promote(&mut self, member: usize) {
+        let config = &self.members[member].config;
+        // The last occurrence of a property takes precedence.
+        let text = fs::read_to_string(config).unwrap() + "brokerId=0\nbrokerRole=ASYNC_MASTER\n";
+        fs::write(config, text).unwrap();
+        self.restart(member);
+    }
+
+    pub(crate) fn signal(&self, member: usize, signal: &str) {
+        self.members[member].process.as_ref().expect("the member is running").signal(signal);
+    }
+
+    /// The member that the name server lists as master.
+    pub(crate) fn master(&self) -> Option<usize> {
+        self.registered().get(&0).copied()
+    }
+
+    /// Waits until the name server lists a master other than `old`.
+    pub(crate) fn await_new_master(&self, old: usize) {
+        let what = || format!("a successor of member {old}: {:?}", self.registered());
+        await_start(REGISTRATION_TIMEOUT, what, || self.master().filter(|new| *new != old));
+    }
+
+    /// Waits until every member is registered with a role, and returns the master.
+    pub(crate) fn await_all_members(&self) -> usize {
+        let what = || format!("all members are registered: {:?}", self.registered());
+        await_start(REGISTRATION_TIMEOUT, what, || {
+            let ids = self.registered();
+            // A DLedger member without a role registers as -1.
+            ids.get(&0).copied().filter(|_| ids.range(0..).count() == self.members.len())
+        })
+    }
+
+    /// The number of clients among which a member would have a consumer group share its queues.
+    pub(crate) fn consumer_count(&self, member: usize, group: &str) -> Option<usize> {
+        const GET_CONSUMER_LIST_BY_GROUP: u16 = 38;
+        let fields = json!({ "consumerGroup": group }).to_string();
+        let body = ask(&self.members[member].address, GET_CONSUMER_LIST_BY_GROUP, &fields)?;
+        Some(serde_json::from_str::<Value>(&body).ok()?["consumerIdList"].as_array()?.len())
+    }
+
+    /// Members by broker id.
+    fn registered(&self) -> BTreeMap<i64, usize> {
+        let body = route(&self.namesrv, "TBW102").unwrap_or_default();
+        let route: Value = serde_json::from_str(&body).unwrap_or_default();
+        let addresses = route["brokerDatas"][0]["brokerAddrs"].as_object().into_iter().flatten();
+        let index = |address: &Value| self.members.iter().position(|m| *address == m.address);
+        addresses.map(|(id, address)| (id.parse().unwrap(), index(address).unwrap())).collect()
+    }
+}
+
+impl Member {
+    fn configure(namesrv: &str, store: &Path, role: &str) -> Self {
+        // A broker also listens two ports below (VIP) and one above (replication).
+        let port = free_ports(4) + 2;
+        let config = store.join("broker.conf");
+        let text = format!(
+            "brokerClusterName=stock\nbrokerName={BROKER_NAME}\nbrokerIP1=127.0.0.1\n\
+             brokerIP2=127.0.0.1\nlistenPort={port}\nnamesrvAddr={namesrv}\n\
+             storePathRootDir={store}\nstorePathCommitLog={store}/commitlog\n\
+             mappedFileSizeCommitLog=67108864\nmaxHashSlotNum=10000\nmaxIndexNum=100000\n\
+             diskMaxUsedSpaceRatio=95\nsendMessageThreadPoolNums=4\n\
+             waitTimeMillsInSendQueue=3000\nregisterNameServerPeriod=10000\n\
+             transactionCheckInterval=2000\ntransactionTimeOut=1000\ntransactionCheckMax=1000\n\
+             {role}\n",
+            store = store.display(),
+        );
+        fs::write(&config, text).unwrap();
+        Self { address: format!("127.0.0.1:{port}"), config, process: None }
+    }
+}
+
+/// Gives a member its topics before it starts, which saves waiting for followers to copy them.
+fn write_topics(store: &Path, topics: &[&str]) {
+    let entry = |name: &&str| {
+        let config = json!({
+            "topicName": name, "perm": 6, "readQueueNums": QUEUES, "writeQueueNums": QUEUES,
+        });
+        ((*name).to_owned(), config)
+    };
+    let table: Map<_, _> = topics.iter().map(entry).collect();
+    fs::create_dir(store.join("config")).unwrap();
+    let text = json!({ "topicConfigTable": table }).to_string();
+    fs::write(store.join("config/topics.json"), text).unwrap();
+}
