@@ -15,9 +15,9 @@ main() {
     prepare_cache
     install_needed
     local version
-    for version in 4.3.0 4.7.1 4.9.7 5.3.3; do
+    for version in 4.3.0 4.7.1 4.9.7 5.3.3 5.3.3-broker; do
         fetch_jars "$version"
-        export "ROCKETMQ_TIMER_PROXY_TEST_JARS_${version//./_}=$(jars_dir "$version")"
+        export "ROCKETMQ_TIMER_PROXY_TEST_JARS_${version//[.-]/_}=$(jars_dir "$version")"
     done
     for version in 4.3.0 4.9.7 5.3.3; do
         compile_java "$version"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The long forms (about 20 minutes): the public items beside those of the last release, a store that crashes 2,000 times in a
-# row, a proxy that is killed 200 times under load, and what ten million far messages and a full near level cost, with a start
-# after kill -9. Seeds are printed.
+# The long forms (about an hour): the public items beside those of the last release, a store that crashes 2,000 times in a
+# row, a proxy that is killed 200 times under load, feature combinations against stock brokers and for 30 minutes against the
+# model broker, and what ten million far messages and a full near level cost, with a start after kill -9. Seeds are printed.
 set -euo pipefail
 shopt -s extglob
 
@@ -21,6 +21,10 @@ main() {
     ROCKETMQ_TIMER_PROXY_TEST_KILLS=2000 cargo test --locked --lib many_crashes -- --nocapture
     say "Killing a proxy 200 times under load"
     ROCKETMQ_TIMER_PROXY_TEST_KILLS=200 cargo test --locked --test crash random_kills -- --nocapture
+    say "Running all pairs of features against stock brokers"
+    ROCKETMQ_TIMER_PROXY_TEST_PAIRWISE=full tests/run.sh --test combination stock:: -- --nocapture
+    say "Running random combinations of features and faults for 30 minutes"
+    ROCKETMQ_TIMER_PROXY_TEST_SECONDS=1800 cargo test --locked --test combination random:: -- --nocapture
     say "Holding 10,000,000 far messages and 4,000,000 near ones"
     cargo run --locked --release -- bench pending --pending 10000000 --near 4000000 --body 100B --data-dir "$CARGO_TARGET_DIR"
     say "OK"

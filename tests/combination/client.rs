@@ -1,0 +1,105 @@
+//! A blocking remoting client that answers check-backs like a transactional producer.
+
+use std::collections::BTreeMap;
+use std::net::TcpStream;
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
+use std::thread::{JoinHandle, spawn};
+use std::time::Duration;
+
+use crate::accounts::Sender;
+use crate::scenario::{Decision, Release};
+use crate::wire::{COMMIT, ONE_WAY, Packet, RESPONSE, ROLLBACK, Socket, request};
+
+/// The producer's decided transactions, by unique key. They outlive connections.
+pub(crate) type Transactions = Arc<Mutex<BTreeMap<String, Transaction>>>;
+
+pub(crate) struct Transaction {
+    pub(crate) group: String,
+    pub(crate) sender: Sender,
+    pub(crate) decision: Decision,
+    /// How many times the producer has reported its decision, and how many of those were responses
+    /// to check-backs.
+    pub(crate) reports: usize,
+    pub(crate) check_backs: usize,
+}
+
+impl Transaction {
+    pub(crate) fn new(group: &str, sender: Sender, decision: Decision) -> Self {
+        Self { group: group.into(), sender, decision, reports: 0, check_backs: 0 }
+    }
+
+    /// The unsigned request that reports the decision.
+    pub(crate) fn report(&mut self, key: &str, log_offset: &str, queue_offset: &str) -> Packet {
+        self.reports += 1;
+        let ext = [
+            ("producerGroup", &*self.group),
+            ("commitLogOffset", log_offset),
+            ("tranStateTableOffset", queue_offset),
+            ("commitOrRollback", if self.decision == Decision::Commit { COMMIT } else { ROLLBACK }),
+            ("fromTransactionCheck", "false"),
+            ("msgId", key),
+            ("transactionId", key),
+            ("bname", "broker-a"),
+        ];
+        Packet::new(request::END_TRANSACTION, &ext)
+    }
+
+    fn answer(&mut self, check: &Packet) -> Packet {
+        self.check_backs += 1;
+        let [key, log_offset, queue_offset] =
+            ["msgId", "commitLogOffset", "tranStateTableOffset"].map(|name| check.get(name));
+        let mut end = self.report(key, log_offset, queue_offset);
+        end.ext.insert("fromTransactionCheck".into(), "true".into());
+        self.sender.sign(Packet { flag: ONE_WAY, ..end })
+    }
+}
+
+pub(crate) struct Client {
+    socket: Socket,
+    responses: Receiver<Packet>,
+    reader: JoinHandle<()>,
+    opaque: i32,
+}
+
+impl Client {
+    pub(crate) fn connect(address: &str, transactions: Transactions) -> Option<Self> {
+        let socket = Socket::new(TcpStream::connect(address).ok()?, Release::V4 as i32);
+        let (sender, responses) = channel();
+        let shared = socket.clone();
+        let reader = spawn(move || {
+            for packet in shared.packets() {
+                if packet.flag & RESPONSE != 0 {
+                    drop(sender.send(packet));
+                } else if packet.code == request::CHECK_BACK
+                    && let Some(decided) = transactions.lock().unwrap().get_mut(packet.get("msgId"))
+                {
+                    shared.write(&decided.answer(&packet));
+                }
+            }
+        });
+        Some(Self { socket, responses, reader, opaque: 0 })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        !self.reader.is_finished()
+    }
+
+    /// `None` for a one-way request, after a timeout, or if the connection closes.
+    pub(crate) fn call(&mut self, mut request: Packet, timeout: Duration) -> Option<Packet> {
+        self.opaque += 1;
+        request.opaque = self.opaque;
+        self.socket.write(&request);
+        if request.flag & ONE_WAY != 0 {
+            return None;
+        }
+        std::iter::from_fn(|| self.responses.recv_timeout(timeout).ok())
+            .find(|response| response.opaque == self.opaque)
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.socket.close();
+    }
+}

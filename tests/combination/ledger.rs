@@ -1,0 +1,190 @@
+//! What the proxy has promised about each message. `audit` compares that with what happened.
+
+pub(crate) mod audit;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use crate::accounts::{Account, Sender};
+use crate::contract::Signer;
+use crate::scenario::{Decision, Kind, Message, MessageId};
+use crate::wire::Record;
+use crate::wire::response::{OK, UNCONFIRMED};
+
+/// One message. All times are wall-clock milliseconds.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Entry {
+    pub(crate) sent: Record,
+    pub(crate) kind: Kind,
+    pub(crate) message: Message,
+    pub(crate) sender: Sender,
+    pub(crate) signer: Signer,
+    /// The first message of the same request.
+    pub(crate) request: MessageId,
+    /// Sent in observe mode or to a skipped topic.
+    pub(crate) relayed: bool,
+    pub(crate) unauthorized: bool,
+    /// The response code, if there was a response.
+    pub(crate) code: Option<i32>,
+    pub(crate) responded_ms: i64,
+    /// Possible due times; empty without a delay. A relative delay starts between request and
+    /// response, and a reschedule with an unknown outcome adds an alternative.
+    pub(crate) due: Vec<RangeInclusive<i64>>,
+    /// When the proxy confirmed that it holds the message for its current due time.
+    pub(crate) held_ms: Option<i64>,
+    pub(crate) rescheduled: bool,
+    pub(crate) cancelled: bool,
+    /// Why the message may be missing although it was acknowledged.
+    pub(crate) excuse: Option<&'static str>,
+    pub(crate) transaction: TransactionState,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TransactionState {
+    pub(crate) decision: Option<Decision>,
+    pub(crate) decided_ms: i64,
+    /// A two-way commit succeeded.
+    pub(crate) confirmed: bool,
+    /// The running proxy process has deferred the commit and must retry it.
+    pub(crate) retrying: bool,
+    /// The broker has stopped checking back.
+    pub(crate) abandoned: bool,
+    /// The broker that had the half message was replaced.
+    pub(crate) orphaned: bool,
+    pub(crate) checked_back: bool,
+    /// The producer has reported its decision more than once.
+    pub(crate) repeated: bool,
+}
+
+/// Whether a message is to be delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Obligation {
+    Must,
+    May(&'static str),
+    MustNot(&'static str),
+}
+
+impl Entry {
+    pub(crate) fn obligation(&self) -> Obligation {
+        let transaction = &self.transaction;
+        if self.unauthorized {
+            Obligation::MustNot("unauthorized")
+        } else if self.is_rejected() {
+            Obligation::MustNot("rejected")
+        } else if self.cancelled {
+            Obligation::MustNot("cancelled")
+        } else if matches!(self.message, Message::Cancelling(_)) && !self.relayed {
+            Obligation::MustNot("a cancelling send")
+        } else if self.kind == Kind::Half && transaction.decision != Some(Decision::Commit) {
+            Obligation::MustNot("not committed")
+        } else if self.code.is_none() {
+            Obligation::May("no response")
+        } else if transaction.abandoned && !transaction.confirmed && !transaction.retrying {
+            Obligation::May("the broker dropped the half message")
+        } else {
+            self.excuse.map_or(Obligation::Must, Obligation::May)
+        }
+    }
+
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.code.is_some_and(|code| code != OK && code != UNCONFIRMED)
+    }
+
+    /// The earliest possible due time, or 0 without a delay.
+    pub(crate) fn earliest_due(&self) -> i64 {
+        self.due.iter().map(|due| *due.start()).min().unwrap_or(0)
+    }
+
+    pub(crate) fn may_be_due_at(&self, time: i64) -> bool {
+        self.due.iter().any(|due| due.contains(&time))
+    }
+
+    /// Records a confirmation. After the due time it proves nothing: the broker may have sent it.
+    pub(crate) fn confirm_held(&mut self, now: i64) {
+        self.held_ms = (!self.relayed && now + 1 < self.earliest_due()).then_some(now);
+    }
+
+    /// Whether the proxy certainly holds the message, and it is not yet due.
+    pub(crate) fn is_pending(&self, now: i64) -> bool {
+        self.obligation() == Obligation::Must
+            && self.held_ms.is_some()
+            && now + 1 < self.earliest_due()
+    }
+
+    /// Whether delivery has to wait until these accounts get their secrets back.
+    pub(crate) fn is_blocked_by(&self, changed: &[Account]) -> bool {
+        let proxy = changed.contains(&Account::Proxy);
+        let sender = self.sender.account().is_some_and(|account| changed.contains(&account));
+        match self.signer {
+            Signer::NotNeeded => false,
+            Signer::Sender => sender,
+            Signer::Proxy => proxy,
+            Signer::ProxyOrSender => proxy && sender,
+        }
+    }
+
+    pub(crate) fn may_be_sender_signed(&self, account_rejected: bool) -> bool {
+        self.signer == Signer::Sender || (self.signer == Signer::ProxyOrSender && account_rejected)
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { sent, kind, message, sender, .. } = self;
+        write!(out, "{} ({kind:?} {message:?} by {sender:?} to {})", sent.key(), sent.topic)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    /// Indexed by [`MessageId`].
+    pub(crate) entries: Vec<Entry>,
+    /// A response may have been lost to a fault or a crash, which permits duplicates.
+    pub(crate) responses_lost: bool,
+    /// The broker may have refused a delivery, which lets later messages overtake it.
+    pub(crate) deliveries_refused: bool,
+    /// The broker has rejected the proxy's account at some point.
+    pub(crate) account_rejected: bool,
+}
+
+impl Ledger {
+    pub(crate) fn id_of(&self, key: &str) -> Option<MessageId> {
+        self.entries.iter().position(|entry| entry.sent.key() == key)
+    }
+
+    pub(crate) fn by_key(&mut self, key: &str) -> &mut Entry {
+        let id = self.id_of(key).unwrap_or_else(|| panic!("no client sent {key:?}"));
+        &mut self.entries[id]
+    }
+
+    pub(crate) fn proxy_killed(&mut self) {
+        self.responses_lost = true;
+        for entry in &mut self.entries {
+            // Open commits are kept in memory.
+            entry.transaction.retrying = false;
+            if entry.code == Some(UNCONFIRMED) {
+                entry.excuse = Some("code 10 before a crash");
+            }
+        }
+    }
+
+    pub(crate) fn halves_abandoned(&mut self, keys: &[String]) {
+        for key in keys {
+            self.by_key(key).transaction.abandoned = true;
+        }
+    }
+
+    pub(crate) fn broker_replaced(&mut self, open_halves: &[String], scheduled: &[String]) {
+        self.responses_lost = true;
+        self.halves_abandoned(open_halves);
+        for entry in &mut self.entries {
+            entry.transaction.retrying = false;
+            entry.transaction.orphaned = true;
+            if entry.relayed && scheduled.iter().any(|key| key == entry.sent.key()) {
+                entry.excuse = Some("scheduled at a replaced broker");
+            }
+        }
+    }
+}

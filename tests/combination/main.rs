@@ -1,0 +1,65 @@
+//! Checks the proxy's guarantees when features and faults combine. Black box: the real binary
+//! runs between a raw client and either a model broker or a stock one.
+//!
+//! ```text
+//! random ───┐                        ┌─ client ─► proxy ─► model or stock broker
+//! directed ─┼─► scenario ─► runner ──┼─ contract: is this response allowed?
+//! stock ────┘                        └─ ledger:   did every response turn out to be true?
+//! ```
+//!
+//! To cover a new feature, add a `scenario::Step` or a field of `Setup` or `Send`, execute it in
+//! `runner`, record what its response promises in the `ledger`, and give it a weight in
+//! `generator`. Documented limits belong in `contract`.
+//!
+//! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
+//!
+//! | name | effect |
+//! |---|---|
+//! | `BINARY` | tests this binary instead of the current build |
+//! | `SEED` | runs this seed alone; with `SECONDS`, the first seed |
+//! | `SECONDS` | runs consecutive seeds for this long instead of the fixed ones |
+//! | `JOBS` | scenarios that run at the same time (default 6) |
+//! | `TIMEOUT` | seconds until a missing message counts as lost (default 75) |
+//! | `PAIRWISE` | `full` runs all pairs under every proxy configuration against stock brokers |
+//!
+//! A seed fixes the configuration and the steps, but not the timing, so a race may need several
+//! runs to recur. The `stock` tests need the jars that `tests/run.sh` provides.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+#![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
+
+mod accounts;
+mod backend;
+#[path = "../support/tls.rs"]
+#[allow(dead_code, unreachable_pub, missing_docs, reason = "shared with other tests")]
+mod certificates;
+mod client;
+mod contract;
+mod directed;
+mod generator;
+#[path = "../interop"]
+#[allow(dead_code, reason = "shared with the interop tests")]
+mod interop {
+    pub(crate) mod cluster;
+    pub(crate) mod leash;
+}
+mod ledger;
+mod model;
+#[path = "../support/process.rs"]
+mod process;
+mod proxy;
+mod random;
+mod report;
+mod runner;
+mod scenario;
+mod stock;
+mod wire;
+
+use interop::{cluster, leash};
+
+/// Reads one of the variables listed above.
+fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let name = format!("ROCKETMQ_TIMER_PROXY_TEST_{name}");
+    let value = std::env::var(&name).ok()?;
+    Some(value.parse().unwrap_or_else(|_| panic!("{name}: invalid value {value:?}")))
+}

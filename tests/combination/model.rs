@@ -1,0 +1,281 @@
+//! A model name server and broker on loopback, with fault injection. This file is the network
+//! side; `broker` holds the state.
+
+mod acl;
+mod broker;
+mod namesrv;
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{sleep, spawn};
+use std::time::Duration;
+
+use self::broker::Broker;
+use crate::accounts::Account;
+use crate::backend::Backend;
+use crate::leash::now_ms;
+use crate::scenario::{Fault, Setup};
+use crate::wire::{ONE_WAY, Packet, RESPONSE, Record, Socket, request, response};
+
+const TICK: Duration = Duration::from_millis(20);
+/// The remark of a response caused by [`Fault::Reject`].
+pub(crate) const INJECTED: &str = "injected fault";
+
+pub(crate) struct Model {
+    state: Shared,
+    namesrv: SocketAddr,
+}
+
+type Shared = Arc<Mutex<State>>;
+
+struct State {
+    setup: Setup,
+    address: SocketAddr,
+    broker: Broker,
+    /// The number of replacements so far.
+    generation: usize,
+    /// The logs of replaced brokers.
+    archive: Vec<Record>,
+    /// Topics that a replacement has from the start.
+    provisioned: Vec<String>,
+    changed_secrets: Vec<Account>,
+    faults: BTreeMap<i32, Fault>,
+    /// The code of every request that has met a fault.
+    fault_hits: Vec<i32>,
+    slow_requests: usize,
+    connections: Vec<Socket>,
+    /// Connections that have dropped a request or a response.
+    stalled: Vec<Socket>,
+    /// The connection of the last heartbeat, which receives check-backs.
+    producer: Option<Socket>,
+    trace: Vec<(i64, String)>,
+    stopped: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    NameServer,
+    Broker { generation: usize },
+}
+
+impl Model {
+    pub(crate) fn start(setup: Setup) -> Self {
+        let [namesrv, broker] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let address = broker.local_addr().unwrap();
+        let state = Arc::new(Mutex::new(State {
+            setup,
+            address,
+            broker: Broker::new(setup, address.port(), &[]),
+            generation: 0,
+            archive: Vec::new(),
+            provisioned: Vec::new(),
+            changed_secrets: Vec::new(),
+            faults: BTreeMap::new(),
+            fault_hits: Vec::new(),
+            slow_requests: 0,
+            connections: Vec::new(),
+            stalled: Vec::new(),
+            producer: None,
+            trace: Vec::new(),
+            stopped: false,
+        }));
+        let model = Self { state: Arc::clone(&state), namesrv: namesrv.local_addr().unwrap() };
+        for listener in [namesrv, broker] {
+            let state = Arc::clone(&state);
+            spawn(move || accept(&listener, &state));
+        }
+        spawn(move || {
+            while state.lock().unwrap().tick() {
+                sleep(TICK);
+            }
+        });
+        model
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    pub(crate) fn inject(&self, codes: &[i32], fault: Fault) {
+        self.state().faults.extend(codes.iter().map(|&code| (code, fault)));
+    }
+
+    /// Ends all faults. Stalled connections are closed, to spare the proxy's 60 s timeout.
+    pub(crate) fn heal(&self) {
+        let mut state = self.state();
+        state.faults.clear();
+        state.stalled.drain(..).for_each(|socket| socket.close());
+    }
+
+    pub(crate) fn set_changed_secrets(&self, accounts: &[Account]) {
+        self.state().changed_secrets = accounts.to_vec();
+    }
+
+    /// Returns the keys of the open half messages and of the scheduled messages that are lost.
+    pub(crate) fn replace_broker(&self) -> (Vec<String>, Vec<String>) {
+        let mut state = self.state();
+        let empty = Broker::new(state.setup, state.address.port(), &state.provisioned);
+        let old = std::mem::replace(&mut state.broker, empty);
+        let lost = (old.open_halves(), old.scheduled());
+        state.archive.extend(old.log);
+        state.generation += 1;
+        state.connections.drain(..).for_each(|socket| socket.close());
+        lost
+    }
+
+    /// Returns the keys of the half messages that the broker gives up on.
+    pub(crate) fn exhaust_check_backs(&self) -> Vec<String> {
+        self.state().broker.abandon_halves()
+    }
+
+    pub(crate) fn open_halves(&self) -> Vec<String> {
+        self.state().broker.open_halves()
+    }
+
+    pub(crate) fn fault_hits(&self) -> Vec<i32> {
+        self.state().fault_hits.clone()
+    }
+
+    pub(crate) fn has_slow_requests(&self) -> bool {
+        self.state().slow_requests > 0
+    }
+
+    /// Every record ever written, including those of system topics and replaced brokers.
+    pub(crate) fn commit_log(&self) -> Vec<Record> {
+        let state = self.state();
+        [&state.archive[..], &state.broker.log].concat()
+    }
+
+    /// The requests that the broker has processed, with their times.
+    pub(crate) fn trace(&self) -> Vec<(i64, String)> {
+        self.state().trace.clone()
+    }
+}
+
+impl Backend for Model {
+    fn namesrv(&self) -> String {
+        self.namesrv.to_string()
+    }
+
+    fn create_topic(&self, topic: &str) {
+        let mut state = self.state();
+        state.provisioned.push(topic.into());
+        state.broker.topics.insert(topic.into());
+    }
+
+    fn has_topic(&self, topic: &str) -> bool {
+        self.state().broker.topics.contains(topic)
+    }
+
+    fn read_topic(&self, topic: &str) -> Vec<Record> {
+        let state = self.state();
+        let records = state.archive.iter().chain(&state.broker.log);
+        records.filter(|record| record.topic == topic).cloned().collect()
+    }
+
+    fn model(&self) -> Option<&Model> {
+        Some(self)
+    }
+}
+
+impl Drop for Model {
+    fn drop(&mut self) {
+        let Ok(mut state) = self.state.lock() else { return };
+        state.stopped = true;
+        // Wakes the accepting threads.
+        for address in [self.namesrv, state.address] {
+            drop(TcpStream::connect(address));
+        }
+    }
+}
+
+fn accept(listener: &TcpListener, shared: &Shared) {
+    for stream in listener.incoming().flatten() {
+        let mut state = shared.lock().unwrap();
+        if state.stopped {
+            return;
+        }
+        let socket = Socket::new(stream, state.setup.release as i32);
+        let role = if listener.local_addr().unwrap() == state.address {
+            state.connections.push(socket.clone());
+            Role::Broker { generation: state.generation }
+        } else {
+            Role::NameServer
+        };
+        let shared = Arc::clone(shared);
+        spawn(move || {
+            socket.packets().for_each(|request| receive(&shared, role, &socket, request));
+            socket.close();
+        });
+    }
+}
+
+fn receive(shared: &Shared, role: Role, socket: &Socket, request: Packet) {
+    let mut state = shared.lock().unwrap();
+    let fault = state.faults.get(&request.code).copied();
+    state.fault_hits.extend(fault.map(|_| request.code));
+    match fault {
+        None => respond(socket, &request, state.process(role, socket, &request)),
+        Some(Fault::Reject(code)) => respond(socket, &request, Some(Packet::error(code, INJECTED))),
+        Some(Fault::Disconnect) => socket.close(),
+        Some(Fault::DropRequest) => state.stalled.push(socket.clone()),
+        Some(Fault::DropResponse) => {
+            state.process(role, socket, &request);
+            state.stalled.push(socket.clone());
+        }
+        Some(Fault::Slow(ms)) => {
+            state.slow_requests += 1;
+            let (shared, socket) = (Arc::clone(shared), socket.clone());
+            // Later requests overtake this one, as in a broker's thread pools.
+            spawn(move || {
+                sleep(Duration::from_millis(ms));
+                let mut state = shared.lock().unwrap();
+                respond(&socket, &request, state.process(role, &socket, &request));
+                state.slow_requests -= 1;
+            });
+        }
+    }
+}
+
+fn respond(socket: &Socket, request: &Packet, response: Option<Packet>) {
+    if let Some(response) = response.filter(|_| request.flag & ONE_WAY == 0) {
+        socket.write(&Packet { flag: RESPONSE, opaque: request.opaque, ..response });
+    }
+}
+
+impl State {
+    fn process(&mut self, role: Role, socket: &Socket, request: &Packet) -> Option<Packet> {
+        match role {
+            Role::NameServer => return namesrv::handle(request, self.address, &self.broker.topics),
+            Role::Broker { generation } if generation != self.generation => return None,
+            Role::Broker { .. } => {}
+        }
+        let log_length = self.broker.log.len();
+        let response = match acl::check(request, &self.changed_secrets) {
+            Err(denial) if self.setup.broker_acl => denial,
+            _ if request.code == request::HEARTBEAT => {
+                self.producer = Some(socket.clone());
+                Packet::new(response::OK, &[])
+            }
+            _ => self.broker.handle(request)?,
+        };
+        let stored: Vec<_> = self.broker.log[log_length..].iter().map(Record::key).collect();
+        let details = ["AccessKey", "msgId", "commitOrRollback"].map(|name| request.get(name));
+        let (code, details) = (request.code, details.join(" "));
+        let line = format!("    broker: {code} {details} -> {}, stored {stored:?}", response.code);
+        self.trace.push((now_ms(), line));
+        Some(response)
+    }
+
+    /// Runs the broker's background work. Returns false once the model is dropped.
+    fn tick(&mut self) -> bool {
+        self.broker.fire_timers();
+        for check in self.broker.check_backs() {
+            if let Some(producer) = &self.producer {
+                producer.write(&check);
+            }
+        }
+        !self.stopped
+    }
+}

@@ -1,0 +1,248 @@
+//! The state of the model broker: commit log, topics, timers and half messages. It keeps the stock
+//! quirks that matter to a proxy, such as losing a half message that has a delay.
+
+use std::collections::BTreeSet;
+
+use super::namesrv::CLUSTER;
+use crate::leash::now_ms;
+use crate::scenario::{QUEUES, Release, Setup};
+use crate::wire::response::{
+    END_OF_QUEUE, ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED,
+};
+use crate::wire::{COMMIT, ONE_WAY, Packet, ROLLBACK, Record, decode_properties, request};
+
+const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
+const LEVEL_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
+const DEFAULT_TOPIC: &str = "TBW102";
+const LEVEL_SECONDS: [i64; 18] =
+    [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
+const CHECK_INTERVAL_MS: i64 = 400;
+/// Committing a half message that has lost its real topic yields another half message. The broker
+/// gives up on it after this many check-backs. For all others the scenario decides when it does.
+const FUTILE_CHECKS: i64 = 3;
+/// All records take the same space, so a replacement broker reuses every offset.
+const RECORD_SIZE: usize = 4096;
+const TRANSACTION_BITS: i32 = 12;
+const COMMITTED: i32 = 8;
+
+pub(super) struct Broker {
+    setup: Setup,
+    port: u16,
+    pub(super) log: Vec<Record>,
+    pub(super) topics: BTreeSet<String>,
+    /// Due times and records of the broker's own delayed messages.
+    timers: Vec<(i64, Record)>,
+    /// The latest copy of every unresolved half message.
+    open: Vec<Record>,
+}
+
+impl Broker {
+    pub(super) fn new(setup: Setup, port: u16, topics: &[String]) -> Self {
+        let topics = topics.iter().cloned().chain([DEFAULT_TOPIC.into()]).collect();
+        Self { setup, port, log: Vec::new(), topics, timers: Vec::new(), open: Vec::new() }
+    }
+
+    /// `None` where a stock broker sends no response.
+    pub(super) fn handle(&mut self, request: &Packet) -> Option<Packet> {
+        Some(match request.code {
+            code if request::ALL_SENDS.contains(&code) => self.send(request),
+            request::END_TRANSACTION => self.end_transaction(request)?,
+            request::VIEW => match self.record_at(request.get("offset")) {
+                Some(record) => Packet::new(OK, &[]).with_body(record.encode()),
+                None => Packet::error(ERROR, "can not find message by the offset"),
+            },
+            request::QUERY => self.find(request, NOT_FOUND, |one| one.key() == request.get("key")),
+            request::PULL => self.find(request, END_OF_QUEUE, |one| {
+                request.get("queueId").parse() == Ok(one.queue)
+                    && request.get("queueOffset").parse() == Ok(one.queue_offset)
+            }),
+            request::CONFIG => Packet::new(OK, &[]).with_body(format!(
+                "aclEnable={}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n",
+                self.setup.broker_acl,
+                LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
+            )),
+            request::RUNTIME_INFO => Packet::new(OK, &[]).with_body(r#"{"table":{}}"#),
+            code => Packet::error(UNSUPPORTED, format!("request type {code} not supported")),
+        })
+    }
+
+    fn send(&mut self, request: &Packet) -> Packet {
+        let Some(mut record) = parse_send(request) else {
+            return Packet::error(ERROR, "java.lang.NullPointerException");
+        };
+        if [HALF_TOPIC, LEVEL_TOPIC].contains(&&*record.topic) {
+            return Packet::error(FORBIDDEN, "Sending message to this topic is forbidden.");
+        }
+        // The topic is created before the queue is checked.
+        if request.send_field("defaultTopic") == DEFAULT_TOPIC {
+            self.topics.insert(record.topic.clone());
+        }
+        let queue = record.queue;
+        if !self.topics.contains(&record.topic) {
+            return Packet::error(NO_TOPIC, format!("topic[{}] not exist", record.topic));
+        } else if queue >= QUEUES {
+            return Packet::error(ERROR, format!("request queueId[{queue}] is illegal"));
+        }
+        record.set("CLUSTER", CLUSTER);
+        let stored = if request.send_field("batch") == "true" {
+            if record.number("DELAY") > Some(0) || record.sys_flag & TRANSACTION_BITS != 0 {
+                return Packet::error(ILLEGAL, "the message is illegal");
+            }
+            // Delay properties of members are ignored.
+            record.batch_members().into_iter().map(|member| self.append(member)).collect()
+        } else if record.get("TRAN_MSG") == "true" {
+            record.sys_flag &= !TRANSACTION_BITS;
+            vec![self.put(divert(record, HALF_TOPIC))]
+        } else {
+            vec![self.put(record)]
+        };
+        let ids: Vec<_> = stored.iter().map(|record| self.message_id(record)).collect();
+        let (queue, offset) = (queue.to_string(), stored[0].queue_offset.to_string());
+        Packet::new(OK, &[("msgId", &ids.join(",")), ("queueId", &queue), ("queueOffset", &offset)])
+    }
+
+    /// Stores a message, or schedules it. Scheduling a half message overwrites its real topic.
+    fn put(&mut self, mut record: Record) -> Record {
+        let now = now_ms();
+        let level = record.number("DELAY").filter(|&level| level > 0);
+        let timer = (record.number("TIMER_DELAY_SEC").map(|seconds| now + seconds * 1000))
+            .or(record.number("TIMER_DELAY_MS").map(|ms| now + ms))
+            .or(record.number("TIMER_DELIVER_MS"))
+            .filter(|&due| self.setup.release == Release::V5 && due > now)
+            .filter(|_| record.get("TIMER_OUT_MS").is_empty());
+        let (due, topic) = match (level, timer) {
+            (Some(level), _) => {
+                (now + LEVEL_SECONDS[level.min(18) as usize - 1] * 1000, LEVEL_TOPIC)
+            }
+            (None, Some(due)) => {
+                record.set("TIMER_OUT_MS", due);
+                (due, "rmq_sys_wheel_timer")
+            }
+            (None, None) => return self.append(record),
+        };
+        let stored = self.append(divert(record, topic));
+        self.timers.push((due, stored.clone()));
+        stored
+    }
+
+    fn append(&mut self, mut record: Record) -> Record {
+        let in_queue = |one: &&Record| one.queue == record.queue && one.topic == record.topic;
+        record.queue_offset = self.log.iter().filter(in_queue).count() as i64;
+        record.log_offset = (self.log.len() * RECORD_SIZE) as i64;
+        record.stored_ms = now_ms();
+        let given_up = record.get("REAL_TOPIC") == HALF_TOPIC
+            && record.number("TRANSACTION_CHECK_TIMES") >= Some(FUTILE_CHECKS);
+        if record.topic == HALF_TOPIC && !given_up {
+            self.open.push(record.clone());
+        }
+        self.log.push(record.clone());
+        record
+    }
+
+    /// Like a stock broker, this goes by offsets alone and remembers no outcome: a second commit
+    /// delivers again, and so does a commit after a rollback or after the last check-back.
+    fn end_transaction(&mut self, request: &Packet) -> Option<Packet> {
+        let decision = request.get("commitOrRollback");
+        if decision != COMMIT && decision != ROLLBACK {
+            return None;
+        }
+        let half = self.record_at(request.get("commitLogOffset")).filter(|half| {
+            half.get("PGROUP") == request.get("producerGroup")
+                && request.get("tranStateTableOffset").parse() == Ok(half.queue_offset)
+                && half.number("REAL_QID").is_some()
+        });
+        let Some(mut half) = half.cloned() else {
+            return Some(Packet::error(ERROR, "Find prepared transaction message failed"));
+        };
+        self.open.retain(|open| open.log_offset != half.log_offset);
+        if decision == COMMIT {
+            half.sys_flag |= COMMITTED;
+            self.put(restore(half));
+        }
+        Some(Packet::new(OK, &[]))
+    }
+
+    pub(super) fn fire_timers(&mut self) {
+        let now = now_ms();
+        for (_, record) in self.timers.extract_if(.., |(due, _)| *due <= now).collect::<Vec<_>>() {
+            // The level scheduler discards half messages; the 5.x timer does not.
+            if record.topic != LEVEL_TOPIC || record.get("REAL_TOPIC") != HALF_TOPIC {
+                self.append(restore(record));
+            }
+        }
+    }
+
+    /// Each check-back stores the half message again, without its flag, and names the new offsets.
+    pub(super) fn check_backs(&mut self) -> Vec<Packet> {
+        let limit = now_ms() - CHECK_INTERVAL_MS;
+        let halves: Vec<_> = self.open.extract_if(.., |half| half.stored_ms <= limit).collect();
+        let check = |mut half: Record| {
+            let count = half.number("TRANSACTION_CHECK_TIMES").unwrap_or(0);
+            half.set("TRANSACTION_CHECK_TIMES", count + 1);
+            let half = self.append(Record { flag: 0, ..half });
+            let ext = [
+                ("commitLogOffset", &*half.log_offset.to_string()),
+                ("tranStateTableOffset", &half.queue_offset.to_string()),
+                ("offsetMsgId", &self.message_id(&half)),
+                ("msgId", half.key()),
+                ("transactionId", half.key()),
+            ];
+            let check = Packet { flag: ONE_WAY, ..Packet::new(request::CHECK_BACK, &ext) };
+            check.with_body(restore(half).encode())
+        };
+        halves.into_iter().map(check).collect()
+    }
+
+    pub(super) fn abandon_halves(&mut self) -> Vec<String> {
+        self.open.drain(..).map(|half| half.key().into()).collect()
+    }
+
+    pub(super) fn open_halves(&self) -> Vec<String> {
+        self.open.iter().map(|half| half.key().into()).collect()
+    }
+
+    pub(super) fn scheduled(&self) -> Vec<String> {
+        self.timers.iter().map(|(_, record)| record.key().into()).collect()
+    }
+
+    fn find(&self, request: &Packet, miss: i32, wanted: impl Fn(&Record) -> bool) -> Packet {
+        match self.log.iter().find(|one| one.topic == request.get("topic") && wanted(one)) {
+            Some(record) => Packet::new(OK, &[]).with_body(record.encode()),
+            None => Packet::error(miss, "can not find message"),
+        }
+    }
+
+    fn record_at(&self, offset: &str) -> Option<&Record> {
+        let offset: i64 = offset.parse().ok()?;
+        self.log.iter().find(|record| record.log_offset == offset)
+    }
+
+    fn message_id(&self, record: &Record) -> String {
+        format!("7F000001{:08X}{:016X}", self.port, record.log_offset)
+    }
+}
+
+fn parse_send(request: &Packet) -> Option<Record> {
+    Some(Record {
+        topic: request.send_field("topic").into(),
+        queue: request.send_field("queueId").parse().ok()?,
+        flag: request.send_field("flag").parse().ok()?,
+        sys_flag: request.send_field("sysFlag").parse().ok()?,
+        born_ms: request.send_field("bornTimestamp").parse().ok()?,
+        properties: decode_properties(request.send_field("properties")),
+        body: request.body.clone(),
+        ..Record::default()
+    })
+}
+
+/// Moves a message to a system topic.
+fn divert(mut record: Record, topic: &str) -> Record {
+    record.set("REAL_TOPIC", record.topic.clone());
+    record.set("REAL_QID", record.queue);
+    Record { topic: topic.into(), queue: 0, ..record }
+}
+
+fn restore(record: Record) -> Record {
+    let queue = record.get("REAL_QID").parse().unwrap();
+    Record { topic: record.get("REAL_TOPIC").into(), queue, ..record }
+}

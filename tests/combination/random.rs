@@ -1,0 +1,61 @@
+//! Generated scenarios against the model broker.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use crate::generator::generate;
+use crate::report::run_all;
+use crate::runner::run_on_model;
+use crate::variable;
+
+const FIXED_SEEDS: Range<u64> = 0..50;
+/// Seeds that reach rare combinations: forged markers with an account, a commit after the account
+/// is rejected, an unknown ACL state, a failed index and a reused offset. Choose them anew when the
+/// generator changes.
+const RARE_SEEDS: [u64; 10] = [51, 52, 64, 65, 88, 109, 240, 269, 303, 326];
+
+/// A run of the fixed seeds that lacks one of these has passed for the wrong reason.
+const REQUIRED_COVERAGE: &[&str] = &[
+    "cancelled: by a client",
+    "cancelled: by an operator",
+    "cancelled: in a batch",
+    "delivered: delayed Batch",
+    "delivered: delayed Half",
+    "delivered: delayed Single",
+    "delivered: plain",
+    "delivered: relayed",
+    "due times reported",
+    "faults: broker replaced",
+    "faults: index broken",
+    "faults: kill -9",
+    "faults: request 26",
+    "faults: request 28",
+    "faults: request 33",
+    "faults: request 37",
+    "faults: request 310",
+    "faults: request 320",
+    "faults: secret changed",
+    "ordered pairs",
+    "rescheduled",
+    "transactions: Commit CheckBack",
+    "withheld: not committed",
+    "withheld: rejected",
+    "withheld: unauthorized",
+];
+
+#[test]
+fn generated_scenarios_keep_the_guarantees() {
+    match (variable::<u64>("SEED"), variable("SECONDS")) {
+        (None, None) => {
+            run_all(FIXED_SEEDS.chain(RARE_SEEDS).map(generate), REQUIRED_COVERAGE, run_on_model)
+        }
+        (Some(seed), None) => run_all(std::iter::once(generate(seed)), &[], run_on_model),
+        (first, Some(seconds)) => {
+            let first = first.unwrap_or_else(|| rand::random::<u32>().into());
+            eprintln!("first seed: {first}");
+            let deadline = Instant::now() + Duration::from_secs(seconds);
+            let seeds = (first..).take_while(|_| Instant::now() < deadline);
+            run_all(seeds.map(generate), &[], run_on_model);
+        }
+    }
+}

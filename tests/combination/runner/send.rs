@@ -1,0 +1,207 @@
+//! Sends of every kind: builds the request and enters its messages in the ledger.
+
+use super::Runner;
+use crate::contract::Expected;
+use crate::leash::now_ms;
+use crate::ledger::audit::DUE_TIMESTAMP;
+use crate::ledger::{Entry, Obligation};
+use crate::scenario::{
+    Decision, Fault, HOUR, Header, Kind, Message, MessageId, Property, QUEUES, Send,
+};
+use crate::wire::response::{BUSY, OK};
+use crate::wire::{Fields, Packet, Record, SEND_FIELDS, encode_properties, fields, request};
+
+/// Bits of `sysFlag`.
+const COMPRESSED: i32 = 1;
+const PREPARED: i32 = 4;
+
+impl Runner<'_> {
+    pub(super) fn send(&mut self, send: &Send) {
+        let first = self.ledger.entries.len();
+        let inherited: Vec<_> = send.messages.iter().map(|&one| self.inherited(one)).collect();
+        let strict = self.is_healthy() || self.must_hold_despite_faults(send);
+        let targets = if self.setup.relays(send.topic) { vec![] } else { send.cancel_targets() };
+        let is_lone_cancel = send.kind == Kind::Single && !targets.is_empty();
+        let (mut records, mut response, mut was_busy) = (Vec::new(), None, false);
+        // Code 2 can occur on a loaded machine, but must pass. If an attempt was stored in spite
+        // of it, the ledger sees a duplicate.
+        self.wait_for("a send to be accepted", |this| {
+            this.connect();
+            let now = now_ms();
+            let build = |(index, inherited)| this.record(send, first, index, inherited, now);
+            records = inherited.iter().enumerate().map(build).collect();
+            response = this.call(send.caller, this.request(send, &records), strict);
+            let busy = response.as_ref().is_some_and(|response| response.code == BUSY);
+            was_busy |= busy;
+            !(busy && strict)
+        });
+        let (code, now) = (response.as_ref().map(|response| response.code), now_ms());
+        let elapsed_ms = if code.is_some() { now - records[0].born_ms } else { HOUR / 2 };
+        let mut expected = self.setup.expect_send(send, &self.conditions, elapsed_ms);
+        for (sent, &message) in records.into_iter().zip(&send.messages) {
+            let entry = Entry {
+                sent,
+                kind: send.kind,
+                message,
+                sender: send.caller.sender,
+                signer: self.setup.signer(send).unwrap_or_default(),
+                request: first,
+                relayed: self.setup.relays(send.topic),
+                unauthorized: expected.is_unauthorized(),
+                code,
+                responded_ms: now,
+                ..Entry::default()
+            };
+            self.enter(entry, elapsed_ms);
+        }
+        for target in targets {
+            if is_lone_cancel {
+                expected = self.record_recall(target, expected, code, was_busy);
+            } else if !self.ledger.entries[first].is_rejected() && !expected.is_unauthorized() {
+                self.record_batch_cancel(target, code);
+            }
+        }
+        let what = self.ledger.entries[first].to_string();
+        self.trace(format!("  sent {what}"));
+        self.check_response(&what, expected, response.as_ref(), strict);
+        self.broker_known |=
+            expected == Expected::Accept && self.ledger.entries[first].held_ms.is_some();
+        match response.filter(|response| response.code == OK) {
+            Some(receipt) => drop(self.receipts.insert(first, receipt)),
+            None if send.kind == Kind::Half => self.decide(first, Decision::Rollback),
+            None => {}
+        }
+    }
+
+    /// A slow broker that is known to have no ACL is no reason to reject a hold.
+    fn must_hold_despite_faults(&self, send: &Send) -> bool {
+        self.broker_known
+            && !(self.setup.broker_acl || self.dying)
+            && self.faults.iter().all(|fault| matches!(fault, Fault::Slow(_)))
+            && send.kind == Kind::Single
+            && send.messages[0].delay().is_some()
+    }
+
+    /// Adds an entry to the ledger, with its due time.
+    fn enter(&mut self, mut entry: Entry, elapsed_ms: i64) {
+        if let Some((property, delay_ms)) = entry.message.delay() {
+            if !entry.relayed {
+                let due = entry.sent.born_ms + delay_ms;
+                let spread = if property.is_absolute() { 0 } else { elapsed_ms + 1 };
+                entry.due.push(due..=due + spread);
+            } else if self.setup.broker_obeys(entry.kind, property)
+                && (entry.kind == Kind::Half || delay_ms >= HOUR)
+            {
+                // Brokers lose such half messages, and the test cannot wait for an hour.
+                entry.excuse = Some("left to the broker's timer");
+            }
+        }
+        if entry.code == Some(OK) && entry.kind != Kind::Half {
+            entry.confirm_held(entry.responded_ms);
+        }
+        self.ledger.entries.push(entry);
+    }
+
+    /// The timing properties that a resent message brings along from its first delivery.
+    fn inherited(&mut self, message: Message) -> Fields {
+        let Message::Resent(id, _) = message else { return Fields::new() };
+        let original = self.ledger.entries[id].clone();
+        if !self.is_healthy()
+            || !self.conditions.changed_secrets.is_empty()
+            || original.obligation() != Obligation::Must
+            || original.due.len() != 1
+            || original.rescheduled
+            || original.may_be_sender_signed(false)
+        {
+            return Fields::new();
+        }
+        let mut received = None;
+        self.wait_for("a message to resend", |this| {
+            let records = this.backend.read_topic(&original.sent.topic);
+            received = records.into_iter().find(|record| record.key() == original.sent.key());
+            received.is_some()
+        });
+        self.report.count("resent");
+        // Consumers are told to reset the level, so it is not inherited.
+        let timing = Property::ALL.map(Property::name);
+        let mut properties = received.unwrap_or_default().properties;
+        properties.retain(|name, _| {
+            name == DUE_TIMESTAMP || (name != Property::Level.name() && timing.contains(&&**name))
+        });
+        properties
+    }
+
+    fn record(
+        &self,
+        send: &Send,
+        first: MessageId,
+        index: usize,
+        inherited: &Fields,
+        now: i64,
+    ) -> Record {
+        let (id, message, name) = (first + index, send.messages[index], &self.scenario.name);
+        let mut record = Record {
+            topic: self.scenario.topic_name(send.topic, first),
+            queue: send.queue,
+            flag: id as i32 + 1,
+            sys_flag: if send.kind != Kind::Batch && id % 3 == 2 { COMPRESSED } else { 0 },
+            born_ms: now,
+            properties: inherited.clone(),
+            body: (0..=id * 37 % 300).map(|byte| (byte + id) as u8).collect(),
+            ..Record::default()
+        };
+        record.set("UNIQ_KEY", format!("{name}-m{id}"));
+        record.set("KEYS", format!("{name} order-{id}"));
+        record.set("TAGS", "tag");
+        record.set("note", format!("订单 \"{id}\""));
+        if send.kind == Kind::Half {
+            record.set("TRAN_MSG", true);
+            record.set("PGROUP", name);
+        }
+        if let Some((property, delay_ms)) = message.delay() {
+            record.set(property.name(), property.value(delay_ms, now));
+        } else if let Message::Cancelling(target) = message {
+            record.set("TIMER_DEL_UNIQKEY", self.ledger.entries[target].sent.key());
+        } else if message == Message::Unreadable {
+            record.set(Property::StartDeliverTime.name(), "tomorrow");
+        }
+        record
+    }
+
+    fn request(&self, send: &Send, records: &[Record]) -> Packet {
+        let mut outer = records[0].clone();
+        let mut code =
+            if send.header == Header::LongNames { request::SEND_V1 } else { request::SEND };
+        match send.kind {
+            Kind::Single => {}
+            Kind::Half => outer.sys_flag |= PREPARED,
+            Kind::Batch => {
+                code = request::SEND_BATCH;
+                outer.body = records.iter().flat_map(Record::encode_batch_member).collect();
+                (outer.flag, outer.properties) = (0, fields(&[("WAIT", "true")]));
+            }
+        }
+        let values = fields(&[
+            ("producerGroup", &self.scenario.name),
+            ("topic", &outer.topic),
+            ("defaultTopic", "TBW102"),
+            ("defaultTopicQueueNums", &QUEUES.to_string()),
+            ("queueId", &outer.queue.to_string()),
+            ("sysFlag", &outer.sys_flag.to_string()),
+            ("bornTimestamp", &outer.born_ms.to_string()),
+            ("flag", &outer.flag.to_string()),
+            ("properties", &encode_properties(&outer.properties)),
+            ("reconsumeTimes", "0"),
+            ("unitMode", "false"),
+            ("batch", &(send.kind == Kind::Batch).to_string()),
+        ]);
+        let ext = SEND_FIELDS.map(|(long, short)| {
+            (if code == request::SEND_V1 { long } else { short }, &*values[long])
+        });
+        Packet {
+            binary: send.header == Header::Binary,
+            body: outer.body,
+            ..Packet::new(code, &ext)
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The end of a scenario: ends all faults, waits until nothing is left to happen, and audits.
+
+use std::collections::BTreeSet;
+
+use super::Runner;
+use crate::leash::now_ms;
+use crate::ledger::Obligation;
+use crate::ledger::audit::Evidence;
+use crate::model::Model;
+use crate::proxy::Timer;
+use crate::report::{Report, Violation};
+use crate::scenario::{HOUR, Step, Topic};
+use crate::wire::Record;
+
+impl Runner<'_> {
+    pub(super) fn finish(mut self) -> Report {
+        self.step(&Step::Heal);
+        self.step(&Step::RepairIndex);
+        if !self.conditions.changed_secrets.is_empty() {
+            self.settle("deliveries that need no changed secret");
+            self.restore_secrets();
+        }
+        let timers = self.settle("all deliveries");
+        for (key, decided) in self.transactions.lock().unwrap().iter() {
+            let transaction = &mut self.ledger.by_key(key).transaction;
+            transaction.checked_back = decided.check_backs > 0;
+            transaction.repeated = decided.reports > 1;
+        }
+        let existing = [Topic::Held, Topic::Skipped].map(|one| self.scenario.topic_name(one, 0));
+        let mut created_topics = self.topics();
+        created_topics.retain(|topic| !existing.contains(topic) && self.backend.has_topic(topic));
+        let model = self.backend.model();
+        let commit_log = model.map(Model::commit_log).unwrap_or_default();
+        let evidence = Evidence { delivered: self.delivered(), commit_log, created_topics, timers };
+        self.ledger.audit(&evidence, &mut self.report);
+        for code in model.map(Model::fault_hits).unwrap_or_default() {
+            self.report.count(format!("faults: request {code}"));
+        }
+        self.report.trace.extend(model.map(Model::trace).unwrap_or_default());
+        self.report.proxy_log = self.proxy.process.log();
+        if self.report.proxy_log.contains("panicked at") {
+            self.report.add(Violation::Panic, "see the proxy's log");
+        }
+        self.report
+    }
+
+    /// Returns the proxy's final list of messages.
+    fn settle(&mut self, what: &str) -> Vec<Timer> {
+        let (mut timers, mut unfinished) = (Vec::new(), Vec::new());
+        self.wait_for(what, |this| {
+            // Check-backs need a connected producer.
+            this.connect();
+            // In the order in which a message moves, so that none slips between two lookups.
+            unfinished = this.unfinished_requests();
+            let Some(listed) = this.proxy.timers(&this.scenario.name) else { return false };
+            timers = listed;
+            this.advance_far_timers(&timers);
+            unfinished.extend(this.unfinished_messages(&timers));
+            unfinished.is_empty()
+        });
+        for details in unfinished {
+            self.report.add(Violation::Stuck, details);
+        }
+        timers
+    }
+
+    fn unfinished_requests(&mut self) -> Vec<String> {
+        let mut unfinished = Vec::new();
+        if !self.conditions.changed_secrets.is_empty() {
+            return unfinished;
+        }
+        if let Some(model) = self.backend.model() {
+            unfinished.extend(model.has_slow_requests().then(|| "slow requests".into()));
+            for key in model.open_halves() {
+                let entry = self.ledger.by_key(&key);
+                if entry.transaction.decision.is_some() {
+                    unfinished.push(format!("{entry}: decided, but open at the broker"));
+                }
+            }
+        }
+        // A commit whose half message went with a replaced broker can never complete.
+        let orphans = self.ledger.entries.iter().any(|entry| entry.transaction.orphaned);
+        if !orphans && self.proxy.metric("transactions_open_commits") > Some(0) {
+            unfinished.push("the proxy has open commits".into());
+        }
+        unfinished
+    }
+
+    fn unfinished_messages(&self, timers: &[Timer]) -> Vec<String> {
+        let delivered = self.delivered();
+        let mut unfinished = Vec::new();
+        for entry in &self.ledger.entries {
+            let key = entry.sent.key();
+            let held = timers.iter().find(|timer| timer.unique_key == key && timer.is_held());
+            let state = match (entry.obligation(), held) {
+                _ if entry.is_blocked_by(&self.conditions.changed_secrets) => continue,
+                // An unauthorized message stays held, but its delivery has to be attempted.
+                (_, Some(timer)) if entry.unauthorized && timer.refusals > 0 => continue,
+                (_, Some(timer)) => &timer.state,
+                (Obligation::Must, None) if delivered.iter().all(|one| one.key() != key) => {
+                    "absent"
+                }
+                _ => continue,
+            };
+            unfinished.push(format!("{entry}: {state}"));
+        }
+        unfinished
+    }
+
+    /// Checks the due time of each message that is an hour away, then makes it due.
+    fn advance_far_timers(&mut self, timers: &[Timer]) {
+        for timer in timers.iter().filter(|one| one.is_held() && one.due_ms > now_ms() + HOUR / 2) {
+            let id = self.ledger.id_of(&timer.unique_key).expect("a message that a client sent");
+            let entry = &self.ledger.entries[id];
+            if !entry.relayed && !entry.may_be_due_at(timer.due_ms) {
+                let details = format!("{entry}: due at {:?}, listed as {timer:?}", entry.due);
+                self.report.add(Violation::WrongDueTime, details);
+            }
+            self.step(&Step::Reschedule(id, 100));
+        }
+    }
+
+    fn topics(&self) -> BTreeSet<String> {
+        self.ledger.entries.iter().map(|entry| entry.sent.topic.clone()).collect()
+    }
+
+    fn delivered(&self) -> Vec<Record> {
+        self.topics().iter().flat_map(|topic| self.backend.read_topic(topic)).collect()
+    }
+}
