@@ -21,6 +21,7 @@ use self::signing::SigningFacts;
 use crate::acl::signature::ACCESS_KEY;
 use crate::acl::{Acl, Grant, Right, Signer};
 use crate::config::adoption::{Adoption, Mode};
+use crate::intercept::decide::is_system_topic;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::intercept::validate::Size;
 use crate::metrics::why;
@@ -41,7 +42,7 @@ pub(crate) enum Scope {
     Held,
     /// `--mode observe`.
     Observed,
-    /// `--hold-topics` or `--skip-topics`.
+    /// A system topic, or excluded by `--hold-topics` or `--skip-topics`.
     Skipped,
 }
 
@@ -88,7 +89,7 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn scope(&self, topic: &[u8]) -> Scope {
         match self.adoption.mode {
-            _ if !self.adoption.concerns(topic) => Scope::Skipped,
+            _ if is_system_topic(topic) || !self.adoption.concerns(topic) => Scope::Skipped,
             Mode::Observe => Scope::Observed,
             Mode::Hold => Scope::Held,
         }

@@ -59,8 +59,8 @@ pub(super) fn member(
     let is_4 = release.map(|release| release <= LAST_4);
     // After a reschedule, or beside another delay property, this time can still be ahead.
     let has_live_timer = is_4 == Some(false) && deliver.is_some_and(|time| time > due_ms);
-    let would_delay_again =
-        level.is_some() || has_live_timer || (is_4 != Some(true) && seconds.or(millis).is_some());
+    // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
+    let would_delay_again = level.is_some() || (is_4 != Some(true) && seconds.or(millis).is_some());
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
     let can_go_verbatim = is_signed && !would_delay_again && queue.is_none();
     if can_go_verbatim && signer == Signer::SenderVerbatim {
@@ -224,7 +224,8 @@ mod tests {
         assert_eq!(ext(&send)[0].1, format!("{}{due}", signed[0].1));
         assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
         let (send, credentials) = member(&held, None, Some(LAST_4 + 1)).unwrap();
-        assert_eq!((&*ext(&send)[0].1, credentials.fallback), (due, None));
+        assert_eq!(ext(&send)[0].1, due);
+        assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
     }
 
     #[test]

@@ -105,12 +105,16 @@ pub(crate) fn behind_others(
 
 /// P11 and P18: sends that are relayed whatever they ask for.
 pub(crate) fn never_held(send: &Send<'_>, master: bool) -> Option<&'static str> {
-    const SYSTEM: [&[u8]; 3] = [b"%RETRY%", b"%DLQ%", b"RMQ_SYS_"];
-    let topic = send.topic();
     if !master {
         return Some(why::SLAVE);
     }
-    SYSTEM.iter().any(|prefix| topic.starts_with(prefix)).then_some(why::SYSTEM_TOPIC)
+    is_system_topic(send.topic()).then_some(why::SYSTEM_TOPIC)
+}
+
+/// P11: the broker's own topics, for which nothing is held.
+pub(crate) fn is_system_topic(topic: &[u8]) -> bool {
+    const SYSTEM: [&[u8]; 3] = [b"%RETRY%", b"%DLQ%", b"RMQ_SYS_"];
+    SYSTEM.iter().any(|prefix| topic.starts_with(prefix))
 }
 
 /// As the broker judges: by the property, read like Java's `Boolean.parseBoolean`.
