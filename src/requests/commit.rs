@@ -137,7 +137,11 @@ impl Requests {
         let mut commit = Commit { request: request.clone(), admission, key, is_held: false };
         match self.attempt(&mut commit, &origin.address, ANSWER_WITHIN).await {
             Ok(()) => request.reply(SUCCESS, None),
-            Err(CommitError::Final { code, remark }) => request.reply(code, Some(&remark)),
+            Err(CommitError::Final { code, remark }) => {
+                // Clients send commits one-way, so only the log shows this.
+                self.log_open(&commit, &remark);
+                request.reply(code, Some(&remark))
+            }
             Err(CommitError::Retry(cause)) => {
                 self.log_open(&commit, &cause);
                 let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
