@@ -88,7 +88,13 @@ fn add_essentials(scenario: &mut Scenario) {
 
 fn add_row(scenario: &mut Scenario, [kind, property, delay, follow_up, sender, topic]: Row) {
     let ((kind, end), topic) = (KINDS[kind], TOPICS[topic]);
-    let message = Message::Delayed(Property::ALL[property], DELAYS_MS[delay]);
+    let (setup, mut property) = (scenario.setup, Property::ALL[property]);
+    // A stock broker moves such a half message into its timer's queue. Ending it then closes the
+    // unrelated transaction that has the same offset in the half queue, with or without a proxy.
+    if kind == Kind::Half && setup.relays(topic) && setup.broker_obeys(kind, property) {
+        property = Property::StartDeliverTime;
+    }
+    let message = Message::Delayed(property, DELAYS_MS[delay]);
     let id = scenario.send(mixed(kind, message).by(SENDERS[sender]).to(topic));
     if let Some((decision, via)) = end {
         scenario.then(Step::End(id, decision, via));
