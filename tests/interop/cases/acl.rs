@@ -65,7 +65,7 @@ fn what_would_be_refused_at_its_time_is_refused_at_once() {
     let relative = Send::new("Signed", "relative").asking("TIMER_DELAY_MS", "2000");
     assert_held(&producer.must_send(&relative), &proxy);
     let level = Send::new("Signed", "level").asking("setDelayTimeLevel", "1");
-    assert_refused(&producer.send(&level), 13, "checks signatures");
+    assert_refused(&producer.send(&level), 13, "invalidates its signature");
     let messages = consumer.messages(4, GRACE);
     Due::at(due_ms).check(find(&messages, "__STARTDELIVERTIME"));
     Due::at(due_ms).check(find(&messages, "TIMER_DELIVER_MS"));

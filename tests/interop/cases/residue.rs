@@ -59,9 +59,10 @@ fn a_held_message_takes_no_trip_through_the_brokers_levels() {
         let mut held = as_sent(find(&messages, &format!("held {i}")));
         let is_told = held.remove("DUE_TIMESTAMP").is_some();
         assert_eq!(held, expected, "asked {delays:?}");
-        // In the place of what was taken out.
+        // It replaces a relative delay, and corrects an absolute time that a level overrode.
         let is_relative = delays.iter().any(|(name, _)| name.starts_with("TIMER_DELAY_"));
-        assert_eq!(is_told, is_relative, "asked {delays:?}");
+        let is_overridden = delays.len() > 1 && delays[0].0 == "DELAY";
+        assert_eq!(is_told, is_relative || is_overridden, "asked {delays:?}");
     }
     assert_eq!(level_queue_ends(&stage), before, "SCHEDULE_TOPIC_XXXX moved");
     assert_eq!(stage.stored(&topic, 4), 9);
