@@ -67,6 +67,7 @@ mod ending;
 mod exchange;
 mod followed;
 pub mod intercept;
+mod lines;
 pub mod metrics;
 mod mover;
 pub mod namesrv;
