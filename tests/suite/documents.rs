@@ -2,19 +2,20 @@
 
 use std::path::Path;
 
+use rocketmq_timer_proxy::cli;
+
 use crate::tidy::{assert_none, documents, read, sources};
 
 #[test]
 fn the_documents_name_every_flag_and_every_metric() {
     let operating = read("docs/OPERATING.md");
-    let cli = read("src/cli/serve.rs");
-    let flags: Vec<_> = cli
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("env = \"ROCKETMQ_TIMER_PROXY_"))
-        .filter_map(|rest| rest.split('"').next())
-        .map(|variable| format!("`--{}", variable.to_lowercase().replace('_', "-")))
+    let command = cli::command();
+    let arguments = command.find_subcommand("serve").unwrap().get_arguments();
+    let flags: Vec<_> = arguments
+        .filter(|argument| !argument.is_hide_set())
+        .filter_map(|argument| Some(format!("`--{}", argument.get_long()?)))
         .collect();
-    assert!(flags.len() >= 14, "{flags:?}");
+    assert!(flags.iter().any(|flag| flag == "`--tls-cert"), "{flags:?}");
     let metrics = read("src/metrics.rs");
     // A field of the handles is named like its family.
     let kinds = ["Counter,", "Gauge,", "ByWhy,", "Histogram,"];
@@ -27,7 +28,9 @@ fn the_documents_name_every_flag_and_every_metric() {
     assert!(families.len() >= 20, "{families:?}");
     let unnamed = flags
         .iter()
-        .filter(|flag| !operating.contains(flag.as_str()))
+        .filter(|flag| {
+            !['`', ' ', '='].iter().any(|end| operating.contains(&format!("{flag}{end}")))
+        })
         .map(|flag| format!("docs/OPERATING.md does not name {flag}`"));
     let unknown = families
         .iter()

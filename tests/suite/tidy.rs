@@ -7,14 +7,17 @@ use std::path::Path;
 /// Lines a file may have before its tests.
 const FILE_LINES: usize = 500;
 
-/// Modules and what they may import, besides themselves and the first row.
+/// Modules and what they may import. Each row may name only modules of the rows above it.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("background backoff budget clock config disk followed metrics quiet shutdown", &[]),
-    ("wire", &[]),
-    ("tls", &["wire"]),
-    ("accept ending exchange", &["backoff"]),
+    ("background backoff budget clock disk lines metrics quiet shutdown wire", &[]),
+    ("config", &["clock"]),
+    ("followed", &["config"]),
+    ("tls", &["clock", "config", "followed", "metrics", "wire"]),
+    ("accept", &["backoff"]),
+    ("ending", &["backoff", "tls", "wire"]),
+    ("exchange", &["tls", "wire"]),
     ("remoting", &[]),
-    ("acl", &["remoting"]),
+    ("acl", &["config", "followed", "remoting"]),
     ("store", &[]),
     ("upstream", &["remoting"]),
     ("intercept", &["remoting", "store"]),
@@ -29,7 +32,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("admin", &["remoting", "store", "upstream", "intercept", "dispatch", "requests"]),
     ("offline", &["store"]),
     ("online", &[]),
-    ("sender check", &["remoting", "upstream"]),
+    ("check", &["remoting", "upstream"]),
+    ("sender", &["remoting", "upstream", "intercept"]),
     (
         "app",
         &[
@@ -50,8 +54,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("cli", &["bench", "app", "offline", "online", "sender", "check", "bypass", "mover"]),
 ];
 
-/// Rank 0: small and shared. The others may import all of it, except where a rule says no.
-const SHARED: &str = "accept acl background backoff budget clock config disk ending exchange followed metrics quiet shutdown tls wire";
+/// Other modules may import these without listing them. These list all their own imports.
+const SHARED: &str = "accept acl background backoff budget clock config disk ending exchange followed lines metrics quiet shutdown tls wire";
 
 /// The wire has no clock: whoever decodes is told the time.
 const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];
@@ -145,6 +149,10 @@ fn imports(line: &str) -> Vec<&str> {
     names
 }
 
+fn rank(module: &str) -> Option<usize> {
+    MAY_IMPORT.iter().position(|(names, _)| names.split(' ').any(|name| name == module))
+}
+
 #[test]
 fn imports_point_down() {
     let mut complaints = Vec::new();
@@ -153,19 +161,16 @@ fn imports_point_down() {
         if source.is_test() || module == "lib" || module == "main" {
             continue;
         }
-        let row = MAY_IMPORT.iter().find(|(names, _)| names.split(' ').any(|n| n == module));
-        let Some((names, below)) = row else {
+        let Some(own_rank) = rank(module) else {
             complaints.push(format!("{}: module without a rank", source.name));
             continue;
         };
         let shared = |name: &str| SHARED.split(' ').any(|n| n == name);
         for name in source.statements().flat_map(imports).filter(|name| !name.is_empty()) {
-            let allowed = name == module
-                || below.contains(&name)
-                || (shared(name) && !EXCEPT.contains(&(module, name)));
-            // Of the shared ones, only the clock is so basic that its neighbours may know it.
-            let neighbour = *names == SHARED && name != module && name != "clock";
-            if !allowed || neighbour {
+            let is_implied = shared(name) && !shared(module) && !EXCEPT.contains(&(module, name));
+            let is_allowed = is_implied || MAY_IMPORT[own_rank].1.contains(&name);
+            let is_lower = rank(name).is_some_and(|rank| rank < own_rank);
+            if name != module && !(is_allowed && is_lower) {
                 complaints.push(format!("{}: {module} may not import {name}", source.name));
             }
         }
