@@ -7,64 +7,37 @@
 //!
 //! `fields` are those of the send as it came. Whoever reads a file may change a time, a topic or a broker in it. A message
 //! that has moved is known again by a word among its keys, so that a line counts once however often it is read.
+//!
+//! A bulk-cancel backup has the same lines, always with `bodyBase64`, plus `queue` and
+//! `properties`. Like `topic`, these two take precedence over `fields`. Old backups have only
+//! `topic`, `queue`, `dueMs`, `properties` and `bodyBase64`.
+
+mod json;
+mod record;
 
 use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::json::{Line, TextMap};
+pub(crate) use self::record::{Entry, Record, TEMPLATE_TOPIC};
 use super::half::MARK;
+use super::hold;
 use super::signature_status::SignatureStatus;
-use super::{hold, validate};
 use crate::acl::{Account, Signer, seal};
 use crate::clock::EpochMs;
 use crate::remoting::command::Command;
-use crate::remoting::header::{ExtFields, Header};
+use crate::remoting::header::ExtFields;
 use crate::remoting::message_id;
-use crate::remoting::send::{Send, SendField};
+use crate::remoting::send::Send;
 use crate::remoting::stored;
 use crate::store::{Held, Hold, TimerId};
 
-/// Somebody's mistake in a file would be a message that comes at once.
-const SECONDS: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
-/// The longest `--max-delay`.
-const LONGEST_MS: i64 = 3_660 * 86_400_000;
-
-/// A held message. See the module.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Line<'a> {
-    id: String,
-    topic: String,
-    due_ms: EpochMs,
-    accepted_ms: EpochMs,
-    broker: String,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    ordered: bool,
-    #[serde(default)]
-    client: String,
-    code: i32,
-    #[serde(default)]
-    version: i32,
-    #[serde(default)]
-    language: String,
-    fields: Map<String, Value>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    body: Option<Cow<'a, str>>,
-    /// In place of `body` where that is no text.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    body_base64: Option<String>,
-    /// What proxies have noted among the keys.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    marks: String,
-    /// Of a message that the proxy is to sign: the legacy [`seal`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    seal: Option<String>,
-}
+/// A body of up to this size fits the line limit even if every byte needs a six-byte escape.
+const MAX_ESCAPED_BODY_BYTES: usize = 1 << 20;
 
 /// A message that comes from elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,101 +85,100 @@ impl Origin {
     }
 }
 
-/// Adds the line of a message. `own` is the proxy's account.
+/// Appends the export line of a message. `own` is the proxy's account.
 pub(crate) fn write(held: &Held, own: Option<&Account>, out: &mut Vec<u8>) -> Result<(), String> {
+    let (line, _) = to_line(held, own, body_text(&held.hold.body))?;
+    line.write(out)
+}
+
+/// Appends the backup line of a message. `own` is the proxy's account.
+pub(crate) fn write_backup(
+    held: &Held,
+    own: Option<&Account>,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
+    let (line, send) = to_line(held, own, None)?;
+    let send = Send::of(&send.header).ok_or("the record is not a send request")?;
+    let copy = Bytes::copy_from_slice;
+    // Of a repeated name this keeps the last value, as a broker does.
+    let properties: ExtFields =
+        send.properties().iter().map(|(name, value)| (copy(name), copy(value))).collect();
+    Line { queue: Some(held.hold.lane.queue), properties: Some(text_map(&properties)), ..line }
+        .write(out)
+}
+
+/// The fields that exports and backups share, and the request. Without `body`, uses Base64.
+fn to_line<'a>(
+    held: &Held,
+    own: Option<&Account>,
+    body: Option<&'a str>,
+) -> Result<(Line<'a>, Command), String> {
     let hold = &held.hold;
     let header = stored::decode(&hold.header).map_err(|err| err.to_string())?;
     let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
     let seal = own.and_then(|own| seal::apply(&mut send, own));
-    let header = send.header;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let body = std::str::from_utf8(&hold.body).ok();
     let line = Line {
-        id: message_id::short(held.id.0),
-        topic: text(&hold.lane.topic),
-        due_ms: hold.due_ms,
-        accepted_ms: hold.accepted_ms,
-        broker: hold.lane.broker.clone(),
-        ordered: hold.lane.ordered,
-        client: hold.client.clone(),
-        code: header.code,
-        version: header.version,
-        language: text(&header.language),
-        fields: header.ext.iter().map(|(key, value)| (text(key), text(value).into())).collect(),
+        id: Some(message_id::short(held.id.0)),
+        topic: Some(text(&hold.lane.topic)),
+        due_ms: Some(hold.due_ms),
+        accepted_ms: Some(hold.accepted_ms),
+        broker: Some(hold.lane.broker.clone()),
+        ordered: hold.lane.ordered.then_some(true),
+        client: Some(hold.client.clone()),
+        code: Some(send.header.code),
+        version: Some(send.header.version),
+        language: Some(text(&send.header.language)),
+        fields: Some(text_map(&send.header.ext)),
         body: body.map(Cow::Borrowed),
         body_base64: body.is_none().then(|| STANDARD.encode(&hold.body)),
-        marks: marks(&text(&hold.keys)).to_owned(),
+        marks: Some(marks(&text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
         seal,
+        ..Line::default()
     };
-    serde_json::to_writer(&mut *out, &line).map_err(|err| err.to_string())?;
-    out.push(b'\n');
-    Ok(())
+    Ok((line, send))
 }
 
-/// Reads a line; `Err` says what is wrong with it. `own` is the proxy's account.
+fn text_map(fields: &ExtFields) -> TextMap {
+    TextMap(fields.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
+}
+
+/// The body as text, unless it is binary, or large and JSON could more than double its size.
+fn body_text(body: &[u8]) -> Option<&str> {
+    let has_long_escape = |byte: &u8| *byte < b' ' && !matches!(byte, b'\n' | b'\r' | b'\t');
+    let text = std::str::from_utf8(body).ok()?;
+    (body.len() <= MAX_ESCAPED_BODY_BYTES || !body.iter().any(has_long_escape)).then_some(text)
+}
+
+/// Reads a line of an export or a backup for import. `own` is the proxy's account.
 pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Result<Arrival, String> {
-    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-    let line: Line<'_> = serde_json::from_slice(line).map_err(|err| {
-        // Its line is the first one.
-        let why = err.to_string().replace(" at line 1 column ", " at character ");
-        let is_saved = why.starts_with("unknown field `queue`");
-        why + if is_saved { ": what a cancellation has saved is for send --from" } else { "" }
-    })?;
-    if SECONDS.contains(&line.due_ms) {
-        return Err(
-            "dueMs is a time in seconds: it takes milliseconds, 1000 times as much".to_owned()
-        );
-    }
-    if line.due_ms.saturating_sub(now_ms) > LONGEST_MS {
-        return Err("dueMs is more than 3660 days ahead".to_owned());
-    }
-    let of_topics = |byte: u8| byte.is_ascii_alphanumeric() || b"%|-_".contains(&byte);
-    if line.topic.is_empty() || !line.topic.bytes().all(of_topics) {
-        return Err(format!(
-            "{:?} is no topic: letters, digits, and the signs % | - _",
-            line.topic
-        ));
-    }
-    let id = message_id::decode(&line.id).ok_or("id is not that of a held message")?;
-    let mut ext = ExtFields::default();
-    for (name, value) in line.fields {
-        let Value::String(value) = value else { return Err(format!("{name} is no text")) };
-        ext.set(name.into(), value.into());
-    }
-    let body = match (line.body, line.body_base64) {
-        (Some(text), None) => Bytes::from(text.into_owned()),
-        (None, Some(text)) => STANDARD.decode(text).map_err(|err| err.to_string())?.into(),
-        _ => return Err("a body is needed, or bodyBase64, and not both".to_owned()),
+    let (Entry::Export(record) | Entry::Backup(record)) = Entry::parse(line, now_ms)? else {
+        return Err("this is the last line of an export, not a message".to_owned());
     };
-    let (code, version, language) = (line.code, line.version, line.language.into());
-    let header = Header { code, version, language, ext, ..Header::default() };
-    let mut send = Command::request(code, &[], body);
-    send.header = header;
-    let has_other =
-        Send::of(&send.header).is_some_and(|send| send.topic() != line.topic.as_bytes());
-    if has_other {
-        let key = SendField::Topic.key(code).as_bytes();
-        send.header.ext.set(Bytes::from_static(key), line.topic.into());
-    }
-    let signer = signer_of(&mut send, line.seal.as_deref(), own)?;
-    validate::check(&send, "")?;
-    let (due_ms, accepted_ms) = (line.due_ms, line.accepted_ms);
+    let Record { mut send, due_ms: Some(due_ms), source: Some(source) } = record else {
+        return Err("an old bulk-cancel backup has no `id`, `broker` or `fields` and cannot be \
+                    imported: restore it with send --from FILE"
+            .to_owned());
+    };
+    let id = message_id::decode(&source.id).ok_or("id is not that of a held message")?;
+    let signer = signer_of(&mut send, source.seal.as_deref(), own)?;
+    let accepted_ms = source.accepted_ms;
     let mut hold = hold::signed_record(
         &send,
         signer,
-        &line.broker,
+        &source.broker,
         due_ms,
         accepted_ms,
-        line.client,
-        line.ordered,
+        source.client,
+        source.ordered,
     );
     let last = Origin::new(id, accepted_ms, &hold.unique_key);
-    let marks = line.marks.split(' ').filter(|mark| mark.starts_with(MARK)).chain([&*last.word]);
+    let marks = source.marks.split(' ').filter(|mark| mark.starts_with(MARK)).chain([&*last.word]);
     let keys =
         marks.fold(hold.keys.to_vec(), |keys, mark| [&keys, &b" "[..], mark.as_bytes()].concat());
     hold.keys = keys.into();
-    let origins = line.marks.split(' ').filter_map(Origin::read).chain([last]);
-    Ok(Arrival { id: line.id, origins: origins.collect(), hold })
+    let origins = source.marks.split(' ').filter_map(Origin::read).chain([last]);
+    Ok(Arrival { id: source.id, origins: origins.collect(), hold })
 }
 
 /// Who signs an imported send.
@@ -235,13 +207,15 @@ mod tests {
     use super::*;
     use crate::intercept::half::keys_of_producer;
 
+    const NOW: EpochMs = 1_800_000_000_000;
+
     fn held(body: &'static [u8]) -> Held {
         let number = |name: &'static str| (name, "3");
         let ext =
             [("a", "group"), ("b", "Orders"), ("i", "KEYS\u{1}k1 k2\u{2}UNIQ_KEY\u{1}A1\u{2}")];
         let ext = ext.into_iter().chain(["d", "e", "f", "g", "h"].map(number));
         let send = Command::request(310, &ext.collect::<Vec<_>>(), Bytes::from_static(body));
-        let hold = hold::record(&send, "broker-a", 9_000, 5, "1.2.3.4:5".to_owned(), false);
+        let hold = hold::record(&send, "broker-a", NOW + 9_000, 5, "1.2.3.4:5".to_owned(), false);
         Held { id: TimerId(77), hold }
     }
 
@@ -251,7 +225,7 @@ mod tests {
             let held = held(body);
             let mut line = Vec::new();
             write(&held, None, &mut line).unwrap();
-            let there = read(&line, None, 0).unwrap();
+            let there = read(&line, None, NOW).unwrap();
             assert_eq!(there.id, message_id::short(77));
             assert_eq!(keys_of_producer(&there.hold.keys), b"k1 k2");
             let as_it_was = Hold { keys: held.hold.keys.clone(), ..there.hold.clone() };
@@ -260,7 +234,7 @@ mod tests {
             // And from there to a third one.
             let mut further = Vec::new();
             write(&Held { id: TimerId(3), hold: there.hold }, None, &mut further).unwrap();
-            let further = read(&further, None, 0).unwrap();
+            let further = read(&further, None, NOW).unwrap();
             let words: Vec<_> = further.hold.keys.split(|byte| *byte == b' ').collect();
             assert!(there.origins[0].is(&held) && there.origins[0].is_among(&further.hold.keys));
             assert_eq!((further.origins.len(), &further.origins[0]), (2, &there.origins[0]));
@@ -279,12 +253,18 @@ mod tests {
         let mut held = held(b"x");
         let header = stored::decode(&held.hold.header).unwrap();
         held.hold.header = Signer::Proxy(crate::acl::Grant::for_operator()).encode(&header);
-        let mut line = Vec::new();
+        let (mut line, mut backup) = (Vec::new(), Vec::new());
         write(&held, Some(&own), &mut line).unwrap();
+        write_backup(&held, Some(&own), &mut backup).unwrap();
+        assert_eq!(read(&backup, Some(&own), NOW), read(&line, Some(&own), NOW));
+        let backup = String::from_utf8(backup).unwrap();
         let line = String::from_utf8(line).unwrap();
-        let read = |line: &str, own| read(line.as_bytes(), own, 0).map(|one| one.hold.due_ms);
-        assert_eq!(read(&line, Some(&own)), Ok(9_000));
-        assert_eq!(read(&line.replace("9000", "9001"), Some(&own)), Ok(9_001));
+        let read = |line: &str, own| read(line.as_bytes(), own, NOW).map(|one| one.hold.due_ms);
+        assert_eq!(read(&line, Some(&own)), Ok(NOW + 9_000));
+        assert_eq!(
+            read(&line.replace("1800000009000", "1800000009001"), Some(&own)),
+            Ok(NOW + 9_001)
+        );
         for (line, own) in [
             (line.replace("\"Orders\"", "\"Forbidden\""), Some(&own)),
             (line.replace("\"body\":\"x\"", "\"body\":\"y\""), Some(&own)),
@@ -294,6 +274,8 @@ mod tests {
                 Some(&own),
             ),
             (line.replace("\"code\":310", "\"code\":320"), Some(&own)),
+            (backup.replace("\"queue\":3", "\"queue\":2"), Some(&own)),
+            (backup.replace("\"k1 k2\"", "\"k3\""), Some(&own)),
             (line.clone(), Some(&other)),
             (line, None),
         ] {
@@ -306,24 +288,72 @@ mod tests {
         let mut line = Vec::new();
         write(&held(b"x"), None, &mut line).unwrap();
         let line = String::from_utf8(line).unwrap();
-        let changed = |from: &str, to: &str| read(line.replacen(from, to, 1).as_bytes(), None, 0);
+        let changed = |from: &str, to: &str| read(line.replacen(from, to, 1).as_bytes(), None, NOW);
         let moved = changed("\"topic\":\"Orders\"", "\"topic\":\"New\"").unwrap();
         assert_eq!(moved.hold.lane.topic, "New");
-        assert_eq!(changed("9000", "9001").unwrap().hold.due_ms, 9_001);
+        assert_eq!(changed("9000", "9001").unwrap().hold.due_ms, NOW + 9_001);
         for (from, to, why) in [
             ("\"dueMs\"", "\"due\"", "unknown field `due`"),
-            ("9000", "\"soon\"", "expected i64"),
-            ("9000", "1800000000", "a time in seconds"),
-            ("9000", "1800000000000", "3660 days"),
+            ("1800000009000", "\"soon\"", "dueMs: invalid type"),
+            ("1800000009000", "1800000000", "a time in seconds"),
+            ("1800000009000", "1800000000000000", "3660 days"),
+            ("1800000009000", "3600000", "dueMs: 3600000 is before"),
+            ("1800000009000", "31536000000", "dueMs: 31536000000 is before"),
+            ("1800000009000", "-1", "dueMs: -1 is before"),
+            ("1800000009000", "null", "missing field `dueMs`"),
+            ("\"acceptedMs\"", "\"dueMs\"", "duplicate field `dueMs`"),
+            ("\"broker\":\"broker-a\",", "", "missing field `broker`"),
+            ("\"code\":310", "\"code\":11", "code: "),
+            ("\"body\"", "\"bodyBase64\"", "bodyBase64: "),
+            ("{", "[{", "a JSON array"),
+            ("{", r#"{"properties":{"KEYS":"a\u0002DELAY\u00013"},"#, "properties: \"KEYS\""),
+            ("Orders", &"é".repeat(1_000), "é..."),
             ("\"body\":\"x\"", "\"body\":\"x\",\"bodyBase64\":\"eA==\"", "not both"),
-            ("\"e\":\"3\"", "\"e\":3", "e is no text"),
+            ("\"e\":\"3\"", "\"e\":3", "fields: e: invalid type"),
             ("\"e\":\"3\"", "\"e\":\"\"", "whole number"),
-            ("\"Orders\"", "\"bad topic!\"", "is no topic"),
+            ("\"Orders\"", "\"bad topic!\"", "topic: "),
             ("\"Orders\"", &format!("\"{}\"", "t".repeat(200)), "200 characters"),
         ] {
             let said = changed(from, to).unwrap_err();
             assert!(said.contains(why), "{said}");
         }
-        assert!(read(&line.as_bytes()[..line.len() / 2], None, 0).is_err());
+        assert!(read(&line.as_bytes()[..line.len() / 2], None, NOW).is_err());
+    }
+
+    #[test]
+    fn export_lines_match_the_previous_release_byte_for_byte() {
+        let path = "/tests/suite/compat/89519ed/no-acl.export.jsonl";
+        let file = std::fs::read_to_string([env!("CARGO_MANIFEST_DIR"), path].concat()).unwrap();
+        for line in file.lines().take(15) {
+            let Arrival { mut hold, origins, .. } = read(line.as_bytes(), None, NOW).unwrap();
+            let origin = origins.last().unwrap();
+            hold.keys.truncate(hold.keys.len() - origin.word.len() - 1);
+            let mut written = Vec::new();
+            write(&Held { id: origin.id, hold }, None, &mut written).unwrap();
+            assert_eq!(String::from_utf8(written).unwrap().trim_end(), line);
+        }
+    }
+
+    #[test]
+    fn edits_to_the_queue_and_properties_of_a_backup_take_effect() {
+        let mut line = Vec::new();
+        write_backup(&held(b"x"), None, &mut line).unwrap();
+        let line = String::from_utf8(line).unwrap();
+        let line = line.replace("\"queue\":3", "\"queue\":1").replace("\"k1 k2\"", "\"k3\"");
+        let hold = read(line.as_bytes(), None, NOW).unwrap().hold;
+        assert_eq!((hold.lane.queue, keys_of_producer(&hold.keys)), (1, &b"k3"[..]));
+    }
+
+    #[test]
+    fn escaping_at_most_doubles_a_large_body() {
+        for byte in [0, b'"', b'\n', 0xff] {
+            let (mut held, mut line) = (held(b""), Vec::new());
+            held.hold.body = vec![byte; MAX_ESCAPED_BODY_BYTES + 1].into();
+            write(&held, None, &mut line).unwrap();
+            assert!(line.len() < 2 * held.hold.body.len() + 1_000, "{byte}: {}", line.len());
+            assert!(read(&line, None, NOW).unwrap().hold.body == held.hold.body, "{byte}");
+        }
+        let frame = crate::config::units::parse_size(crate::config::DEFAULT_MAX_FRAME).unwrap();
+        assert!(2 * frame < crate::lines::MAX_LINE_BYTES as u64);
     }
 }

@@ -1,0 +1,176 @@
+//! The JSON form of one line of an export or backup file. Checks syntax and types only.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use bytes::Bytes;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::clock::EpochMs;
+
+/// Bounds the memory that a line of many tiny entries takes once it is parsed.
+const MAX_MAP_ENTRIES: usize = 1 << 16;
+
+/// Declares [`Line`]. A derived `Deserialize` would not name the field that has the wrong type.
+macro_rules! line_fields {
+    ($($(#[$doc:meta])* $name:literal => $field:ident: $type:ty,)*) => {
+        /// Every field that any kind of line can have, in the order written.
+        #[derive(Debug, Default, PartialEq, Eq, Serialize)]
+        pub(super) struct Line<'a> {
+            $(
+                $(#[$doc])*
+                #[serde(rename = $name, skip_serializing_if = "Option::is_none")]
+                pub(super) $field: Option<$type>,
+            )*
+        }
+
+        impl Line<'_> {
+            fn read_field<'de, A: MapAccess<'de>>(
+                &mut self,
+                name: &str,
+                map: &mut A,
+            ) -> Result<(), A::Error> {
+                match name {
+                    $(
+                        $name if self.$field.is_some() => {
+                            return Err(Error::duplicate_field($name));
+                        }
+                        $name => self.$field = named_value(name, map)?,
+                    )*
+                    _ => return Err(Error::custom(format_args!("unknown field `{name}`"))),
+                }
+                Ok(())
+            }
+        }
+    };
+}
+
+line_fields! {
+    "id" => id: String,
+    "topic" => topic: String,
+    /// Backups only: release 89519ed rejects it in an export.
+    "queue" => queue: i32,
+    "dueMs" => due_ms: EpochMs,
+    "acceptedMs" => accepted_ms: EpochMs,
+    "broker" => broker: String,
+    "ordered" => ordered: bool,
+    "client" => client: String,
+    "code" => code: i32,
+    "version" => version: i32,
+    "language" => language: String,
+    /// The ext fields of the send request.
+    "fields" => fields: TextMap,
+    /// Backups only, like `queue`.
+    "properties" => properties: TextMap,
+    "body" => body: Cow<'a, str>,
+    "bodyBase64" => body_base64: String,
+    /// The marks that proxies have added to the keys.
+    "marks" => marks: String,
+    /// The legacy seal of a message that the proxy signs.
+    "seal" => seal: String,
+    /// The trailer of an export has only these two.
+    "messages" => messages: usize,
+    "complete" => complete: bool,
+}
+
+impl Line<'_> {
+    pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii();
+        let expected = "expected one JSON object per line";
+        match text {
+            [b'[', ..] => {
+                return Err(format!("{expected}, found a JSON array: convert it with jq -c '.[]'"));
+            }
+            [b'{'] => {
+                return Err(format!("{expected}, found indented JSON: convert it with jq -c ."));
+            }
+            [b'{', ..] => {}
+            _ => return Err(expected.to_owned()),
+        }
+        let mut json = serde_json::Deserializer::from_slice(text);
+        let line = json.deserialize_map(LineVisitor).and_then(|line| json.end().map(|()| line));
+        line.map_err(|err| {
+            if std::str::from_utf8(text).is_err_and(|err| err.error_len().is_some()) {
+                return "the text is not UTF-8: save the file in UTF-8".to_owned();
+            }
+            // The parser sees a single line, so its line number would mislead.
+            err.to_string().replace(" at line 1 column ", " at character ")
+        })
+    }
+
+    /// Appends the line and its ending.
+    pub(super) fn write(&self, out: &mut Vec<u8>) -> Result<(), String> {
+        serde_json::to_writer(&mut *out, self).map_err(|err| err.to_string())?;
+        out.push(b'\n');
+        Ok(())
+    }
+}
+
+fn named_value<'de, T: Deserialize<'de>, A: MapAccess<'de>>(
+    name: &str,
+    map: &mut A,
+) -> Result<T, A::Error> {
+    map.next_value().map_err(|err| Error::custom(format_args!("{name}: {err}")))
+}
+
+/// A field name, borrowed from the input unless it contains escapes.
+#[derive(Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+struct LineVisitor;
+
+impl<'de> Visitor<'de> for LineVisitor {
+    type Value = Line<'static>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut line = Line::default();
+        while let Some(Name(name)) = map.next_key()? {
+            line.read_field(&name, &mut map)?;
+        }
+        Ok(line)
+    }
+}
+
+/// A JSON object of strings, in order. Invalid UTF-8 is written as U+FFFD, as a broker reads it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct TextMap(pub(super) Vec<(Bytes, Bytes)>);
+
+impl Serialize for TextMap {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = String::from_utf8_lossy;
+        serializer.collect_map(self.0.iter().map(|(name, value)| (text(name), text(value))))
+    }
+}
+
+impl<'de> Deserialize<'de> for TextMap {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(TextMapVisitor)
+    }
+}
+
+struct TextMapVisitor;
+
+impl<'de> Visitor<'de> for TextMapVisitor {
+    type Value = TextMap;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object of strings")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<TextMap, A::Error> {
+        let mut entries = Vec::with_capacity(16);
+        while let Some(name) = map.next_key::<String>()? {
+            if entries.len() == MAX_MAP_ENTRIES {
+                return Err(Error::custom(format_args!("more than {MAX_MAP_ENTRIES} entries")));
+            }
+            let value: String = named_value(&name, &mut map)?;
+            entries.push((name.into(), value.into()));
+        }
+        Ok(TextMap(entries))
+    }
+}

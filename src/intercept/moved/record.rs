@@ -1,0 +1,232 @@
+//! The record that every kind of line is read into, and the checks that all readers share.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+
+use super::json::{Line, TextMap};
+use crate::clock::EpochMs;
+use crate::intercept::validate;
+use crate::remoting::code::request::SEND_MESSAGE;
+use crate::remoting::command::Command;
+use crate::remoting::header::Header;
+use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties};
+use crate::remoting::send::{Send, SendField};
+
+/// The topic whose settings a broker copies when it creates a topic on demand.
+pub(crate) const TEMPLATE_TOPIC: &str = "TBW102";
+/// September 2001. Any smaller due time is a duration, a placeholder or in another unit.
+const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
+/// The years 2001 to 2286, in seconds since 1970.
+const EPOCH_SECONDS: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
+/// The longest `--max-delay`.
+const MAX_DELAY_MS: i64 = 3_660 * 86_400_000;
+/// Errors quote the input, which can be megabytes long.
+const MAX_ERROR_BYTES: usize = 300;
+
+/// One line of a file.
+#[derive(Debug)]
+pub(crate) enum Entry {
+    /// A message of an export file, which must end with a trailer.
+    Export(Record),
+    /// A message of a bulk-cancel backup, which has no trailer.
+    Backup(Record),
+    Trailer {
+        messages: usize,
+        complete: bool,
+    },
+}
+
+/// A message, with any edits to its topic, queue and properties applied to the request.
+#[derive(Debug)]
+pub(crate) struct Record {
+    pub(crate) send: Command,
+    /// Takes precedence over the delay properties of the request. `None`: at once.
+    pub(crate) due_ms: Option<EpochMs>,
+    /// Absent from old backups.
+    pub(super) source: Option<Source>,
+}
+
+/// What the proxy that held a message knew about it, besides the request.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) id: String,
+    pub(super) accepted_ms: EpochMs,
+    pub(super) broker: String,
+    pub(super) ordered: bool,
+    pub(super) client: String,
+    pub(super) marks: String,
+    pub(super) seal: Option<String>,
+}
+
+impl Entry {
+    /// Errors name the field; the caller adds the line number.
+    pub(crate) fn parse(text: &[u8], now_ms: EpochMs) -> Result<Self, String> {
+        Line::parse(text).and_then(|line| Self::from_line(line, now_ms)).map_err(|mut err| {
+            if err.len() > MAX_ERROR_BYTES {
+                err.replace_range(err.floor_char_boundary(MAX_ERROR_BYTES).., "...");
+                err.shrink_to_fit();
+            }
+            err
+        })
+    }
+
+    fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {
+        if line.messages.is_some() || line.complete.is_some() {
+            let (messages, complete) = (line.messages.take(), line.complete.take());
+            if line != Line::default() {
+                return Err("`messages` and `complete` belong on a line of their own".to_owned());
+            }
+            let messages = required(messages, "messages")?;
+            return Ok(Self::Trailer { messages, complete: required(complete, "complete")? });
+        }
+        let is_export = line.id.is_some() && line.queue.is_none() && line.properties.is_none();
+        Record::from_line(line, now_ms).map(if is_export { Self::Export } else { Self::Backup })
+    }
+}
+
+impl Record {
+    /// A message with a producer's default header and no delay.
+    pub(crate) fn new(topic: &str, body: Bytes, now_ms: EpochMs) -> Self {
+        let ext = [
+            ("producerGroup", "rocketmq-timer-proxy"),
+            ("topic", topic),
+            ("defaultTopic", TEMPLATE_TOPIC),
+            ("defaultTopicQueueNums", "4"),
+            ("queueId", "0"),
+            ("sysFlag", "0"),
+            ("bornTimestamp", &now_ms.to_string()),
+            ("flag", "0"),
+            ("properties", ""),
+            ("reconsumeTimes", "0"),
+            ("unitMode", "false"),
+        ];
+        Self { send: Command::request(SEND_MESSAGE, &ext, body), due_ms: None, source: None }
+    }
+
+    fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {
+        let topic = required(line.topic.take(), "topic")?;
+        check_topic(&topic)?;
+        let due_ms = line.due_ms.take().map(|due_ms| check_due(due_ms, now_ms)).transpose()?;
+        let (queue, properties) = (line.queue.take(), line.properties.take());
+        let body = take_body(&mut line)?;
+        // An old backup has no fields besides those taken above.
+        let mut record = if line == Line::default() {
+            Self { due_ms, ..Self::new(&topic, body.unwrap_or_default(), now_ms) }
+        } else {
+            let body = body.ok_or("missing field `body` or `bodyBase64`")?;
+            Self::with_source(line, required(due_ms, "dueMs")?, body)?
+        };
+
+        // Fields that were not edited keep their bytes, which a signature or seal may cover.
+        let send = Send::of(&record.send.header).ok_or("code: not the code of a send request")?;
+        let queue = queue.filter(|queue| *queue != send.queue_id());
+        let properties = properties.filter(|TextMap(listed)| {
+            let listed = listed.iter().map(|(name, value)| (&name[..], &value[..]));
+            listed.collect::<BTreeMap<_, _>>() != send.properties().iter().collect()
+        });
+        if send.topic() != topic.as_bytes() {
+            record.set(SendField::Topic, topic);
+        }
+        if let Some(queue) = queue {
+            record.set(SendField::QueueId, queue.to_string());
+        }
+        if let Some(TextMap(properties)) = properties {
+            record.set_properties(properties)?;
+        }
+        validate::check(&record.send, "")?;
+        Ok(record)
+    }
+
+    fn with_source(line: Line<'_>, due_ms: EpochMs, body: Bytes) -> Result<Self, String> {
+        let source = Source {
+            id: required(line.id, "id")?,
+            accepted_ms: required(line.accepted_ms, "acceptedMs")?,
+            broker: required(line.broker, "broker")?,
+            ordered: line.ordered.unwrap_or_default(),
+            client: line.client.unwrap_or_default(),
+            marks: line.marks.unwrap_or_default(),
+            seal: line.seal,
+        };
+        let header = Header {
+            code: required(line.code, "code")?,
+            version: line.version.unwrap_or_default(),
+            language: line.language.unwrap_or_default().into(),
+            ext: required(line.fields, "fields")?.0.into_iter().collect(),
+            ..Header::default()
+        };
+        let send = Command { header, ..Command::request(0, &[], body) };
+        Ok(Self { send, due_ms: Some(due_ms), source: Some(source) })
+    }
+
+    /// The broker that the message was held for.
+    pub(crate) fn broker(&self) -> Option<&str> {
+        self.source.as_ref().map(|source| source.broker.as_str())
+    }
+
+    pub(crate) fn set(&mut self, field: SendField, value: impl Into<Bytes>) {
+        let header = &mut self.send.header;
+        header.ext.set(field.key(header.code).into(), value.into());
+    }
+
+    pub(crate) fn properties(&self) -> Properties<'_> {
+        Send::of(&self.send.header).map_or(Properties::new(&[]), |send| send.properties())
+    }
+
+    /// Replaces all properties.
+    pub(crate) fn set_properties<T: AsRef<[u8]>>(
+        &mut self,
+        properties: impl IntoIterator<Item = (T, T)>,
+    ) -> Result<(), String> {
+        let mut text = Vec::new();
+        for (name, value) in properties {
+            let (name, value) = (name.as_ref(), value.as_ref());
+            if name.iter().chain(value).any(|byte| [NAME_END, PROPERTY_END].contains(byte)) {
+                let name = String::from_utf8_lossy(name);
+                return Err(format!("properties: {name:?} must not contain the bytes 1 and 2"));
+            }
+            text.extend([name, &[NAME_END], value, &[PROPERTY_END]].concat());
+        }
+        self.set(SendField::Properties, text);
+        Ok(())
+    }
+}
+
+fn required<T>(value: Option<T>, name: &str) -> Result<T, String> {
+    value.ok_or_else(|| format!("missing field `{name}`"))
+}
+
+fn take_body(line: &mut Line<'_>) -> Result<Option<Bytes>, String> {
+    match (line.body.take(), line.body_base64.take()) {
+        (None, None) => Ok(None),
+        (Some(text), None) => Ok(Some(text.into_owned().into())),
+        (None, Some(text)) => match STANDARD.decode(text) {
+            Ok(body) => Ok(Some(body.into())),
+            Err(err) => Err(format!("bodyBase64: {err}")),
+        },
+        (Some(_), Some(_)) => Err("give `body` or `bodyBase64`, not both".to_owned()),
+    }
+}
+
+fn check_topic(topic: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"%|-_".contains(&byte);
+    if topic.is_empty() || !topic.bytes().all(is_allowed) {
+        return Err(format!("topic: {topic:?} is not a name of letters, digits and % | - _"));
+    }
+    Ok(())
+}
+
+fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> Result<EpochMs, String> {
+    let problem = if EPOCH_SECONDS.contains(&due_ms) {
+        "looks like a time in seconds"
+    } else if due_ms < MIN_DUE_MS {
+        "is before September 2001"
+    } else if due_ms.saturating_sub(now_ms) > MAX_DELAY_MS {
+        "is more than 3660 days ahead"
+    } else {
+        return Ok(due_ms);
+    };
+    Err(format!("dueMs: {due_ms} {problem}; expected milliseconds since 1970, not a delay"))
+}
