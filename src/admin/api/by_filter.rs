@@ -6,21 +6,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::answers::{Answer, Message, text};
+use super::answers::{Answer, Message};
 use super::operations::{BULK_PATIENCE, Change, MOST};
 use super::reach::Operations;
+use crate::acl::Account;
 use crate::admin::problem::Problem;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::remoting::send::Send;
-use crate::remoting::stored;
+use crate::intercept::moved;
 use crate::store::{Filter, Found, Held};
 
 /// Messages that are shown of many.
@@ -79,7 +77,8 @@ impl Operations {
             0 => Err(io::Error::other("whoever asked has gone")),
             _ => runtime.block_on(store.whole(id)).map_err(io::Error::other),
         });
-        let write = move || write(&dir, &file, messages);
+        let account = self.account.clone();
+        let write = move || write(&dir, &file, account.as_deref(), messages);
         let written = tokio::task::spawn_blocking(write).await;
         drop(asks);
         written.map_err(|err| unsaved(&err))?.map_err(|err| unsaved(&err))?;
@@ -90,6 +89,7 @@ impl Operations {
 fn write(
     dir: &Path,
     name: &str,
+    account: Option<&Account>,
     messages: impl Iterator<Item = io::Result<Option<Held>>>,
 ) -> io::Result<()> {
     let (disk, path) = (Disk::default(), dir.join(name));
@@ -100,8 +100,9 @@ fn write(
         for held in messages {
             // One that has gone since has ended.
             let Some(held) = held? else { continue };
-            serde_json::to_writer(&mut file, &line(&held))?;
-            file.write_all(b"\n")?;
+            let mut line = Vec::new();
+            moved::write_backup(&held, account, &mut line).map_err(io::Error::other)?;
+            file.write_all(&line)?;
         }
         disk.publish(&file.into_inner()?, &path)
     };
@@ -113,23 +114,4 @@ fn unsaved(err: &dyn std::fmt::Display) -> Problem {
     let why =
         "nothing was cancelled: the messages cannot be written down before; the log has the reason";
     Problem::new(StatusCode::INSUFFICIENT_STORAGE, why)
-}
-
-/// A message as `send --from` takes it.
-fn line(held: &Held) -> Value {
-    let hold = &held.hold;
-    let header = stored::decode(&hold.header).ok();
-    let send = header.as_ref().and_then(Send::of);
-    let properties = send.map(|send| {
-        let all = send.properties();
-        let all = all.iter().map(|(name, value)| (text(name), Value::from(text(value))));
-        Value::Object(all.collect())
-    });
-    json!({
-        "topic": text(&hold.lane.topic),
-        "queue": hold.lane.queue,
-        "dueMs": hold.due_ms,
-        "properties": properties,
-        "bodyBase64": STANDARD.encode(&hold.body),
-    })
 }
