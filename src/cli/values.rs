@@ -9,10 +9,16 @@ use crate::config::times::parse_time;
 use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
 use crate::config::{Invalid, is_address};
 
+/// An IP address and a port. `localhost` means 127.0.0.1, whatever the resolver says.
 pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
-    text.parse().map_err(|_| {
-        Invalid("an IP address and a port, such as 127.0.0.1:9877 or [::1]:9877".to_owned())
-    })
+    let parsed = match text.split_once(':') {
+        Some((host, port)) if host.eq_ignore_ascii_case("localhost") => {
+            format!("127.0.0.1:{port}").parse()
+        }
+        _ => text.parse(),
+    };
+    let expected = "an IP address and a port, such as 127.0.0.1:9877, [::1]:9877 or localhost:9877";
+    parsed.map_err(|_| Invalid(expected.to_owned()))
 }
 
 /// Where a proxy is asked, as a name or an IP address with its port.
@@ -88,4 +94,19 @@ where
         let known = words.iter().find(|(word, _)| *word == given);
         known.map(|(_, meaning)| *meaning).ok_or_else(|| Invalid(format!("unknown: {given}")))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn localhost_is_the_only_name_accepted_as_an_address() {
+        for text in ["localhost:9878", "LocalHost:9878", "127.0.0.1:9878"] {
+            assert_eq!(address(text), Ok(SocketAddr::from(([127, 0, 0, 1], 9878))));
+        }
+        for text in ["localhost", "localhost:", "localhost:65536", "localhost.example:9878"] {
+            assert!(address(text).is_err(), "{text}");
+        }
+    }
 }

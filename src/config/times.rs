@@ -27,7 +27,8 @@ pub fn stamp(at_ms: EpochMs) -> String {
     }
 }
 
-/// Reads a time; a duration is counted from `now_ms`.
+/// Reads a time. A duration counts from `now_ms`, backwards if it is negative, so callers that
+/// need a future time must check the result.
 pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
     let invalid = || {
         Invalid(
@@ -36,6 +37,10 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
                 .to_owned(),
         )
     };
+    let text = text.trim();
+    if text.eq_ignore_ascii_case("now") {
+        return Ok(now_ms);
+    }
     if text != "0" && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return match text.parse() {
             Ok(at_ms) if SECONDS.contains(&at_ms) => Err(Invalid(format!(
@@ -48,14 +53,48 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
             Err(_) => Err(invalid()),
         };
     }
-    if let Ok(after) = parse_duration(text) {
-        let after = i64::try_from(after.as_millis()).map_err(|_| invalid())?;
-        return now_ms.checked_add(after).ok_or_else(invalid);
+    if let Ok(duration) = parse_duration(text.strip_prefix(['+', '-']).unwrap_or(text)) {
+        let ms = i64::try_from(duration.as_millis()).map_err(|_| invalid())?;
+        let offset_ms = if text.starts_with('-') { -ms } else { ms };
+        return now_ms.checked_add(offset_ms).ok_or_else(invalid);
     }
-    // In an address a plus sign means a blank.
-    let dated = text.replace(' ', "+");
-    let dated = OffsetDateTime::parse(&dated, &Rfc3339).map_err(|_| invalid())?;
-    i64::try_from(dated.unix_timestamp_nanos().div_euclid(1_000_000)).map_err(|_| invalid())
+    // An unescaped plus sign in a URL arrives as a space.
+    if let Some(at_ms) = rfc3339(&text.replace(' ', "+")) {
+        return Ok(at_ms);
+    }
+    let (local, zone) = split_zone(text).ok_or_else(invalid)?;
+    if zone.is_empty() && rfc3339(&format!("{local}Z")).is_some() {
+        return Err(Invalid(format!(
+            "{text} has no time zone: write {local}Z for UTC, or an offset, as in {local}+08:00"
+        )));
+    }
+    utc_offset(zone).and_then(|offset| rfc3339(&format!("{local}{offset}"))).ok_or_else(invalid)
+}
+
+fn rfc3339(text: &str) -> Option<EpochMs> {
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    time.unix_timestamp_nanos().div_euclid(1_000_000).try_into().ok()
+}
+
+/// The date and time of day in the form of RFC 3339, and the text that follows them.
+fn split_zone(text: &str) -> Option<(String, &str)> {
+    let (date, rest) = text.split_at_checked("2027-01-05".len())?;
+    let rest = if rest.is_empty() { "00:00" } else { rest.strip_prefix(['T', 't', ' '])? };
+    let len = rest.bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b':' | b'.')).count();
+    let (clock, zone) = rest.split_at(len);
+    let seconds = if clock.len() == "10:00".len() { ":00" } else { "" };
+    Some((format!("{date}T{clock}{seconds}"), zone.trim_start()))
+}
+
+/// `Z`, `UTC`, `+08`, `+0800` or `+08:00` in the form of RFC 3339. The plus sign is optional.
+fn utc_offset(zone: &str) -> Option<String> {
+    if zone.eq_ignore_ascii_case("Z") || zone.eq_ignore_ascii_case("UTC") {
+        return Some("Z".to_owned());
+    }
+    let sign = if zone.starts_with('-') { '-' } else { '+' };
+    let (hours, rest) = zone.strip_prefix(sign).unwrap_or(zone).split_at_checked(2)?;
+    let minutes = if rest.is_empty() { "00" } else { rest.strip_prefix(':').unwrap_or(rest) };
+    Some(format!("{sign}{hours}:{minutes}"))
 }
 
 #[cfg(test)]
@@ -73,6 +112,11 @@ mod tests {
             ("30m", 1_801_000),
             ("0", 1_000),
             ("0s", 1_000),
+            ("now", 1_000),
+            ("-1h", -3_599_000),
+            ("-1h 30m", -5_399_000),
+            ("+1.5h", 5_401_000),
+            (" 30min", 1_801_000),
         ] {
             assert_eq!(parse_time(text, now), Ok(at_ms), "{text}");
         }
@@ -84,8 +128,13 @@ mod tests {
     fn what_has_no_zone_or_another_unit_is_refused() {
         for text in [
             "",
-            "2026-12-20T03:30:00",
-            "2026-12-20",
+            "2026-02-30T03:30Z",
+            "2026-12-20 03:30 PM",
+            "2026-12-20 03:30 CST",
+            "2026-12-20T03:30+080",
+            "2026-12-20+08:00",
+            "2026年12月20日",
+            "--1h",
             "tomorrow",
             "-5",
             "99999999999999999999",
@@ -97,5 +146,31 @@ mod tests {
         assert!(parse_time("30", 0).unwrap_err().0.contains("30s"));
         let said = parse_time("1797708600", 0).unwrap_err().0;
         assert!(said.ends_with("1797708600000"), "{said}");
+    }
+
+    #[test]
+    fn dates_mean_the_same_in_every_spelling_and_in_a_url() {
+        for text in [
+            "2026-12-20T03:30+08:00",
+            "2026-12-20T03:30+0800",
+            "2026-12-20 03:30+08",
+            "2026-12-20 03:30:00.000 +0800",
+            "2026-12-19 16:00 -0330",
+            "2026-12-19t19:30z",
+            "2026-12-19 19:30 UTC",
+        ] {
+            assert_eq!(parse_time(text, 0), Ok(1_797_708_600_000), "{text}");
+            assert_eq!(parse_time(&text.replace('+', " "), 0), Ok(1_797_708_600_000), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_missing_zone_is_named() {
+        for text in ["2027-01-05", "2027-01-05 10:00", "2027-01-05T10:00", "2027-01-05T10:00:00.5"]
+        {
+            let err = parse_time(text, 0).unwrap_err().0;
+            assert!(err.contains("has no time zone"), "{err}");
+            assert!(parse_time(err.rsplit(' ').next().unwrap(), 0).is_ok(), "{err}");
+        }
     }
 }

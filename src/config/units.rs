@@ -24,8 +24,8 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("B", 1),
 ];
 
-/// Reads `366d`, `1h30m`, `500ms`: whole numbers with units, larger units first. Only zero may stand
-/// without a unit.
+/// Reads `500ms`, `30min`, `1.5h`, `1h 30m`, `2w`: numbers with units, larger units first. Only
+/// zero may stand without a unit.
 ///
 /// Years and months have no fixed length, and `M` for a month is one key away from `m`: there are
 /// no such units.
@@ -33,6 +33,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, Invalid> {
     let expected = || {
         Invalid("a duration is a number with a unit, such as 500ms, 90s, 1h30m or 366d".to_owned())
     };
+    let text = text.trim();
     if text == "0" {
         return Ok(Duration::ZERO);
     }
@@ -41,23 +42,52 @@ pub fn parse_duration(text: &str) -> Result<Duration, Invalid> {
     let mut finer_than = u64::MAX;
     while !rest.is_empty() {
         let (number, after) = take_number(rest).ok_or_else(expected)?;
+        let (fraction, after) = take_fraction(after).ok_or_else(expected)?;
+        let after = after.trim_start();
         let unit_len = after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len());
         let (unit, next) = after.split_at(unit_len);
-        let (_, unit_ms) = DURATION_UNITS
-            .into_iter()
-            .find(|(name, unit_ms)| *name == unit && *unit_ms < finer_than)
-            .ok_or_else(expected)?;
+        let unit_ms = unit_ms(unit).filter(|ms| *ms < finer_than).ok_or_else(expected)?;
+        let fraction_ms = fraction_ms(fraction, unit_ms).ok_or_else(|| {
+            Invalid("a duration must be a whole number of milliseconds".to_owned())
+        })?;
         total_ms = number
             .checked_mul(unit_ms)
-            .and_then(|part| total_ms.checked_add(part))
+            .and_then(|part| total_ms.checked_add(part)?.checked_add(fraction_ms))
             .ok_or_else(|| Invalid("longer than can be counted".to_owned()))?;
         finer_than = unit_ms;
-        rest = next;
+        rest = next.trim_start();
     }
     if finer_than == u64::MAX {
         return Err(expected());
     }
     Ok(Duration::from_millis(total_ms))
+}
+
+fn unit_ms(unit: &str) -> Option<u64> {
+    let symbol = match unit {
+        "w" | "week" | "weeks" => return Some(7 * unit_ms("d")?),
+        "day" | "days" => "d",
+        "hr" | "hrs" | "hour" | "hours" => "h",
+        "min" | "mins" | "minute" | "minutes" => "m",
+        "sec" | "secs" | "second" | "seconds" => "s",
+        symbol => symbol,
+    };
+    DURATION_UNITS.into_iter().find_map(|(name, ms)| (name == symbol).then_some(ms))
+}
+
+/// The digits after a leading decimal point, if any, and the rest. `None` for a bare point.
+fn take_fraction(text: &str) -> Option<(&str, &str)> {
+    let Some(text) = text.strip_prefix('.') else { return Some(("", text)) };
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    (digits > 0).then(|| text.split_at(digits))
+}
+
+/// `0.DIGITS` of a unit, if that is a whole number of milliseconds.
+fn fraction_ms(digits: &str, unit_ms: u64) -> Option<u64> {
+    digits.bytes().rev().try_fold(0, |carry, digit| {
+        let tenfold = u64::from(digit - b'0') * unit_ms + carry;
+        tenfold.is_multiple_of(10).then_some(tenfold / 10)
+    })
 }
 
 /// Reads `128MiB`, `2GB`, `4096B`: one whole number with one unit, in any case.
@@ -167,8 +197,15 @@ mod tests {
             "1M",
             "1y",
             "1S",
-            "1.5h",
-            "1h 30m",
+            "1.h",
+            "1,5h",
+            "1.5.5h",
+            "0.5ms",
+            "1.0001s",
+            "1h 30",
+            "1 5m",
+            "1m 1min",
+            "1month",
             "30m1h",
             "1h1h",
             "s",
@@ -197,6 +234,21 @@ mod tests {
         assert_eq!(Bytes(0).to_string(), "0B");
         for text in ["", "1", "MiB", "1M", "1.5GB", "-1B", "1 GB", "20000000TiB"] {
             assert!(parse_size(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn durations_take_fractions_spaces_and_unit_names() {
+        for (text, printed) in [
+            ("30min", "30m"),
+            ("1.5h", "1h30m"),
+            ("1h 30m", "1h30m"),
+            ("2w", "14d"),
+            (" 1 week 2 days ", "9d"),
+            ("1.001s", "1s1ms"),
+            ("0.1250d", "3h"),
+        ] {
+            assert_eq!(Millis::from(parse_duration(text).unwrap()).to_string(), printed, "{text}");
         }
     }
 }
