@@ -1,7 +1,7 @@
-//! What is made of some files, made again when one has changed: certificates, accounts.
+//! A value loaded from files and reloaded when they change: certificates, accounts, tokens.
 
 use std::fmt;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -10,11 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Invalid;
 
 /// Between two looks at the files.
 const LOOK_AFTER: Duration = Duration::from_secs(5);
+/// No loader accepts a larger file.
+const MAX_HASHED_BYTES: u64 = 8 << 20;
 
 /// The text of a file that has to have less than `most` bytes.
 pub(crate) fn read_text(path: &Path, most: u64) -> Result<String, Invalid> {
@@ -52,8 +55,19 @@ pub(crate) struct Followed<T> {
 }
 
 /// How the files were when they were read last.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen(Vec<Option<(SystemTime, u64)>>);
+struct Seen {
+    files: Vec<Option<Fingerprint>>,
+    /// Loading them failed. The cause may be transient, so it is retried, but logged only once.
+    failed: bool,
+}
+
+#[derive(PartialEq, Eq)]
+struct Fingerprint {
+    modified: Option<SystemTime>,
+    len: u64,
+    /// Hash of a readable regular file. A replaced secret can have the same time and length.
+    content: Option<u64>,
+}
 
 // A panic while the files are read leaves what was read before, whole. Public types that hold this are safe to carry past
 // a caught panic, which the functions in it would hide from the compiler.
@@ -86,7 +100,8 @@ impl<T> Followed<T> {
     pub(crate) fn look(&self) -> bool {
         let now = Seen::of(&(self.paths)());
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if *seen == now {
+        let changed = seen.files != now.files;
+        if !changed && !seen.failed {
             return false;
         }
         *seen = now;
@@ -100,7 +115,10 @@ impl<T> Followed<T> {
                 true
             }
             Err(why) => {
-                tracing::error!(flag = self.flag, %why, "what was read before still counts");
+                if changed {
+                    tracing::error!(flag = self.flag, %why, "what was read before still counts");
+                }
+                seen.failed = true;
                 false
             }
         }
@@ -109,8 +127,21 @@ impl<T> Followed<T> {
 
 impl Seen {
     fn of(paths: &[PathBuf]) -> Self {
-        let state = |meta: Metadata| Some((meta.modified().ok()?, meta.len()));
-        Self(paths.iter().map(|path| path.metadata().ok().and_then(state)).collect())
+        Self { files: paths.iter().map(|path| Fingerprint::of(path)).collect(), failed: false }
+    }
+}
+
+impl Fingerprint {
+    fn of(path: &Path) -> Option<Self> {
+        let metadata = path.metadata().ok()?;
+        let hash = || {
+            let mut bytes = Vec::new();
+            File::open(path).ok()?.take(MAX_HASHED_BYTES).read_to_end(&mut bytes).ok()?;
+            Some(xxh3_64(&bytes))
+        };
+        // Reading a pipe would take its content away from the loader.
+        let content = metadata.is_file().then(hash).flatten();
+        Some(Self { modified: metadata.modified().ok(), len: metadata.len(), content })
     }
 }
 
@@ -145,5 +176,17 @@ mod tests {
         assert_eq!(now(), b"1a");
         assert!(followed.look() && !followed.look());
         assert_eq!(now(), b"22bb");
+    }
+
+    #[test]
+    fn a_failed_reload_is_retried_without_another_change() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let paths = vec![file.path().to_owned()];
+        let results = Mutex::new([Ok(1), Err(Invalid("busy".to_owned())), Ok(2)].into_iter());
+        let load = move || results.lock().unwrap().next().unwrap().map(Arc::new);
+        let followed = Followed::read("--flag", move || paths.clone(), load).unwrap();
+        std::fs::write(&file, "changed").unwrap();
+        assert_eq!([followed.look(), followed.look(), followed.look()], [false, true, false]);
+        assert_eq!(*followed.load(), 2);
     }
 }

@@ -7,23 +7,19 @@
 //! payments  full 9b2d4e8c7a615f30
 //! ```
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use axum::http::Method;
 use subtle::ConstantTimeEq;
 
 use crate::config::Invalid;
-use crate::followed::read_text;
+use crate::followed::{self, Followed, read_text};
 
 /// Bytes of the file: a thousand tokens.
 const MOST: u64 = 128 << 10;
 /// Shorter ones can be guessed.
 const SHORTEST: usize = 16;
-/// Between two looks at the file.
-const LOOK_AFTER: Duration = Duration::from_secs(5);
 
 /// What somebody may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,11 +38,9 @@ impl May {
 /// The tokens of a file.
 #[derive(Debug)]
 pub(crate) struct Tokens {
-    file: PathBuf,
-    known: ArcSwap<Vec<Token>>,
+    known: Arc<Followed<Vec<Token>>>,
 }
 
-#[derive(PartialEq, Eq)]
 struct Token {
     name: Arc<str>,
     may: May,
@@ -61,7 +55,10 @@ impl std::fmt::Debug for Token {
 
 impl Tokens {
     pub(crate) fn read(file: &Path) -> Result<Self, Invalid> {
-        Ok(Self { known: ArcSwap::from_pointee(read(file)?), file: file.to_path_buf() })
+        let (paths, file) = (vec![file.to_owned()], file.to_owned());
+        let load = move || read(&file).map(Arc::new);
+        let known = Followed::read("--admin-token-file", move || paths.clone(), load)?;
+        Ok(Self { known: Arc::new(known) })
     }
 
     /// Whose token it is. Takes as long for every token of one length.
@@ -85,25 +82,11 @@ impl Tokens {
 
     /// Follows the file. While it is faulty the tokens read last count.
     pub(crate) async fn follow(&self) {
-        let mut faulty = false;
         loop {
-            tokio::time::sleep(LOOK_AFTER).await;
-            let file = self.file.clone();
-            // A runtime that is stopping asks nobody.
-            let Ok(looked) = tokio::task::spawn_blocking(move || read(&file)).await else { return };
-            match looked {
-                Ok(tokens) => {
-                    if tokens != **self.known.load() {
-                        tracing::info!(tokens = tokens.len(), "--admin-token-file has changed");
-                        self.known.store(Arc::new(tokens));
-                    }
-                    faulty = false;
-                }
-                Err(why) if !std::mem::replace(&mut faulty, true) => {
-                    tracing::error!(%why, "--admin-token-file: the tokens read before still count");
-                }
-                Err(_) => {}
-            }
+            followed::pause().await;
+            let known = Arc::clone(&self.known);
+            // Fails only while the runtime shuts down.
+            drop(tokio::task::spawn_blocking(move || known.look()).await);
         }
     }
 }
@@ -144,8 +127,9 @@ mod tests {
     #[test]
     fn a_file_as_people_save_it() {
         let text = "\u{feff}# ours\r\n\r\ndashboard read 6f1c0a0e5d7b4f0f\r\n\tpayments  full 9b2d4e8c7a615f30 ";
-        let tokens =
-            Tokens { file: PathBuf::new(), known: ArcSwap::from_pointee(parse(text).unwrap()) };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let tokens = Tokens::read(file.path()).unwrap();
         let whose = |secret| tokens.whose(secret).map(|(name, may)| (name.to_string(), may));
         assert_eq!(whose("6f1c0a0e5d7b4f0f"), Some(("dashboard".to_owned(), May::Read)));
         assert_eq!(whose("9b2d4e8c7a615f30"), Some(("payments".to_owned(), May::Change)));
@@ -170,5 +154,22 @@ mod tests {
         ] {
             assert_eq!(parse(text).unwrap_err().0, why);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_is_revoked_even_if_the_file_keeps_its_time_and_length() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let write = |secret| {
+            std::fs::write(&file, format!("payments full {secret}")).unwrap();
+            file.as_file().set_modified(std::time::UNIX_EPOCH).unwrap();
+        };
+        let (old, new) = ("6f1c0a0e5d7b4f0f", "9b2d4e8c7a615f30");
+        write(old);
+        let tokens = Tokens::read(file.path()).unwrap();
+        write(new);
+        // Paused time does not advance while the blocking reload runs.
+        let one_poll = std::time::Duration::from_secs(6);
+        tokio::time::timeout(one_poll, tokens.follow()).await.unwrap_err();
+        assert!(tokens.whose(old).is_none() && tokens.whose(new).is_some());
     }
 }
