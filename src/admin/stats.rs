@@ -1,13 +1,15 @@
-//! The counts behind `/api/v1/stats`, read off the metrics page, so that both always agree.
+//! The counts behind `/api/v1/stats`, read from the same metrics as `/metrics`.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Metric, Registry};
 use serde::Serialize;
 
 use crate::config::Config;
-use crate::metrics::Metrics;
+use crate::metrics::{ByWhy, Metrics};
 
 /// What `/api/v1/stats` answers.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -73,22 +75,19 @@ impl Stats {
         metrics: &Metrics,
         flags: Vec<(&'static str, String)>,
     ) -> Result<Self, fmt::Error> {
-        let mut page = String::new();
-        encode(&mut page, metrics.registry())?;
-        let page = Page(&page);
         Ok(Self {
             version: env!("CARGO_PKG_VERSION"),
-            pending: page.value("store_pending"),
-            overdue: page.value("dispatch_overdue"),
-            in_flight: page.value("dispatch_in_flight"),
-            accepted: page.value("store_accepted_total"),
-            delivered: page.value("dispatch_delivered_total"),
-            held: page.by_why("intercept_held_total"),
-            refused: page.by_why("intercept_refused_total"),
-            relayed: page.by_why("intercept_relayed_total"),
-            dropped: page.by_why("intercept_dropped_total"),
-            parked: page.value("dispatch_parked"),
-            lateness: Lateness::of(page.buckets("dispatch_lateness_seconds_bucket")),
+            pending: non_negative(&metrics.store_pending),
+            overdue: non_negative(&metrics.dispatch_overdue),
+            in_flight: non_negative(&metrics.dispatch_in_flight),
+            accepted: metrics.store_accepted.get(),
+            delivered: metrics.dispatch_delivered.get(),
+            held: by_reason(&metrics.intercept_held)?,
+            refused: by_reason(&metrics.intercept_refused)?,
+            relayed: by_reason(&metrics.intercept_relayed)?,
+            dropped: by_reason(&metrics.intercept_dropped)?,
+            parked: non_negative(&metrics.dispatch_parked),
+            lateness: Lateness::of(lateness_buckets(metrics)?),
             config: flags.into_iter().collect(),
         })
     }
@@ -122,49 +121,37 @@ fn quantile(buckets: &[Bucket], q: f64) -> Option<f64> {
     Some(low)
 }
 
-/// A metrics page: lines of `name value` and `name{label="text"} value`.
-struct Page<'a>(&'a str);
+/// A gauge can dip below zero between two updates.
+fn non_negative(gauge: &Gauge) -> u64 {
+    gauge.get().try_into().unwrap_or(0)
+}
 
-impl<'a> Page<'a> {
-    /// Label text (empty without labels) and value of each line of a family.
-    fn lines(&self, family: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.0.lines().filter_map(move |line| {
-            let line = line.strip_prefix("rocketmq_timer_proxy_")?;
-            let (name, value) = line.strip_prefix(family)?.rsplit_once(' ')?;
-            match name {
-                "" => Some(("", value)),
-                labels => {
-                    let labels = labels.strip_prefix('{')?.strip_suffix('}')?;
-                    Some((labels.split('"').nth(1)?, value))
-                }
-            }
-        })
-    }
+fn by_reason(family: &ByWhy) -> Result<BTreeMap<String, u64>, fmt::Error> {
+    Ok(labelled_counts(family.clone())?.into_iter().collect())
+}
 
-    /// A plain count. A gauge may dip below zero between two updates, which is nothing to show.
-    fn value(&self, family: &'a str) -> u64 {
-        self.lines(family)
-            .find_map(|(_, value)| value.parse::<i64>().ok()?.try_into().ok())
-            .unwrap_or(0)
-    }
+fn lateness_buckets(metrics: &Metrics) -> Result<Vec<Bucket>, fmt::Error> {
+    let bucket = |(limit, count): (String, u64)| {
+        let seconds = limit.parse::<f64>().ok().filter(|limit| limit.is_finite());
+        Bucket { le_ms: seconds.map(|seconds| seconds * 1_000.0), count }
+    };
+    Ok(labelled_counts(metrics.dispatch_lateness_seconds.clone())?
+        .into_iter()
+        .map(bucket)
+        .collect())
+}
 
-    fn by_why(&self, family: &'a str) -> BTreeMap<String, u64> {
-        self.lines(family)
-            .filter_map(|(why, value)| Some((why.to_owned(), value.parse().ok()?)))
-            .collect()
-    }
-
-    fn buckets(&self, family: &'a str) -> Vec<Bucket> {
-        self.lines(family)
-            .filter_map(|(limit, value)| {
-                let seconds = limit.parse::<f64>().ok().filter(|limit| limit.is_finite());
-                Some(Bucket {
-                    le_ms: seconds.map(|seconds| seconds * 1_000.0),
-                    count: value.parse().ok()?,
-                })
-            })
-            .collect()
-    }
+/// The label value and count of each series of one metric. The client library exposes the members
+/// of a family and the buckets of a histogram only through its encoder.
+fn labelled_counts(metric: impl Metric) -> Result<Vec<(String, u64)>, fmt::Error> {
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    registry.register("metric", "", metric);
+    encode(&mut text, &registry)?;
+    let series = text.lines().filter_map(|line| {
+        let (label, count) = line.split_once('"')?.1.rsplit_once("\"} ")?;
+        Some((label.to_owned(), count.parse().ok()?))
+    });
+    Ok(series.collect())
 }
 
 #[cfg(test)]
@@ -185,5 +172,23 @@ mod tests {
         assert_eq!(quantile(&buckets, 0.99), Some(10.0), "beyond the last limit");
         assert_eq!(quantile(&[bucket(1.0, 0), bucket(f64::INFINITY, 0)], 0.5), None);
         assert_eq!(quantile(&[], 0.5), None);
+    }
+
+    #[test]
+    fn each_field_reads_its_own_metric() {
+        let metrics = Metrics::new();
+        metrics.store_pending.set(1);
+        metrics.dispatch_overdue.set(2);
+        metrics.dispatch_in_flight.set(-1);
+        metrics.store_accepted.inc_by(4);
+        metrics.dispatch_delivered.inc_by(5);
+        metrics.dispatch_parked.set(6);
+        metrics.intercept_refused.get_or_create(&crate::metrics::Why { why: "other" }).inc_by(7);
+        metrics.dispatch_lateness_seconds.observe(0.5);
+        let stats = Stats::with_flags(&metrics, Vec::new()).unwrap();
+        let Stats { pending, overdue, in_flight, accepted, delivered, parked, .. } = stats;
+        assert_eq!([pending, overdue, in_flight, accepted, delivered, parked], [1, 2, 0, 4, 5, 6]);
+        assert_eq!(stats.refused["other"], 7);
+        assert_eq!(stats.lateness.buckets.last(), Some(&bucket(f64::INFINITY, 1)));
     }
 }
