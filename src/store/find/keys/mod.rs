@@ -187,7 +187,8 @@ impl Keys {
     /// Returns when the table has everything that has left the timerlog by now: of messages that only the files
     /// of the last checkpoint have, the log still has the segments.
     pub(crate) async fn caught_up(&self) -> Result<(), NotReady> {
-        let wanted = self.latest()?.generation.saturating_sub(1);
+        // At least the first one, so that a lookup waits while the table is opened.
+        let wanted = self.latest()?.generation.saturating_sub(1).max(1);
         self.ask_for(wanted);
         let mut progress = self.progress.subscribe();
         let done = progress.wait_for(|has| has.failed || has.generation >= wanted);
