@@ -291,7 +291,7 @@ pub fn parse_delay_levels(text: &str) -> Result<Vec<i64>, Invalid> {
     let mut table = Vec::with_capacity(levels.len());
     for (i, level) in levels.into_iter().enumerate() {
         let one_unit = level.bytes().filter(u8::is_ascii_alphabetic).count() == 1;
-        let read = parse_duration(level).ok().filter(|_| one_unit);
+        let read = parse_duration(level).ok().filter(|_| one_unit && !level.contains(['.', 'w']));
         match read.and_then(|read| i64::try_from(read.as_millis()).ok()) {
             Some(ms) => table.push(ms),
             None => return Err(Invalid(format!("level {} is {level:?}; {allowed}", i + 1))),
