@@ -8,6 +8,7 @@ mod ending;
 mod pages;
 mod place;
 mod room;
+mod services;
 mod supervisor;
 
 use std::net::{IpAddr, SocketAddr};
@@ -24,14 +25,14 @@ use tokio::time::timeout;
 use self::access::Access;
 use self::ending::AtLast;
 use self::room::Room;
-use crate::admin::peers::Peers;
+use self::services::Services;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Config, OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
-use crate::dispatch::helm::Helm;
 use crate::dispatch::lane::Pace;
+use crate::dispatch::startup_gate::StartupGate;
 use crate::intercept::observed::Observed;
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
@@ -133,10 +134,8 @@ struct Common {
     budget: Budget,
     max_connections: usize,
     stopping: Stopping,
-    /// Operators' hand on those who send what is due.
-    helm: Arc<Helm>,
     observed: Observed,
-    peers: Peers,
+    services: Services,
 }
 
 impl App {
@@ -172,19 +171,18 @@ impl App {
         let readiness = Readiness::new();
         let (pending, latches) = (store.clone(), readiness.clone());
         let held = Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
-        let helm = Helm::read(&config.data_dir, Arc::clone(&clock));
+        let (services, evacuator) = Services::open(&settings, &store, &access, &clock, &metrics)?;
         let common = Common {
             clock,
             metrics: metrics.clone(),
             cluster: Cluster::start_for(nameservers.clone(), watching, held),
             nameservers,
             brokers: Pool::over(PoolSettings::brokers(), metrics.clone(), access.to_brokers()),
-            peers: Peers::new(settings.peers.clone(), access.tls.peers.clone()),
             access,
             budget: Budget::new(FRAMES.max(4 * settings.max_frame as usize)),
             max_connections: connections(),
             stopping,
-            helm: Arc::new(helm),
+            services,
             observed: Observed::default(),
             settings,
         };
@@ -211,13 +209,13 @@ impl App {
             drained: JoinSet::new(),
             tasks: JoinSet::new(),
         };
-        app.spawn_admin(admin, &common);
+        let gate = app.spawn_admin(admin, &common, evacuator);
         app.follow(&common, brokers);
         app.tasks.spawn(async move {
             ordered_kept_true.await;
             Ok(())
         });
-        app.spawn_network(namesrv, due, &common).await;
+        app.spawn_network(namesrv, due, gate, &common).await;
         app.readiness.set(Latch::Ports);
         Ok(app)
     }
@@ -290,6 +288,7 @@ impl App {
         &mut self,
         namesrv: TcpListener,
         due: mpsc::UnboundedReceiver<Notice>,
+        gate: StartupGate,
         common: &Common,
     ) {
         let (config, cluster) = (&common.settings.config, &common.cluster);
@@ -307,7 +306,7 @@ impl App {
         };
         let endpoints = Endpoints::start(settings, cluster.clone(), created);
         endpoints.settled().await;
-        self.spawn_dispatch(due, common);
+        self.spawn_dispatch(due, gate, common);
         let parts = facade::Parts {
             nameservers: common.nameservers.clone(),
             cluster: cluster.clone(),
@@ -362,7 +361,12 @@ impl App {
         });
     }
 
-    fn spawn_dispatch(&mut self, due: mpsc::UnboundedReceiver<Notice>, common: &Common) {
+    fn spawn_dispatch(
+        &mut self,
+        due: mpsc::UnboundedReceiver<Notice>,
+        gate: StartupGate,
+        common: &Common,
+    ) {
         let cluster = common.cluster.clone();
         let pool = common.brokers.clone();
         let followed = pool.clone().follow(cluster.watch());
@@ -388,8 +392,8 @@ impl App {
             failover: Failover::new(config.failover_after.clone()),
         });
         // Dispatch is started once.
-        drop(common.helm.controls.set(controls));
-        let dispatcher = dispatcher.steered(common.helm.steering());
+        drop(common.services.overrides.controls.set(controls));
+        let dispatcher = dispatcher.steered(common.services.overrides.steering(), gate);
         self.drained.spawn(async move {
             // The brokers last known may be those of a cluster that this directory was copied from.
             // Without an answer they count.
@@ -428,7 +432,8 @@ impl Common {
             budget: self.budget.clone(),
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
-            others: self.others(),
+            timers: Arc::clone(&self.services.timers),
+            peers: Arc::clone(&self.services.peers),
         });
         session::Shared::with(parts, Some(brokers), Some(requests), self.for_sessions())
     }

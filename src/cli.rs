@@ -28,7 +28,7 @@ use crate::bypass::Search;
 use crate::config::tls::Identity;
 use crate::config::{Config, Invalid, Settings};
 use crate::mover::Move;
-use crate::online::{Proxy, Question};
+use crate::online::{AdminCommand, Proxy};
 use crate::sender::Errand;
 
 use self::ask::{Ask, Send};
@@ -54,7 +54,7 @@ enum Action {
     /// Check every record of a data directory.
     Verify(PathBuf),
     /// Ask a running proxy.
-    Ask(Proxy, Question),
+    Ask(Proxy, Box<AdminCommand>),
     /// Take held messages elsewhere.
     Move(Proxy, Move),
     /// Send a message through one.
@@ -98,8 +98,8 @@ where
         Command::Inspect(Offline { dir }) => Ok(Action::Inspect(dir)),
         Command::Verify(Offline { dir }) => Ok(Action::Verify(dir)),
         Command::Ask(ask) => {
-            let (proxy, question) = ask.into_question();
-            Ok(Action::Ask(proxy, question))
+            let (proxy, command) = ask.into_command();
+            Ok(Action::Ask(proxy, Box::new(command)))
         }
         Command::Move(moving) => {
             let (proxy, wanted) = moving.into_move();

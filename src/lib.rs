@@ -21,12 +21,13 @@
 //! - [`dispatch`]: due records go out, lane by lane, until a broker has stored them.
 //! - [`upstream`]: connections to real brokers and name servers.
 //! - [`namesrv`]: route answers with our addresses in place of the brokers'.
-//! - [`admin`]: health, metrics and counts over HTTP.
+//! - `timers`: lookup, cancel and reschedule; `transfer`: export, import and evacuation.
+//! - [`admin`]: the HTTP server; `api`: its types and its client; `peers`: the other proxies.
 //! - [`offline`]: the commands that read a data directory which no proxy uses; `online`: those that ask a running one;
 //!   `sender` and `check`: `send` and `check`.
 //! - [`bench`]: the command that measures all of it on the user's own machine.
 //! - [`app`]: puts the parts together; [`cli`] and [`config`]: what the user asked for.
-//! - [`clock`], [`budget`], [`disk`], `accept`, `background`, `backoff`, `ending`, `exchange`, [`metrics`], [`quiet`], [`shutdown`]:
+//! - [`clock`], [`budget`], [`disk`], `accept`, `background`, `backoff`, `ending`, [`metrics`], [`quiet`], [`shutdown`]:
 //!   what all of them share.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -51,6 +52,7 @@ mod accept;
 mod acl;
 pub mod admin;
 mod admission;
+mod api;
 pub mod app;
 mod background;
 mod backoff;
@@ -64,7 +66,6 @@ pub mod config;
 pub mod disk;
 pub mod dispatch;
 mod ending;
-mod exchange;
 mod followed;
 pub mod intercept;
 mod lines;
@@ -73,6 +74,7 @@ mod mover;
 pub mod namesrv;
 pub mod offline;
 mod online;
+mod peers;
 pub mod quiet;
 pub mod remoting;
 mod requests;
@@ -80,6 +82,8 @@ mod sender;
 pub mod session;
 pub mod shutdown;
 pub mod store;
+mod timers;
 mod tls;
+mod transfer;
 pub mod upstream;
 mod wire;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -17,10 +17,18 @@ pub struct Why {
 }
 
 /// One label: the topic.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OfTopic {
     /// Its name.
     pub topic: String,
+}
+
+/// The library writes label values as they are, and a topic's name comes from users.
+impl EncodeLabelSet for OfTopic {
+    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
+        let escaped = self.topic.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+        [("topic", escaped)].encode(encoder)
+    }
 }
 
 /// A family of counters by reason.
@@ -223,6 +231,8 @@ pub struct Metrics {
     pub upstream_account_refused: Gauge,
     /// Transactions whose commit has not completed and is being retried.
     pub(crate) transactions_open_commits: Gauge,
+    /// Messages in an unresolved handoff to another proxy.
+    pub(crate) handoff_in_doubt: Gauge,
     /// Name-server requests that moved on to another name server.
     pub upstream_failovers: Counter,
     /// Route queries answered with what was last known, since no name server answered.
@@ -293,6 +303,7 @@ impl Metrics {
             tls_expires_at: f.add("tls_expires_at", "When the first own certificate expires"),
             transactions_open_commits: f
                 .add("transactions_open_commits", "Commits that are being retried"),
+            handoff_in_doubt: f.add("handoff_in_doubt", "Messages in an unresolved handoff"),
             upstream_late_answers: f.add("upstream_late_answers", "Answers nobody waits for"),
             upstream_account_refused: f
                 .add("upstream_account_refused", "Brokers that refuse what the proxy signs"),

@@ -2,32 +2,35 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Write, stdin, stdout};
+use std::io::{self, BufWriter, IsTerminal, Read, Write, stdin, stdout};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use hyper::{Method, Response, StatusCode};
+use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use crate::api::client::Request;
+use crate::api::transfer::{
+    EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
+};
+use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::stamp;
-use crate::online::{Proxy, Question};
+use crate::intercept::moved::Entry;
+use crate::lines::LineReader;
+use crate::online::{Proxy, escaped};
 
-/// For a page: the proxy looks through all that is pending, and the other one writes.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// For another proxy that may have messages and does not say so, and the pause between two questions.
-const INSISTENCE: Duration = Duration::from_mins(10);
+/// How long a handoff in doubt is waited for, and the pause between two requests.
+const DOUBT_TIMEOUT: Duration = Duration::from_mins(10);
 const PAUSE: Duration = Duration::from_secs(2);
 /// Lines and bytes that are taken in together.
 const LINES: usize = 5_000;
-const BYTES: usize = 16 << 20;
+const BYTES: usize = 15 << 20;
 /// Pages under way: one is read while another one is written.
 const AT_ONCE: usize = 3;
 /// Bytes of a last line at most.
@@ -38,10 +41,10 @@ const PROGRESS: Duration = Duration::from_secs(2);
 const SHOWN: usize = 10;
 
 /// What to move, and where.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) enum Move {
     /// All that this asks for goes to stdout.
-    Export(Question),
+    Export(ExportQuery),
     /// From a file, or from stdin; `again`: what was given away, too.
     Import { file: Option<PathBuf>, again: bool },
     /// To the proxy with this admin address, `HOST:PORT`.
@@ -106,66 +109,55 @@ pub(crate) async fn run(proxy: &Proxy, wanted: &Move) -> anyhow::Result<ExitCode
     }
 }
 
-async fn call(proxy: &Proxy, question: &Question, body: Bytes) -> anyhow::Result<Response<Bytes>> {
-    let answer = timeout(PATIENCE, proxy.send(question, body)).await;
-    answer.with_context(|| proxy.no_answer())?.with_context(|| proxy.no_answer())
-}
-
-/// The reason, where it says that it has not done so.
-fn done(answer: Response<Bytes>) -> anyhow::Result<Response<Bytes>> {
-    if !answer.status().is_success() {
-        let problem: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
-        bail!("{}", problem["detail"].as_str().unwrap_or("the proxy gives no reason"));
-    }
-    Ok(answer)
-}
-
-async fn ask(proxy: &Proxy, question: &Question, body: Bytes) -> anyhow::Result<Response<Bytes>> {
-    done(call(proxy, question, body).await?)
-}
-
-/// Has a page given away. Where the other proxy may have it and does not say so, it is asked until it does: its messages
-/// would be in both.
-async fn give(proxy: &Proxy, question: &Question, to: &str) -> anyhow::Result<Response<Bytes>> {
-    let clock = SystemClock::new();
-    let mut may_have = false;
+/// Evacuates one page, and waits while its handoff is in doubt.
+async fn hand_off(proxy: &Proxy, query: &EvacuateQuery) -> anyhow::Result<Evacuated> {
+    let (clock, mut doubt) = (SystemClock::new(), None);
     loop {
-        let answer = call(proxy, question, Bytes::new()).await.with_context(|| {
-            format!(
-                "some messages may be on both proxies: repeat this when {} runs again",
-                proxy.admin
-            )
-        })?;
-        may_have |= answer.status() == StatusCode::GATEWAY_TIMEOUT;
-        let is_open = may_have && answer.status().is_server_error();
-        if !is_open || clock.monotonic() > INSISTENCE {
-            return done(answer);
+        let response = proxy.send(Request::new(Method::POST, path::EVACUATE).query(query)).await;
+        let problem = match response
+            .context("the evacuation is incomplete; repeat it when the proxy runs again")?
+            .json()
+        {
+            Ok(page) => return Ok(page),
+            Err(problem) => problem,
+        };
+        // Release 89519ed reports the doubt only once, and relies on this loop.
+        let is_open = problem.status() == StatusCode::GATEWAY_TIMEOUT
+            || doubt.is_some() && problem.status().is_server_error();
+        let detail = escaped(&problem.detail);
+        if !is_open || clock.monotonic() > DOUBT_TIMEOUT {
+            bail!("{detail}");
+        } else if doubt.as_ref() != Some(&detail) {
+            note!("waiting: {}", doubt.insert(detail));
         }
-        note!("{to} may have some messages and does not say so: asking it again");
         sleep(PAUSE).await;
     }
 }
 
-async fn export(proxy: &Proxy, what: &Question) -> anyhow::Result<ExitCode> {
+async fn export(proxy: &Proxy, what: &ExportQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
         bail!("messages go to stdout: send it to a file, as in export > timers.jsonl");
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), Progress::new());
-    let mut after = None;
-    loop {
-        let page = ask(proxy, &what.clone().with("after", after), Bytes::new()).await?;
-        out.write_all(page.body()).context("stdout")?;
-        progress.add(page.body().iter().filter(|byte| **byte == b'\n').count(), "written");
-        let next = page.headers().get("x-timer-proxy-next").and_then(|next| next.to_str().ok());
-        after = next.map(str::to_owned);
-        if after.is_none() {
-            break;
+    let mut query = what.clone();
+    let excluded = loop {
+        let page = proxy.send(Request::get(path::EXPORT).query(&query)).await?;
+        out.write_all(page.bytes()?).context("stdout")?;
+        progress.add(memchr::memchr_iter(b'\n', page.bytes()?).count(), "written");
+        query.after = page.header(header::NEXT);
+        if query.after.is_none() {
+            break page.header(header::EXCLUDES);
         }
-    }
+    };
     let end = End { messages: progress.done, complete: true };
     writeln!(out, "{}", serde_json::to_string(&end)?).context("stdout")?;
     out.flush().context("stdout")?;
     note!("{} messages", progress.done);
+    if let Some(peers) = excluded {
+        note!(
+            "PARTIAL: the export has only this proxy's messages. Export each of its peers too: {peers}"
+        );
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -184,35 +176,37 @@ async fn import(
     name: &str,
     again: bool,
 ) -> anyhow::Result<ExitCode> {
-    let question = Question::new(Method::POST, "/api/v1/import");
-    let question = question.with("again", again.then(|| "true".to_owned()));
+    let request = Request::new(Method::POST, path::IMPORT)
+        .query(&ImportQuery { again: again.then_some(true) });
     let (mut taken, mut progress) = (Taken::default(), Progress::new());
-    let mut pages = Pages { lines: BufReader::new(file), read: 0, end: None };
+    let mut pages = Pages { lines: LineReader::new(file), read: 0, end: None, is_backup: false };
     {
         let asked = stream::iter(std::iter::from_fn(|| pages.next().transpose()));
         let asked = asked.map(|page| async {
-            let (count, lines) = page.with_context(|| name.to_owned())?;
-            anyhow::Ok((count, ask(proxy, &question, lines).await?))
+            let (numbers, lines) = page.with_context(|| name.to_owned())?;
+            let response = proxy.send(request.clone().body(lines)).await?;
+            anyhow::Ok((numbers, ImportResult::parse_all(response.bytes()?)))
         });
         let mut asked = pin!(asked.buffered(AT_ONCE));
         while let Some(said) = asked.next().await {
-            let (count, said) = said.with_context(|| {
+            let (numbers, results) = said.with_context(|| {
                 let done = taken.held + taken.known + taken.ended;
                 format!("{done} messages are held, and it is safe to begin anew")
             })?;
-            taken.note(&String::from_utf8_lossy(said.body()));
-            progress.add(count, "taken in");
+            taken.note(&numbers, results);
+            progress.add(numbers.len(), "taken in");
         }
     }
     let Taken { held, known, ended, refused } = taken;
     note!("{held} messages are held, {known} were before, {refused} are refused");
     if ended > 0 {
         note!(
-            "{ended} stay as they are: this proxy has delivered or cancelled them, or they stand there twice"
+            "{ended} stay as they are: this proxy has delivered or cancelled them, or they are in the file twice. \
+             send --from sends cancelled messages again"
         );
     }
-    let Pages { read, end, .. } = pages;
-    let lacks = end.map(|end| end.messages.saturating_sub(read));
+    let Pages { read, end, is_backup, .. } = pages;
+    let lacks = end.map(|end| end.messages.saturating_sub(read)).or(is_backup.then_some(0));
     let is_whole = lacks == Some(0);
     match lacks {
         Some(0) => {}
@@ -227,92 +221,79 @@ async fn import(
 }
 
 /// Reads a file by some thousand lines.
-struct Pages<R> {
-    lines: BufReader<R>,
+struct Pages<R: Read> {
+    lines: LineReader<R>,
     /// Messages so far.
     read: usize,
     end: Option<End>,
+    /// The backup of a cancel has no last line with the count.
+    is_backup: bool,
 }
 
 impl<R: Read> Pages<R> {
-    /// How many messages there are in the next lines, and these; `None` at the end.
-    fn next(&mut self) -> io::Result<Option<(usize, Bytes)>> {
-        let (mut page, mut count) = (Vec::new(), 0);
-        while count < LINES && page.len() < BYTES {
-            let begun = page.len();
-            if self.lines.fill_buf()?.starts_with(b"\xff\xfe") {
-                let why = "is in UTF-16, as PowerShell's > writes it: save it in UTF-8";
-                return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-            }
-            if self.lines.read_until(b'\n', &mut page)? == 0 {
-                break;
-            }
-            let line = page.get(begun..).unwrap_or_default().trim_ascii();
-            // As editors on Windows save it.
-            let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-            let is_end = line.len() < SHORT
-                && serde_json::from_slice(line).map(|end| self.end = Some(end)).is_ok();
-            if is_end || line.is_empty() {
-                page.truncate(begun);
+    /// The next lines, after their numbers; `None` at the end.
+    fn next(&mut self) -> io::Result<Option<(Vec<usize>, Vec<u8>)>> {
+        let (mut numbers, mut page) = (Vec::new(), Vec::new());
+        while numbers.len() < LINES && page.len() < BYTES {
+            let Some((number, line)) = self.lines.next_line()? else { break };
+            if line.len() < SHORT
+                && let Ok(end) = serde_json::from_slice(line)
+            {
+                self.end = Some(end);
             } else {
-                count += 1;
+                if self.read == 0 && numbers.is_empty() {
+                    self.is_backup = matches!(
+                        Entry::parse(line, SystemClock::new().wall_ms()),
+                        Ok(Entry::Backup(_))
+                    );
+                }
+                numbers.push(number);
+                page.extend_from_slice(line);
+                page.push(b'\n');
             }
         }
-        self.read += count;
-        Ok((count > 0).then(|| (count, page.into())))
+        self.read += numbers.len();
+        Ok((!numbers.is_empty()).then_some((numbers, page)))
     }
 }
 
 impl Taken {
-    fn note(&mut self, said: &str) {
-        for line in said.lines() {
-            match line.split(' ').next() {
-                Some("held") => {
+    fn note(&mut self, numbers: &[usize], results: Vec<ImportResult>) {
+        for (number, ImportResult { id, outcome }) in numbers.iter().zip(results) {
+            match outcome {
+                ImportOutcome::Held(new) => {
                     self.held += 1;
-                    // The old id and the new one.
-                    say!("{}", line.trim_start_matches("held "));
+                    say!("{id} {new}");
                 }
-                Some("known") => match line.trim_start_matches("known ") {
-                    ids if ids.contains(' ') => {
-                        self.known += 1;
-                        say!("{ids}");
-                    }
-                    _ => self.ended += 1,
-                },
-                _ => {
-                    self.refused += 1;
-                    if self.refused <= SHOWN {
-                        note!("{line}");
-                    }
+                ImportOutcome::Known(Some(new)) => {
+                    self.known += 1;
+                    say!("{id} {new}");
+                }
+                ImportOutcome::Known(None) => self.ended += 1,
+                ImportOutcome::Refused(cause) => self.refuse(*number, &cause),
+                ImportOutcome::Undecided => {
+                    self.refuse(*number, "the disk has not confirmed it: repeat the import")
                 }
             }
         }
     }
-}
 
-#[derive(Debug, Deserialize)]
-struct Given {
-    moved: usize,
-    twice: usize,
-    ids: Vec<[String; 2]>,
-    refused: Vec<Value>,
-    next: Option<String>,
-    /// Messages that are pending here.
-    pending: u64,
-    /// The proxy gives away at its end what it accepts until then.
-    #[serde(default)]
-    stopping: bool,
+    fn refuse(&mut self, number: usize, cause: &str) {
+        self.refused += 1;
+        if self.refused <= SHOWN {
+            note!("line {number}: {}", escaped(cause));
+        }
+    }
 }
 
 async fn evacuate(proxy: &Proxy, to: &str, ids: bool) -> anyhow::Result<ExitCode> {
-    let question = Question::new(Method::POST, "/api/v1/evacuate").with("to", Some(to.to_owned()));
     let (mut progress, mut refused) = (Progress::new(), BTreeMap::<String, usize>::new());
     let mut after = None;
     // Messages may come while others leave: a round that finds none is the last one.
     let mut moved = 0;
     loop {
-        let page = give(proxy, &question.clone().with("after", after), to).await?;
-        let given: Given = serde_json::from_slice(page.body()).context("no answer to this")?;
+        let given =
+            hand_off(proxy, &EvacuateQuery { to: to.to_owned(), after, limit: None }).await?;
         for [old, new] in given.ids.iter().filter(|_| ids) {
             say!("{old} {new}");
         }
@@ -323,8 +304,7 @@ async fn evacuate(proxy: &Proxy, to: &str, ids: bool) -> anyhow::Result<ExitCode
             );
         }
         for refusal in &given.refused {
-            let why = refusal["why"].as_str().unwrap_or_default();
-            *refused.entry(why.to_owned()).or_default() += 1;
+            *refused.entry(escaped(&refusal.why)).or_default() += 1;
         }
         moved += given.moved;
         progress.add_of(given.moved, "moved", given.pending);

@@ -1,224 +1,165 @@
-//! The commands that ask a running proxy what it holds, and have it changed: over its admin address, as anybody may.
+//! The commands that send one request to a running proxy's admin API, and print the response.
 
-mod words;
+mod render;
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::header::{AUTHORIZATION, HOST};
-use hyper::{Method, Request, Response, StatusCode};
-use serde_json::{Value, json};
-use tokio::time::timeout;
+use anyhow::{Context, anyhow};
+use hyper::{Method, StatusCode};
+use tokio::net::lookup_host;
 
-use self::words::{in_words, shown};
-use crate::exchange::exchange;
+use self::render::Text;
+pub(crate) use self::render::{Render, escaped};
+use crate::api::client::{Client, ClientError, Request, Response};
+use crate::api::messages::Messages;
+use crate::api::problem::Problem;
+use crate::api::{Merged, path};
 use crate::tls::Upstream;
 
-/// Some message was delivered before, or may have been.
-const TOO_LATE: u8 = 3;
-/// No such message is known.
-const UNKNOWN: u8 = 4;
-/// What was asked makes no sense: as for a command line that cannot be used.
-const USAGE: u8 = 64;
-/// The page of all held messages.
-pub(crate) const TIMERS: &str = "/api/v1/timers";
-/// For an answer; listings of many millions take seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Messages with one key that a proxy tells of.
-const ALL: usize = 10_000;
-/// Bytes of an answer: ten thousand messages with long keys.
-const MOST: usize = 256 << 20;
+/// Lists and pages of many millions of messages take seconds.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The proxy that is asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Done = 0,
+    /// Failed, partial or undecided.
+    Failed = 1,
+    /// A message was delivered, or may have been.
+    TooLate = 3,
+    NotFound = 4,
+    Usage = 64,
+}
+
+/// How to reach a proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proxy {
-    /// Its `--admin`.
-    pub(crate) admin: SocketAddr,
-    /// A file with the token that it wants, if it wants one.
+    /// Its `--admin`, as `HOST:PORT`.
+    pub(crate) admin: String,
     pub(crate) token_file: Option<PathBuf>,
-    /// Authorities that vouch for it; without any it is asked in plain text.
+    /// Without a CA, the connection is not encrypted.
     pub(crate) admin_ca: Option<PathBuf>,
-    /// Whether the answer is printed as it comes.
+    /// Print the response as JSON.
     pub(crate) json: bool,
 }
 
-/// What it is asked.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Question {
-    /// How.
-    pub(crate) method: Method,
-    /// The page.
-    pub(crate) path: String,
-    /// What may be a key of messages, where none has that name.
-    pub(crate) key: Option<String>,
-    /// Names and values for the page.
-    pub(crate) query: Vec<(&'static str, String)>,
-    /// What else is said.
-    pub(crate) body: Option<Value>,
+type Rendered = Result<(String, Exit), Problem>;
+
+/// A request, and how to print its response.
+#[derive(Debug)]
+pub(crate) struct AdminCommand {
+    request: Request,
+    /// Sent if the first request finds nothing.
+    pub(crate) fallback: Option<Request>,
+    render: fn(&Response, &Method) -> Rendered,
 }
 
-impl Question {
-    /// To see a page.
-    pub(crate) fn get(path: &str) -> Self {
-        Self::new(Method::GET, path)
-    }
-
-    /// To have something done.
-    pub(crate) fn new(method: Method, path: &str) -> Self {
-        Self { method, path: path.to_owned(), key: None, query: Vec::new(), body: None }
-    }
-
-    /// Adds a value, if there is one.
-    #[must_use]
-    pub(crate) fn with(mut self, name: &'static str, value: Option<String>) -> Self {
-        self.query.extend(value.map(|value| (name, value)));
-        self
-    }
-
-    /// Adds what is not in the address.
-    #[must_use]
-    pub(crate) fn saying(self, body: Value) -> Self {
-        Self { body: Some(body), ..self }
-    }
-
-    /// A page of its own for a message.
-    pub(crate) fn page_of(name: &str) -> String {
-        let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-        format!("{TIMERS}/{}", name.replace('+', "%20"))
-    }
-
-    /// The page, with the query behind it.
-    fn address(&self) -> String {
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        match query.extend_pairs(&self.query).finish() {
-            query if query.is_empty() => self.path.clone(),
-            query => format!("{}?{query}", self.path),
-        }
+impl AdminCommand {
+    pub(crate) fn new<T: Render>(request: Request) -> Self {
+        Self { request, fallback: None, render: render::<T> }
     }
 }
 
-/// Asks, prints the answer, and turns it into an exit code.
-pub(crate) async fn ask(proxy: &Proxy, question: &Question) -> anyhow::Result<ExitCode> {
-    let (mut status, mut answer) = proxy.call(question).await?;
-    // Where a proxy is silent nobody knows whether there is such an id.
-    let is_unknown = matches!(status, StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE);
-    if let Some(key) = question.key.clone().filter(|_| is_unknown) {
-        let by_key = Question::get(TIMERS).with("key", Some(key));
-        (status, answer) = proxy.call(&by_key).await?;
+/// The path of the message with this id, unique key or recall handle.
+pub(crate) fn message_path(name: &str) -> String {
+    let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+    format!("{}/{}", path::TIMERS, name.replace('+', "%20"))
+}
+
+pub(crate) async fn run(proxy: &Proxy, command: &AdminCommand) -> anyhow::Result<ExitCode> {
+    let mut response = proxy.send(command.request.clone()).await?;
+    // With 503, a peer has not said whether it knows the name.
+    if let Some(fallback) = &command.fallback
+        && matches!(response.0.status(), StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE)
+    {
+        response = proxy.send(fallback.clone()).await?;
     }
-    if !status.is_success() {
-        let why = answer["detail"].as_str().unwrap_or("the proxy gives no reason");
-        match proxy.json {
-            true => say!("{answer:#}"),
-            false => {
-                if answer["samples"].is_array() {
-                    let samples = in_words(&json!({ "messages": answer["samples"] }));
-                    note!("{}", samples.trim_end());
-                }
-                note!("error: {}", shown(&as_flags(why)));
-            }
-        }
-        return Ok(match status {
-            StatusCode::NOT_FOUND => ExitCode::from(UNKNOWN),
-            StatusCode::BAD_REQUEST => ExitCode::from(USAGE),
-            _ => ExitCode::FAILURE,
-        });
-    }
-    if !proxy.json {
-        for problem in answer["problems"].as_array_mut().into_iter().flatten() {
-            *problem = as_flags(problem.as_str().unwrap_or_default()).into();
-        }
-    }
-    let text = if proxy.json { format!("{answer:#}\n") } else { in_words(&answer) };
+    let json: serde_json::Value = serde_json::from_slice(response.0.body())
+        .context("this is no timer proxy")
+        .with_context(|| proxy.no_response())?;
+    let (text, exit) = match (command.render)(&response, &command.request.method) {
+        Ok(rendered) => rendered,
+        Err(problem) => (String::new(), report(problem, proxy.json)),
+    };
+    let text = if proxy.json { format!("{json:#}\n") } else { text };
     std::io::stdout().write_all(text.as_bytes()).context("cannot write to stdout")?;
-    if messages(&answer).count() > ALL {
-        note!(
-            "there may be more than these {ALL}: `list --topic` goes through all that are pending"
-        );
-    }
-    Ok(exit_code(&answer, &question.method))
+    Ok(ExitCode::from(exit as u8))
 }
 
-/// What a request is to say, as this command line says it.
-fn as_flags(why: &str) -> String {
-    why.replace("repeat it with confirm=", "repeat it with --confirm ")
+fn render<T: Render>(response: &Response, method: &Method) -> Rendered {
+    let (merged, mut text) = (response.json::<Merged<T>>()?, Text::default());
+    merged.body.render(&mut text);
+    text.fact("unanswered", merged.unanswered.join(", "));
+    text.fact("problems", as_flags(&merged.problems.join(", ")));
+    let exit = merged.body.exit(method, merged.is_partial());
+    if exit == Exit::Failed && merged.is_partial() {
+        text.line("INCOMPLETE: not done at the proxies named above; repeat it when they respond");
+    }
+    Ok((text.0, exit))
+}
+
+fn report(problem: Problem, is_quiet: bool) -> Exit {
+    let exit = match problem.status() {
+        StatusCode::NOT_FOUND => Exit::NotFound,
+        StatusCode::BAD_REQUEST => Exit::Usage,
+        _ => Exit::Failed,
+    };
+    if !is_quiet {
+        let (mut text, detail) = (Text::default(), as_flags(&problem.detail));
+        if problem.is_preview() {
+            Messages { messages: problem.preview.samples, ..Messages::default() }.render(&mut text);
+            text.line(detail);
+        } else {
+            text.fact("error", detail);
+        }
+        note!("{}", text.0.trim_end());
+    }
+    exit
+}
+
+/// Rewrites the remedy in an error from query parameters to flags.
+fn as_flags(detail: &str) -> String {
+    detail
+        .replace("repeat it with confirm=", "repeat it with --confirm ")
         .replace("repeat it with expect=", "repeat it with --expect ")
 }
 
-/// The least that was reached.
-fn exit_code(answer: &Value, method: &Method) -> ExitCode {
-    // What was cancelled cannot be moved.
-    let is_late = |outcome| match outcome {
-        "delivered" | "maybe" => true,
-        "never" => *method == Method::PATCH,
-        _ => false,
-    };
-    let outcomes = || messages(answer).filter_map(|message| message["outcome"].as_str());
-    let has = |list: &str| answer[list].as_array().is_some_and(|list| !list.is_empty());
-    // An id names one message, and that was found.
-    let is_partial = has("problems") || has("unanswered") && answer["by"] != "id";
-    let is_change = *method != Method::GET;
-    if is_change && is_partial || outcomes().any(|outcome| outcome == "undecided") {
-        ExitCode::FAILURE
-    } else if outcomes().any(is_late) {
-        ExitCode::from(TOO_LATE)
-    } else {
-        ExitCode::SUCCESS
-    }
-}
-
 impl Proxy {
-    async fn call(&self, question: &Question) -> anyhow::Result<(StatusCode, Value)> {
-        let answer = timeout(PATIENCE, self.exchange(question)).await;
-        answer.with_context(|| self.no_answer())?.with_context(|| self.no_answer())
-    }
-
-    /// What to say, and what to try, where none comes.
-    pub(crate) fn no_answer(&self) -> String {
-        let hint = match self.admin_ca {
-            Some(_) => "",
-            None => ", and one that does not want --admin-ca",
+    pub(crate) async fn send(&self, request: Request) -> anyhow::Result<Response> {
+        let read = |file: &PathBuf| {
+            std::fs::read_to_string(file)
+                .with_context(|| format!("--token-file {}", file.display()))
         };
-        format!("no answer from {}: is it the --admin of a running proxy{hint}?", self.admin)
-    }
-
-    async fn exchange(&self, question: &Question) -> anyhow::Result<(StatusCode, Value)> {
-        let body = question.body.as_ref().map(Value::to_string).unwrap_or_default();
-        let response = self.send(question, body.into()).await?;
-        let answer = serde_json::from_slice(response.body()).context("this is no timer proxy")?;
-        Ok((response.status(), answer))
-    }
-
-    /// Asks with whatever body, and answers with what comes.
-    pub(crate) async fn send(
-        &self,
-        question: &Question,
-        body: Bytes,
-    ) -> anyhow::Result<Response<Bytes>> {
-        let address = reachable(self.admin);
-        let mut request = Request::builder()
-            .method(question.method.clone())
-            .uri(question.address())
-            .header(HOST, address.to_string());
-        if let Some(file) = &self.token_file {
-            let token = std::fs::read_to_string(file);
-            let token = token.with_context(|| format!("--token-file {}", file.display()))?;
-            request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        let request = request
+            .token(self.token_file.as_ref().map(read).transpose()?.as_deref().map(str::trim));
+        let tls = self.admin_ca.clone().map(Upstream::to_proxies).transpose()?.map(Arc::new);
+        let name =
+            self.admin.parse().map_or_else(|_| self.admin.clone(), |it| reachable(it).to_string());
+        let mut error = anyhow!("the name has no address");
+        for address in lookup_host(&name).await.with_context(|| format!("--admin {name}"))? {
+            match (Client { address, name: name.clone(), tls: tls.clone() })
+                .send(&request, TIMEOUT)
+                .await
+            {
+                Err(ClientError::NotSent(err)) => error = err,
+                result => return result.with_context(|| self.no_response()),
+            }
         }
-        let (tls, name) = (self.admin_ca.clone().map(Upstream::to_proxies), address.to_string());
-        let tls = tls.transpose()?;
-        let tls = tls.as_ref().map(|tls| (tls, name.as_str()));
-        exchange(address, tls, request.body(Full::new(body))?, MOST).await
+        Err(error.context(self.no_response()))
+    }
+
+    fn no_response(&self) -> String {
+        let hint =
+            if self.admin_ca.is_none() { "; if it requires TLS, give --admin-ca" } else { "" };
+        format!("no response from {} (it must be the --admin of a running proxy{hint})", self.admin)
     }
 }
 
-/// A proxy that listens everywhere is here, too.
+/// A proxy that listens on all addresses is reached on loopback.
 fn reachable(admin: SocketAddr) -> SocketAddr {
     let ip = match admin.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -228,51 +169,48 @@ fn reachable(admin: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, admin.port())
 }
 
-fn messages(answer: &Value) -> impl Iterator<Item = &Value> {
-    answer["messages"].as_array().into_iter().flatten()
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::api::changes::Changed;
 
-    #[test]
-    fn what_users_wrote_stays_text() {
-        let question = Question::get("/p").with("topic", Some("%a/b&c".to_owned()));
-        let question = question.with("key", Some("x y+".to_owned())).with("tag", None);
-        assert_eq!(question.address(), "/p?topic=%25a%2Fb%26c&key=x+y%2B");
-        assert_eq!(Question::page_of("a/b c?"), "/api/v1/timers/a%2Fb%20c%3F");
+    fn rendered<T: Render>(body: &Value, method: &Method) -> (String, Exit) {
+        render::<T>(&Response(hyper::Response::new(body.to_string().into())), method).unwrap()
     }
 
     #[test]
-    fn the_exit_code_is_that_of_the_least_that_was_reached() {
-        for (outcomes, code) in [
-            (&["never", "never"][..], ExitCode::SUCCESS),
-            (&["never", "maybe"], ExitCode::from(3)),
-            (&["delivered", "undecided"], ExitCode::FAILURE),
-            (&[], ExitCode::SUCCESS),
+    fn users_text_stays_text() {
+        assert_eq!(message_path("a/b c?"), "/api/v1/timers/a%2Fb%20c%3F");
+        let message = json!({"id": "40", "state": "in-doubt", "keys": "\u{1b}[2Jk\n", "tag": ""});
+        let one = rendered::<Messages>(&json!({"by": "id", "messages": [message]}), &Method::GET);
+        assert_eq!(one.0, "id         40\nstate      in-doubt\nkeys       \\u{1b}[2Jk\\u{a}\n");
+        let page = rendered::<Messages>(
+            &json!({"messages": [message], "next": "5.1", "unanswered": ["b"]}),
+            &Method::GET,
+        );
+        assert_eq!(
+            page,
+            ("40  in-doubt  -  \\u{1b}[2Jk\\u{a}\nnext: 5.1\nunanswered: b\n".into(), Exit::Done)
+        );
+    }
+
+    #[test]
+    fn the_exit_code_follows_the_worst_outcome() {
+        for (method, by, outcomes, unanswered, exit) in [
+            (Method::DELETE, "key", &["never", "never"][..], &[][..], Exit::Done),
+            (Method::DELETE, "key", &["never", "maybe"], &[], Exit::TooLate),
+            (Method::DELETE, "key", &["delivered", "undecided"], &[], Exit::Failed),
+            (Method::DELETE, "filter", &[], &[], Exit::Done),
+            (Method::DELETE, "key", &["never"], &["b"], Exit::Failed),
+            (Method::DELETE, "id", &["never"], &["b"], Exit::Done),
+            (Method::PATCH, "key", &["moved", "never"], &[], Exit::TooLate),
         ] {
-            let all: Vec<_> =
-                outcomes.iter().map(|outcome| json!({ "outcome": outcome })).collect();
-            let answer = json!({ "messages": all });
-            assert_eq!(
-                format!("{:?}", exit_code(&answer, &Method::DELETE)),
-                format!("{code:?}"),
-                "{outcomes:?}"
-            );
+            let messages: Vec<_> =
+                outcomes.iter().map(|it| json!({"id": "1", "outcome": it})).collect();
+            let body = json!({"by": by, "messages": messages, "unanswered": unanswered});
+            assert_eq!(rendered::<Changed>(&body, &method).1, exit, "{body}");
         }
-        for (answer, method, code) in [
-            (json!({ "problems": ["b: busy"] }), Method::DELETE, ExitCode::FAILURE),
-            (json!({ "by": "filter", "unanswered": ["b"] }), Method::DELETE, ExitCode::FAILURE),
-            (json!({ "by": "id", "unanswered": ["b"] }), Method::DELETE, ExitCode::SUCCESS),
-            (json!({ "unanswered": ["b"] }), Method::GET, ExitCode::SUCCESS),
-        ] {
-            assert_eq!(format!("{:?}", exit_code(&answer, &method)), format!("{code:?}"));
-        }
-        let late = json!({ "messages": [{ "outcome": "moved" }, { "outcome": "never" }] });
-        let code = exit_code(&late, &Method::PATCH);
-        assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::from(3)));
     }
 }

@@ -77,3 +77,14 @@ tests:
             exp_annotations:
               summary: "a: the key index has failed; lookups, cancels and delayed transactions are rejected"
       - { alertname: TimerProxyKeyIndexFailed, eval_time: 8m, exp_alerts: [] }
+  - interval: 1m
+    input_series:
+      - { series: 'rocketmq_timer_proxy_handoff_in_doubt{instance="a"}', values: "9 9 9 0" }
+    alert_rule_test:
+      - { alertname: TimerProxyHandoffInDoubt, eval_time: 3m, exp_alerts: [] }
+      - alertname: TimerProxyHandoffInDoubt
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: "a: an interrupted evacuation holds back messages (9); restart its target, or see the handoff command"

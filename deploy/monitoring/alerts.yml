@@ -39,6 +39,12 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }}: transaction commits have not completed ({{ $value }}); fix the cause in the log, and avoid a restart"
+      - alert: TimerProxyHandoffInDoubt
+        expr: rocketmq_timer_proxy_handoff_in_doubt > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }}: an interrupted evacuation holds back messages ({{ $value }}); restart its target, or see the handoff command"
       - alert: TimerProxyKeyIndexFailed
         expr: rocketmq_timer_proxy_store_keys_ready == 0 and rocketmq_timer_proxy_store_keys_failed_total > 0
         for: 5m

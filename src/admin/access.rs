@@ -19,15 +19,28 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::time::timeout;
 
-use super::audit::{Audit, Entry};
-use super::peers::is_asked_by_one;
-use super::problem::{BODY, MESSAGES, Problem};
+use super::audit::Audit;
 use super::tokens::{May, Tokens};
+use crate::api::header;
+use crate::api::problem::Problem;
+use crate::api::status::AuditEntry;
 
 /// For a request's body to come.
 const BODY_WITHIN: Duration = Duration::from_secs(10);
-/// Bytes of it that are noted.
-const NOTED: usize = 1_000;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BodyLimits {
+    pub(super) max_bytes: usize,
+    /// How much of it goes into the audit log.
+    audited_bytes: usize,
+}
+
+impl BodyLimits {
+    /// Enough for 100,000 ids or keys.
+    pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, audited_bytes: 1_000 };
+    /// The contents of messages are not logged.
+    pub(super) const MESSAGES: Self = Self { max_bytes: 64 << 20, audited_bytes: 0 };
+}
 
 /// Where the pages are, and the tokens there are.
 #[derive(Debug, Clone)]
@@ -63,7 +76,7 @@ pub(crate) struct Gate {
 
 /// Whose request it is: the name of a token, or `loopback`.
 #[derive(Debug, Clone)]
-pub(super) struct Who(pub(super) Arc<str>);
+pub(crate) struct Who(pub(super) Arc<str>);
 
 impl<S: Sync> FromRequestParts<S> for Who {
     type Rejection = Infallible;
@@ -74,7 +87,11 @@ impl<S: Sync> FromRequestParts<S> for Who {
 }
 
 /// Lets a request pass, and notes who has changed something.
-pub(super) async fn guard(State(gate): State<Gate>, request: Request, next: Next) -> Response {
+pub(super) async fn guard(
+    State((gate, limits)): State<(Gate, BodyLimits)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let wants = May::of(request.method());
     let who = match gate.access.check(wants, request.headers()) {
         Ok(who) => who,
@@ -82,13 +99,11 @@ pub(super) async fn guard(State(gate): State<Gate>, request: Request, next: Next
     };
     let (mut parts, body) = request.into_parts();
     parts.extensions.insert(Who(Arc::clone(&who)));
-    // Of a proxy that asks for another the other has noted it.
-    if wants == May::Read || is_asked_by_one(&parts.headers) {
+    if wants == May::Read {
         return next.run(Request::from_parts(parts, body)).await;
     }
-    // What is in messages is nobody else's business.
-    let has_messages = parts.uri.path().ends_with("/import");
-    let (most, noted) = if has_messages { (MESSAGES, 0) } else { (BODY, NOTED) };
+    let (most, noted) = (limits.max_bytes, limits.audited_bytes);
+    let forwarded = parts.headers.contains_key(header::PEER);
     let Ok(Ok(body)) = timeout(BODY_WITHIN, to_bytes(body, most)).await else {
         let why = format!("has more than {most} bytes, broke off, or took over {BODY_WITHIN:?}");
         return Problem::of("the body", why).into_response();
@@ -97,12 +112,23 @@ pub(super) async fn guard(State(gate): State<Gate>, request: Request, next: Next
     let noted = String::from_utf8_lossy(&body[..body.len().min(noted)]).into_owned();
     let response = next.run(Request::from_parts(parts, Body::from(body))).await;
     let (who, status) = (who.to_string(), response.status().as_u16());
-    gate.audit.note(Entry { at: String::new(), who, request, body: noted, status });
+    gate.audit.note(AuditEntry {
+        who,
+        request,
+        body: noted,
+        status,
+        forwarded,
+        ..AuditEntry::default()
+    });
     response
 }
 
+pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    text(headers, &AUTHORIZATION)?.strip_prefix("Bearer ")
+}
+
 fn with_token(tokens: &Tokens, headers: &HeaderMap, wants: May) -> Result<Arc<str>, Problem> {
-    let given = text(headers, &AUTHORIZATION).and_then(|given| given.strip_prefix("Bearer "));
+    let given = bearer_token(headers);
     match given.and_then(|given| tokens.whose(given.trim())) {
         Some((who, may)) if may >= wants => Ok(who),
         Some((who, _)) => {
@@ -158,7 +184,7 @@ mod tests {
         let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap()));
         match access.check(May::of(method), &headers.collect()) {
             Ok(_) => 200,
-            Err(problem) => problem.status.as_u16(),
+            Err(problem) => problem.status().as_u16(),
         }
     }
 

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use crate::api::status::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
 
@@ -21,20 +21,6 @@ const WAITING: usize = 1 << 20;
 const GATHER: Duration = Duration::from_millis(50);
 /// Bytes of the end that are read.
 const TAIL: u64 = 256 << 10;
-
-/// What was asked for, and what came of it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
-    /// Set when it is noted.
-    pub(crate) at: String,
-    /// The name of the token, or `loopback`.
-    pub(crate) who: String,
-    pub(crate) request: String,
-    /// The beginning of the request's body.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) body: String,
-    pub(crate) status: u16,
-}
 
 /// The files. Clones share them.
 #[derive(Clone)]
@@ -66,9 +52,9 @@ impl Audit {
     /// of the process alone.
     pub(crate) fn note(&self, mut entry: Entry) {
         entry.at = stamp(self.clock.wall_ms());
-        let Entry { at: _, who, request, body, status } = &entry;
+        let Entry { who, request, body, status, forwarded, .. } = &entry;
         // Escaped: a line is a line.
-        tracing::info!(who, request, body, status, "an operator's request");
+        tracing::info!(who, request, body, status, forwarded, "an operator's request");
         let mut waiting = lock(&self.files.waiting);
         if waiting.len() > WAITING {
             tracing::error!("audit.jsonl leaves out a request: the disk takes nothing");
@@ -168,6 +154,7 @@ mod tests {
             request: format!("DELETE /api/v1/timers/{number}?a=\"\n\""),
             body: String::new(),
             status: 200,
+            ..Entry::default()
         }
     }
 

@@ -1,20 +1,20 @@
 //! Health, metrics and counts over HTTP; never on the hot path. `/` lists the pages.
 //!
-//! The pages about held messages are in [`api`]; the others only read what the other parts publish. Started by the
+//! The pages about held messages are in `routes`; the others only read what the other parts publish. Started by the
 //! composition root.
 
 pub(crate) mod access;
-pub(crate) mod api;
 pub(crate) mod audit;
 mod console;
 mod doors;
-mod merge;
-pub(crate) mod peers;
-mod problem;
-pub(crate) mod pulse;
+pub(crate) mod handlers;
 pub mod readiness;
+mod route;
+mod routes;
 pub mod stats;
+pub(crate) mod status;
 pub(crate) mod tokens;
+pub(crate) mod topic_sampler;
 mod warnings;
 
 use std::fmt;
@@ -24,21 +24,23 @@ use std::time::Duration;
 use axum::extract::{FromRef, State as Shared};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use prometheus_client::encoding::text::encode;
-use serde_json::json;
 use tokio::net::TcpListener;
 
 use self::access::Gate;
-use self::api::reach::Operations;
 use self::doors::Doors;
-use self::peers::Peers;
+use self::handlers::Services;
 use self::readiness::Readiness;
 use self::stats::Stats;
 use self::warnings::warnings;
+use crate::api::header;
+use crate::api::status::{Live, Ready};
 use crate::config::Config;
+use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
 use crate::tls::Doorman;
@@ -89,15 +91,15 @@ pub struct Pages {
     pub state: State,
     /// The effective configuration, by flag.
     pub flags: Vec<(&'static str, String)>,
-    /// What operators may do, and which of them.
-    pub(crate) operations: Option<(Operations, Gate, Peers)>,
+    /// The admin API and its authorization.
+    pub(crate) api: Option<(Arc<Services>, Gate)>,
     /// Who lets connections in; none where all speak plain HTTP.
     pub(crate) doorman: Option<Arc<Doorman>>,
 }
 
 impl From<State> for Pages {
     fn from(state: State) -> Self {
-        Self { flags: state.config.flags(), state, operations: None, doorman: None }
+        Self { flags: state.config.flags(), state, api: None, doorman: None }
     }
 }
 
@@ -127,18 +129,19 @@ pub async fn serve(listener: TcpListener, pages: impl Into<Pages>, mut stopping:
 
 fn router(pages: Pages) -> Router {
     let mut index = "rocketmq-timer-proxy\n\n".to_owned();
-    let mut list = |path, about| index.push_str(&format!("{path:<24} {about}\n"));
+    let mut list = |path: &str, about: &str| index.push_str(&format!("{path:<24} {about}\n"));
     let mut router = Router::new();
     for (path, about, answer) in routes() {
         list(path, about);
         router = router.route(path, answer);
     }
-    let held = pages.operations.clone().map(|(operations, gate, peers)| {
-        api::index().for_each(|(path, about)| list(path, about));
-        api::router(operations, gate, peers)
-    });
+    let api = pages.api.clone();
+    let table = api.as_ref().map(|_| routes::table()).unwrap_or_default();
+    for methods in table.chunk_by(|a, b| a.path == b.path) {
+        list(methods[0].path, &methods.iter().map(|it| &*it.about).collect::<Vec<_>>().join("; "));
+    }
     // Programs get the list that they have always got.
-    let has_console = held.is_some();
+    let has_console = api.is_some();
     let first = move |headers: HeaderMap| async move {
         let accepts = headers.get(ACCEPT).and_then(|accepts| accepts.to_str().ok());
         match accepts.is_some_and(|accepts| accepts.contains("text/html")) && has_console {
@@ -147,27 +150,32 @@ fn router(pages: Pages) -> Router {
         }
     };
     let router = router.route("/", get(first)).with_state(pages);
-    router.merge(console::router()).merge(held.unwrap_or_default())
+    let router = router.merge(console::router());
+    let Some((services, gate)) = api else { return router };
+    let identity = [
+        (header::PROCESS, services.peers.process.clone()),
+        (header::STORE, services.peers.store.clone()),
+    ];
+    let identify = move |response: Response| std::future::ready((identity.clone(), response));
+    router.merge(routes::router(services, &gate)).layer(map_response(identify))
 }
 
 async fn live(Shared(state): Shared<State>) -> Response {
     let stuck = (state.wheel_stuck_for)();
     let live = stuck < WHEEL_STUCK_AFTER;
-    let body = json!({ "live": live, "wheelStuckMs": stuck.as_millis() as u64 });
+    let body = Live { live, wheel_stuck_ms: stuck.as_millis() as u64 };
     (status(live), Json(body)).into_response()
 }
 
-async fn ready(Shared(Pages { state, flags, .. }): Shared<Pages>) -> Response {
+async fn ready(Shared(Pages { state, api, .. }): Shared<Pages>) -> Response {
     let mut missing = state.readiness.missing();
     if state.stopping.stage() != Stage::Running {
         missing.push("running");
     }
     let ready = missing.is_empty();
-    let mut body = json!({ "ready": ready, "missing": missing });
-    let warnings = warnings(&state.metrics, &flags);
-    if !warnings.is_empty() {
-        body["warnings"] = json!(warnings);
-    }
+    let mode = api.map_or(Mode::Hold, |(services, _)| services.status.settings.adoption.mode);
+    let missing = missing.into_iter().map(str::to_owned).collect();
+    let body = Ready { ready, missing, warnings: warnings(&state.metrics, mode) };
     (status(ready), Json(body)).into_response()
 }
 

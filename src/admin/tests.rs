@@ -5,6 +5,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::readiness::Latch;
+use serde_json::json;
+
 use super::*;
 use crate::config::Settings;
 use crate::metrics::Why;

@@ -1,5 +1,6 @@
 //! What makes a proxy no less ready, and has to be known all the same.
 
+use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
 use crate::upstream::broker_config::ACCOUNT_REFUSED;
 
@@ -13,21 +14,20 @@ const KEYS_FAILED: &str = "the key index has failed and is being rebuilt (the lo
 const OPEN_COMMITS: &str =
     "some transaction commits have not completed and are being retried: the log has the cause";
 
-/// `flags` are those in force.
-pub(super) fn warnings(metrics: &Metrics, flags: &[(&'static str, String)]) -> Vec<&'static str> {
+const IN_DOUBT: &str = "an evacuation was interrupted, and its messages are not delivered until the target responds: \
+                        see the handoff command";
+
+pub(super) fn warnings(metrics: &Metrics, mode: Mode) -> Vec<String> {
     let brokers = [
         (&metrics.upstream_white_listed, TRUSTED),
         (&metrics.upstream_account_refused, ACCOUNT_REFUSED),
     ];
     let brokers = brokers.into_iter().filter(|(brokers, _)| brokers.get() > 0);
-    let mode = observes(flags).then_some(OBSERVES);
+    let mode = (mode == Mode::Observe).then_some(OBSERVES);
     let keys = (metrics.store_keys_failed.get() > 0 && metrics.store_keys_ready.get() == 0)
         .then_some(KEYS_FAILED);
     let commits = (metrics.transactions_open_commits.get() > 0).then_some(OPEN_COMMITS);
-    mode.into_iter().chain(brokers.map(|(_, words)| words)).chain(keys).chain(commits).collect()
-}
-
-/// Whether nothing is held.
-pub(super) fn observes(flags: &[(&'static str, String)]) -> bool {
-    flags.iter().any(|(flag, value)| *flag == "mode" && value == "observe")
+    let handoff = (metrics.handoff_in_doubt.get() > 0).then_some(IN_DOUBT);
+    let all = mode.into_iter().chain(brokers.map(|(_, words)| words));
+    all.chain(keys).chain(commits).chain(handoff).map(str::to_owned).collect()
 }

@@ -4,13 +4,11 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use futures_util::FutureExt;
 
 use super::{App, Common};
 use crate::acl::Acl;
 use crate::admin::tokens::Tokens;
 use crate::config::Settings;
-use crate::requests::recall::{Named, Others};
 use crate::session;
 use crate::tls::Tls;
 use crate::upstream::brokers::Brokers;
@@ -46,17 +44,6 @@ impl Access {
 }
 
 impl Common {
-    /// How clients' wishes reach the other proxies.
-    pub(super) fn others(&self) -> Option<Others> {
-        let (peers, tokens) = (self.peers.clone(), self.access.tokens.clone());
-        let ask = move |named: &Named| {
-            let named = serde_json::to_string(named).unwrap_or_default();
-            let (peers, token) = (peers.clone(), tokens.as_ref().and_then(|tokens| tokens.own()));
-            async move { peers.take_back(named, token).await }.boxed()
-        };
-        (!self.settings.peers.is_empty()).then(|| Arc::new(ask) as Others)
-    }
-
     pub(super) fn broker_states(&self) -> Arc<Brokers> {
         let (nameservers, cluster) = (self.nameservers.clone(), self.cluster.clone());
         let data_dir = &self.settings.config.data_dir;

@@ -1,18 +1,23 @@
 //! How the proxy stops: first its clients, then whoever sends what is due, and the store last.
 
+use std::sync::Arc;
+
 use tokio::time::timeout;
 
 use super::App;
-use crate::admin::api::reach::Operations;
+use crate::admin::readiness::Latch;
+use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
+use crate::transfer::Evacuation;
 
 /// What goes on until no client is left.
 #[derive(Default)]
 pub(super) struct AtLast {
     /// Of those who send what is due.
     pub(super) dispatch: Option<Stop>,
-    /// They may have to give away what was accepted last.
-    pub(super) operations: Option<Operations>,
+    /// Hands off what was accepted after an evacuation.
+    pub(super) evacuation: Option<Evacuation>,
+    pub(super) peers: Option<Arc<Peers>>,
 }
 
 impl App {
@@ -30,13 +35,19 @@ impl App {
         tracing::info!(pending = self.store.pending(), "stopped: what is pending waits on disk");
         self.store.close().await;
         self.tasks.shutdown().await;
+        let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
+        if let Some(peers) = self.at_last.peers.filter(|_| is_intact && self.store.pending() == 0) {
+            peers.leave().await;
+        }
     }
 
     /// Returns when every session and all of [`App::drained`] have ended.
     async fn drain(&mut self) {
         self.sessions.ended().await;
-        if let Some(operations) = &self.at_last.operations {
-            operations.give_rest(self.grace / 2).await;
+        if let Some(evacuation) =
+            self.at_last.evacuation.take().filter(|_| self.readiness.has(Latch::Recovered))
+        {
+            evacuation.finish(self.grace / 2).await;
         }
         if let Some(dispatch) = &self.at_last.dispatch {
             dispatch.enter(Stage::Draining);

@@ -1,52 +1,77 @@
 //! Starts what is behind the admin address: health and metrics, held messages, and the look at dispatch that some of it
 //! needs.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::{App, Common};
 use crate::admin;
 use crate::admin::access::{Access, Gate};
-use crate::admin::api::reach::{Operations, Reach};
 use crate::admin::audit::Audit;
-use crate::admin::pulse::Pulse;
+use crate::admin::handlers::Services;
+use crate::admin::status::StatusService;
+use crate::admin::topic_sampler::TopicSampler;
+use crate::config::adoption::Mode;
+use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
+use crate::transfer::{Evacuator, Importer};
 
 impl App {
-    pub(super) fn spawn_admin(&mut self, listener: TcpListener, common: &Common) {
-        let tokens = common.access.tokens.clone();
-        let (settings, clock) = (&common.settings, &common.clock);
-        let data_dir = &settings.config.data_dir;
-        let rates = watch::Sender::default();
-        let operations = Operations::from(Reach {
-            store: self.store.clone(),
-            clock: Arc::clone(clock),
-            helm: Arc::clone(&common.helm),
+    fn spawn_services(
+        &mut self,
+        common: &Common,
+        evacuator: Evacuator,
+        guard: &StartupGuard,
+    ) -> Services {
+        let (settings, shared) = (&common.settings, &common.services);
+        let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
+        let status = Arc::new(StatusService {
+            timers: Arc::clone(&timers),
+            overrides: Arc::clone(&shared.overrides),
             cluster: common.cluster.clone(),
-            rates: rates.subscribe(),
+            nameservers: common.nameservers.clone(),
+            rates: watch::Sender::default(),
             closed: self.sessions.closed(),
             readiness: self.readiness.clone(),
             metrics: common.metrics.clone(),
-            audit: Audit::in_dir(data_dir, Arc::clone(clock)),
-            max_delay_ms: settings.config.policy.max_delay_ms,
-            cancelled: data_dir.join("cancelled").into(),
-            flags: settings.flags().into(),
             observed: common.observed.clone(),
-            account: common.access.acl.own.clone(),
-            imports: Semaphore::new(1),
-            exports: Semaphore::new(1),
-            to_proxies: common.access.tls.peers.clone(),
             stopping: common.stopping.clone(),
-            heir: Mutex::default(),
+            settings: settings.clone(),
         });
-        self.at_last.operations = Some(operations.clone());
-        let pulse = Pulse { operations: operations.clone(), rates };
-        self.tasks.spawn(async move {
-            pulse.run().await;
-            Ok(())
-        });
+        self.tasks.spawn(TopicSampler(Arc::clone(&status)).run().map(Ok));
+        let (files, observes) =
+            (Arc::clone(&shared.handoff_files), settings.adoption.mode == Mode::Observe);
+        let importer =
+            Arc::new(Importer::new(Arc::clone(&timers), files, common.cluster.clone(), observes));
+        self.tasks.spawn(Arc::clone(&importer).recover().map(Ok));
+        let (evacuation, task) = evacuator.start(guard.clone());
+        self.tasks.spawn(task.map(Ok));
+        self.at_last.evacuation = Some(evacuation.clone());
+        if peers.is_enabled() {
+            self.tasks.spawn(
+                Arc::clone(&peers)
+                    .synchronize(Arc::clone(&shared.overrides), guard.clone())
+                    .map(Ok),
+            );
+            self.at_last.peers = Some(Arc::clone(&peers));
+        }
+        let audit = Audit::in_dir(&settings.config.data_dir, Arc::clone(&common.clock));
+        Services { timers, importer, evacuation, status, peers, audit }
+    }
+
+    /// The returned gate opens when deliveries may start.
+    pub(super) fn spawn_admin(
+        &mut self,
+        listener: TcpListener,
+        common: &Common,
+        evacuator: Evacuator,
+    ) -> StartupGate {
+        let tokens = common.access.tokens.clone();
+        let (settings, clock, guard) = (&common.settings, &common.clock, StartupGuard::default());
+        let services = self.spawn_services(common, evacuator, &guard);
         let (due, wall) = (self.store.clone(), Arc::clone(clock));
         let mut pages = admin::Pages::from(admin::State {
             metrics: common.metrics.clone(),
@@ -60,11 +85,9 @@ impl App {
         });
         pages.flags = settings.flags();
         pages.doorman = common.access.tls.admin.clone();
-        let gate = Gate {
-            access: Access::new(self.admin, tokens.clone()),
-            audit: operations.audit.clone(),
-        };
-        pages.operations = Some((operations, gate, common.peers.clone()));
+        let gate =
+            Gate { access: Access::new(self.admin, tokens.clone()), audit: services.audit.clone() };
+        pages.api = Some((Arc::new(services), gate));
         let stopping = common.stopping.clone();
         self.tasks.spawn(async move {
             admin::serve(listener, pages, stopping).await;
@@ -76,5 +99,6 @@ impl App {
                 Ok(())
             });
         }
+        guard.gate()
     }
 }

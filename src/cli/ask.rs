@@ -1,18 +1,18 @@
 //! The commands that ask a running proxy.
 
-use std::net::SocketAddr;
+mod requests;
+
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
-use hyper::Method;
-use serde_json::json;
 
-use super::values::{Rate, address, rate, time};
+use super::values::{Rate, delay, place, rate, time};
+use crate::api::messages::StateFilter;
+use crate::api::transfer::Owner;
 use crate::config;
-use crate::online::{Proxy, Question, TIMERS};
+use crate::online::Proxy;
 use crate::sender::{Errand, One, What};
 
-const PAUSES: &str = "/api/v1/pauses";
 const TRIAL: &str = "a trial";
 
 /// Which proxy.
@@ -21,13 +21,13 @@ pub(super) struct Door {
     /// Admin address of the proxy.
     #[arg(
         long,
-        value_name = "IP:PORT",
+        value_name = "HOST:PORT",
         env = "ROCKETMQ_TIMER_PROXY_ADMIN",
         hide_env_values = true,
         default_value = config::DEFAULT_ADMIN,
-        value_parser = address
+        value_parser = place
     )]
-    admin: SocketAddr,
+    admin: String,
 
     /// A file with nothing but your token, if the proxy has an --admin-token-file.
     #[arg(
@@ -81,18 +81,6 @@ pub(super) struct Which {
     tag: Option<String>,
 }
 
-impl Which {
-    fn ask(self, method: Method) -> Question {
-        match self.topic {
-            None => Question::new(method, &Question::page_of(&self.name)),
-            topic => Question::new(method, TIMERS)
-                .with("topic", topic)
-                .with("key", Some(self.name))
-                .with("tag", self.tag),
-        }
-    }
-}
-
 #[derive(Debug, Subcommand)]
 pub(super) enum Ask {
     /// Say what became of a message: where it waits, until when, or when it ended.
@@ -116,11 +104,11 @@ pub(super) enum Ask {
         #[arg(long, value_name = "TIME", value_parser = time)]
         to: Option<String>,
         /// In this state.
-        #[arg(long, value_parser = ["pending", "overdue", "in-flight", "parked", "delivered", "cancelled"])]
-        state: Option<String>,
+        #[arg(long)]
+        state: Option<StateFilter>,
         /// So many at most, up to 10000.
         #[arg(long, value_name = "COUNT")]
-        limit: Option<String>,
+        limit: Option<usize>,
         /// Behind a former list: what that said as "next".
         #[arg(long, value_name = "NEXT")]
         after: Option<String>,
@@ -143,14 +131,14 @@ pub(super) enum Ask {
         tag: Option<String>,
         /// How many messages are meant; needed for more than 100 of a key.
         #[arg(long, value_name = "COUNT", requires = "topic", conflicts_with_all = ["from", "to"])]
-        expect: Option<String>,
+        expect: Option<usize>,
         /// Those due from then on: 2026-12-20T03:30:00+08:00, milliseconds since 1970, or 30m from now.
         #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "name", value_parser = time)]
         from: Option<String>,
         /// Those due before.
         #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "name", value_parser = time)]
         to: Option<String>,
-        /// What the same command said that shows first which messages are meant.
+        /// Confirmation token, printed when run without --confirm. Cancels the messages shown then.
         #[arg(long, value_name = "MARK", conflicts_with = "name")]
         confirm: Option<String>,
         #[command(flatten)]
@@ -167,7 +155,7 @@ pub(super) enum Ask {
         due: String,
         /// How many messages are meant; needed for more than 100.
         #[arg(long, value_name = "COUNT", requires = "topic")]
-        expect: Option<String>,
+        expect: Option<usize>,
         #[command(flatten)]
         reach: Reach,
     },
@@ -250,6 +238,24 @@ pub(super) enum Ask {
         #[command(flatten)]
         reach: Reach,
     },
+    /// List the other proxies, and whether they respond.
+    Peers {
+        /// Forget a peer that is gone for good, by address or store id. Cancels no longer wait for it.
+        #[arg(long, value_name = "ADDRESS")]
+        remove: Option<String>,
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Show whether an interrupted evacuation has left messages in doubt at this proxy.
+    ///
+    /// The proxy resolves that by itself as soon as the target responds. `list --state in-doubt` shows the messages.
+    Handoff {
+        /// Decide who has the messages. Use it only if the target cannot be reached again.
+        #[arg(long)]
+        owner: Option<Owner>,
+        #[command(flatten)]
+        reach: Reach,
+    },
     /// Have parked messages tried again.
     Redrive {
         /// Of this topic.
@@ -258,73 +264,6 @@ pub(super) enum Ask {
         #[command(flatten)]
         reach: Reach,
     },
-}
-
-impl Ask {
-    pub(super) fn into_question(self) -> (Proxy, Question) {
-        let (reach, question) = match self {
-            Self::Find { which, reach } => {
-                // Without a topic it may be a key of any.
-                let key = which.topic.is_none().then(|| which.name.clone());
-                let question = which.ask(Method::GET);
-                (reach, Question { key, ..question })
-            }
-            Self::List { topic, from, to, state, limit, after, reach } => {
-                let all =
-                    Question::get(TIMERS).with("topic", topic).with("from", from).with("to", to);
-                (reach, all.with("state", state).with("limit", limit).with("after", after))
-            }
-            Self::Cancel { name: Some(name), topic, tag, expect, reach, .. } => {
-                let which = Which { name, topic, tag };
-                (reach, which.ask(Method::DELETE).with("expect", expect))
-            }
-            Self::Cancel { topic, from, to, confirm, reach, .. } => {
-                let all = Question::new(Method::DELETE, TIMERS).with("topic", topic);
-                (reach, all.with("from", from).with("to", to).with("confirm", confirm))
-            }
-            Self::Reschedule { which, due, expect, reach } => {
-                let question = which.ask(Method::PATCH).with("expect", expect);
-                (reach, question.saying(json!({ "due": due })))
-            }
-            Self::Topics { reach } => (reach, Question::get("/api/v1/topics")),
-            Self::Parked { reach } => (reach, Question::get("/api/v1/parked")),
-            Self::Redrive { topic, reach } => {
-                let all = Question::new(Method::POST, "/api/v1/parked/redrive");
-                (reach, all.with("topic", topic))
-            }
-            Self::Health { reach } => (reach, Question::get("/live")),
-            Self::Status { reach } => (reach, Question::get("/api/v1/status")),
-            Self::Observed { reach } => (reach, Question::get("/api/v1/observed")),
-            Self::Brokers { reach } => (reach, Question::get("/api/v1/brokers")),
-            Self::Forecast { topic, step, reach } => {
-                let all = Question::get("/api/v1/forecast");
-                (reach, all.with("topic", topic).with("step", step))
-            }
-            Self::Pause { topic, lasts, reason, reach } => {
-                let pause = Question::new(Method::PUT, PAUSES).with("topic", Some(topic));
-                (reach, pause.saying(json!({ "for": lasts, "reason": reason })))
-            }
-            Self::Resume { topic, reach } => {
-                (reach, Question::new(Method::DELETE, PAUSES).with("topic", Some(topic)))
-            }
-            Self::Rate { topic, per_second, reach } => {
-                let wish =
-                    |method| Question::new(method, "/api/v1/rates").with("topic", Some(topic));
-                let question = match per_second {
-                    Rate(None) => wish(Method::DELETE),
-                    Rate(Some(rate)) => wish(Method::PUT).saying(json!({ "perSecond": rate })),
-                };
-                (reach, question)
-            }
-            Self::Redirect { from, to, reach } => {
-                let to = Some(to).filter(|to| to != "off");
-                let method = if to.is_some() { Method::PUT } else { Method::DELETE };
-                let redirect = Question::new(method, "/api/v1/redirects").with("from", Some(from));
-                (reach, redirect.with("to", to))
-            }
-        };
-        (reach.door.into_proxy(reach.json), question)
-    }
 }
 
 /// What to send.
@@ -344,7 +283,7 @@ pub(super) struct Send {
     topic: Option<String>,
 
     /// When it is to be delivered: 30s from now, or 2026-12-20T03:30:00+08:00 [default: at once].
-    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time)]
+    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = delay)]
     delay: Option<String>,
 
     /// Its keys, separated by blanks.

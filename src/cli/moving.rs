@@ -6,14 +6,15 @@ use clap::Subcommand;
 
 use super::ask::Door;
 use super::values::{place, time};
+use crate::api::transfer::ExportQuery;
 use crate::mover::Move;
-use crate::online::{Proxy, Question};
+use crate::online::Proxy;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Moving {
     /// Write pending messages to stdout, a line of JSON each: a backup of a running proxy, or to look through them.
     ///
-    /// The proxy goes on meanwhile. The last line says how many there are; without it the file is not whole.
+    /// Covers this proxy only, not its peers. The proxy goes on meanwhile. The last line says how many there are; without it the file is not whole.
     #[command(visible_alias = "backup")]
     Export {
         /// Of this topic.
@@ -31,7 +32,7 @@ pub(super) enum Moving {
     /// Have a proxy hold the messages of such a file. Safe to repeat: each is held once by this proxy, and what it has delivered
     /// or cancelled stays so.
     ///
-    /// Says on stdout what each was called, and what it is called now. Exit codes: 0 all are held, 1 some are not, or the
+    /// Prints each line's id and the message's id here. Exit codes: 0 all are held, 1 some are not, or the
     /// file is not whole.
     #[command(visible_alias = "restore")]
     Import {
@@ -45,13 +46,14 @@ pub(super) enum Moving {
     },
     /// Give all pending messages to another proxy, so that this one can be taken away.
     ///
-    /// Have clients use the other proxy before. If that one stops answering, it is asked again for ten minutes; after that
-    /// repeat this before messages are due: some may be on both until then. Exit codes: 0 nothing is left, 1 something is.
+    /// Point clients to the other proxy first. Messages keep their ids; pauses, rate limits and redirects
+    /// move too. If it is interrupted, repeat it: no message is lost or duplicated. Exit codes: 0 nothing
+    /// is left, 1 something is.
     Evacuate {
         /// Admin address of the other proxy. Your token has to count there, too.
         #[arg(long, value_name = "HOST:PORT", value_parser = place)]
         to: String,
-        /// Say on stdout what each message was called, and what it is called there.
+        /// Print each message's id here and at the target. They differ only with older releases.
         #[arg(long)]
         ids: bool,
         #[command(flatten)]
@@ -63,8 +65,8 @@ impl Moving {
     pub(super) fn into_move(self) -> (Proxy, Move) {
         match self {
             Self::Export { topic, from, to, door } => {
-                let all = Question::get("/api/v1/export").with("topic", topic);
-                (door.into_proxy(false), Move::Export(all.with("from", from).with("to", to)))
+                let all = ExportQuery { topic, from, to, ..ExportQuery::default() };
+                (door.into_proxy(false), Move::Export(all))
             }
             Self::Import { file, again, door } => {
                 (door.into_proxy(false), Move::Import { file, again })

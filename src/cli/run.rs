@@ -39,7 +39,7 @@ pub fn main() -> ExitCode {
         }
         Action::Inspect(dir) => offline::inspect(&dir),
         Action::Verify(dir) => offline::verify(&dir),
-        Action::Ask(proxy, question) => run_to_code(online::ask(&proxy, &question)),
+        Action::Ask(proxy, command) => run_to_code(online::run(&proxy, &command)),
         Action::Move(proxy, wanted) => run_to_code(mover::run(&proxy, &wanted)),
         Action::Send(errand) => run_to_code(sender::send(&errand)),
         Action::Audit(search) => run_to_code(bypass::audit(&search)),

@@ -69,6 +69,15 @@ pub(super) fn time(text: &str) -> Result<String, Invalid> {
     parse_time(text, 0).map(|_| text.to_owned())
 }
 
+/// As [`time`], but not a negative duration.
+pub(super) fn delay(text: &str) -> Result<String, Invalid> {
+    if text.trim_start().starts_with('-') {
+        Err(Invalid("a delay cannot be negative".to_owned()))
+    } else {
+        time(text)
+    }
+}
+
 /// Messages a second; `None` for as many as brokers take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rate(pub(super) Option<u64>);

@@ -26,17 +26,22 @@ struct OnDisk<T> {
 
 /// The table in a file; `None` where there is none that can be read, and then the log says why.
 pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
+    let log = |err: &io::Error| tracing::error!(%err, "cannot be read: what it had is learnt anew");
+    try_read(file).inspect_err(log).ok()?
+}
+
+/// For tables that cannot be learnt again. `None`: the file does not exist.
+pub(crate) fn try_read<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>> {
     let why = match read_bounded(file) {
         Ok(text) => match serde_json::from_slice::<OnDisk<T>>(&text) {
-            Ok(OnDisk { format: FORMAT, table }) => return Some(table),
+            Ok(OnDisk { format: FORMAT, table }) => return Ok(Some(table)),
             Ok(OnDisk { format, .. }) => format!("unknown format {format}"),
             Err(err) => format!("damaged: {err}"),
         },
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return None,
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(err) => err.to_string(),
     };
-    tracing::error!(file = %file.display(), why, "cannot be read: what it had is learnt anew");
-    None
+    Err(io::Error::other(format!("{}: {why}", file.display())))
 }
 
 fn read_bounded(file: &Path) -> io::Result<Vec<u8>> {
@@ -52,8 +57,7 @@ where
 {
     let path = file.to_path_buf();
     let write = move || Disk::default().replace(&path, &to_text(table)?);
-    // An error means that the runtime is stopping: nobody is there to be told.
-    tokio::task::spawn_blocking(write).await.unwrap_or(Ok(()))
+    tokio::task::spawn_blocking(write).await?
 }
 
 fn to_text<T: Serialize>(table: T) -> io::Result<Vec<u8>> {

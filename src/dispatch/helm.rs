@@ -9,10 +9,13 @@ use tokio::sync::Semaphore;
 
 use super::controls::Controls;
 use super::steering::Steering;
-use crate::clock::Clock;
+use crate::clock::{Clock, EpochMs};
 use crate::disk::table;
 
-/// See the module.
+/// Overrides, and removals that are remembered for peers.
+const MAX_ENTRIES: usize = 10_000;
+
+/// The persistent overrides.
 pub(crate) struct Helm {
     file: PathBuf,
     clock: Arc<dyn Clock>,
@@ -36,15 +39,51 @@ impl Helm {
         Steering::clone(&self.current.load()).at(self.clock.wall_ms())
     }
 
-    /// Changes something; on return it lasts, and the dispatcher heeds it.
-    pub(crate) async fn change(&self, change: impl FnOnce(&mut Steering)) -> io::Result<()> {
+    pub(crate) fn now_ms(&self) -> EpochMs {
+        self.clock.wall_ms()
+    }
+
+    /// Adopts the changes that peers have made.
+    pub(crate) async fn merge(self: &Arc<Self>, others: &[Steering]) -> io::Result<()> {
+        for other in others {
+            if self.steering().is_behind(other, self.now_ms()) {
+                let other = other.clone();
+                self.change(move |own| own.merge(&other)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// On return the change is durable and in effect. It completes even if the caller gives up.
+    pub(crate) async fn change(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Steering) + Send + 'static,
+    ) -> io::Result<()> {
+        let this = Arc::clone(self);
+        tokio::spawn(async move { this.apply(change).await }).await?
+    }
+
+    async fn apply(&self, change: impl FnOnce(&mut Steering)) -> io::Result<()> {
         let _turn = self.turn.acquire().await.map_err(io::Error::other)?;
         let mut steering = self.steering();
         change(&mut steering);
+        let mut steering = steering.at(self.now_ms());
+        if steering.entries() > MAX_ENTRIES {
+            return Err(io::Error::other(format!(
+                "more than {MAX_ENTRIES} names had an override within 30 days"
+            )));
+        }
         table::write(&self.file, steering.clone()).await?;
         self.current.store(Arc::new(steering.clone()));
-        if let Some(controls) = self.controls.get() {
-            controls.steer(steering).await;
+        let Some(controls) = self.controls.get() else { return Ok(()) };
+        controls.steer(steering.clone()).await;
+        if steering.stopped_ms.len() < steering.paused.len() {
+            for topic in steering.paused.keys() {
+                steering.stopped_ms.entry(topic.clone()).or_insert(self.now_ms());
+            }
+            // Without this, a cancel after a restart merely reports `maybe` more often.
+            drop(table::write(&self.file, steering.clone()).await);
+            self.current.store(Arc::new(steering));
         }
         Ok(())
     }

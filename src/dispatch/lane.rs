@@ -11,6 +11,7 @@
 //! [`super::dispatcher`] alone.
 
 mod pause;
+mod withdraw;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -185,20 +186,6 @@ impl Lane {
     pub fn stop_at(&mut self, stop: Place) -> bool {
         self.stop = stop;
         !self.waiting.is_empty() && self.next_waiting().is_none()
-    }
-
-    /// Takes a message out that is not under way, and says whether it was parked.
-    pub fn withdraw(&mut self, place: Place) -> Option<(Due, bool)> {
-        let key = |due: &Due| (due.due_ms, due.lsn);
-        if let Ok(at) = self.waiting.binary_search_by_key(&place, key) {
-            return Some((self.waiting.remove(at)?, false));
-        }
-        if let Some(slow) = self.slow.keys().find(|(_, due)| key(due) == place).copied() {
-            self.slow.remove(&slow);
-            return Some((slow.1, false));
-        }
-        let at = self.parked.iter().position(|(due, _)| key(due) == place)?;
-        Some((self.parked.remove(at).0, true))
     }
 
     // === Out ===

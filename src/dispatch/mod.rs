@@ -25,6 +25,7 @@ pub(crate) mod helm;
 pub mod lane;
 mod master;
 pub mod source;
+pub(crate) mod startup_gate;
 pub(crate) mod steering;
 mod storm;
 mod suspects;

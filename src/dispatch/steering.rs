@@ -3,16 +3,23 @@
 //! Kept in a small file, so that it outlives a restart. Changed by [`super::controls`]; heeded by
 //! [`super::dispatcher`].
 
+mod replication;
+
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
+pub(crate) use self::replication::Override;
+use self::replication::Versions;
+use super::startup_gate::StartupGate;
 use crate::clock::EpochMs;
 
-/// All wishes. Topics and brokers are text: brokers take no other names.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// All operator overrides, by topic or broker name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Overrides)]
 pub(crate) struct Steering {
     #[serde(default)]
     pub(crate) paused: BTreeMap<String, Pause>,
@@ -22,13 +29,18 @@ pub(crate) struct Steering {
     /// From which broker to which.
     #[serde(default)]
     pub(crate) redirects: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(crate) versions: Versions,
+    /// For each paused topic, a time after which this proxy has started no delivery. Not replicated.
+    #[serde(default)]
+    pub(crate) stopped_ms: BTreeMap<String, i64>,
 }
 
 /// A topic that waits.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Pause {
-    pub(crate) since_ms: EpochMs,
-    pub(crate) until_ms: EpochMs,
+    pub(crate) since_ms: i64,
+    pub(crate) until_ms: i64,
     pub(crate) reason: String,
     pub(crate) by: String,
 }
@@ -38,6 +50,8 @@ impl Steering {
     #[must_use]
     pub(crate) fn at(mut self, now_ms: EpochMs) -> Self {
         self.paused.retain(|_, pause| pause.until_ms > now_ms);
+        self.stopped_ms.retain(|topic, _| self.paused.contains_key(topic));
+        self.forget_old_removals(now_ms);
         self
     }
 }
@@ -55,6 +69,7 @@ pub(super) enum Gate {
 
 /// Longest time between two looks at a pause: the wall clock may be set.
 const LOOK: Duration = Duration::from_secs(1);
+const STARTUP_POLL: Duration = Duration::from_millis(20);
 /// A topic that goes slowly may catch up by so much of a second.
 const BURST: f64 = 0.05;
 
@@ -62,6 +77,7 @@ const BURST: f64 = 0.05;
 #[derive(Debug, Default)]
 pub(super) struct Gates {
     pub(super) steering: Steering,
+    pub(super) startup: StartupGate,
     left: HashMap<Bytes, Left>,
 }
 
@@ -74,10 +90,13 @@ struct Left {
 
 impl Gates {
     pub(super) fn new(steering: Steering) -> Self {
-        Self { steering, left: HashMap::new() }
+        Self { steering, ..Self::default() }
     }
 
     pub(super) fn look(&mut self, topic: &Bytes, now: Duration, wall: EpochMs) -> Gate {
+        if self.startup.is_closed() {
+            return Gate::Shut(STARTUP_POLL);
+        }
         let Steering { paused, rates, .. } = &self.steering;
         if paused.is_empty() && rates.is_empty() {
             return Gate::Open;
@@ -122,7 +141,7 @@ mod tests {
         Gates::new(Steering {
             paused: BTreeMap::from([("waits".to_owned(), pause)]),
             rates: BTreeMap::from([("slow".to_owned(), 100), ("crawls".to_owned(), 2)]),
-            redirects: BTreeMap::new(),
+            ..Steering::default()
         })
     }
 

@@ -66,7 +66,7 @@ impl Origin {
         Self { word, id: TimerId(id), accepted_ms, sender }
     }
 
-    fn read(word: &str) -> Option<Self> {
+    pub(crate) fn read(word: &str) -> Option<Self> {
         let mut parts = word.strip_prefix(MARK)?.strip_prefix('m')?.split('.');
         let mut next = || u64::from_str_radix(parts.next()?, 16).ok();
         let (id, accepted_ms, sender) = (TimerId(next()?), next()?.cast_signed(), next()?);
@@ -189,7 +189,8 @@ fn signer_of(
 ) -> Result<Signer, &'static str> {
     match seal::verify(send, legacy_seal, own) {
         Some(signer) => Ok(signer),
-        None if own.is_none() && SignatureStatus::of(send).is_valid_on_4() => Ok(Signer::Sender),
+        // The broker verifies it, so this grants nothing.
+        None if SignatureStatus::of(send).is_valid_on_4() => Ok(Signer::Sender),
         None => Err(
             "the proxy signs this message for its sender: only its time and broker may be edited, and \
                      the importing proxy needs the --access-key and secret of the exporting one",

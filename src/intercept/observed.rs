@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::decide::Decision;
+use crate::api::status::Would;
 use crate::clock::EpochMs;
 
 /// Rows: more clients and topics than a person reads.
@@ -20,7 +21,7 @@ pub(crate) struct Sort {
     pub(crate) client: String,
     pub(crate) topic: String,
     /// `hold`, `change` or `refuse`.
-    pub(crate) would: &'static str,
+    pub(crate) would: Would,
     /// The property that asks for the delay, or the reason to refuse it.
     pub(crate) by: &'static str,
 }
@@ -60,9 +61,9 @@ impl Observed {
         let (would, by, delay_ms, remark) = match decision {
             Decision::Relay { .. } => return,
             Decision::Hold { due_ms, kind } => {
-                (if is_half { "change" } else { "hold" }, *kind, due_ms - now_ms, "")
+                (if is_half { Would::Change } else { Would::Hold }, *kind, due_ms - now_ms, "")
             }
-            Decision::Refuse { remark, why, .. } => ("refuse", *why, 0, remark.as_str()),
+            Decision::Refuse { remark, why, .. } => (Would::Refuse, *why, 0, remark.as_str()),
         };
         let client = client.rsplit_once(':').map_or(client, |(host, _)| host).to_owned();
         let sort = Sort { client, topic: text(topic), would, by };
@@ -73,7 +74,7 @@ impl Observed {
                 return;
             }
             let Sort { client, topic, .. } = &sort;
-            tracing::info!(client, topic, would, by, remark, "observed");
+            tracing::info!(client, topic, would = would.as_str(), by, remark, "observed");
         }
         let seen = table.sorts.entry(sort).or_default();
         seen.messages += 1;
@@ -112,7 +113,7 @@ mod tests {
         let (all, others) = observed.all();
         let told: Vec<_> = all
             .iter()
-            .map(|(sort, seen)| (sort.would, sort.by, seen.messages, seen.longest_ms))
+            .map(|(sort, seen)| (sort.would.as_str(), sort.by, seen.messages, seen.longest_ms))
             .collect();
         let wanted =
             [("change", "DELAY", 1, 1), ("hold", "DELAY", 2, 20), ("refuse", "seconds", 1, 0)];

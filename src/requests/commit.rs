@@ -41,9 +41,11 @@ use crate::remoting::code::response::{
 };
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
+use crate::remoting::send::Send;
 use crate::remoting::stored;
 use crate::shutdown::Stage;
-use crate::store::{FindAllError, NotReady, Outcome, WantedEnds};
+use crate::store::{LookupError, Outcome, WantedEnds};
+use crate::timers::PendingCommit;
 use crate::upstream::client::Client;
 
 /// Values of `commitOrRollback`.
@@ -123,10 +125,25 @@ impl Requests {
         }
     }
 
+    pub(crate) fn note_delayed_half(&self, send: &Command) {
+        let Some(send) = Send::of(&send.header) else { return };
+        let [unique_key, keys] = send.properties().find([name::UNIQ_KEY, name::KEYS]);
+        self.parts
+            .timers
+            .commits
+            .note_half(unique_key.unwrap_or_default(), keys.unwrap_or_default());
+    }
+
+    /// Call it before the connection's next request is read, which may be a cancel.
+    pub(crate) fn announce_commit(&self, request: &Command) -> PendingCommit {
+        self.parts.timers.commits.begin(text(request, "msgId"))
+    }
+
     pub(crate) async fn end_transaction(
         self: &Arc<Self>,
         request: &Command,
         origin: &Origin,
+        pending: PendingCommit,
     ) -> Command {
         let Ok(_permit) = self.commits.in_flight.try_acquire() else {
             return request.reply(SYSTEM_BUSY, Some("too many commits are in flight"));
@@ -145,7 +162,8 @@ impl Requests {
             Err(CommitError::Retry(cause)) => {
                 self.log_open(&commit, &cause);
                 let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
-                self.retry_in_background(commit);
+                let pending = (!commit.is_held).then_some(pending);
+                self.retry_in_background(commit, pending);
                 request.reply(
                     code,
                     Some(&format!("the transaction is still open at the broker: {cause}")),
@@ -155,12 +173,12 @@ impl Requests {
     }
 
     /// Beyond the limits, the commit is left to the broker's check-back.
-    fn retry_in_background(self: &Arc<Self>, mut commit: Commit) {
+    fn retry_in_background(self: &Arc<Self>, mut commit: Commit, pending: Option<PendingCommit>) {
         // Copies, so that the frame's memory is released.
         let (header, body) = (stored::encode(&commit.request.header), &commit.request.body);
         if header.len() + body.len() <= MAX_RETRIED_BYTES
             && let Ok(header) = stored::decode(&header)
-            && let Some(open) = self.commits.open.insert(&commit.key, &commit.request)
+            && let Some(open) = self.commits.open.insert(&commit.key, &commit.request, pending)
         {
             commit.request = Command { header, body: body.to_vec().into(), ..commit.request };
             let (requests, mut stopping) = (Arc::clone(self), self.parts.stopping.clone());
@@ -188,6 +206,9 @@ impl Requests {
             match result {
                 Ok(()) => return,
                 Err(CommitError::Retry(cause)) if started.elapsed() < RETRY_PERIOD => {
+                    if commit.is_held {
+                        open.mark_held();
+                    }
                     self.log_open(&commit, &cause)
                 }
                 Err(CommitError::Retry(cause) | CommitError::Final { remark: cause, .. }) => {
@@ -270,17 +291,17 @@ impl Requests {
         }
     }
 
-    async fn was_held(&self, topic: &[u8], marks: &Marks) -> Result<bool, NotReady> {
+    async fn was_held(&self, topic: &[u8], marks: &Marks) -> Result<bool, LookupError> {
         let (store, started) = (&self.parts.store, Instant::now());
         let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
         loop {
             match store.find_all(Some(topic), &names, &[], names.len()).await {
                 Ok(held) if held.is_empty() => break,
-                Ok(_) | Err(FindAllError::TooMany) => return Ok(true),
+                Ok(_) | Err(LookupError::TooMany) => return Ok(true),
                 Err(_) if started.elapsed() < LOOKUP_TIMEOUT && !store.key_index_failed() => {
                     sleep(LOOKUP_INTERVAL).await
                 }
-                Err(FindAllError::NotReady(err)) => return Err(err),
+                Err(err) => return Err(err),
             }
         }
         let wanted =

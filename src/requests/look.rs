@@ -20,7 +20,8 @@ use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::stored;
-use crate::store::{End, Held, Life, NotReady, TimerId, WantedEnds};
+use crate::store::{Held, Life, LookupError, TimerId};
+use crate::timers::{State, Timer};
 use crate::upstream::broker_config::Signatures;
 use crate::upstream::config_cache::ConfigState;
 
@@ -44,37 +45,40 @@ impl Requests {
     ) -> Command {
         let id = TimerId(number(request, "offset").unwrap_or_default() & !TIMER_BIT);
         let nothing = |why: &str| request.reply(SYSTEM_ERROR, Some(why));
-        match self.find(id).await {
-            Err(why) => nothing(&why.to_string()),
-            Ok(Seen::Held(held)) => {
-                let mut body = Vec::new();
-                match shown(&held, origin).and_then(|message| message.write(&mut body)) {
-                    Some(()) => Command { body: body.into(), ..reply(request, SUCCESS, &[]) },
-                    None => nothing("the held message cannot be shown in the form of a broker's"),
-                }
+        let timer = match self.parts.timers.find_id(id).await {
+            Ok(timer) => timer,
+            Err(err) => return nothing(&err.to_string()),
+        };
+        let body = match &timer.history {
+            Some(history) => self.delivered(history, grant).await,
+            None => self.encoded(&timer, origin).await.ok().flatten().map(Bytes::from),
+        };
+        let at = timer.ended_at().unwrap_or_default();
+        match (body, &timer.state) {
+            (Some(body), _) => Command { body, ..reply(request, SUCCESS, &[]) },
+            (None, State::Delivered) => {
+                nothing(&format!("it was delivered at {at}, and its broker does not show it"))
             }
-            Ok(Seen::Ended(life)) => match self.delivered(&life, grant).await {
-                Some(body) => Command { body, ..reply(request, SUCCESS, &[]) },
-                None => {
-                    let how = match life.ending.end {
-                        End::Delivered => "delivered, and its broker does not show it",
-                        End::Cancelled => "cancelled",
-                    };
-                    nothing(&format!("it was {how}: at {}", stamp(life.ending.at_ms)))
-                }
-            },
-            Ok(Seen::Unknown) => {
-                nothing("no such message is known: it ended longer ago than --history")
+            (None, State::Cancelled | State::MaybeDelivered) => {
+                nothing(&format!("it was cancelled at {at}"))
             }
+            (None, state) => nothing(
+                state.explanation().as_deref().unwrap_or("the held message cannot be shown"),
+            ),
         }
     }
 
-    async fn find(&self, id: TimerId) -> Result<Seen, NotReady> {
-        let store = &self.parts.store;
-        if let Some(life) = store.lives(WantedEnds::ids([id]), 1).await?.pop() {
-            return Ok(Seen::Ended(life));
+    /// A held message in a broker's format.
+    async fn encoded(
+        &self,
+        timer: &Timer,
+        origin: &Origin,
+    ) -> Result<Option<Vec<u8>>, LookupError> {
+        if !timer.state.may_be_held() {
+            return Ok(None);
         }
-        Ok(store.whole(id).await?.map_or(Seen::Unknown, Seen::Held))
+        let (held, mut bytes) = (self.parts.store.whole(timer.local_id).await?, Vec::new());
+        Ok(held.and_then(|held| shown(&held, origin)?.write(&mut bytes)).map(|()| bytes))
     }
 
     /// The message at the place where its broker has put it.
@@ -134,7 +138,11 @@ impl Requests {
     }
 
     /// What is held for this broker and has the key, one message behind the other.
-    async fn held_messages(&self, request: &Command, origin: &Origin) -> Result<Vec<u8>, NotReady> {
+    async fn held_messages(
+        &self,
+        request: &Command,
+        origin: &Origin,
+    ) -> Result<Vec<u8>, LookupError> {
         let (topic, key) = (text(request, "topic"), text(request, "key"));
         let is_unique = text(request, "_UNIQUE_KEY_QUERY") == b"true";
         let time = |key, none| {
@@ -143,33 +151,23 @@ impl Requests {
         };
         let accepted = time("beginTimestamp", 0)..=time("endTimestamp", EpochMs::MAX);
         let most = number(request, "maxNum").map_or(MOST, |most| MOST.min(most as usize));
-        let (mut body, mut count) = (Vec::new(), 0);
-        for found in self.parts.store.find_key(Some(topic), key, LOOKED_AT).await? {
+        let mut records = self.parts.store.lookup_key(Some(topic), key, LOOKED_AT).await?;
+        records.retain(|found| {
             let hold = &found.held.hold;
-            let is_wanted = hold.lane.broker == origin.admission.broker.name
+            hold.lane.broker == origin.admission.broker.name
                 && accepted.contains(&hold.accepted_ms)
-                && (hold.unique_key == key) == is_unique;
-            if is_wanted
-                && count < most
-                && let Seen::Held(held) = self.find(found.held.id).await?
-            {
-                count += 1;
-                let mut one = Vec::new();
-                // What does not fit is left out.
-                let fits = shown(&held, origin).and_then(|message| message.write(&mut one));
-                if fits.is_some() && body.len() + one.len() <= BYTES {
-                    body.append(&mut one);
-                }
-            }
+                && (hold.unique_key == key) == is_unique
+        });
+        let (mut timers, mut body) = (Timer::join(records, Vec::new()), Vec::new());
+        self.parts.timers.inspect(&mut timers).await;
+        for timer in timers.iter().filter(|it| it.state.may_be_held()).take(most) {
+            // What does not fit is left out.
+            let fitting =
+                self.encoded(timer, origin).await?.filter(|one| body.len() + one.len() <= BYTES);
+            body.extend(fitting.unwrap_or_default());
         }
         Ok(body)
     }
-}
-
-enum Seen {
-    Held(Held),
-    Ended(Life),
-    Unknown,
 }
 
 /// A held message as its broker would show it, had it been delivered by now.
@@ -187,7 +185,7 @@ fn shown(held: &Held, origin: &Origin) -> Option<BrokerMessage> {
         queue: held.hold.lane.queue.max(0),
         flag: int(SendField::Flag),
         queue_offset: 0,
-        log_offset: (held.id.0 | TIMER_BIT).cast_signed(),
+        log_offset: (held.public_id().0 | TIMER_BIT).cast_signed(),
         sys_flag: int(SendField::SysFlag),
         born_ms: number(SendField::BornTimestamp).unwrap_or(held.hold.accepted_ms),
         born_at: held

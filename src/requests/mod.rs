@@ -23,13 +23,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::commit::Commits;
 use self::plain_halves::PlainHalves;
-use self::recall::Others;
 use crate::acl::Grant;
 use crate::admission::{Admission, Admitted};
 use crate::budget::Budget;
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
 use crate::metrics::Metrics;
+use crate::peers::Peers;
 use crate::quiet::Quiet;
 use crate::remoting::code::request;
 use crate::remoting::command::Command;
@@ -37,6 +37,7 @@ use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::Stopping;
 use crate::store::Store;
+use crate::timers::TimerService;
 use crate::upstream::bound::Bound;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::order::OrderTopics;
@@ -100,8 +101,8 @@ pub(crate) struct Parts {
     pub(crate) budget: Budget,
     pub(crate) metrics: Metrics,
     pub(crate) stopping: Stopping,
-    /// The other proxies, if there are any.
-    pub(crate) others: Option<Others>,
+    pub(crate) timers: Arc<TimerService>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 /// Where a request came in.

@@ -140,6 +140,7 @@ impl RequestContext {
             }
             (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
                 let is_4 = matches!(&config, ConfigState::Current(config) if config.is_4());
+                self.shared.requests.iter().for_each(|it| it.note_delayed_half(&request));
                 let mut half = forwarded(&request, kind, due_ms, is_4);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.own, signer.grant()) {
                     account.sign(half.get_or_insert_with(|| request.clone()), grant);
@@ -166,14 +167,18 @@ impl RequestContext {
             return self.respond_later(
                 request,
                 reservation,
-                |requests, request, origin| async move {
-                    (Some(requests.end_transaction(&request, &origin).await), None)
+                |requests, request, origin| {
+let pending = requests.announce_commit(&request);
+async move { (Some(requests.end_transaction(&request, &origin, pending).await), None) }
                 },
             );
         }
         // The reservation is released at once, so that slow commits do not block the connection.
         if let Some((requests, origin)) = self.shared.requests.clone().zip(self.origin()) {
-            self.spawn(async move { drop(requests.end_transaction(&request, &origin).await) });
+            let pending = requests.announce_commit(&request);
+            self.spawn(
+                async move { drop(requests.end_transaction(&request, &origin, pending).await) },
+            );
         }
     }
 

@@ -6,6 +6,7 @@ use super::Shared;
 use super::context::RequestContext;
 use super::outbox::Reservation;
 use crate::admission::{Action, Admitted, Rejection};
+use crate::api::changes::Recall;
 use crate::clock::EpochMs;
 use crate::intercept::batch::{Member, members};
 use crate::intercept::delay::level_above_table;
@@ -17,7 +18,7 @@ use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::requests::recall::{Named, names_others};
+use crate::requests::recall::names_others;
 
 /// The validated contents of a send request.
 pub(super) struct Messages {
@@ -34,7 +35,7 @@ enum Contents {
     Batch {
         held: Vec<Member>,
         /// The cancelling members, with their positions in the batch.
-        cancels: Vec<(usize, Named)>,
+        cancels: Vec<(usize, Recall)>,
     },
 }
 

@@ -13,10 +13,10 @@ use tokio::time::timeout;
 
 use super::context::RequestContext;
 use super::outbox::{Answer, Reservation};
+use crate::api::changes::Recall;
 use crate::intercept::hold::Pending;
 use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SUCCESS, SYSTEM_BUSY};
 use crate::requests::Requests;
-use crate::requests::recall::Named;
 use crate::store::{Completion, Hold, HoldError, Outcome, Tell};
 
 /// Clients time out after 3 s.
@@ -29,7 +29,7 @@ impl RequestContext {
         self: &Arc<Self>,
         requests: &Arc<Requests>,
         holds: Vec<Hold>,
-        cancels: Vec<Named>,
+        cancels: Vec<Recall>,
         pending: Pending,
         reservation: Reservation,
     ) {
@@ -80,13 +80,14 @@ impl RequestContext {
     fn start_cancels(
         self: &Arc<Self>,
         requests: Arc<Requests>,
-        cancels: Vec<Named>,
+        cancels: Vec<Recall>,
     ) -> oneshot::Receiver<bool> {
         let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
             let mut all_decided = true;
             for named in cancels {
-                let Err((code, cause)) = requests.take_back(&named).await else { continue };
+                let Err(rejection) = requests.recall(&named).await else { continue };
+                let (code, cause) = (rejection.code, rejection.remark);
                 all_decided &= code != SYSTEM_BUSY;
                 if let Some(unlogged) =
                     this.shared.log.may_log("cancel", this.shared.clock.monotonic())

@@ -18,9 +18,9 @@ use futures_util::future::{BoxFuture, ready};
 use tokio::sync::oneshot;
 
 use super::error::HoldError;
-use super::find::Found;
 use super::find::history::{End, Identity};
 use super::find::keys::NotReady;
+use super::find::{Found, LookupError};
 use super::handle::Store;
 use super::log::record::{self, FORMER_LEN};
 use super::mail::to_writer::{CommitQueue, Ended, Rescheduled};
@@ -53,6 +53,39 @@ pub enum ChangeError {
     Store(#[from] HoldError),
 }
 
+impl From<LookupError> for ChangeError {
+    fn from(err: LookupError) -> Self {
+        Self::NotReady(err.into())
+    }
+}
+
+/// The next record of a message, checked against the size limit before the message is withdrawn.
+pub(super) struct Rewrite {
+    hold: Hold,
+    len: u64,
+    marked_len: u64,
+}
+
+impl Rewrite {
+    pub(super) fn new(hold: Hold, limit: u64) -> Result<Self, HoldError> {
+        let mut marked = hold.clone();
+        marked.set_maybe_sent();
+        let marked_len = record::hold_len(&marked)? + FORMER_LEN;
+        if marked_len > limit {
+            return Err(HoldError::TooLarge { len: marked_len, limit });
+        }
+        Ok(Self { len: record::hold_len(&hold)? + FORMER_LEN, hold, marked_len })
+    }
+
+    /// The record and its length. It remembers an unconfirmed delivery for a later cancel.
+    pub(super) fn finish(mut self, maybe_sent: bool) -> (Hold, u64) {
+        if maybe_sent {
+            self.hold.set_maybe_sent();
+        }
+        (self.hold, if maybe_sent { self.marked_len } else { self.len })
+    }
+}
+
 /// Of a request to take a message back.
 type Outcome = BoxFuture<'static, Result<Changed, HoldError>>;
 
@@ -64,7 +97,7 @@ impl Store {
     /// See [`ChangeError`]: then it is not known to be cancelled.
     pub async fn cancel(&self, id: TimerId) -> Result<Changed, ChangeError> {
         match self.find(id).await? {
-            Some(found) => Ok(self.cancel_found(&found).await?),
+            Some(found) => Ok(self.cancel_found(&found, false).await?),
             None => self.ended_or_unknown(id).await,
         }
     }
@@ -83,7 +116,7 @@ impl Store {
     ) -> Result<Vec<(TimerId, Changed)>, ChangeError> {
         let mut cancelled = Vec::new();
         for found in self.find_key(topic, key, limit).await? {
-            match self.cancel_found(&found).await? {
+            match self.cancel_found(&found, false).await? {
                 Changed::TooLate => {}
                 outcome => cancelled.push((found.held.id, outcome)),
             }
@@ -98,19 +131,27 @@ impl Store {
     ///
     /// See [`ChangeError`].
     pub async fn reschedule(&self, id: TimerId, due_ms: EpochMs) -> Result<Changed, ChangeError> {
+        self.reschedule_with(id, due_ms, false).await
+    }
+
+    /// `maybe_sent`: the caller knows that a broker may have the message already.
+    pub(crate) async fn reschedule_with(
+        &self,
+        id: TimerId,
+        due_ms: EpochMs,
+        maybe_sent: bool,
+    ) -> Result<Changed, ChangeError> {
         let Some((lsn, held)) = self.shared.finder.held(id).await? else {
             return self.ended_or_unknown(id).await;
         };
         let (place, topic) = ((held.hold.due_ms, lsn), held.hold.lane.topic.clone());
-        let hold = Hold { due_ms, ..held.hold };
-        let (len, limit) = (record::hold_len(&hold)? + FORMER_LEN, self.shared.largest_record);
-        if len > limit {
-            return Err(HoldError::TooLarge { len, limit }.into());
-        }
-        let anew = move |queue: &CommitQueue, due, _, ended| {
+        let maybe_sent = maybe_sent || held.hold.is_maybe_sent();
+        let rewrite = Rewrite::new(Hold { due_ms, ..held.hold }, self.shared.largest_record)?;
+        let anew = move |queue: &CommitQueue, due, maybe_sent, ended| {
+            let (hold, len) = rewrite.finish(maybe_sent);
             queue.reschedule(Rescheduled { id, due, hold, len, ended });
         };
-        Ok(self.take_back(place, topic, anew).await?)
+        Ok(self.take_back((id, place), topic, maybe_sent, anew).await?)
     }
 
     async fn ended_or_unknown(&self, id: TimerId) -> Result<Changed, ChangeError> {
@@ -118,7 +159,7 @@ impl Store {
     }
 
     /// As [`Store::cancel`], for those who have looked for it. The request is on its way when this returns.
-    pub(crate) fn cancel_found(&self, found: &Found) -> Outcome {
+    pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> Outcome {
         let (history, mut identity) = (Arc::clone(&self.shared.history), Identity::of(&found.held));
         let end = move |queue: &CommitQueue, due, maybe_sent, told: Ended| {
             // Whoever asks again is to be told the same.
@@ -134,36 +175,74 @@ impl Store {
             queue.end(due, Box::new(ended));
         };
         let hold = &found.held.hold;
-        self.take_back((hold.due_ms, found.lsn), hold.lane.topic.clone(), end)
+        let target = (found.held.id, (hold.due_ms, found.lsn));
+        self.take_back(target, hold.lane.topic.clone(), maybe_sent || hold.is_maybe_sent(), end)
+    }
+
+    /// Whether a record is waiting for delivery. If not, its message has completed, has a newer
+    /// record, or [`Store::is_withdrawn`]. The request is queued when this returns.
+    pub(crate) fn is_pending(&self, found: &Found) -> BoxFuture<'static, Result<bool, HoldError>> {
+        self.request(|reply| {
+            let place = (found.held.hold.due_ms, found.lsn);
+            self.route(Withdrawal::probe(place, |is_pending| drop(reply.send(Ok(is_pending)))));
+        })
+    }
+
+    /// Whether a cancel, reschedule or transfer of the message is in progress.
+    pub(crate) fn is_withdrawn(&self, id: TimerId) -> bool {
+        self.shared.withdrawn.contains(id)
+    }
+
+    /// Returns when all earlier holds and completions are durable, whatever the flush mode.
+    pub(crate) async fn sync(&self) -> Result<(), HoldError> {
+        self.request(|reply| self.shared.queue.sync(Box::new(|done| drop(reply.send(done))))).await
     }
 
     pub(super) fn take_back(
         &self,
-        place: Place,
+        (id, place): (TimerId, Place),
         topic: Bytes,
+        maybe_sent_earlier: bool,
         then: impl FnOnce(&CommitQueue, Due, bool, Ended) + Send + 'static,
     ) -> Outcome {
+        let (queue, withdrawn) =
+            (Arc::clone(&self.shared.queue), Arc::clone(&self.shared.withdrawn));
+        self.request(|reply| {
+            // The change completes even if the caller has given up.
+            let found = move |found| match found {
+                Withdrawn::Gone => drop(reply.send(Ok(Changed::TooLate))),
+                Withdrawn::Here { due, maybe_sent } => {
+                    let (maybe_sent, guard) =
+                        (maybe_sent || maybe_sent_earlier, withdrawn.insert(id));
+                    let ended = Box::new(move |ended: Result<_, _>| {
+                        drop(guard);
+                        drop(reply.send(ended.map(|()| Changed::Done { maybe_sent })));
+                    });
+                    then(&queue, due, maybe_sent, ended);
+                }
+            };
+            self.route(Withdrawal::new(place, found).of_topic(topic));
+        })
+    }
+
+    fn route(&self, wanted: Withdrawal) {
+        match self.shared.far.upgrade() {
+            // Nobody has to wait for what the writer is at.
+            Some(far) if far.knows(wanted.place.1) => far.withdraw(wanted),
+            _ => self.shared.queue.withdraw(wanted),
+        }
+    }
+
+    /// Starts a request to the store's threads, and returns its result as a future.
+    fn request<T: Send + 'static>(
+        &self,
+        start: impl FnOnce(oneshot::Sender<Result<T, HoldError>>),
+    ) -> BoxFuture<'static, Result<T, HoldError>> {
         if let Err(why) = self.shared.queue.takes_changes() {
             return ready(Err(why)).boxed();
         }
-        let (told, outcome) = oneshot::channel();
-        let queue = Arc::clone(&self.shared.queue);
-        // Whoever asked may have given up; what has been taken back must not stay nowhere.
-        let found = move |found| match found {
-            Withdrawn::Gone => drop(told.send(Ok(Changed::TooLate))),
-            Withdrawn::Here { due, maybe_sent } => {
-                let done = Changed::Done { maybe_sent };
-                let ended =
-                    Box::new(move |ended: Result<_, _>| drop(told.send(ended.map(|()| done))));
-                then(&queue, due, maybe_sent, ended);
-            }
-        };
-        let wanted = Withdrawal::new(place, found).of_topic(topic);
-        match self.shared.far.upgrade() {
-            // Nobody has to wait for what the writer is at.
-            Some(far) if far.knows(place.1) => far.withdraw(wanted),
-            _ => self.shared.queue.withdraw(wanted),
-        }
+        let (reply, outcome) = oneshot::channel();
+        start(reply);
         let mut ended = self.shared.ended.clone();
         let outcome = async move {
             tokio::select! {

@@ -11,12 +11,11 @@ use tokio::sync::{oneshot, watch};
 use super::completions::{Completion, Completions};
 use super::counts::Counts;
 use super::error::{HoldError, OpenError, ReadError};
-use super::find::FindAllError;
 use super::find::history::{End, Ending, History, Identity, Life, Wanted};
 use super::find::keys::NotReady;
 use super::find::list::Filter;
 use super::find::list::whole::Whole;
-use super::find::{Finder, Found, unreadable};
+use super::find::{Finder, Found, LookupError, unreadable};
 use super::log::record;
 use super::mail::to_far::Inbox;
 use super::mail::to_wheel::Timer;
@@ -29,6 +28,7 @@ use super::reader::Reader;
 use super::recovery::Recovery;
 use super::space::Space;
 use super::tally::Sums;
+use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 
 /// A store that is being opened.
@@ -61,6 +61,7 @@ pub(super) struct Inner {
     pub(super) space: Arc<Space>,
     pub(super) ended: watch::Receiver<bool>,
     pub(super) completions: Arc<Completions>,
+    pub(super) withdrawn: Arc<WithdrawnSet>,
 }
 
 impl Drop for Inner {
@@ -115,7 +116,7 @@ impl Store {
     /// Looks for a message that is held, or was until lately: those who have it know whether it has
     /// ended. `None`: there is none. Needs a runtime with timers.
     pub async fn find(&self, id: TimerId) -> Result<Option<Found>, NotReady> {
-        self.shared.finder.find(id).await
+        Ok(self.shared.finder.find(id).await?)
     }
 
     /// As [`Store::find`], up to `limit` messages by their unique key or a word of their keys, in order
@@ -126,6 +127,16 @@ impl Store {
         key: &[u8],
         limit: usize,
     ) -> Result<Vec<Found>, NotReady> {
+        Ok(self.lookup_key(topic, key, limit).await?)
+    }
+
+    /// As [`Store::find_key`], with the cause of a failure.
+    pub(crate) async fn lookup_key(
+        &self,
+        topic: Option<&[u8]>,
+        key: &[u8],
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
         self.shared.finder.find_key(topic, key, limit).await
     }
 
@@ -136,7 +147,7 @@ impl Store {
         topic: Option<&[u8]>,
         key: &[u8],
         limit: usize,
-    ) -> Result<Vec<Found>, NotReady> {
+    ) -> Result<Vec<Found>, LookupError> {
         self.shared.finder.find_named(id, topic, key, limit).await
     }
 
@@ -148,13 +159,24 @@ impl Store {
         names: &[&[u8]],
         ids: &[Option<TimerId>],
         most: usize,
-    ) -> Result<Vec<(BTreeSet<usize>, Found)>, FindAllError> {
+    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         self.shared.finder.find_all(topic, names, ids, most).await
     }
 
     /// As [`Store::find`], with the body.
-    pub(crate) async fn whole(&self, id: TimerId) -> Result<Option<Held>, NotReady> {
+    pub(crate) async fn whole(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
         Ok(self.shared.finder.held(id).await?.map(|(_, held)| held))
+    }
+
+    /// Every later record has at least this position. Valid after recovery.
+    pub(crate) fn log_end(&self) -> Lsn {
+        self.shared.finder.log_end()
+    }
+
+    /// Writes the history that is still in memory, so that it survives a crash of the process.
+    pub(crate) async fn flush_history(&self) {
+        let history = Arc::clone(&self.shared.history);
+        drop(tokio::task::spawn_blocking(move || history.flush()).await);
     }
 
     /// By which this directory is told from all others.
@@ -193,6 +215,16 @@ impl Store {
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<Found>, NotReady> {
+        Ok(self.list_page(filter, after, limit).await?)
+    }
+
+    /// As [`Store::list`], with the cause of a failure.
+    pub(crate) async fn list_page(
+        &self,
+        filter: &Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
         self.shared.finder.list(&self.shared.queue, filter, after, limit).await
     }
 
@@ -204,7 +236,7 @@ impl Store {
         after: Option<Place>,
         limit: usize,
         make: impl FnOnce(Whole) -> T + Send + 'static,
-    ) -> Result<T, NotReady> {
+    ) -> Result<T, LookupError> {
         self.shared.finder.list_whole(&self.shared.queue, filter, (after, limit), make).await
     }
 
@@ -218,12 +250,12 @@ impl Store {
         &self,
         filter: &Filter,
     ) -> Result<BTreeMap<LaneKey, Pending>, NotReady> {
-        self.shared.finder.pending_by_lane(&self.shared.queue, filter).await
+        Ok(self.shared.finder.pending_by_lane(&self.shared.queue, filter).await?)
     }
 
     /// Counts what is pending, once the log has been read: from then on [`Store::sums`] knows it. Reads all of it: up
     /// to 0.4 s for a million messages. Needs a runtime.
-    pub(crate) async fn count(&self) -> Result<(), NotReady> {
+    pub(crate) async fn count(&self) -> Result<(), LookupError> {
         self.shared.finder.count(&self.shared.queue, &self.shared.counts).await
     }
 
@@ -278,7 +310,11 @@ impl Store {
     }
 
     /// As [`Store::ended`], with all that is known of up to `limit` messages.
-    pub(crate) async fn lives(&self, wanted: Wanted, limit: usize) -> Result<Vec<Life>, NotReady> {
+    pub(crate) async fn lives(
+        &self,
+        wanted: Wanted,
+        limit: usize,
+    ) -> Result<Vec<Life>, LookupError> {
         let history = Arc::clone(&self.shared.history);
         let look = move |_: &Finder| history.find(&wanted, limit).map_err(|err| unreadable(&err));
         self.shared.finder.in_history(look).await

@@ -96,8 +96,7 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
         let (due, due_receiver) = unbounded_channel();
         let (recovered, recovered_receiver) = oneshot::channel();
         let (ended, ended_receiver) = watch::channel(false);
-        let segments = Arc::new(Segments::default());
-        let (moved, keys) = (Arc::<Moved>::default(), Arc::<Keys>::default());
+        let (segments, moved, keys) = <(Arc<Segments>, Arc<Moved>, Arc<Keys>)>::default();
         let source = Source {
             log_dir,
             far_dir,
@@ -120,6 +119,7 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
             space: Arc::new(Space::of(&options, disk.clone(), metrics)),
             ended: ended_receiver,
             completions: Arc::default(),
+            withdrawn: Arc::default(),
         };
         let engine = Engine {
             far,

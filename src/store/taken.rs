@@ -1,73 +1,75 @@
-//! Messages that somebody takes elsewhere: whoever has one gives it up, and it comes back unless it is ended.
+//! Messages that are withdrawn from delivery for a transfer to another proxy.
 
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::change::Rewrite;
 use super::error::HoldError;
 use super::find::history::{End, History, Identity};
 use super::handle::Store;
-use super::log::record::{self, FORMER_LEN};
-use super::mail::to_writer::{CommitQueue, Rescheduled};
-use super::message::{Due, Held, Hold, Lsn, TimerId};
+use super::mail::to_writer::{CommitQueue, Ended, Rescheduled};
+use super::message::{Due, Held, Lsn};
+use super::withdrawn::WithdrawnGuard;
 
-/// A message that nobody sends. Dropped, it is held again as it was; after a crash it is, too.
+/// A message that is not delivered until it is put back or the store is reopened. Dropping it does
+/// not put it back, because another proxy may have it by then.
+#[must_use]
 pub(crate) struct Taken {
-    id: TimerId,
+    held: Held,
     due: Due,
-    /// With the bytes of its record; none once it has ended.
-    back: Option<(Hold, u64)>,
+    /// The length of the record that puts it back.
+    len: u64,
+    guard: WithdrawnGuard,
     queue: Arc<CommitQueue>,
-    identity: Identity,
     history: Arc<History>,
 }
 
 impl Store {
-    /// Takes a message from whoever has it; waits for the outcome of a try that is under way. `None`: it has ended.
-    ///
-    /// # Errors
-    ///
-    /// The store takes no changes, or is closing.
-    pub(crate) async fn take_out(&self, lsn: Lsn, held: Held) -> Result<Option<Taken>, HoldError> {
-        let len = record::hold_len(&held.hold)? + FORMER_LEN;
-        let (id, topic) = (held.id, held.hold.lane.topic.clone());
-        let place = (held.hold.due_ms, lsn);
-        let (give, mut given) = oneshot::channel();
+    /// Waits for the result of a delivery in flight. `None`: the message has completed, or another
+    /// request is changing it. `maybe_sent`: a broker may have it already.
+    pub(crate) async fn take_out(
+        &self,
+        lsn: Lsn,
+        held: Held,
+        maybe_sent: bool,
+    ) -> Result<Option<Taken>, HoldError> {
+        let (id, topic, place) = (held.id, held.hold.lane.topic.clone(), (held.hold.due_ms, lsn));
+        let rewrite = Rewrite::new(held.hold, self.shared.largest_record)?;
+        let (sender, mut receiver) = oneshot::channel();
         let (queue, history) = (Arc::clone(&self.shared.queue), Arc::clone(&self.shared.history));
-        let identity = Identity::of(&held);
-        let then = move |_: &CommitQueue, due, _, told: super::mail::to_writer::Ended| {
-            // Given to nobody, it goes back at once.
-            let back = Some((held.hold, len));
-            drop(give.send(Taken { id, due, back, queue, identity, history }));
-            told(Ok(()));
+        let withdrawn = Arc::clone(&self.shared.withdrawn);
+        let then = move |_: &CommitQueue, due, maybe_sent, done: Ended| {
+            let ((hold, len), guard) = (rewrite.finish(maybe_sent), withdrawn.insert(id));
+            let taken = Taken { held: Held { id, hold }, due, len, guard, queue, history };
+            sender.send(taken).unwrap_or_else(Taken::put_back);
+            done(Ok(()));
         };
-        self.take_back(place, topic, then).await?;
-        Ok(given.try_recv().ok())
+        self.take_back((id, place), topic, maybe_sent, then).await?;
+        Ok(receiver.try_recv().ok())
     }
 }
 
 impl Taken {
-    pub(crate) fn id(&self) -> TimerId {
-        self.id
+    pub(crate) fn held(&self) -> &Held {
+        &self.held
     }
 
-    /// Ends it here, since the proxy at that address has it; returns when that lasts.
-    pub(crate) async fn moved_to(mut self, proxy: &str) -> Result<(), HoldError> {
-        self.back = None;
-        self.identity.moved_to(proxy);
-        let (tell, told) = oneshot::channel();
-        self.queue.end(self.due, Box::new(move |ended| drop(tell.send(ended))));
-        told.await.unwrap_or(Err(HoldError::Closed))?;
-        self.history.note(&self.identity, End::Cancelled);
-        Ok(())
+    /// Completes the message here. It is durable after [`Store::sync`].
+    pub(crate) fn transferred_to(self, proxy: &str) {
+        let (mut identity, history, guard) = (Identity::of(&self.held), self.history, self.guard);
+        identity.moved_to(proxy);
+        let done = move |result: Result<(), HoldError>| {
+            if result.is_ok() {
+                history.note(&identity, End::Cancelled);
+            }
+            drop(guard);
+        };
+        self.queue.end(self.due, Box::new(done));
     }
-}
 
-impl Drop for Taken {
-    fn drop(&mut self) {
-        if let Some((hold, len)) = self.back.take() {
-            let (id, due) = (self.id, self.due);
-            self.queue.reschedule(Rescheduled { id, due, hold, len, ended: Box::new(drop) });
-        }
+    pub(crate) fn put_back(self) {
+        let Self { held: Held { id, hold }, due, len, guard, queue, .. } = self;
+        queue.reschedule(Rescheduled { id, due, hold, len, ended: Box::new(|_| drop(guard)) });
     }
 }

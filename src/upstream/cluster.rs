@@ -165,6 +165,13 @@ impl Cluster {
         self.bound.clone()
     }
 
+    /// Addresses of all masters, by broker name.
+    pub(crate) fn masters(&self) -> BTreeMap<String, String> {
+        let table = self.table.borrow();
+        let masters = table.iter().filter(|(broker, _)| broker.id == 0);
+        masters.map(|(broker, address)| (broker.name.clone(), address.clone())).collect()
+    }
+
     /// Address of the master with this broker name, if held messages are for its cluster.
     pub fn master(&self, broker_name: &str) -> Option<String> {
         let (table, bound) = (self.table.borrow(), self.bound.borrow());

@@ -7,10 +7,10 @@ use crate::tidy::{Source, assert_none, sources};
 
 /// From the ground up; each may import what stands before it.
 #[rustfmt::skip]
-const STORE: [&str; 25] = [
-    "error", "message", "layout", "damage", "thread", "level", "outcome", "tally", "counts", "log",
+const STORE: [&str; 27] = [
+    "error", "message", "marks", "layout", "damage", "thread", "level", "outcome", "tally", "counts", "log",
     "options", "space", "near", "mail", "far", "reader", "find", "writer", "recovery", "check",
-    "completions", "handle", "change", "taken", "open",
+    "completions", "withdrawn", "handle", "change", "taken", "open",
 ];
 
 /// A path, or a module: its parts.

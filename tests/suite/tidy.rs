@@ -15,7 +15,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("tls", &["clock", "config", "followed", "metrics", "wire"]),
     ("accept", &["backoff"]),
     ("ending", &["backoff", "tls", "wire"]),
-    ("exchange", &["tls", "wire"]),
+    ("api", &["config", "tls", "wire"]),
     ("remoting", &[]),
     ("acl", &["config", "followed", "remoting"]),
     ("store", &[]),
@@ -24,12 +24,18 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("namesrv", &["remoting", "upstream"]),
     ("dispatch", &["remoting", "store", "upstream"]),
     ("admission", &["remoting", "intercept", "upstream"]),
-    ("requests", &["admission", "remoting", "store", "intercept", "upstream"]),
+    ("peers", &["dispatch"]),
+    ("timers", &["remoting", "store", "intercept"]),
+    ("transfer", &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"]),
+    ("requests", &["peers", "timers", "admission", "remoting", "store", "intercept", "upstream"]),
     (
         "session",
         &["admission", "remoting", "store", "intercept", "namesrv", "requests", "upstream"],
     ),
-    ("admin", &["remoting", "store", "upstream", "intercept", "dispatch", "requests"]),
+    (
+        "admin",
+        &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers", "transfer"],
+    ),
     ("offline", &["store"]),
     ("online", &[]),
     ("check", &["remoting", "upstream"]),
@@ -46,16 +52,19 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "requests",
             "session",
             "admin",
+            "peers",
+            "timers",
+            "transfer",
         ],
     ),
     ("bench", &["remoting", "store", "app"]),
     ("bypass", &["remoting", "upstream", "intercept"]),
-    ("mover", &["online"]),
+    ("mover", &["intercept", "online"]),
     ("cli", &["bench", "app", "offline", "online", "sender", "check", "bypass", "mover"]),
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.
-const SHARED: &str = "accept acl background backoff budget clock config disk ending exchange followed lines metrics quiet shutdown tls wire";
+const SHARED: &str = "accept acl api background backoff budget clock config disk ending followed lines metrics quiet shutdown tls wire";
 
 /// The wire has no clock: whoever decodes is told the time.
 const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];

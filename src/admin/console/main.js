@@ -89,7 +89,7 @@ function showStatus(status) {
   say("#says", status.says[0].toUpperCase() + status.says.slice(1) + ".");
   say("#refuses", status.refuses ? `Producers get errors for delayed messages: ${status.refuses}` : "");
   say("#unanswered", status.unanswered ? `Without ${status.unanswered.join(", ")}: no answer.` : "");
-  const is_bad = status.refuses || status.closed.length || status.missing.length || status.unanswered || status.oldestMs || status.parked > 0;
+  const is_bad = status.refuses || status.closed.length || status.missing.length || status.unanswered || status.oldestMs || status.parked > 0 || status.inDoubt > 0;
   find("#status").className = is_bad ? "late" : "well";
   find("#causes").hidden = status.causes.length === 0;
   find("#causes ul").replaceChildren(...status.causes.map(causeLine));

@@ -45,7 +45,7 @@ function card(message, again) {
   );
   const title = make("strong", [message.state ?? ""], { className: message.state === "overdue" ? "late-text" : "" });
   const path = `${TIMERS}/${encodeURIComponent(message.id)}`;
-  const is_held = !message.ended;
+  const is_held = !message.ended && message.state !== "ended";
   const change = async (/** @type {string} */ method, /** @type {unknown} */ body) => {
     const answer = await ask(method, path, body);
     const [outcome] = answer.messages;

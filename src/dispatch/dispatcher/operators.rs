@@ -10,6 +10,7 @@ use super::back::TOPIC_REFUSED;
 use crate::dispatch::controls::{Ask, Overview, ParkedMessage, Refusal};
 use crate::dispatch::lane::Underway;
 use crate::dispatch::source::Source;
+use crate::dispatch::startup_gate::StartupGate;
 use crate::dispatch::steering::{Gates, Steering};
 use crate::store::{LaneId, Lsn};
 
@@ -142,13 +143,14 @@ impl<S: Source> Dispatcher<S> {
     }
 
     /// Before anything leaves: as operators wanted it when the process ended.
-    pub(crate) fn steered(mut self, steering: Steering) -> Self {
+    pub(crate) fn steered(mut self, steering: Steering, startup: StartupGate) -> Self {
         self.gates = Gates::new(steering);
+        self.gates.startup = startup;
         self
     }
 
     fn heed(&mut self, steering: Steering) {
-        self.gates = Gates::new(steering);
+        self.gates.startup = std::mem::replace(&mut self.gates, Gates::new(steering)).startup;
         let lanes: Vec<_> = self.lanes.keys().copied().collect();
         for id in lanes {
             self.steer(id);

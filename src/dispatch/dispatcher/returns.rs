@@ -23,6 +23,11 @@ impl<S: Source> Dispatcher<S> {
     /// Gives a message back unless it has ended. Of one that is under way its courier knows more soon.
     pub(super) fn withdraw(&mut self, wanted: Withdrawal) {
         let lsn = wanted.place.1;
+        if wanted.is_probe() {
+            let is_pending = self.under_way.contains_key(&lsn)
+                || self.lanes.values().any(|slot| slot.lane.contains(wanted.place));
+            return wanted.report(is_pending);
+        }
         if self.under_way.contains_key(&lsn) {
             self.wanted.insert(lsn, wanted);
             return;

@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::{TransactionKey, is_check_back};
 use crate::remoting::command::Command;
 use crate::requests::number;
+use crate::timers::PendingCommit;
 
 const MAX_OPEN: usize = 100_000;
 
@@ -17,8 +18,11 @@ const MAX_OPEN: usize = 100_000;
 /// Each retry is identified by its own allocation.
 type Entry = Arc<Option<u64>>;
 
+/// Cancels of the message wait until it is held.
+type Retry = (Entry, Option<PendingCommit>);
+
 pub(super) struct OpenCommits {
-    entries: Mutex<HashMap<TransactionKey, Vec<Entry>>>,
+    entries: Mutex<HashMap<TransactionKey, Vec<Retry>>>,
     capacity: Arc<Semaphore>,
     gauge: Gauge,
 }
@@ -41,6 +45,7 @@ impl OpenCommits {
         self: &Arc<Self>,
         key: &TransactionKey,
         request: &Command,
+        pending: Option<PendingCommit>,
     ) -> Option<OpenCommit> {
         let _permit = Arc::clone(&self.capacity).try_acquire_owned().ok()?;
         let entry = Arc::new(offset_of(request));
@@ -48,7 +53,7 @@ impl OpenCommits {
             self.gauge.inc();
             Vec::new()
         };
-        self.lock().entry(key.clone()).or_insert_with(first).push(Arc::clone(&entry));
+        self.lock().entry(key.clone()).or_insert_with(first).push((Arc::clone(&entry), pending));
         Some(OpenCommit { all: Arc::clone(self), key: key.clone(), entry, _permit })
     }
 
@@ -65,19 +70,26 @@ impl OpenCommits {
     fn retain(&self, key: &TransactionKey, keep: impl Fn(&Entry) -> bool) {
         let mut all = self.lock();
         let Some(entries) = all.get_mut(key) else { return };
-        entries.retain(keep);
+        entries.retain(|(entry, _)| keep(entry));
         if entries.is_empty() {
             all.remove(key);
             self.gauge.dec();
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<TransactionKey, Vec<Entry>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<TransactionKey, Vec<Retry>>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl OpenCommit {
+    /// Only the rollback at the broker remains.
+    pub(super) fn mark_held(&self) {
+        for (entry, pending) in self.all.lock().get_mut(&self.key).into_iter().flatten() {
+            pending.take_if(|_| Arc::ptr_eq(entry, &self.entry));
+        }
+    }
+
     /// Whether another request has completed the transaction.
     pub(super) fn is_resolved(&self) -> bool {
         Arc::strong_count(&self.entry) == 1
@@ -105,8 +117,9 @@ mod tests {
             Command::request(37, &ext, Default::default())
         };
         let (all, key) = (Arc::new(OpenCommits::new(Gauge::default())), ("a".into(), "A1".into()));
-        let open = [("1", "false"), ("2", "false"), ("3", "true")]
-            .map(|(offset, check_back)| all.insert(&key, &request(offset, check_back)).unwrap());
+        let open = [("1", "false"), ("2", "false"), ("3", "true")].map(|(offset, check_back)| {
+            all.insert(&key, &request(offset, check_back), None).unwrap()
+        });
         all.resolve(&key, &request("1", "false"));
         assert_eq!(open.each_ref().map(OpenCommit::is_resolved), [true, false, true]);
         assert_eq!(all.gauge.get(), 1);

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::Far;
 use super::catalog::Whereabouts;
+use crate::store::level::Fresh;
 use crate::store::mail::to_far::take_out;
-use crate::store::message::{Due, Home, LaneKey};
+use crate::store::message::{Due, Home, LaneKey, Lsn};
 use crate::store::near::order_gate::{Notice, Withdrawal, Withdrawn};
 
 impl Far {
@@ -21,13 +22,19 @@ impl Far {
         let (all, mut new) = self.parts.inbox.take_withdrawals();
         new.extend(take_out(&mut self.fresh, &all));
         for wanted in all {
+            let (lsn, is_probe) = (wanted.place.1, wanted.is_probe());
+            if is_probe && (new.contains_key(&lsn) || self.is_fresh(lsn)) {
+                wanted.report(true);
+                continue;
+            }
             if let Some(due) = new.remove(&wanted.place.1) {
                 // No file will have it, and the next checkpoint must not say so.
                 self.catalog.keep([due.lsn]);
                 self.give(wanted, due);
                 continue;
             }
-            match self.catalog.take_out_one(wanted.place) {
+            match self.catalog.take_out_one(wanted.place, is_probe) {
+                Ok(Whereabouts::File(_)) if is_probe => wanted.report(true),
                 Ok(Whereabouts::File(number)) => {
                     let (due_ms, lsn) = wanted.place;
                     let lane = self.parts.lanes.take_fed(&nobody(wanted.topic.clone()), 1);
@@ -43,6 +50,10 @@ impl Far {
                 Err(err) => tracing::error!(%err, "cannot look for a message that is wanted back"),
             }
         }
+    }
+
+    fn is_fresh(&self, lsn: Lsn) -> bool {
+        self.fresh.binary_search_by_key(&lsn, Fresh::lsn).is_ok() || self.parts.inbox.has_fresh(lsn)
     }
 
     fn give(&self, wanted: Withdrawal, due: Due) {

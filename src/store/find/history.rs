@@ -71,6 +71,7 @@ impl Identity {
             id: held.id,
             keys: key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys)
                 .chain(words(&hold.keys).map(|word| word_hash(ANY, word)))
+                .chain(hold.original_id().into_iter().flat_map(|id| [life::ORIGINAL_ID, id.0]))
                 .collect(),
             story: Box::new(Story {
                 due_ms: hold.due_ms,
@@ -170,6 +171,13 @@ impl Wanted {
         self
     }
 
+    /// Also the messages that have this local or original id.
+    pub(crate) fn or_id(mut self, id: TimerId) -> Self {
+        self.ids.insert(id);
+        self.keys.insert(id.0);
+        self
+    }
+
     /// Besides, a word of the keys in any topic. Of messages that ended under the first releases that is not known.
     pub(crate) fn or_word(mut self, word: &[u8]) -> Self {
         self.keys.insert(word_hash(ANY, word));
@@ -218,6 +226,7 @@ pub(crate) struct History {
     clock: Arc<dyn Clock>,
     waiting: Mutex<Unwritten>,
     bell: Condvar,
+    written: Condvar,
     growing: Mutex<Names>,
 }
 
@@ -255,6 +264,8 @@ struct Unwritten {
 struct Batch {
     begun_ms: EpochMs,
     block: Block,
+    /// A caller waits until it is written.
+    is_awaited: bool,
 }
 
 // === impl History ===
@@ -269,6 +280,7 @@ impl History {
             clock,
             waiting: Mutex::default(),
             bell: Condvar::new(),
+            written: Condvar::new(),
             growing: Mutex::default(),
         }
     }
@@ -299,7 +311,7 @@ impl History {
         if !waiting.kept || before >= WAITING {
             return;
         }
-        let Batch { begun_ms, block } = &mut waiting.batch;
+        let Batch { begun_ms, block, .. } = &mut waiting.batch;
         if block.is_empty() {
             *begun_ms = ending.at_ms;
         }
@@ -311,17 +323,30 @@ impl History {
         }
     }
 
+    /// Blocks until everything noted so far is written, for a second at most.
+    pub(crate) fn flush(&self) {
+        let mut waiting = self.lock();
+        waiting.batch.is_awaited = !waiting.batch.block.is_empty();
+        self.bell.notify_one();
+        let is_unwritten =
+            |it: &mut Unwritten| it.batch.is_awaited || !it.under_way.block.is_empty();
+        drop(self.written.wait_timeout_while(waiting, GATHER, is_unwritten));
+    }
+
     /// What is to be written next, once there is enough or it has waited long enough; `None` at the end.
     fn next(&self) -> Option<Arc<Batch>> {
         let mut waiting = self.lock();
         waiting.under_way = Arc::default();
+        self.written.notify_all();
         while waiting.batch.block.is_empty() {
             if !waiting.kept {
                 return None;
             }
             waiting = self.bell.wait(waiting).unwrap_or_else(PoisonError::into_inner);
         }
-        let few = |waiting: &mut Unwritten| waiting.kept && waiting.batch.block.len() < BLOCK;
+        let few = |waiting: &mut Unwritten| {
+            waiting.kept && !waiting.batch.is_awaited && waiting.batch.block.len() < BLOCK
+        };
         let gathered = self.bell.wait_timeout_while(waiting, GATHER, few);
         let mut waiting = gathered.unwrap_or_else(PoisonError::into_inner).0;
         waiting.under_way = Arc::new(std::mem::take(&mut waiting.batch));

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use super::keys::{NotReady, Place};
-use super::{Finder, Found, Wanted, add, unreadable};
+use super::keys::Place;
+use super::{Finder, Found, LookupError, Wanted, add, unreadable};
 use crate::disk::side_by_side;
 use crate::store::far::{FileState, SlotFile};
 use crate::store::log::record::Codec;
@@ -26,7 +26,7 @@ impl Finder {
         &self,
         wanted: &Wanted,
         limit: usize,
-    ) -> Result<BTreeMap<TimerId, Found>, NotReady> {
+    ) -> Result<BTreeMap<TimerId, Found>, LookupError> {
         let topics = match wanted {
             Wanted::Key(None, _) => self.keys.topics()?,
             _ => Vec::new(),
@@ -65,7 +65,7 @@ impl Finder {
         &self,
         mut left: Vec<Place>,
         take: impl Fn(Held, Lsn) -> T + Sync,
-    ) -> Result<BTreeMap<Lsn, T>, NotReady> {
+    ) -> Result<BTreeMap<Lsn, T>, LookupError> {
         left.sort_unstable_by_key(|place| (place.ten_minutes, place.lsn));
         // Two names may stand for one message.
         left.dedup_by_key(|place| place.lsn);

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::keys::{NotReady, PATIENCE};
-use super::{Finder, Found, unreadable};
+use super::keys::PATIENCE;
+use super::{Finder, Found, LookupError, unreadable};
 use crate::background::{aside, let_others_go_first};
 use crate::clock::EpochMs;
 use crate::store::counts::Counts;
@@ -56,10 +56,11 @@ impl Finder {
     /// Looks one at a time and on a thread of its own, after everything else: these looks may take seconds.
     async fn in_background<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Self) -> Result<T, NotReady> + Send + 'static,
-    ) -> Result<T, NotReady> {
+        look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+    ) -> Result<T, LookupError> {
         let finder = self.clone();
-        let turn = Arc::clone(&self.turn_of_lists).acquire_owned().await.map_err(|_| NotReady)?;
+        let turn =
+            Arc::clone(&self.turn_of_lists).acquire_owned().await.map_err(|_| LookupError::Busy)?;
         let look = move || {
             let _turn = turn;
             look(&finder)
@@ -74,7 +75,7 @@ impl Finder {
         filter: &Filter,
         after: Option<Place>,
         limit: usize,
-    ) -> Result<Vec<Found>, NotReady> {
+    ) -> Result<Vec<Found>, LookupError> {
         let (filter, queue) = (filter.clone(), Arc::clone(queue));
         let from = after.map_or(filter.from(), |after| behind(after).max(filter.from()));
         let page = move |finder: &Self| finder.page(&queue, &filter, from, limit);
@@ -86,7 +87,7 @@ impl Finder {
         &self,
         queue: &Arc<CommitQueue>,
         counts: &Arc<Counts>,
-    ) -> Result<(), NotReady> {
+    ) -> Result<(), LookupError> {
         let (counts, queue) = (Arc::clone(counts), Arc::clone(queue));
         let count = move |finder: &Self| {
             let sums = finder.try_often(&queue, CutFor::Tally, &|cut| {
@@ -105,7 +106,7 @@ impl Finder {
         &self,
         queue: &Arc<CommitQueue>,
         filter: &Filter,
-    ) -> Result<BTreeMap<LaneKey, Pending>, NotReady> {
+    ) -> Result<BTreeMap<LaneKey, Pending>, LookupError> {
         let (filter, queue) = (filter.clone(), Arc::clone(queue));
         let sums = move |finder: &Self| finder.sums(&queue, &filter);
         self.in_background(sums).await
@@ -225,7 +226,7 @@ impl Finder {
         filter: &Filter,
         mut from: Place,
         limit: usize,
-    ) -> Result<Vec<Found>, NotReady> {
+    ) -> Result<Vec<Found>, LookupError> {
         let mut found = Vec::new();
         // What cannot be read leaves room for others.
         while found.len() < limit {
@@ -248,7 +249,7 @@ impl Finder {
         &self,
         queue: &CommitQueue,
         filter: &Filter,
-    ) -> Result<BTreeMap<LaneKey, Pending>, NotReady> {
+    ) -> Result<BTreeMap<LaneKey, Pending>, LookupError> {
         self.try_often(queue, CutFor::Look, &|cut| {
             let mut sums = ByLane { filter, lanes: BTreeMap::new() };
             self.tell_pending(cut, filter.from(), &mut sums)?;
@@ -263,17 +264,17 @@ impl Finder {
         queue: &CommitQueue,
         what_for: CutFor,
         look: &dyn Fn(&Cut) -> io::Result<T>,
-    ) -> Result<T, NotReady> {
+    ) -> Result<T, LookupError> {
         // Until there is a checkpoint the log is being read.
         self.keys.latest()?;
         for _ in 0..TRIES {
-            let cut = queue.cut(what_for, PATIENCE).map_err(|_| NotReady)?;
+            let cut = queue.cut(what_for, PATIENCE).map_err(|_| LookupError::Busy)?;
             match look(&cut.unwrap_or_else(|| self.files.segments.cut())) {
                 Err(err) if err.kind() == io::ErrorKind::NotFound => {}
                 seen => return seen.map_err(|err| unreadable(&err)),
             }
         }
-        Err(NotReady)
+        Err(LookupError::Busy)
     }
 
     /// Tells of every message from `from` on that is pending at the cut.

@@ -5,20 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::keys::NotReady;
-use super::{Finder, Found, Wanted, add};
+use super::{Finder, Found, LookupError, Wanted, add};
 use crate::store::log::key_hash::{unique_hash, word_hash, words};
 use crate::store::message::{Held, TimerId};
-
-/// Why nothing is said of many names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FindAllError {
-    #[error(transparent)]
-    NotReady(#[from] NotReady),
-    /// Some would be missing from the answer.
-    #[error("more messages have had these names than can be looked at together")]
-    TooMany,
-}
 
 /// Names, each with its position among those asked for.
 #[derive(Debug)]
@@ -50,7 +39,8 @@ impl Many {
         };
         let keys = unique.into_iter().chain(words.into_iter().flatten());
         let by_key = keys.filter_map(|key| self.keys.get(key));
-        self.ids.get(&held.id).into_iter().chain(by_key).copied().collect()
+        let ids = [held.id].into_iter().chain(hold.original_id());
+        ids.filter_map(|id| self.ids.get(&id)).chain(by_key).copied().collect()
     }
 }
 
@@ -63,7 +53,7 @@ impl Finder {
         names: &[&[u8]],
         ids: &[Option<TimerId>],
         most: usize,
-    ) -> Result<Vec<(BTreeSet<usize>, Found)>, FindAllError> {
+    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         // Until there is one the log is being read.
         self.keys.latest()?;
         let keys = names.iter().enumerate().map(|(at, name)| (Bytes::copy_from_slice(name), at));
@@ -93,10 +83,10 @@ impl Finder {
             let take = |held: Held, lsn| wanted.is(&held).then(|| Found::new(held, lsn));
             finder.read_places(places, take).map(Some)
         });
-        let in_files = in_files.await?.ok_or(FindAllError::TooMany)?;
+        let in_files = in_files.await?.ok_or(LookupError::TooMany)?;
         in_files.into_values().flatten().for_each(|one| add(&mut found, one));
         if found.len() > most {
-            return Err(FindAllError::TooMany);
+            return Err(LookupError::TooMany);
         }
         let named = found.into_values().map(|one| (many.positions(&one.held), one));
         Ok(named.collect())

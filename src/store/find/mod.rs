@@ -19,7 +19,6 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use self::keys::{Keys, NotReady};
-pub(crate) use self::many::FindAllError;
 use self::many::Many;
 use self::names::{Full, Growing, Names};
 use super::layout::u32_at;
@@ -32,6 +31,33 @@ use super::reader::Source;
 
 /// Lookups at the same time.
 const LOOKUPS: usize = 8;
+
+/// Why a lookup has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LookupError {
+    #[error("the store is starting or its key index is being built")]
+    NotReady,
+    #[error("the disk is busy, or the store is closing")]
+    Busy,
+    #[error("cannot read the data directory: {0}")]
+    Io(String),
+    /// The result would be incomplete.
+    #[error("too many messages match")]
+    TooMany,
+}
+
+impl From<NotReady> for LookupError {
+    fn from(_: NotReady) -> Self {
+        Self::NotReady
+    }
+}
+
+/// The public interface has only one error.
+impl From<LookupError> for NotReady {
+    fn from(_: LookupError) -> Self {
+        Self
+    }
+}
 
 /// A held message that was looked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +120,7 @@ impl Wanted {
         match self {
             Self::Id(id) => held.id == *id,
             Self::Named(id, topic, key) => {
-                Some(held.id) == *id || (hold.unique_key == key && is_of(topic))
+                id.is_some_and(|id| held.has_id(id)) || (hold.unique_key == key && is_of(topic))
             }
             Self::Key(topic, key) => {
                 (hold.unique_key == key || words(&hold.keys).any(|word| word == key))
@@ -135,12 +161,12 @@ impl Finder {
         }
     }
 
-    pub(super) async fn find(&self, id: TimerId) -> Result<Option<Found>, NotReady> {
+    pub(super) async fn find(&self, id: TimerId) -> Result<Option<Found>, LookupError> {
         Ok(self.held(id).await?.map(|(lsn, held)| Found::new(held, lsn)))
     }
 
     /// A message with its contents, and its place in the log.
-    pub(super) async fn held(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, NotReady> {
+    pub(super) async fn held(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
         // What is in the log needs no index.
         let in_log = self.blocking(move |finder| finder.by_id(id)).await?;
         if in_log.is_some() {
@@ -164,7 +190,7 @@ impl Finder {
         topic: Option<&[u8]>,
         key: &[u8],
         limit: usize,
-    ) -> Result<Vec<Found>, NotReady> {
+    ) -> Result<Vec<Found>, LookupError> {
         let key = Bytes::copy_from_slice(key);
         self.look(Wanted::Key(topic.map(Bytes::copy_from_slice), key), limit).await
     }
@@ -176,14 +202,15 @@ impl Finder {
         topic: Option<&[u8]>,
         key: &[u8],
         limit: usize,
-    ) -> Result<Vec<Found>, NotReady> {
+    ) -> Result<Vec<Found>, LookupError> {
         let (topic, key) = (topic.map(Bytes::copy_from_slice), Bytes::copy_from_slice(key));
         let found = self.look(Wanted::Named(id, topic, key), limit).await?;
-        let by_id = found.iter().find(|one| Some(one.held.id) == id).cloned();
-        Ok(by_id.map_or(found, |one| vec![one]))
+        let (by_id, by_key): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|one| id.is_some_and(|id| one.held.has_id(id)));
+        Ok(if by_id.is_empty() { by_key } else { by_id })
     }
 
-    async fn look(&self, wanted: Wanted, limit: usize) -> Result<Vec<Found>, NotReady> {
+    async fn look(&self, wanted: Wanted, limit: usize) -> Result<Vec<Found>, LookupError> {
         // Until there is one the log is being read.
         self.keys.latest()?;
         let everywhere = wanted.clone();
@@ -194,7 +221,10 @@ impl Finder {
                     && let Some((lsn, held)) = finder.by_id(id)?
                 {
                     add(&mut in_log, Found::new(held, lsn));
-                    return Ok((in_log, Some(BTreeMap::new())));
+                    // Files can only have a copy that came back from another proxy.
+                    if !finder.keys.has_caught_up() {
+                        return Ok((in_log, Some(BTreeMap::new())));
+                    }
                 }
                 // What has left the log since it was looked through is in the files.
                 let is_there = finder.keys.has_caught_up();
@@ -213,6 +243,11 @@ impl Finder {
         Ok(found.into_values().take(limit).collect())
     }
 
+    pub(super) fn log_end(&self) -> Lsn {
+        let cut = self.files.segments.cut();
+        self.files.format.lsn(cut.seq, cut.end)
+    }
+
     pub(super) fn store_id(&self) -> u64 {
         self.files.format.store_id
     }
@@ -225,38 +260,38 @@ impl Finder {
     /// Looks on a thread that may wait for the disk, one look at a time.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Self) -> Result<T, NotReady> + Send + 'static,
-    ) -> Result<T, NotReady> {
+        look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+    ) -> Result<T, LookupError> {
         self.in_turn(&self.turn, look).await
     }
 
     /// As [`Finder::blocking`], into what became of messages; nobody who looks for a held one waits for it.
     pub(super) async fn in_history<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Self) -> Result<T, NotReady> + Send + 'static,
-    ) -> Result<T, NotReady> {
+        look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+    ) -> Result<T, LookupError> {
         self.in_turn(&self.turn_of_history, look).await
     }
 
     async fn in_turn<T: Send + 'static>(
         &self,
         turn: &Arc<Semaphore>,
-        look: impl FnOnce(&Self) -> Result<T, NotReady> + Send + 'static,
-    ) -> Result<T, NotReady> {
+        look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+    ) -> Result<T, LookupError> {
         let finder = self.clone();
         // Neither is ever closed but by the end of the runtime.
-        let turn = Arc::clone(turn).acquire_owned().await.map_err(|_| NotReady)?;
+        let turn = Arc::clone(turn).acquire_owned().await.map_err(|_| LookupError::Busy)?;
         let looked = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             look(&finder)
         });
-        looked.await.unwrap_or(Err(NotReady))
+        looked.await.unwrap_or(Err(LookupError::Busy))
     }
 
     // === the timerlog ===
 
     /// The last record of a timer. Its first one is where its id says, and goes before all others.
-    fn by_id(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, NotReady> {
+    fn by_id(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
         let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
         let mut last = self.at(Lsn(id.0)).map(|held| (Lsn(id.0), held));
         self.each_hit(&Wanted::Id(id), &is_rescheduled, &mut |lsn, held| {
@@ -285,7 +320,11 @@ impl Finder {
         record.is_message().then(|| record.held(&bytes).ok())?
     }
 
-    fn in_log(&self, wanted: &Wanted, limit: usize) -> Result<BTreeMap<TimerId, Found>, NotReady> {
+    fn in_log(
+        &self,
+        wanted: &Wanted,
+        limit: usize,
+    ) -> Result<BTreeMap<TimerId, Found>, LookupError> {
         let mut found = BTreeMap::new();
         self.each_hit(wanted, &|_| true, &mut |lsn, held| {
             add(&mut found, Found::new(held, lsn));
@@ -301,7 +340,7 @@ impl Finder {
         wanted: &Wanted,
         are: &dyn Fn(&Segment) -> bool,
         each: &mut dyn FnMut(Lsn, Held) -> bool,
-    ) -> Result<(), NotReady> {
+    ) -> Result<(), LookupError> {
         // The one that grows comes first: what is full meanwhile has been looked at then.
         let names = |topics: &[Bytes]| wanted.names(topics.iter().map(|topic| &topic[..]));
         let (open, last) =
@@ -329,7 +368,7 @@ impl Finder {
     }
 
     /// The keys in a full segment.
-    fn names_in(&self, segment: &Segment) -> Result<Arc<Names>, NotReady> {
+    fn names_in(&self, segment: &Segment) -> Result<Arc<Names>, LookupError> {
         if let Some(names) = self.full.get(segment.seq) {
             return Ok(names);
         }
@@ -348,7 +387,7 @@ fn add(found: &mut BTreeMap<TimerId, Found>, one: Found) {
     }
 }
 
-pub(super) fn unreadable(err: &io::Error) -> NotReady {
+pub(super) fn unreadable(err: &io::Error) -> LookupError {
     tracing::error!(%err, "cannot look for a message");
-    NotReady
+    LookupError::Io(err.to_string())
 }

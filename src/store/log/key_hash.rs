@@ -2,14 +2,17 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// Hashes of the unique key and of each word of the keys.
+use crate::store::marks::original_id;
+
+/// Hashes of the unique key and of each word of the keys. An id is its own hash.
 pub(crate) fn key_hashes(
     unique_key: &[u8],
     topic: &[u8],
     keys: &[u8],
 ) -> impl Iterator<Item = u64> {
     let unique = (!unique_key.is_empty()).then(|| unique_hash(unique_key));
-    unique.into_iter().chain(words(keys).map(|word| word_hash(topic, word)))
+    let hash = |word| original_id(word).map_or_else(|| word_hash(topic, word), |id| id.0);
+    unique.into_iter().chain(words(keys).map(hash))
 }
 
 /// XXH3 of a unique key.

@@ -135,6 +135,11 @@ impl Inbox {
         (wanted, found)
     }
 
+    /// Whether a message is among the news.
+    pub(crate) fn has_fresh(&self, lsn: Lsn) -> bool {
+        self.news.lock().fresh.binary_search_by_key(&lsn, Fresh::lsn).is_ok()
+    }
+
     /// A message that was taken out of a file has not ended.
     pub(crate) fn give_back(&self, place: Place) {
         self.news.tell(|news| news.returned.push(place));
@@ -207,7 +212,8 @@ impl Inbox {
 /// Takes what is wanted out of messages in order of LSN.
 pub(crate) fn take_out(fresh: &mut Vec<Fresh>, wanted: &[Withdrawal]) -> HashMap<Lsn, Due> {
     let find = |lsn| fresh.binary_search_by_key(&lsn, Fresh::lsn).ok();
-    let found = wanted.iter().filter_map(|wanted| fresh.get(find(wanted.place.1)?));
+    let wanted = wanted.iter().filter(|wanted| !wanted.is_probe());
+    let found = wanted.filter_map(|wanted| fresh.get(find(wanted.place.1)?));
     let found: HashMap<_, _> = found.map(|one| (one.lsn(), one.due)).collect();
     if !found.is_empty() {
         let mut gone: Vec<_> = found.keys().copied().collect();

@@ -158,6 +158,10 @@ impl Timer {
     /// Answers a request for a message that is here; returns every other notice.
     fn hand_back(&self, wheel: &mut Wheel, notice: Notice) -> Option<Notice> {
         let Notice::Withdraw(withdrawal) = notice else { return Some(notice) };
+        if withdrawal.is_probe() && wheel.contains(withdrawal.place) {
+            withdrawal.report(true);
+            return None;
+        }
         match wheel.remove(withdrawal.place) {
             Some(due) => {
                 self.counts.handed_over(1);

@@ -230,6 +230,13 @@ impl CommitQueue {
         self.call_writer(state);
     }
 
+    /// Calls back when everything written or ended before is durable.
+    pub(crate) fn sync(&self, done: Ended) {
+        let mut state = self.lock();
+        state.ended.push(done);
+        self.call_writer(state);
+    }
+
     /// Ends a message that was taken back, and holds it anew.
     pub(crate) fn reschedule(&self, one: Rescheduled) {
         let mut state = self.lock();
@@ -364,7 +371,9 @@ impl CommitQueue {
             });
             let enough = gathered || state.holds.len() >= gather.holds;
             let waiting = state.holds.len() > 0;
-            let ordered = !state.orders.is_empty() || !state.rescheduled.is_empty();
+            let ordered = !state.orders.is_empty()
+                || !state.rescheduled.is_empty()
+                || !state.ended.is_empty();
             if closing || ordered || (waiting && enough) || completes_in == Some(Duration::ZERO) {
                 return take_all(&mut state, closing);
             }

@@ -103,7 +103,13 @@ pub struct Withdrawal {
     pub place: Place,
     /// Of the message, for the counts.
     pub(crate) topic: Bytes,
-    found: Box<dyn FnOnce(Withdrawn) + Send>,
+    reply: Reply,
+}
+
+enum Reply {
+    Withdraw(Box<dyn FnOnce(Withdrawn) + Send>),
+    /// The owner keeps the message and reports that it is pending.
+    Probe(Box<dyn FnOnce(bool) + Send>),
 }
 
 /// What became of a [`Withdrawal`].
@@ -123,7 +129,23 @@ pub enum Withdrawn {
 impl Withdrawal {
     /// `found` must not block.
     pub fn new(place: Place, found: impl FnOnce(Withdrawn) + Send + 'static) -> Self {
-        Self { place, topic: Bytes::new(), found: Box::new(found) }
+        Self { place, topic: Bytes::new(), reply: Reply::Withdraw(Box::new(found)) }
+    }
+
+    /// Takes the same path as a withdrawal, but only finds out whether the message is pending.
+    pub(crate) fn probe(place: Place, is_pending: impl FnOnce(bool) + Send + 'static) -> Self {
+        Self { place, topic: Bytes::new(), reply: Reply::Probe(Box::new(is_pending)) }
+    }
+
+    pub(crate) fn is_probe(&self) -> bool {
+        matches!(self.reply, Reply::Probe(_))
+    }
+
+    /// Ends a probe.
+    pub(crate) fn report(self, is_pending: bool) {
+        if let Reply::Probe(reply) = self.reply {
+            reply(is_pending);
+        }
     }
 
     pub(crate) fn of_topic(self, topic: Bytes) -> Self {
@@ -132,7 +154,10 @@ impl Withdrawal {
 
     /// Ends the request.
     pub fn answer(self, found: Withdrawn) {
-        (self.found)(found);
+        match self.reply {
+            Reply::Withdraw(reply) => reply(found),
+            Reply::Probe(reply) => reply(found != Withdrawn::Gone),
+        }
     }
 }
 

@@ -75,6 +75,15 @@ impl Wheel {
         Some(found)
     }
 
+    pub(crate) fn contains(&self, (due_ms, lsn): Place) -> bool {
+        let slot = due_ms.div_euclid(SLOT_MS);
+        if slot >= self.opened_to {
+            return self.slots.get(&slot).is_some_and(|dues| dues.iter().any(|due| due.lsn == lsn));
+        }
+        self.open.binary_search_by(|due| (due_ms, lsn).cmp(&(due.due_ms, due.lsn))).is_ok()
+            || self.late.iter().any(|due| due.0.lsn == lsn)
+    }
+
     /// Appends to `out`, in order of (due, LSN), what is due at `now_ms`.
     pub(crate) fn advance(&mut self, now_ms: EpochMs, out: &mut Vec<Due>) {
         self.open_slots(now_ms.saturating_add(OPEN_AHEAD_MS).div_euclid(SLOT_MS));

@@ -151,7 +151,7 @@ fn many_are_found_at_once_by_their_names() {
     all.insert(1, (ids[1], names.len() - 1));
     assert_eq!(found, all);
     let too_many = block_on(rig.store.find_all(None, &names, &by_id, 35));
-    assert_eq!(too_many, Err(FindAllError::TooMany));
+    assert_eq!(too_many, Err(LookupError::TooMany));
     rig.close();
 }
 
@@ -166,7 +166,7 @@ fn none_is_missing_of_a_name_that_very_many_have() {
     let found = ready(|| block_on(rig.store.find_all(Some(b"T"), &[b"all"], &[None], 1_100)));
     assert_eq!(found.len(), 1_100);
     let too_many = block_on(rig.store.find_all(Some(b"T"), &[b"all"], &[None], 1_099));
-    assert_eq!(too_many, Err(FindAllError::TooMany));
+    assert_eq!(too_many, Err(LookupError::TooMany));
     rig.close();
 }
 

@@ -23,6 +23,10 @@ pub(super) fn come(rig: &mut Rig, hands: &mut Vec<Due>) {
     while let Ok(notice) = rig.due.try_recv() {
         if let Notice::Withdraw(wanted) = notice {
             let at = hands.iter().position(|due| (due.due_ms, due.lsn) == wanted.place);
+            if wanted.is_probe() {
+                wanted.report(at.is_some());
+                continue;
+            }
             let found = at.map(|at| Withdrawn::Here { due: hands.remove(at), maybe_sent: true });
             wanted.answer(found.unwrap_or(Withdrawn::Gone));
             continue;
@@ -135,6 +139,81 @@ fn a_cancelled_message_never_comes_and_its_neighbours_do() {
             assert!(came.len() == 2 && came.iter().all(|(other, _)| *other != id), "{what}");
         }
     }
+}
+
+#[test]
+fn a_probe_tells_pending_from_completed_and_changes_nothing() {
+    for (delay, when) in
+        [MINUTE, 30 * HOUR, 20 * DAY].into_iter().flat_map(|it| ALL.map(|when| (it, when)))
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut rig, id, mut hands) = hold_three(dir.path(), NOW + delay, when);
+        let found = ready(|| block_on(rig.store.find(id))).unwrap();
+        let is_pending = |rig: &mut Rig, hands: &mut Vec<Due>| {
+            let found = found.clone();
+            change(rig, hands, move |store| Ok(block_on(store.is_pending(&found))?))
+        };
+        assert!(is_pending(&mut rig, &mut hands), "{delay} {when:?}");
+        assert!(
+            matches!(cancel(&mut rig, &mut hands, id), Changed::Done { .. }),
+            "{delay} {when:?}"
+        );
+        assert!(!is_pending(&mut rig, &mut hands), "{delay} {when:?}");
+        let now_ms = rig.clock.wall_ms();
+        rig.close();
+        let mut rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
+        assert!(!is_pending(&mut rig, &mut Vec::new()), "after a restart: {delay} {when:?}");
+        rig.close();
+    }
+}
+
+#[test]
+fn a_message_stays_withdrawn_past_its_due_time_until_it_is_put_back() {
+    for (delay, when) in
+        [MINUTE, 30 * HOUR, 20 * DAY].into_iter().flat_map(|it| ALL.map(|when| (it, when)))
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut rig, id, mut hands) = hold_three(dir.path(), NOW + delay, when);
+        let held = ready(|| block_on(rig.store.whole(id))).unwrap();
+        let take = move |store: &Store| Ok(block_on(store.take_out(Lsn(id.0), held, false))?);
+        let taken = change(&mut rig, &mut hands, take).unwrap();
+        rig.clock.set_wall(NOW + delay + HOUR);
+        until("its neighbours", || {
+            come(&mut rig, &mut hands);
+            hands.len() >= 2
+        });
+        assert!(hands.iter().all(|due| due.lsn.0 != id.0), "{delay} {when:?}");
+        let listed = ready(|| block_on(rig.store.list(&Filter::default(), None, 9)));
+        assert_eq!(listed.len(), 3, "recovery lists it: {delay} {when:?}");
+        taken.put_back();
+        until("the message", || {
+            come(&mut rig, &mut hands);
+            hands.len() == 3
+        });
+        let back = rig.read(hands).pop().unwrap().1.unwrap();
+        assert_eq!((back.id, back.hold.is_maybe_sent()), (id, when == Until::Due));
+        rig.close();
+    }
+}
+
+#[test]
+fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
+    let (dir, original) = (tempfile::tempdir().unwrap(), TimerId(1 << 60));
+    let options = Options { history: Duration::from_secs(86_400), ..options(dir.path()) };
+    let (mut rig, mut imported) = (Rig::open(options), hold(NOW + DAY, b"x"));
+    imported.set_original_id(Some(original));
+    let id = rig.hold(imported).unwrap();
+    for _ in 0..2 {
+        let found = ready(|| block_on(rig.store.find_named(Some(original), None, b"-", 9)));
+        assert_eq!((found[0].held.id, found[0].held.public_id()), (id, original));
+        rig.file_all_but(0);
+    }
+    let keys = &rig.store.shared.finder.keys;
+    assert_eq!(ready(|| keys.places(original.0, None, 9))[0].lsn.0, id.0);
+    cancel(&mut rig, &mut Vec::new(), id);
+    let history = block_on(rig.store.lives(WantedEnds::default().or_id(original), 9)).unwrap();
+    assert_eq!(history[0].public_id(), original);
+    rig.close();
 }
 
 /// Whoever wants it back has it, and the machine fails before its end is written: it was never cancelled.

@@ -174,7 +174,7 @@ async fn a_proxy_that_takes_messages_and_does_not_say_so_is_asked_until_it_does(
     hold_all(&mut here.client().await, orders).await;
     let relay = FaultRelay::start(there.app.admin.to_string()).await;
     // What it says of itself passes, and what it says of messages does not.
-    relay.set(Fault::CutAfter(250)).await;
+    relay.set(Fault::CutAfter(400)).await;
 
     let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
     command.args(["evacuate", "--to", &relay.address(), "--admin", &here.app.admin.to_string()]);
@@ -182,7 +182,7 @@ async fn a_proxy_that_takes_messages_and_does_not_say_so_is_asked_until_it_does(
     let mut said = BufReader::new(evacuate.stderr.take().unwrap()).lines();
     let (line, said) = spawn_blocking(move || (said.next(), said)).await.unwrap();
     let line = line.unwrap().unwrap();
-    assert!(line.contains("asking it again"), "{line}");
+    assert!(line.contains("Messages in doubt: 9"), "{line}");
     there.pending(9).await;
     // It is dead for a moment, too.
     relay.set(Fault::Refuse).await;

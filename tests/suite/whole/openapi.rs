@@ -15,9 +15,12 @@ fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String>
         assert!(schema.is_object(), "no {name}");
         return wrong(value, schema, all, at);
     }
-    if let Some(any) = schema["anyOf"].as_array() {
+    if let Some(any) = schema["oneOf"].as_array() {
         let wrongs: Vec<_> = any.iter().map(|one| wrong(value, one, all, at)).collect();
         return wrongs.iter().all(Option::is_some).then(|| wrongs[0].clone()).flatten();
+    }
+    if let Some(parts) = schema["allOf"].as_array() {
+        return wrong(value, &joined(parts, all), all, at);
     }
     let kind = match value {
         Value::Null => "null",
@@ -47,14 +50,25 @@ fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String>
             let at = format!("{at}.{name}");
             match schema["properties"].get(name) {
                 Some(schema) => wrong(value, schema, all, &at),
-                None if schema["additionalProperties"] == false => Some(format!("{at} is unknown")),
                 None if schema["additionalProperties"].is_object() => {
                     wrong(value, &schema["additionalProperties"], all, &at)
                 }
-                None => None,
+                None => Some(format!("{at} is not described")),
             }
         })
     })
+}
+
+/// One object schema with the properties of all parts.
+fn joined(parts: &[Value], all: &Value) -> Value {
+    let (mut properties, mut required) = (serde_json::Map::new(), Vec::new());
+    for part in parts {
+        let part = part["$ref"].as_str().map_or(part, |name| all.pointer(&name[1..]).expect(name));
+        let part = part["allOf"].as_array().map_or(part.clone(), |parts| joined(parts, all));
+        properties.extend(part["properties"].as_object().unwrap().clone());
+        required.extend(part["required"].as_array().cloned().unwrap_or_default());
+    }
+    json!({"type": "object", "properties": properties, "required": required})
 }
 
 /// Method, page, query and body.
@@ -86,6 +100,9 @@ const QUESTIONS: &[(&str, &str, &str, &str)] = &[
     ("post", "/api/v1/evacuate", "?to=127.0.0.1:1", ""),
     ("get", "/api/v1/observed", "", ""),
     ("get", "/api/v1/changes", "", ""),
+    ("get", "/api/v1/handoff", "", ""),
+    ("get", "/api/v1/peers", "", ""),
+    ("get", "/api/v1/overrides", "", ""),
     ("get", "/api/v1/config", "", ""),
 ];
 
@@ -111,6 +128,10 @@ async fn the_pages_answer_as_their_description_says() {
     let described: BTreeSet<_> =
         all["paths"].as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(described, listed);
+    for rest in all.to_string().split("\"$ref\":\"#").skip(1) {
+        let pointer = rest.split('"').next().unwrap();
+        assert!(all.pointer(pointer).is_some(), "{pointer} is not defined");
+    }
 
     for (method, path, query, body) in QUESTIONS {
         let (status, answer) =
@@ -134,6 +155,9 @@ async fn the_pages_answer_as_their_description_says() {
             "{method} {path}{query}: {answer}"
         );
     }
-    assert!(wrong(&json!({"says": 5}), &json!({"$ref": "/Status"}), &all, "x").is_some());
+    assert!(
+        wrong(&json!({"id": 5, "state": "pending"}), &json!({"$ref": "/Message"}), &all, "x")
+            .is_some()
+    );
     proxy.stop().await;
 }

@@ -177,7 +177,7 @@ async fn pages_and_sums_of_what_is_pending() {
     }
     assert_eq!(
         proxy.told("GET", "/api/v1/parked", "").await.1,
-        json!({"count": 0, "messages": []})
+        json!({"count": 0, "messages": [], "next": null})
     );
     let redriven = proxy.told("POST", "/api/v1/parked/redrive", "").await;
     assert_eq!(redriven, (200, json!({"redriven": 0})));
@@ -195,27 +195,27 @@ async fn a_careless_request_changes_nothing() {
     let timers = "/api/v1/timers";
     let one = "/api/v1/timers/AC1100071";
     for (method, path, body, status, words) in [
-        ("DELETE", timers.to_owned(), "", 400, "topic: is missing"),
+        ("DELETE", timers.to_owned(), "", 400, "missing field `topic`"),
         ("DELETE", format!("{timers}/"), "", 400, "id: is empty"),
         ("DELETE", format!("{timers}/%20"), "", 400, "id: is empty"),
         ("DELETE", format!("{timers}?topic=Orders&key="), "", 400, "key: is empty"),
         ("DELETE", format!("{timers}?topic=&key=order-7"), "", 400, "topic: is empty"),
-        ("DELETE", format!("{timers}?topic=Orders"), "", 400, "key: is missing"),
+        ("DELETE", format!("{timers}?topic=Orders"), "", 400, "missing field `key`"),
         ("DELETE", format!("{timers}?topic=Orders&key=order-7%20shop-1"), "", 400, "has a blank"),
-        ("DELETE", format!("{BY_KEY}&tga=1"), "", 400, "tga: is not known here"),
+        ("DELETE", format!("{BY_KEY}&tga=1"), "", 400, "tga: unknown field"),
         ("DELETE", BY_KEY.to_owned(), "", 409, "repeat it with expect=101"),
         ("DELETE", format!("{BY_KEY}&expect=7"), "", 409, "expect=101"),
         ("DELETE", format!("{timers}/AC119999"), "", 404, "no such message"),
         ("PATCH", one.to_owned(), "", 400, "{\"due\": \"30m\"}"),
         ("PATCH", one.to_owned(), r#"{"dueMs": 5}"#, 400, "unknown field `dueMs`"),
-        ("PATCH", one.to_owned(), r#"{"due": true}"#, 400, "due: is to be a text or a number"),
+        ("PATCH", one.to_owned(), r#"{"due": true}"#, 400, "due must be a string"),
         ("PATCH", one.to_owned(), r#"{"due": 1800000060}"#, 400, "seems to be in seconds"),
         ("PATCH", one.to_owned(), r#"{"due": "2027-01-15T07:59:59Z"}"#, 400, "has passed"),
         ("PATCH", one.to_owned(), r#"{"due": "400d"}"#, 400, "--max-delay allows 366d"),
         ("GET", format!("{timers}?after=1800000060000"), "", 400, "after: "),
-        ("GET", format!("{timers}?state=late"), "", 400, "state: is pending, overdue, in-flight"),
+        ("GET", format!("{timers}?state=late"), "", 400, "`pending`, `overdue`, `in-flight`"),
         ("GET", format!("{timers}?from=yesterday"), "", 400, "from: a time is a date"),
-        ("GET", format!("{timers}?limit=0"), "", 400, "limit: is a number from 1 to 10000"),
+        ("GET", format!("{timers}?limit=0"), "", 400, "limit: must be from 1 to 10000"),
     ] {
         let (had, problem) = proxy.told(method, &path, body).await;
         let detail = problem["detail"].as_str().unwrap_or_else(|| panic!("{path}: {problem}"));
@@ -260,7 +260,7 @@ async fn the_same_from_the_command_line() {
         (&["find", "order-7", "--json"], 0, "\"state\": \"cancelled\""),
         (&["rate", "Orders", "fast"], 64, "a number of messages a second"),
         (&["forecast"], 0, "  due 1\n"),
-        (&["cancel", "order-8"], 64, "error: order-8: is a key of messages"),
+        (&["cancel", "order-8"], 64, "error: \"order-8\" is a key of messages"),
         (&["find", "order-9", "--json"], 4, "\"status\": 404"),
         (&["parked"], 0, "none\ncount: 0\n"),
         (&["redrive"], 0, "redriven: 0\n"),
@@ -278,7 +278,7 @@ async fn the_same_from_the_command_line() {
     hold_all(&mut client, vec![order(5, "close", 60_000), order(6, "close", 120_000)]).await;
     let soon = ["cancel", "--topic", "Orders", "--to", "90s"];
     let (code, said) = command(&proxy, &soon).await;
-    assert!(code == 1 && said.contains("order-5 shop-1\nerror: 1 messages are meant"), "{said}");
+    assert!(code == 1 && said.contains("order-5 shop-1\nmatching messages: 1"), "{said}");
     let mark = said.trim_end().rsplit("repeat it with --confirm ").next().unwrap();
     let (code, said) = command(&proxy, &[&soon[..], &["--confirm", mark]].concat()).await;
     assert!(code == 0 && said.contains("  never\n"), "{said}");
@@ -292,5 +292,5 @@ async fn the_same_from_the_command_line() {
     let output = command.unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.starts_with("error: no answer from 127.0.0.1:1"), "{said}");
+    assert!(said.starts_with("error: no response from 127.0.0.1:1"), "{said}");
 }

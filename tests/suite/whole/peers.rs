@@ -136,7 +136,7 @@ async fn a_client_takes_back_what_another_proxy_holds() {
     first.stop().await;
     let open = away.call(recall(&held[2]), 3).await;
     let remark = String::from_utf8_lossy(open.header.remark.as_deref().unwrap()).into_owned();
-    assert!(open.header.code == 2 && remark.contains("does not answer"), "{remark}");
+    assert!(open.header.code == 2 && remark.contains("does not respond"), "{remark}");
     drop(away);
     second.stop().await;
 }

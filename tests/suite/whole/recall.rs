@@ -53,7 +53,7 @@ async fn a_handle_takes_back_what_has_not_gone_and_says_so_truthfully() {
         ("Orders", &second[..20], "a damaged one"),
         ("Orders", "", "no handle"),
         ("Others", &second, "a message for \"Orders\""),
-        ("Orders", "djEgT3JkZXJzIGIgMSBBMw==", "holds no such message"),
+        ("Orders", "djEgT3JkZXJzIGIgMSBBMw==", "no such message"),
     ] {
         let refused = recall(&mut client, topic, handle).await;
         let remark = String::from_utf8(refused.header.remark.clone().unwrap().to_vec()).unwrap();

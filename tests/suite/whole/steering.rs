@@ -47,6 +47,10 @@ async fn a_paused_topic_waits_through_a_restart_and_others_do_not() {
     let other = send_v2("Other", 0, "TIMER_DELAY_SEC\u{1}1", "other");
     let sends = vec![order(1, "close", 1_000), order(2, "close", 1_000), other];
     hold_all(&mut proxy.client().await, sends).await;
+    crate::support::soon("the counts", async {
+        while proxy.get("/api/v1/topics").await.0 != 200 {}
+    })
+    .await;
     let wish = r#"{"for": "2h", "reason": "stock-taking"}"#;
     let (status, paused) = proxy.told("PUT", PAUSE, wish).await;
     assert_eq!((status, &paused["pausedUntil"]), (200, &json!("2027-01-15T10:00:00.000Z")));
@@ -159,7 +163,8 @@ async fn what_waits_for_a_dead_broker_goes_where_an_operator_sends_it() {
     assert_eq!((status, &done["to"]), (200, &json!("broker-b")));
     let mistyped = path.replace("from=broker-a", "from=broker-aa");
     let (_, done) = proxy.told(method, &mistyped, "").await;
-    assert_eq!(done, json!({"from": "broker-aa", "to": "broker-b", "overdue": 0}));
+    assert_eq!((&done["to"], &done["overdue"]), (&json!("broker-b"), &json!(0)));
+    assert!(done["warning"].as_str().unwrap().ends_with("nearest name is \"broker-a\"."));
     proxy.delivered(2).await;
     assert_eq!(b.requests_of(310).iter().map(body_of).collect::<Vec<_>>(), ["x", "x"]);
     let (_, all) = proxy.json("/api/v1/brokers").await;
@@ -251,10 +256,10 @@ async fn many_are_cancelled_by_name_and_by_time() {
     );
     let again = proxy.ask("POST", "/api/v1/timers/cancel?topic=Orders", names).await;
     assert_eq!(again, (200, said), "repeating it is safe");
-    let (status, problem) = proxy.told("POST", "/api/v1/timers/cancel", "a\n\nb").await;
+    let (status, problem) = proxy.told("POST", "/api/v1/timers/cancel", "a\n\nb c").await;
     assert_eq!(
         (status, &problem["detail"]),
-        (400, &json!("line 2: is empty or has a blank: give one id or key"))
+        (400, &json!("line 3: has a blank: give one id or key per line"))
     );
 
     let (_, forecast) = proxy.json("/api/v1/forecast?step=1m&count=9").await;

@@ -221,8 +221,38 @@ async fn a_commit_right_after_a_start_waits_for_the_log() {
     let mut proxy = Proxy::start_in(dir, vec![names.address()], TestClock::new()).await;
     proxy.learn_ports().await;
     let mut client = proxy.client().await;
-    assert_eq!(committed(&mut client, 0, false).await.header.code, 0);
+    let response = committed(&mut client, 0, false).await;
+    // On a busy machine the key index opens late, and the commit completes in the background.
+    assert!([0, 2].contains(&response.header.code), "{response:?}");
+    broker.until_requests(37, 1).await;
     assert_eq!((ends(&broker), proxy.metrics.store_accepted.get()), (vec![ROLLBACK.into()], 1));
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancel_does_not_overtake_a_commit() {
+    let (broker, halves) = broker().await;
+    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    client.call(half("KEYS\u{1}order-1\u{2}TIMER_DELAY_SEC\u{1}60", "x"), 1).await;
+    broker.script(|seen| Act::Reply(Reply::code(if seen.code() == 33 { 2 } else { 0 })));
+    assert_eq!(committed(&mut client, 0, false).await.header.code, 2);
+
+    let cancel = send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A1", "x");
+    assert_eq!(client.call(cancel.clone(), 2).await.header.code, 2);
+    assert_eq!(proxy.told("DELETE", "/api/v1/timers?topic=Orders&key=order-1", "").await.0, 503);
+    let (_, lines) = proxy.ask("POST", "/api/v1/timers/cancel", "A1\nA2").await;
+    assert_eq!(lines, "undecided A1\nunknown A2\n");
+
+    broker.script(move |seen| match seen.code() {
+        33 => Act::Reply(Reply::body(shown(0, &halves.lock().unwrap()[0]))),
+        _ => Act::Reply(Reply::code(0)),
+    });
+    // A check-back completes it, whatever the retry of the first commit is waiting for.
+    assert_eq!(committed(&mut client, 0, true).await.header.code, 0);
+    assert_eq!(client.call(cancel, 3).await.header.code, 0);
+    proxy.pending(0).await;
     drop(client);
     proxy.stop().await;
 }

@@ -24,8 +24,12 @@ pub(in super::super) enum Whereabouts {
 
 impl Catalog {
     /// Takes a message out of the file that has it. Where that has no index yet, one that was accepted for
-    /// its time and is not known to have ended must be in it.
-    pub(in super::super) fn take_out_one(&mut self, place: Place) -> io::Result<Whereabouts> {
+    /// its time and is not known to have ended must be in it. A probe changes nothing.
+    pub(in super::super) fn take_out_one(
+        &mut self,
+        place: Place,
+        is_probe: bool,
+    ) -> io::Result<Whereabouts> {
         if self.kept.contains(&place.1) {
             return Ok(Whereabouts::Elsewhere);
         }
@@ -37,7 +41,10 @@ impl Catalog {
         for number in numbers {
             let Some(closed) = self.closed.get_mut(&number) else {
                 // Which of several it is in shows when they are closed.
-                let news = self.marks.take_out(number, place);
+                let news = match is_probe {
+                    true => !self.marks.contains(number, place),
+                    false => self.marks.take_out(number, place),
+                };
                 open = Some(if news { Whereabouts::File(number) } else { Whereabouts::Ended });
                 continue;
             };
@@ -47,7 +54,7 @@ impl Catalog {
             } else if closed.is_out(ordinal) {
                 Whereabouts::Elsewhere
             } else {
-                closed.take_out([ordinal]);
+                closed.take_out((!is_probe).then_some(ordinal));
                 Whereabouts::File(number)
             });
         }

@@ -20,6 +20,9 @@ use crate::clock::EpochMs;
 use crate::store::layout::{Put, u32_at, u32_of, u64_at};
 use crate::store::message::TimerId;
 
+/// The keys of an imported message end with this value and its original id.
+pub(super) const ORIGINAL_ID: u64 = u64::MAX;
+
 /// How a message ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
@@ -51,6 +54,14 @@ pub(crate) struct Life {
 }
 
 impl Life {
+    /// The id that users know the message by.
+    pub(crate) fn public_id(&self) -> TimerId {
+        match self.keys[..] {
+            [.., ORIGINAL_ID, id] => TimerId(id),
+            _ => self.ending.id,
+        }
+    }
+
     /// Whether another proxy holds it.
     pub(crate) fn is_moved(&self) -> bool {
         self.story.as_ref().is_some_and(|story| story.moved)

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use super::{Filter, Page, behind};
 use crate::background::step_further_back;
-use crate::store::find::Finder;
-use crate::store::find::keys::NotReady;
+use crate::store::find::{Finder, LookupError};
 use crate::store::mail::to_writer::{CommitQueue, CutFor};
 use crate::store::message::{Held, Lsn, Place};
 
@@ -29,7 +28,7 @@ impl Finder {
         filter: &Filter,
         (after, limit): (Option<Place>, usize),
         make: impl FnOnce(Whole) -> T + Send + 'static,
-    ) -> Result<T, NotReady> {
+    ) -> Result<T, LookupError> {
         let (filter, queue) = (filter.clone(), Arc::clone(queue));
         let from = after.map_or(filter.from(), |after| behind(after).max(filter.from()));
         let look = move |finder: &Self| {

@@ -87,7 +87,8 @@ fn add_schema(path: &str, schema: &Value, document: &Value, facts: &mut Facts) {
     let kinds = items(&schema["type"]).chain([&schema["type"]]).filter_map(Value::as_str);
     facts.extend(kinds.map(|kind| format!("{path} {kind}")));
     facts.extend(items(&schema["enum"]).map(|value| format!("{path} = {value}")));
-    for alternative in items(&schema["anyOf"]) {
+    for alternative in ["anyOf", "oneOf", "allOf"].into_iter().flat_map(|kind| items(&schema[kind]))
+    {
         add_schema(path, alternative, document, facts);
     }
     for (name, field) in members(&schema["properties"]) {

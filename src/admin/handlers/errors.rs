@@ -1,0 +1,54 @@
+//! The HTTP status of each service error.
+
+use axum::http::StatusCode;
+
+use crate::api::problem::Problem;
+use crate::store::LookupError;
+use crate::timers::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError};
+use crate::transfer::TransferError;
+
+impl From<LookupError> for Problem {
+    fn from(err: LookupError) -> Self {
+        match err {
+            LookupError::TooMany => Self::new(
+                StatusCode::CONFLICT,
+                format!(
+                    "{err} (over {MAX_MESSAGES} for a key, or {MAX_BULK_RECORDS} in total): give fewer names, or a time range"
+                ),
+            ),
+            _ => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("undecided: {err}; retry, or see `warnings` in /ready"),
+            ),
+        }
+    }
+}
+
+impl From<TimerError> for Problem {
+    fn from(err: TimerError) -> Self {
+        let status = match err {
+            TimerError::Lookup(err) => return err.into(),
+            TimerError::Unconfirmed(preview) => return preview.into(),
+            TimerError::CommitPending => StatusCode::SERVICE_UNAVAILABLE,
+            TimerError::NotFound => StatusCode::NOT_FOUND,
+            TimerError::KeyWithoutTopic(_) => StatusCode::BAD_REQUEST,
+            TimerError::AmbiguousId | TimerError::UnexpectedCount(_) => StatusCode::CONFLICT,
+            TimerError::Backup(_) => StatusCode::INSUFFICIENT_STORAGE,
+        };
+        Self::new(status, err)
+    }
+}
+
+impl From<TransferError> for Problem {
+    fn from(err: TransferError) -> Self {
+        let status = match err {
+            TransferError::Lookup(err) => return err.into(),
+            TransferError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
+            TransferError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
+            TransferError::Conflict(_) => StatusCode::CONFLICT,
+            TransferError::Rejected { .. } => StatusCode::BAD_GATEWAY,
+            TransferError::InDoubt { .. } => StatusCode::GATEWAY_TIMEOUT,
+        };
+        Self::new(status, err)
+    }
+}

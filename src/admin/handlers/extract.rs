@@ -1,0 +1,187 @@
+//! Parses requests strictly: a misspelt or empty filter must never mean "all".
+
+use std::convert::Infallible;
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::FromRequestParts;
+use axum::http::Uri;
+use axum::http::request::Parts;
+use serde::de::DeserializeOwned;
+
+use super::{Reply, Services};
+use crate::admin::access::bearer_token;
+use crate::api::client::Request;
+use crate::api::messages::parse_cursor;
+use crate::api::problem::Problem;
+use crate::api::{Merge, header};
+use crate::clock::EpochMs;
+use crate::config::times::parse_time;
+use crate::peers::{FanOut, SHORT_TIMEOUT};
+use crate::store::{Lsn, Place};
+
+/// How long a route waits for a peer that is alive.
+#[derive(Clone, Copy)]
+pub(crate) struct PeerTimeout(pub(crate) Duration);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    User,
+    Peer,
+    /// A peer of release 89519ed.
+    LegacyPeer,
+}
+
+/// A request, and the means to repeat it at the peers.
+pub(crate) struct Call {
+    pub(super) caller: Caller,
+    pub(super) token: Option<String>,
+    pub(super) peers: FanOut,
+    /// Without the body.
+    pub(super) request: Request,
+    uri: Uri,
+}
+
+impl FromRequestParts<Arc<Services>> for Call {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        api: &Arc<Services>,
+    ) -> Result<Self, Infallible> {
+        let caller = match parts.headers.get(header::PEER) {
+            None => Caller::User,
+            Some(version) if version == "1" => Caller::LegacyPeer,
+            Some(_) => Caller::Peer,
+        };
+        let token = bearer_token(&parts.headers).map(str::to_owned);
+        let timeout = parts.extensions.get().map_or(SHORT_TIMEOUT, |PeerTimeout(it)| *it);
+        let peers = FanOut::new(&api.peers, token.clone(), timeout);
+        let peers = if caller == Caller::User { peers } else { peers.local_only() };
+        let request = Request::new(
+            parts.method.clone(),
+            parts.uri.path_and_query().map_or("/", |it| it.as_str()),
+        );
+        Ok(Self { caller, token, peers, request, uri: parts.uri.clone() })
+    }
+}
+
+impl Call {
+    pub(super) fn is_forwarded(&self) -> bool {
+        self.caller != Caller::User
+    }
+
+    pub(super) fn has(&self, parameter: &str) -> bool {
+        form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes())
+            .any(|(name, _)| name == parameter)
+    }
+
+    pub(super) fn query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        parse_query(self.uri.query().unwrap_or_default())
+    }
+
+    /// The combined response of all proxies.
+    pub(super) async fn everywhere<T: Merge>(
+        &mut self,
+        local: impl Future<Output = Result<T, Problem>>,
+    ) -> Reply<T> {
+        self.peers.gather(&self.request, local).await.merge().map(Json)
+    }
+}
+
+fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
+    let pairs = || form_urlencoded::parse(query.as_bytes());
+    // Usually a shell variable that was not set.
+    if let Some((name, _)) = pairs().find(|(_, value)| value.is_empty()) {
+        return Err(Problem::of(&name, "is empty"));
+    }
+    serde_path_to_error::deserialize(serde_urlencoded::Deserializer::new(pairs()))
+        .map_err(|err| invalid("the query", &err))
+}
+
+/// An empty body is the same as `{}`.
+pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Problem> {
+    let mut json = serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { body });
+    let parsed = serde_path_to_error::deserialize(&mut json).map_err(|err| err.to_string());
+    let parsed =
+        parsed.and_then(|parsed| json.end().map(|()| parsed).map_err(|err| err.to_string()));
+    parsed.map_err(|err| Problem::of("the body", format!("{err}; expected JSON such as {example}")))
+}
+
+fn invalid(whole: &str, err: &serde_path_to_error::Error<impl std::fmt::Display>) -> Problem {
+    Problem::of(
+        &err.path().iter().next().map_or_else(|| whole.to_owned(), ToString::to_string),
+        err.inner(),
+    )
+}
+
+pub(super) fn bounded(
+    name: &str,
+    value: usize,
+    limits: RangeInclusive<usize>,
+) -> Result<usize, Problem> {
+    let error =
+        || Problem::of(name, format!("must be from {} to {}", limits.start(), limits.end()));
+    limits.contains(&value).then_some(value).ok_or_else(error)
+}
+
+/// Open at an end that is not given.
+pub(super) fn time_range(
+    from: Option<&str>,
+    to: Option<&str>,
+    now_ms: EpochMs,
+) -> Result<Range<EpochMs>, Problem> {
+    let time = |name, text: Option<&str>| {
+        text.map(|it| parse_time(it, now_ms)).transpose().map_err(Problem::in_field(name))
+    };
+    let range =
+        time("from", from)?.unwrap_or(EpochMs::MIN)..time("to", to)?.unwrap_or(EpochMs::MAX);
+    if range.start > range.end { Err(Problem::of("from", "is later than to")) } else { Ok(range) }
+}
+
+/// An end of a parsed range, in a form that peers of every release read the same way.
+pub(super) fn absolute(given: Option<&str>, at_ms: EpochMs) -> Option<String> {
+    given.map(|_| crate::config::times::stamp(at_ms))
+}
+
+pub(super) fn after(cursor: Option<&str>) -> Result<Option<Place>, Problem> {
+    let parse = |text| {
+        parse_cursor(text)
+            .ok_or_else(|| Problem::of("after", "must be \"next\" of the previous page"))
+    };
+    Ok(cursor.map(parse).transpose()?.map(|(at_ms, position)| (at_ms, Lsn(position))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::changes::ChangeByKeyQuery;
+
+    #[test]
+    fn values_are_decoded_and_mistakes_are_named() {
+        let query: ChangeByKeyQuery =
+            parse_query("topic=%25RETRY%25a%2Fb&key=a+b&expect=7").unwrap();
+        assert_eq!((&*query.topic, &*query.key, query.expect), ("%RETRY%a/b", "a b", Some(7)));
+        for (query, error) in [
+            ("topic=a&key=", "key: is empty"),
+            ("topic=a", "the query: missing field `key`"),
+            ("key=a&key=b", "the query: duplicate field `key`"),
+            ("expect=-1", "expect: invalid digit"),
+            ("topci=a", "topci: unknown field `topci`, expected one of `topic`"),
+        ] {
+            let detail = parse_query::<ChangeByKeyQuery>(query).unwrap_err().detail;
+            assert!(detail.starts_with(error), "{detail}");
+        }
+    }
+
+    #[test]
+    fn a_reversed_range_is_an_error() {
+        assert_eq!(time_range(None, Some("1h"), 0).unwrap(), i64::MIN..3_600_000);
+        assert_eq!(
+            time_range(Some("1h"), Some("5m"), 0).unwrap_err().detail,
+            "from: is later than to"
+        );
+    }
+}

@@ -1,0 +1,124 @@
+//! Lookups and lists of messages.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+
+use super::extract::{Call, absolute, after, bounded, time_range};
+use super::{Api, Reply, Services};
+use crate::api::NoQuery;
+use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, StateFilter};
+use crate::api::problem::Problem;
+use crate::background::aside;
+use crate::store::Filter;
+use crate::timers::{MAX_MESSAGES, Selector, add_contents};
+
+const DEFAULT_PAGE: usize = 100;
+const MAX_BODIES: usize = 100;
+
+pub(super) fn by_key(
+    topic: Option<String>,
+    key: String,
+    tag: Option<String>,
+) -> Result<Selector, Problem> {
+    if key.contains(' ') {
+        let cause = "has a blank, at which RocketMQ splits keys: give one of its words (in a URL, write + as %2B)";
+        return Err(Problem::of("key", cause));
+    }
+    Ok(Selector::Key { topic, key, tag })
+}
+
+pub(super) fn by_name(api: &Services, name: &str, call: &Call) -> Result<Selector, Problem> {
+    if name.trim().is_empty() {
+        Err(Problem::of("id", "is empty"))
+    } else {
+        Ok(api.timers.selector(name, call.is_forwarded()))
+    }
+}
+
+pub(crate) async fn show(State(api): Api, Path(name): Path<String>, call: Call) -> Reply<Messages> {
+    let IdQuery { body } = call.query()?;
+    find(&api, &by_name(&api, &name, &call)?, body, call).await
+}
+
+async fn find(
+    api: &Services,
+    selector: &Selector,
+    body: Option<bool>,
+    mut call: Call,
+) -> Reply<Messages> {
+    let mut found = call.everywhere(find_here(api, selector, body == Some(true))).await?;
+    found.body.hide_former_owners();
+    Ok(found)
+}
+
+pub(super) async fn find_here(
+    api: &Services,
+    selector: &Selector,
+    with_bodies: bool,
+) -> Result<Messages, Problem> {
+    let (by, timers) = api.timers.find(selector).await?;
+    let mut messages: Vec<_> = timers.iter().map(|it| it.describe(api.timers.now_ms())).collect();
+    api.status.add_delivery_state(&timers, &mut messages).await;
+    let stored: Vec<_> = timers
+        .iter()
+        .zip(&mut messages)
+        .filter(|(it, _)| with_bodies && it.record.is_some())
+        .collect();
+    if stored.len() > MAX_BODIES {
+        return Err(Problem::of(
+            "body",
+            format!("is shown for at most {MAX_BODIES} messages, and {} match", stored.len()),
+        ));
+    }
+    for (timer, message) in stored {
+        api.timers
+            .store
+            .whole(timer.local_id)
+            .await?
+            .inspect(|held| add_contents(message, &held.hold));
+    }
+    Ok(Messages { by: Some(by), messages, ..Messages::default() })
+}
+
+pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Response, Problem> {
+    if call.has("key") {
+        let KeyQuery { topic, key, tag, body } = call.query()?;
+        return Ok(find(&api, &by_key(topic, key, tag)?, body, call).await.into_response());
+    }
+    let query: ListQuery = call.query()?;
+    let (from, to) = (query.from.as_deref(), query.to.as_deref());
+    let due_ms = time_range(from, to, api.timers.now_ms())?;
+    let (from, to) = (absolute(from, due_ms.start), absolute(to, due_ms.end));
+    call.request = call.request.query(&ListQuery { from, to, ..query.clone() });
+    let limit = bounded("limit", query.limit.unwrap_or(DEFAULT_PAGE), 1..=MAX_MESSAGES)?;
+    let (filter, after) =
+        (Filter { topic: query.topic.map(Into::into), due_ms }, after(query.after.as_deref())?);
+    let mut page = call
+        .everywhere(async { Ok(api.status.list(query.state, filter, after, limit).await?) })
+        .await?;
+    // Thousands of messages are too much work for the threads that relay.
+    let respond = move || {
+        page.body.paginate(
+            limit,
+            matches!(query.state, Some(StateFilter::Delivered | StateFilter::Cancelled)),
+        );
+        page.into_response()
+    };
+    aside(respond).await.map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))
+}
+
+pub(crate) async fn parked(State(api): Api, mut call: Call) -> Reply<Messages> {
+    call.query::<NoQuery>()?;
+    let local = async {
+        let page = api
+            .status
+            .list(Some(StateFilter::Parked), Filter::default(), None, DEFAULT_PAGE)
+            .await?;
+        Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
+    };
+    let Json(mut page) = call.everywhere(local).await?;
+    page.body.paginate(DEFAULT_PAGE, false);
+    Ok(Json(page))
+}

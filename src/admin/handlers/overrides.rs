@@ -1,0 +1,237 @@
+//! Pauses, rate limits, redirects and redrives.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::extract::{Call, parse_body};
+use super::{Api, Reply, Services};
+use crate::admin::access::Who;
+use crate::api::NoQuery;
+use crate::api::overrides::{
+    OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
+    Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+};
+use crate::api::problem::Problem;
+use crate::config::times::{parse_time, stamp};
+use crate::dispatch::steering::{Override, Pause, Steering};
+
+const DEFAULT_PAUSE: &str = "1h";
+const MAX_RATE: u32 = 1_000_000;
+const MAX_NAME_BYTES: usize = 255;
+const MAX_REASON_BYTES: usize = 4_096;
+
+async fn set(api: &Services, name: &str, value: Override) -> Result<(), Problem> {
+    let (name, now_ms) = (name.to_owned(), api.timers.now_ms());
+    api.status.overrides.change(move |all| all.set(&name, value, now_ms)).await.map_err(not_saved)
+}
+
+fn not_saved(err: std::io::Error) -> Problem {
+    tracing::error!(%err, "cannot write steering.json");
+    Problem::new(
+        StatusCode::INSUFFICIENT_STORAGE,
+        format!("nothing was changed: cannot write steering.json: {err}"),
+    )
+}
+
+fn limited(field: &str, text: String, max: usize) -> Result<String, Problem> {
+    if text.len() > max {
+        Err(Problem::of(field, format!("has more than {max} bytes")))
+    } else {
+        Ok(text)
+    }
+}
+
+fn topic_of(call: &Call) -> Result<String, Problem> {
+    limited("topic", call.query::<TopicQuery>()?.topic, MAX_NAME_BYTES)
+}
+
+/// Set if no proxy has messages of the topic and the name servers do not list it.
+async fn topic_warning(
+    api: &Services,
+    call: &Call,
+    topic: &str,
+    pending: Option<u64>,
+) -> Option<String> {
+    if call.is_forwarded() || pending > Some(0) {
+        return None;
+    }
+    unknown_name("topic", topic, &api.status.topic_names().await)
+}
+
+fn unknown_name(kind: &str, name: &str, known: &[String]) -> Option<String> {
+    if known.iter().any(|it| it == name) {
+        return None;
+    }
+    let distance =
+        |other: &&String| strsim::osa_distance(&name.to_lowercase(), &other.to_lowercase());
+    let nearest = known
+        .iter()
+        .min_by_key(distance)
+        .map(|it| format!(" The nearest name is {it:?}."))
+        .unwrap_or_default();
+    let wildcards = if name.contains(['*', '?']) { " Wildcards are not expanded." } else { "" };
+    Some(format!("no {kind} {name:?} is known, so this has no effect yet.{wildcards}{nearest}"))
+}
+
+pub(crate) async fn pause(
+    State(api): Api,
+    Who(by): Who,
+    mut call: Call,
+    body: Bytes,
+) -> Reply<PauseSet> {
+    let (topic, now_ms) = (topic_of(&call)?, api.timers.now_ms());
+    let PauseRequest { until, reason } =
+        parse_body(&body, r#"{"for": "2h", "reason": "stock-taking"}"#)?;
+    let reason = limited("reason", reason, MAX_REASON_BYTES)?;
+    let until_ms = parse_time(until.as_deref().unwrap_or(DEFAULT_PAUSE), now_ms)
+        .map_err(Problem::in_field("for"))?;
+    if until_ms <= now_ms {
+        return Err(Problem::of("for", "is over: give a time ahead, such as 2h"));
+    }
+    call.request = call
+        .request
+        .json(&PauseRequest { until: Some(until_ms.to_string()), reason: reason.clone() });
+    let local = async {
+        set(
+            &api,
+            &topic,
+            Override::Pause(Some(Pause { since_ms: now_ms, until_ms, reason, by: by.to_string() })),
+        )
+        .await?;
+        Ok(PauseSet {
+            topic: topic.clone(),
+            paused_until: stamp(until_ms),
+            pending: api.status.pending(&topic),
+            warning: None,
+        })
+    };
+    let mut all = call.everywhere(local).await?;
+    all.body.warning = topic_warning(&api, &call, &topic, all.body.pending).await;
+    Ok(all)
+}
+
+pub(crate) async fn resume(State(api): Api, mut call: Call) -> Reply<Resumed> {
+    let topic = topic_of(&call)?;
+    let was_paused = api.status.overrides.steering().paused.contains_key(&topic);
+    call.everywhere(async {
+        set(&api, &topic, Override::Pause(None)).await.map(|()| Resumed { topic, was_paused })
+    })
+    .await
+}
+
+pub(crate) async fn limit(State(api): Api, mut call: Call, body: Bytes) -> Reply<RateSet> {
+    let RateRequest { per_second } = parse_body(&body, r#"{"perSecond": 100}"#)?;
+    let rate = u32::try_from(per_second).ok().filter(|rate| (1..=MAX_RATE).contains(rate));
+    let invalid =
+        format!("must be from 1 to {MAX_RATE}; DELETE lifts the limit, and a pause stops a topic");
+    let rate = rate.ok_or_else(|| Problem::of("perSecond", invalid))?;
+    call.request = call.request.body(body);
+    let mut all = set_rate(&api, Some(rate), &mut call).await?;
+    all.body.warning = topic_warning(&api, &call, &all.body.topic, all.body.pending).await;
+    Ok(all)
+}
+
+pub(crate) async fn unlimit(State(api): Api, mut call: Call) -> Reply<RateSet> {
+    set_rate(&api, None, &mut call).await
+}
+
+async fn set_rate(api: &Services, limit: Option<u32>, call: &mut Call) -> Reply<RateSet> {
+    let topic = topic_of(call)?;
+    let local = async {
+        set(api, &topic, Override::Rate(limit)).await?;
+        Ok(RateSet { pending: api.status.pending(&topic), topic, limit, warning: None })
+    };
+    call.everywhere(local).await
+}
+
+pub(crate) async fn redirect(State(api): Api, mut call: Call) -> Reply<RedirectSet> {
+    let RedirectQuery { from, to } = call.query()?;
+    let from = limited("from", from, MAX_NAME_BYTES)?;
+    if from == to {
+        return Err(Problem::of("to", "is the broker itself"));
+    }
+    let others: Vec<_> =
+        api.status.cluster.masters().into_keys().filter(|name| *name != from).collect();
+    if !others.contains(&to) {
+        let others = if others.is_empty() {
+            "the name servers know no other".to_owned()
+        } else {
+            format!("there are: {}", others.join(", "))
+        };
+        return Err(Problem::of(
+            "to",
+            format!("{to} has no master that could take them; {others}"),
+        ));
+    }
+    let brokers = api.status.brokers().await.map(|it| it.brokers).unwrap_or_default();
+    let overdue =
+        Some(brokers.iter().find(|it| it.broker == from).map_or(0, |it| it.overdue + it.parked));
+    let local = async {
+        set(&api, &from, Override::Redirect(Some(to.clone()))).await?;
+        Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
+    };
+    let mut all = call.everywhere(local).await?;
+    let known: Vec<_> = brokers
+        .into_iter()
+        .filter(|it| it.address.is_some() || it.overdue > 0)
+        .map(|it| it.broker)
+        .collect();
+    all.body.warning =
+        unknown_name("broker", &from, &known).filter(|_| all.body.overdue == Some(0));
+    Ok(all)
+}
+
+pub(crate) async fn undo_redirect(State(api): Api, mut call: Call) -> Reply<RedirectSet> {
+    let from = limited("from", call.query::<UndoRedirectQuery>()?.from, MAX_NAME_BYTES)?;
+    call.everywhere(async {
+        set(&api, &from, Override::Redirect(None))
+            .await
+            .map(|()| RedirectSet { from, ..RedirectSet::default() })
+    })
+    .await
+}
+
+pub(crate) async fn redrive(State(api): Api, mut call: Call) -> Reply<Redriven> {
+    let OptionalTopicQuery { topic } = call.query()?;
+    call.everywhere(async {
+        Ok(Redriven { redriven: api.status.controls()?.redrive_some(topic.map(Into::into)).await })
+    })
+    .await
+}
+
+pub(crate) async fn all(State(api): Api, call: Call) -> Result<Json<Steering>, Problem> {
+    call.query::<NoQuery>()?;
+    Ok(Json(api.status.overrides.steering()))
+}
+
+pub(crate) async fn merge(
+    State(api): Api,
+    call: Call,
+    body: Bytes,
+) -> Result<Json<Steering>, Problem> {
+    call.query::<NoQuery>()?;
+    api.status
+        .overrides
+        .merge(&[parse_body(&body, "the response to GET")?])
+        .await
+        .map_err(not_saved)?;
+    Ok(Json(api.status.overrides.steering()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_name_gets_the_nearest_known_one() {
+        let known = ["Bills", "Orders", "OrderEvents"].map(String::from);
+        assert_eq!(unknown_name("topic", "Orders", &known), None);
+        for name in ["Ordres", "Orders*", "orders", "\"Orders\""] {
+            let warning = unknown_name("topic", name, &known).unwrap();
+            assert!(warning.ends_with("nearest name is \"Orders\"."), "{warning}");
+            assert_eq!(warning.contains("Wildcards"), name == "Orders*");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Lists and removes peers.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::extract::Call;
+use super::{Api, Reply};
+use crate::api::client::Request;
+use crate::api::peers::{Peer, PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::problem::Problem;
+use crate::api::status::Status;
+use crate::api::{NoQuery, header, path};
+
+pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Json<PeerList>, Problem> {
+    call.query::<NoQuery>()?;
+    let mut peers = Vec::new();
+    for (address, response) in call.peers.send(|_| Request::get(path::STATUS)).await {
+        let pending = response.json::<Status>().ok().map(|status| status.pending);
+        peers.push(Peer {
+            address,
+            store: response.header(header::STORE),
+            reachable: true,
+            pending,
+        });
+    }
+    let members = api.peers.members.all();
+    for address in call.peers.unanswered() {
+        let member = members
+            .iter()
+            .find(|(store, it)| it.address.to_string() == *address || address.contains(*store));
+        let address = member.map_or_else(|| address.clone(), |(_, it)| it.address.to_string());
+        peers.push(Peer {
+            address,
+            store: member.map(|(store, _)| store.clone()),
+            ..Peer::default()
+        });
+    }
+    // The periodic synchronization reports a failure.
+    drop(api.peers.members.save().await);
+    Ok(Json(PeerList { peers }))
+}
+
+pub(crate) async fn remove(State(api): Api, mut call: Call) -> Reply<PeerRemoved> {
+    let RemovePeerQuery { address, process } = call.query()?;
+    // First, so that the request is not forwarded to the removed peer.
+    let is_removed = api.peers.members.remove(&address, process);
+    let local = async {
+        api.peers.members.save().await.map_err(not_saved)?;
+        let unknown = || {
+            Problem::new(
+                StatusCode::NOT_FOUND,
+                "no such peer is remembered; the peers command lists them",
+            )
+        };
+        is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)
+    };
+    call.everywhere(local).await
+}
+
+fn not_saved(err: std::io::Error) -> Problem {
+    Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write peers.json: {err}"))
+}

@@ -1,0 +1,134 @@
+//! The state of proxies, topics and brokers.
+
+use std::collections::HashSet;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::extract::{Call, bounded};
+use super::{Api, Reply};
+use crate::admin::status::forecast::{DAY_MS, default_bars, equal_bars};
+use crate::api::NoQuery;
+use crate::api::problem::Problem;
+use crate::api::status::{
+    AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations,
+    Status, Topic, Topics,
+};
+use crate::config::times::{parse_time, stamp};
+use crate::config::units::parse_duration;
+
+const DEFAULT_LATENESS: &str = "1m";
+
+pub(crate) async fn status(State(api): Api, mut call: Call) -> Reply<Status> {
+    call.query::<NoQuery>()?;
+    let all = call.peers.gather(&call.request, async { Ok(api.status.status().await?) }).await;
+    let excluded: Vec<_> =
+        all.unanswered.iter().chain(all.errors.iter().map(|(proxy, _)| proxy)).cloned().collect();
+    let mut merged = all.merge()?;
+    merged.body.says = merged.body.summary(&excluded);
+    Ok(Json(merged))
+}
+
+pub(crate) async fn topics(State(api): Api, mut call: Call) -> Reply<Topics> {
+    call.query::<NoQuery>()?;
+    let all = call.peers.gather(&call.request, async { Ok(api.status.topics().await?) }).await;
+    let names = |topics: &Topics, has: fn(&&Topic) -> bool| -> HashSet<_> {
+        topics.topics.iter().filter(has).map(|it| it.topic.clone()).collect()
+    };
+    let overrides = |(proxy, its): &(String, Topics)| {
+        (proxy.clone(), names(its, |it| it.paused.is_some()), names(its, |it| it.limit.is_some()))
+    };
+    let overrides: Vec<_> = all.bodies.iter().map(overrides).collect();
+    let mut merged = all.merge()?;
+    for topic in &mut merged.body.topics {
+        for (proxy, paused, limited) in &overrides {
+            topic.not_paused_at.extend(
+                (topic.paused.is_some() && !paused.contains(&topic.topic)).then(|| proxy.clone()),
+            );
+            topic.not_limited_at.extend(
+                (topic.limit.is_some() && !limited.contains(&topic.topic)).then(|| proxy.clone()),
+            );
+        }
+    }
+    Ok(Json(merged))
+}
+
+pub(crate) async fn brokers(State(api): Api, mut call: Call) -> Reply<Brokers> {
+    call.query::<NoQuery>()?;
+    call.everywhere(async { Ok(api.status.brokers().await?) }).await
+}
+
+pub(crate) async fn forecast(State(api): Api, mut call: Call) -> Reply<Forecast> {
+    let query: ForecastQuery = call.query()?;
+    let count = bounded("count", query.count.unwrap_or(60), 1..=1_000)?;
+    let now_ms = api.timers.now_ms();
+    let at_ms =
+        parse_time(query.at.as_deref().unwrap_or("0s"), now_ms).map_err(Problem::in_field("at"))?;
+    if at_ms.abs_diff(now_ms) > 36_600 * DAY_MS.unsigned_abs() {
+        return Err(Problem::of("at", "must be within 100 years"));
+    }
+    let bars = match &query.step {
+        None => default_bars(at_ms),
+        Some(step) => {
+            let step = parse_duration(step).map_err(Problem::in_field("step"))?.as_millis();
+            let step =
+                i64::try_from(step).ok().filter(|step| (10_000..=366 * DAY_MS).contains(step));
+            equal_bars(
+                at_ms,
+                step.ok_or_else(|| Problem::of("step", "must be from 10s to 366d"))?,
+                count,
+            )
+        }
+    };
+    // All proxies use the same bars.
+    call.request = call.request.query(&ForecastQuery { at: Some(stamp(at_ms)), ..query.clone() });
+    call.everywhere(async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) }).await
+}
+
+pub(crate) async fn late(State(api): Api, call: Call) -> Result<(StatusCode, Json<Late>), Problem> {
+    let LateQuery { by } = call.query()?;
+    let tolerated = parse_duration(by.as_deref().unwrap_or(DEFAULT_LATENESS))
+        .map_err(Problem::in_field("by"))?;
+    let oldest_late_ms = api.status.lateness_ms().await?;
+    let late = u128::from(oldest_late_ms.unsigned_abs()) > tolerated.as_millis();
+    Ok((
+        if late { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK },
+        Json(Late { late, oldest_late_ms }),
+    ))
+}
+
+pub(crate) async fn config(State(api): Api, call: Call) -> Result<Json<Config>, Problem> {
+    call.query::<NoQuery>()?;
+    Ok(Json(Config {
+        config: api
+            .status
+            .settings
+            .flags()
+            .into_iter()
+            .map(|(flag, value)| (flag.to_owned(), value))
+            .collect(),
+    }))
+}
+
+pub(crate) async fn observed(State(api): Api, mut call: Call) -> Reply<Observations> {
+    call.query::<NoQuery>()?;
+    let holds = || {
+        Problem::new(
+            StatusCode::CONFLICT,
+            "this proxy holds messages; only one with --mode observe records observations",
+        )
+    };
+    call.everywhere(async { api.status.observations().ok_or_else(holds) }).await
+}
+
+pub(crate) async fn audit_log(State(api): Api, mut call: Call) -> Reply<AuditLog> {
+    let limit = bounded("limit", call.query::<AuditQuery>()?.limit.unwrap_or(50), 1..=1_000)?;
+    let failed = |err| {
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot read audit.jsonl: {err}"))
+    };
+    call.everywhere(async {
+        Ok(AuditLog { changes: api.audit.last(limit).await.map_err(failed)? })
+    })
+    .await
+}

@@ -1,0 +1,103 @@
+//! Export, import and evacuation. They concern only the proxy that is addressed.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+
+use super::Api;
+use super::extract::{Call, after, bounded, time_range};
+use crate::api::messages::cursor;
+use crate::api::problem::Problem;
+use crate::api::transfer::{
+    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportQuery,
+    ResolveQuery,
+};
+use crate::api::{NoQuery, header};
+use crate::config::is_address;
+use crate::config::times::stamp;
+use crate::shutdown::Stage;
+use crate::store::{Filter, Place};
+use crate::timers::MAX_MESSAGES;
+use crate::transfer::{self, Destination, Source, TransferError};
+
+pub(crate) const JSON_LINES: &str = "application/x-ndjson";
+const DEFAULT_PAGE: usize = 5_000;
+
+fn page(cursor: Option<&str>, limit: Option<usize>) -> Result<(Option<Place>, usize), Problem> {
+    Ok((after(cursor)?, bounded("limit", limit.unwrap_or(DEFAULT_PAGE), 1..=MAX_MESSAGES)?))
+}
+
+pub(crate) async fn export(State(api): Api, call: Call) -> Result<Response, Problem> {
+    let ExportQuery { topic, from, to, after, limit } = call.query()?;
+    let filter = Filter {
+        topic: topic.map(Into::into),
+        due_ms: time_range(from.as_deref(), to.as_deref(), api.timers.now_ms())?,
+    };
+    let (lines, next) =
+        transfer::export(&api.timers, &api.status.metrics, &filter, page(after.as_deref(), limit)?)
+            .await?;
+    let next = next.map(|(due_ms, lsn)| [(header::NEXT, cursor(due_ms, lsn.0))]);
+    let excludes =
+        api.peers.is_enabled().then(|| [(header::EXCLUDES, api.peers.names().join(", "))]);
+    Ok(([(CONTENT_TYPE, JSON_LINES)], next, excludes, lines).into_response())
+}
+
+pub(crate) async fn import(
+    State(api): Api,
+    call: Call,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<String, Problem> {
+    let again = call.query::<ImportQuery>()?.again == Some(true);
+    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    if text(header::STORE) == Some(&api.peers.store) {
+        return Err(TransferError::Conflict("these messages are held here already").into());
+    } else if text(header::TARGET).is_some_and(|store| store != api.peers.store) {
+        return Err(TransferError::Conflict("this handoff is for another data directory").into());
+    }
+    let source = match (text(header::STORE), text(header::HANDOFF)) {
+        (Some(store), Some(sequence)) => Source::Handoff {
+            store: u64::from_str_radix(store, 16).map_err(|err| Problem::of(header::STORE, err))?,
+            sequence: sequence.parse().map_err(|err| Problem::of(header::HANDOFF, err))?,
+        },
+        (Some(_), None) if !again => Source::LegacyHandoff,
+        _ => Source::File { again },
+    };
+    Ok(Arc::clone(&api.importer)
+        .import(body, source)
+        .await?
+        .iter()
+        .map(ToString::to_string)
+        .collect())
+}
+
+pub(crate) async fn evacuate(State(api): Api, call: Call) -> Result<Json<Evacuated>, Problem> {
+    let EvacuateQuery { to, after, limit } = call.query()?;
+    if !is_address(&to) {
+        return Err(Problem::of("to", "must be the target's admin address, such as 10.0.0.8:9878"));
+    }
+    let (to, is_stopping) =
+        (Destination { name: to, token: call.token }, api.status.stopping.stage() > Stage::Running);
+    Ok(Json(api.evacuation.page(to, page(after.as_deref(), limit)?, is_stopping).await?))
+}
+
+pub(crate) async fn handoff(State(api): Api, call: Call) -> Result<Json<HandoffStatus>, Problem> {
+    call.query::<NoQuery>()?;
+    Ok(Json(api.timers.doubt.load().as_ref().map_or_else(HandoffStatus::default, |doubt| {
+        HandoffStatus {
+            in_doubt: doubt.ids.len(),
+            to: Some(doubt.target.clone()),
+            since: Some(stamp(doubt.since_ms)),
+            why: Some(doubt.cause.clone()),
+        }
+    })))
+}
+
+pub(crate) async fn resolve(State(api): Api, call: Call) -> Result<Json<HandoffResolved>, Problem> {
+    Ok(Json(api.evacuation.resolve(call.query::<ResolveQuery>()?.owner).await?))
+}

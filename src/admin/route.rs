@@ -1,0 +1,190 @@
+//! One entry of the route table: its handler, its limits and its OpenAPI description.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::DefaultBodyLimit;
+use axum::handler::Handler;
+use axum::middleware::from_fn_with_state;
+use axum::routing::{MethodFilter, MethodRouter, on};
+use utoipa::openapi::path::{HttpMethod, Operation, ParameterBuilder, ParameterIn};
+use utoipa::openapi::request_body::RequestBodyBuilder;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
+use utoipa::openapi::{
+    Components, Content, Info, License, OpenApi, Paths, Ref, RefOr, Required, ResponseBuilder,
+    Schema,
+};
+use utoipa::{IntoParams, PartialSchema, ToSchema};
+
+use super::access::{BodyLimits, Gate, guard};
+use super::handlers::Services;
+use super::handlers::extract::PeerTimeout;
+use crate::api::Merged;
+use crate::api::problem::{PROBLEM_JSON, Problem};
+use crate::peers::SHORT_TIMEOUT;
+
+const JSON: &str = "application/json";
+/// For requests that may scan the store or change thousands of messages.
+const LONG_TIMEOUT: Duration = Duration::from_secs(35);
+
+pub(super) struct Route {
+    pub(super) path: &'static str,
+    /// The method and the summary.
+    pub(super) about: String,
+    method: HttpMethod,
+    handler: MethodRouter<Arc<Services>>,
+    peer_timeout: Duration,
+    /// `None`: the route needs no authorization.
+    limits: Option<BodyLimits>,
+    operation: Operation,
+    schemas: Vec<(String, RefOr<Schema>)>,
+}
+
+impl Route {
+    pub(super) fn new<T: 'static>(
+        method: HttpMethod,
+        path: &'static str,
+        handler: impl Handler<T, Arc<Services>>,
+        summary: &str,
+    ) -> Self {
+        let (filter, name) = match method {
+            HttpMethod::Post => (MethodFilter::POST, "POST"),
+            HttpMethod::Put => (MethodFilter::PUT, "PUT"),
+            HttpMethod::Patch => (MethodFilter::PATCH, "PATCH"),
+            HttpMethod::Delete => (MethodFilter::DELETE, "DELETE"),
+            _ => (MethodFilter::GET, "GET"),
+        };
+        let mut operation = Operation::new();
+        operation.summary = Some(summary.to_owned());
+        if path.ends_with("{id}") {
+            let id = ParameterBuilder::new()
+                .name("id")
+                .parameter_in(ParameterIn::Path)
+                .required(Required::True);
+            let id = id
+                .description(Some("A message id, a unique key or a recall handle."))
+                .schema(Some(String::schema()));
+            operation.parameters = Some(vec![id.build()]);
+        }
+        let mut route = Self {
+            path,
+            about: format!("{name}: {summary}"),
+            method,
+            handler: on(filter, handler),
+            peer_timeout: SHORT_TIMEOUT,
+            limits: Some(BodyLimits::DEFAULT),
+            operation,
+            schemas: Vec::new(),
+        };
+        let problem = route.reference::<Problem>();
+        route.response("default", PROBLEM_JSON, problem)
+    }
+
+    pub(super) fn slow(self) -> Self {
+        Self { peer_timeout: LONG_TIMEOUT, ..self }
+    }
+
+    pub(super) fn limits(self, limits: BodyLimits) -> Self {
+        Self { limits: Some(limits), ..self }
+    }
+
+    pub(super) fn public(self) -> Self {
+        Self { limits: None, ..self }
+    }
+
+    pub(super) fn query<T: IntoParams>(mut self) -> Self {
+        self.operation.parameters.get_or_insert_default().extend(T::into_params(|| None));
+        self
+    }
+
+    /// An alternative to the query given before. What only one of them has is optional.
+    pub(super) fn or_query<T: IntoParams>(mut self) -> Self {
+        let (all, others) =
+            (self.operation.parameters.get_or_insert_default(), T::into_params(|| None));
+        for own in all.iter_mut().filter(|own| others.iter().all(|other| other.name != own.name)) {
+            own.required = Required::False;
+        }
+        for mut other in others {
+            other.required = Required::False;
+            all.extend(all.iter().all(|own| own.name != other.name).then_some(other));
+        }
+        self
+    }
+
+    pub(super) fn body<T: ToSchema>(mut self) -> Self {
+        let schema = self.reference::<T>();
+        self.request(JSON, schema)
+    }
+
+    pub(super) fn text_body(self, content_type: &str) -> Self {
+        self.request(content_type, String::schema())
+    }
+
+    pub(super) fn returns<T: ToSchema>(mut self) -> Self {
+        T::schemas(&mut self.schemas);
+        self.response("200", JSON, T::schema())
+    }
+
+    pub(super) fn returns_merged<T: ToSchema>(mut self) -> Self
+    where
+        Merged<T>: ToSchema,
+    {
+        self.reference::<T>();
+        self.returns::<Merged<T>>()
+    }
+
+    pub(super) fn returns_text(self, content_type: &str) -> Self {
+        self.response("200", content_type, String::schema())
+    }
+
+    fn reference<T: ToSchema>(&mut self) -> RefOr<Schema> {
+        T::schemas(&mut self.schemas);
+        self.schemas.push((T::name().into(), T::schema()));
+        Ref::from_schema_name(T::name()).into()
+    }
+
+    fn request(mut self, content_type: &str, schema: RefOr<Schema>) -> Self {
+        self.operation.request_body = Some(
+            RequestBodyBuilder::new().content(content_type, Content::new(Some(schema))).build(),
+        );
+        self
+    }
+
+    fn response(mut self, status: &str, content_type: &str, schema: RefOr<Schema>) -> Self {
+        let response =
+            ResponseBuilder::new().description(if status == "200" { "Success" } else { "Error" });
+        self.operation.responses.responses.insert(
+            status.to_owned(),
+            response.content(content_type, Content::new(Some(schema))).into(),
+        );
+        self
+    }
+
+    /// The handler behind authorization, the audit log and the route's limits.
+    pub(super) fn into_handler(self, gate: &Gate) -> MethodRouter<Arc<Services>> {
+        let Some(limits) = self.limits else { return self.handler };
+        let guard = from_fn_with_state((gate.clone(), limits), guard);
+        self.handler.route_layer((
+            guard,
+            Extension(PeerTimeout(self.peer_timeout)),
+            DefaultBodyLimit::max(limits.max_bytes),
+        ))
+    }
+}
+
+pub(super) fn openapi(routes: Vec<Route>) -> OpenApi {
+    let (mut paths, mut components) = (Paths::new(), Components::new());
+    for route in routes.into_iter().filter(|route| route.limits.is_some()) {
+        paths.add_path_operation(route.path, vec![route.method], route.operation);
+        components.schemas.extend(route.schemas);
+    }
+    components
+        .add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
+    let mut document = OpenApi::new(Info::new(env!("CARGO_PKG_NAME"), "1"), paths);
+    document.info.license = Some(License::new(env!("CARGO_PKG_LICENSE")));
+    document.components = Some(components);
+    document.security =
+        Some(vec![SecurityRequirement::default(), SecurityRequirement::new("token", [""; 0])]);
+    document
+}

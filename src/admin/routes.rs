@@ -1,0 +1,185 @@
+//! The route table of the admin API. The router, the index at `/` and the OpenAPI document are all
+//! built from it.
+
+use std::sync::Arc;
+
+use axum::http::{StatusCode, Uri};
+use axum::middleware::from_fn_with_state;
+use axum::routing::any;
+use axum::{Json, Router};
+use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
+
+use super::access::{BodyLimits, Gate, guard};
+use super::handlers::transfer::JSON_LINES;
+use super::handlers::{Services, changes, messages, overrides, peers, status, transfer};
+use super::route::{Route, openapi};
+use crate::api::changes::{
+    CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
+};
+use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages};
+use crate::api::overrides::{
+    OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
+    Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+};
+use crate::api::path;
+use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::problem::Problem;
+use crate::api::status::{
+    AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics,
+};
+use crate::api::transfer::{
+    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportQuery,
+    ResolveQuery,
+};
+use crate::dispatch::steering::Steering;
+
+const TEXT: &str = "text/plain";
+
+pub(super) fn table() -> Vec<Route> {
+    [message_routes(), transfer_routes(), status_routes(), override_routes()]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn message_routes() -> Vec<Route> {
+    vec![
+        Route::new(Get, path::TIMERS, messages::list, "list messages, or find them by key")
+            .query::<ListQuery>()
+            .or_query::<KeyQuery>()
+            .returns_merged::<Messages>()
+            .slow(),
+        Route::new(Delete, path::TIMERS, changes::cancel, "cancel by key, or by due time")
+            .query::<ChangeByKeyQuery>()
+            .or_query::<CancelRangeQuery>()
+            .returns_merged::<Changed>()
+            .slow(),
+        Route::new(Patch, path::TIMERS, changes::reschedule, "reschedule by key")
+            .query::<ChangeByKeyQuery>()
+            .body::<Reschedule>()
+            .returns_merged::<Changed>(),
+        Route::new(Get, path::TIMER, messages::show, "find a message")
+            .query::<IdQuery>()
+            .returns_merged::<Messages>(),
+        Route::new(Delete, path::TIMER, changes::cancel_one, "cancel a message")
+            .returns_merged::<Changed>(),
+        Route::new(Patch, path::TIMER, changes::reschedule_one, "reschedule a message")
+            .body::<Reschedule>()
+            .returns_merged::<Changed>(),
+        Route::new(Post, path::BULK_CANCEL, changes::cancel_many, "cancel one id or key per line")
+            .query::<OptionalTopicQuery>()
+            .text_body(TEXT)
+            .returns_text(TEXT)
+            .slow(),
+        Route::new(Post, path::RECALL, changes::recall, "between proxies: a client's recall")
+            .body::<Recall>()
+            .returns::<Recalled>(),
+        Route::new(Get, path::PARKED, messages::parked, "list messages that brokers reject")
+            .returns_merged::<Messages>()
+            .slow(),
+    ]
+}
+
+fn transfer_routes() -> Vec<Route> {
+    vec![
+        Route::new(Get, path::EXPORT, transfer::export, "export a page of this proxy's messages")
+            .query::<ExportQuery>()
+            .returns_text(JSON_LINES),
+        Route::new(Post, path::IMPORT, transfer::import, "hold exported messages, each once")
+            .query::<ImportQuery>()
+            .text_body(JSON_LINES)
+            .returns_text(TEXT)
+            .limits(BodyLimits::MESSAGES),
+        Route::new(Post, path::EVACUATE, transfer::evacuate, "hand off a page to another proxy")
+            .query::<EvacuateQuery>()
+            .returns::<Evacuated>(),
+        Route::new(Get, path::HANDOFF, transfer::handoff, "this proxy's handoff in doubt")
+            .returns::<HandoffStatus>(),
+        Route::new(Post, path::RESOLVE_HANDOFF, transfer::resolve, "decide a handoff in doubt")
+            .query::<ResolveQuery>()
+            .returns::<HandoffResolved>(),
+    ]
+}
+
+fn status_routes() -> Vec<Route> {
+    vec![
+        Route::new(Get, path::STATUS, status::status, "counts, causes of lateness and remedies")
+            .returns_merged::<Status>(),
+        Route::new(Get, path::TOPICS, status::topics, "backlog and overrides by topic")
+            .returns_merged::<Topics>(),
+        Route::new(Get, path::BROKERS, status::brokers, "backlog and failures by broker")
+            .returns_merged::<Brokers>(),
+        Route::new(Get, path::FORECAST, status::forecast, "how many messages fall due when")
+            .query::<ForecastQuery>()
+            .returns_merged::<Forecast>(),
+        Route::new(Get, path::LATE, status::late, "503 if messages are later than ?by=1m").public(),
+        Route::new(Get, path::OBSERVED, status::observed, "what --mode observe has seen")
+            .returns_merged::<Observations>(),
+        Route::new(Get, path::CHANGES, status::audit_log, "the audit log")
+            .query::<AuditQuery>()
+            .returns_merged::<AuditLog>(),
+        Route::new(Get, path::PEERS, peers::list, "the other proxies").returns::<PeerList>(),
+        Route::new(Delete, path::PEERS, peers::remove, "forget a peer that is gone for good")
+            .query::<RemovePeerQuery>()
+            .returns_merged::<PeerRemoved>(),
+        Route::new(Get, path::CONFIG, status::config, "the effective flags").returns::<Config>(),
+        Route::new(Get, path::OPENAPI, || async { Json(openapi(table())) }, "the OpenAPI document")
+            .returns::<serde_json::Value>(),
+    ]
+}
+
+fn override_routes() -> Vec<Route> {
+    vec![
+        Route::new(Put, path::PAUSES, overrides::pause, "pause a topic")
+            .query::<TopicQuery>()
+            .body::<PauseRequest>()
+            .returns_merged::<PauseSet>(),
+        Route::new(Delete, path::PAUSES, overrides::resume, "resume a topic")
+            .query::<TopicQuery>()
+            .returns_merged::<Resumed>(),
+        Route::new(Put, path::RATES, overrides::limit, "set a topic's rate limit")
+            .query::<TopicQuery>()
+            .body::<RateRequest>()
+            .returns_merged::<RateSet>(),
+        Route::new(Delete, path::RATES, overrides::unlimit, "remove a topic's rate limit")
+            .query::<TopicQuery>()
+            .returns_merged::<RateSet>(),
+        Route::new(Put, path::REDIRECTS, overrides::redirect, "deliver to another broker")
+            .query::<RedirectQuery>()
+            .returns_merged::<RedirectSet>(),
+        Route::new(Delete, path::REDIRECTS, overrides::undo_redirect, "remove a redirect")
+            .query::<UndoRedirectQuery>()
+            .returns_merged::<RedirectSet>(),
+        Route::new(Post, path::REDRIVE, overrides::redrive, "retry parked messages")
+            .query::<OptionalTopicQuery>()
+            .returns_merged::<Redriven>(),
+        Route::new(Get, path::OVERRIDES, overrides::all, "between proxies: versioned overrides")
+            .returns::<Steering>(),
+        Route::new(Put, path::OVERRIDES, overrides::merge, "between proxies: merge overrides")
+            .body::<Steering>()
+            .returns::<Steering>(),
+    ]
+}
+
+pub(super) fn router(services: Arc<Services>, gate: &Gate) -> Router {
+    let unknown = |uri: Uri| async move {
+        Problem::new(
+            StatusCode::NOT_FOUND,
+            format!("there is no route {}: / lists them", uri.path()),
+        )
+    };
+    let wrong_method = |uri: Uri| async move {
+        Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            format!("{} takes other methods: / lists them", uri.path()),
+        )
+    };
+    let errors = Router::new()
+        .route("/api/v1/timers/", any(|| async { Problem::of("id", "is empty") }))
+        .route("/api/{*path}", any(unknown))
+        .route_layer(from_fn_with_state((gate.clone(), BodyLimits::DEFAULT), guard));
+    let routes = table()
+        .into_iter()
+        .fold(Router::new(), |router, route| router.route(route.path, route.into_handler(gate)));
+    routes.method_not_allowed_fallback(wrong_method).merge(errors).with_state(services)
+}

@@ -1,0 +1,174 @@
+//! The status service: what this proxy holds, what is late, and why. It changes nothing.
+
+mod diagnosis;
+pub(super) mod forecast;
+mod listing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::readiness::Readiness;
+use super::warnings::warnings;
+use crate::api::status::{Brokers, Cause, Observation, Observations, Status, Topic, Topics};
+use crate::config::Settings;
+use crate::config::adoption::Mode;
+use crate::config::units::Millis;
+use crate::dispatch::controls::{Controls, Overview};
+use crate::dispatch::helm::Helm;
+use crate::intercept::observed::Observed;
+use crate::metrics::Metrics;
+use crate::remoting::command::Command;
+use crate::shutdown::{Stage, Stopping};
+use crate::store::{LookupError, TopicCount};
+use crate::timers::{TimerService, text};
+use crate::upstream::cluster::Cluster;
+use crate::upstream::nameservers::NameServers;
+
+const GET_ALL_TOPIC_LIST_FROM_NAMESERVER: i32 = 206;
+const TOPIC_LIST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Deliveries per second.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Rates {
+    /// During the last minute.
+    pub(crate) by_topic: BTreeMap<Bytes, f64>,
+    /// The highest total since the start.
+    pub(crate) fastest: f64,
+}
+
+pub(crate) struct StatusService {
+    pub(crate) timers: Arc<TimerService>,
+    pub(crate) overrides: Arc<Helm>,
+    pub(crate) cluster: Cluster,
+    pub(crate) nameservers: NameServers,
+    pub(crate) rates: watch::Sender<Rates>,
+    /// Brokers that refuse connections.
+    pub(crate) closed: watch::Receiver<BTreeSet<String>>,
+    pub(crate) readiness: Readiness,
+    pub(crate) metrics: Metrics,
+    pub(crate) observed: Observed,
+    pub(crate) stopping: Stopping,
+    pub(crate) settings: Settings,
+}
+
+impl StatusService {
+    pub(super) fn controls(&self) -> Result<&Controls, LookupError> {
+        self.overrides.controls.get().ok_or(LookupError::NotReady)
+    }
+
+    pub(super) fn counts(&self) -> Result<Vec<TopicCount>, LookupError> {
+        let now_ms = self.timers.now_ms();
+        Ok(self.timers.store.sums(|sums| sums.topics(now_ms))?)
+    }
+
+    pub(super) fn topic_rows(&self, counts: &[TopicCount], overview: &Overview) -> Vec<Topic> {
+        diagnosis::topics(
+            counts,
+            overview,
+            &self.overrides.steering(),
+            &self.rates.borrow(),
+            self.timers.now_ms(),
+        )
+    }
+
+    /// `None` while messages are being counted.
+    pub(super) fn pending(&self, topic: &str) -> Option<u64> {
+        Some(self.counts().ok()?.iter().find(|it| it.topic == topic).map_or(0, |it| it.pending))
+    }
+
+    /// Topics with held messages, then those that a name server lists, if one responds in time.
+    pub(super) async fn topic_names(&self) -> Vec<String> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct TopicList {
+            topic_list: Vec<String>,
+        }
+        let request = Command::request(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, &[], Bytes::new());
+        let response = timeout(TOPIC_LIST_TIMEOUT, self.nameservers.request(request)).await;
+        let listed =
+            response.ok().and_then(|it| serde_json::from_slice::<TopicList>(&it.ok()?.body).ok());
+        let held = self.counts().into_iter().flatten().map(|it| text(&it.topic));
+        held.chain(listed.into_iter().flat_map(|it| it.topic_list)).collect()
+    }
+
+    pub(super) async fn topics(&self) -> Result<Topics, LookupError> {
+        let overview = self.controls()?.overview().await;
+        Ok(Topics { topics: self.topic_rows(&self.counts()?, &overview) })
+    }
+
+    pub(super) async fn brokers(&self) -> Result<Brokers, LookupError> {
+        let overview = self.controls()?.overview().await;
+        Ok(Brokers {
+            brokers: diagnosis::brokers(
+                &self.cluster.masters(),
+                &overview,
+                &self.overrides.steering(),
+                self.timers.now_ms(),
+            ),
+        })
+    }
+
+    /// Without the summary.
+    pub(super) async fn status(&self) -> Result<Status, LookupError> {
+        let (overview, masters) = (self.controls()?.overview().await, self.cluster.masters());
+        let topics = self.topic_rows(&self.counts().unwrap_or_default(), &overview);
+        let mut closed = self.closed.borrow().clone();
+        // A broker that has left the cluster is not missed while others remain.
+        closed.retain(|name| masters.is_empty() || masters.contains_key(name));
+        let stopping = (self.stopping.stage() > Stage::Running)
+            .then(|| "this proxy is being stopped, and sends its clients elsewhere".to_owned());
+        let mut status = diagnosis::status(&topics, &overview, &masters, self.timers.now_ms());
+        if let Some(doubt) = &*self.timers.doubt.load() {
+            status.in_doubt = doubt.ids.len() as u64;
+            let why = format!(
+                "in doubt: {} has not confirmed their transfer: {}",
+                doubt.target, doubt.cause
+            );
+            status.causes.insert(0, Cause { messages: status.in_doubt, why, ..Cause::default() });
+        }
+        Ok(Status {
+            pending: self.timers.store.pending(),
+            damaged: self.metrics.store_damaged.get(),
+            refuses: self.timers.store.refusal().map(|cause| cause.to_string()),
+            closed,
+            missing: self.readiness.missing().into_iter().map(str::to_owned).collect(),
+            warnings: warnings(&self.metrics, self.settings.adoption.mode)
+                .into_iter()
+                .chain(stopping)
+                .collect(),
+            ..status
+        })
+    }
+
+    /// Of the oldest late message in a topic that is not paused.
+    pub(super) async fn lateness_ms(&self) -> Result<i64, LookupError> {
+        let topics = self.topic_rows(&[], &self.controls()?.overview().await);
+        let oldest =
+            topics.iter().filter(|it| it.paused.is_none()).filter_map(|it| it.oldest_ms).min();
+        Ok(oldest.map_or(0, |oldest| self.timers.now_ms().saturating_sub(oldest).max(0)))
+    }
+
+    /// `None` unless the proxy only observes.
+    pub(super) fn observations(&self) -> Option<Observations> {
+        let (all, others) =
+            (self.settings.adoption.mode == Mode::Observe).then(|| self.observed.all())?;
+        let observed = all.into_iter().map(|(kind, seen)| Observation {
+            client: kind.client,
+            topic: kind.topic,
+            would: kind.would,
+            by: kind.by.to_owned(),
+            messages: seen.messages,
+            longest_delay: Millis(seen.longest_ms.into()).to_string(),
+            last_ms: seen.last_ms,
+            remark: seen.remark,
+            proxy: None,
+        });
+        Some(Observations { observed: observed.collect(), others })
+    }
+}

@@ -1,0 +1,381 @@
+//! Derives the state of topics and brokers, and the causes of lateness with their remedies. Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Rates;
+use crate::api::status::{Broker, Cause, Paused, Remedy, Status, Topic};
+use crate::clock::EpochMs;
+use crate::config::times::stamp;
+use crate::dispatch::controls::{Backlog, Overview, Refusal};
+use crate::dispatch::steering::Steering;
+use crate::store::TopicCount;
+use crate::timers::text;
+
+/// A message is late when it has waited so long for its broker.
+const LATE_MS: i64 = 1_000;
+
+/// All topics with messages or overrides: those that are late longest first, then the largest.
+pub(crate) fn topics(
+    counts: &[TopicCount],
+    overview: &Overview,
+    steering: &Steering,
+    rates: &Rates,
+    now_ms: EpochMs,
+) -> Vec<Topic> {
+    let mut topics: BTreeMap<String, Topic> = BTreeMap::new();
+    for ((topic, _), backlog) in &overview.backlogs {
+        let state = topics.entry(text(topic)).or_default();
+        state.overdue += backlog.overdue;
+        state.parked += backlog.parked;
+        let late = backlog.oldest_ms.filter(|oldest| oldest + LATE_MS <= now_ms);
+        state.oldest_ms = state.oldest_ms.into_iter().chain(late).min();
+    }
+    for count in counts {
+        let state = topics.entry(text(&count.topic)).or_default();
+        state.pending = count.pending;
+        // Some may wait on disk for room in memory.
+        state.overdue = state.overdue.max(count.overdue.saturating_sub(state.parked));
+        state.next_due = count.next_ms.map(stamp);
+    }
+    for (topic, pause) in &steering.paused {
+        topics.entry(topic.clone()).or_default().paused = Some(Paused {
+            since: stamp(pause.since_ms),
+            until: stamp(pause.until_ms),
+            reason: pause.reason.clone(),
+            by: pause.by.clone(),
+        });
+    }
+    for (topic, limit) in &steering.rates {
+        topics.entry(topic.clone()).or_default().limit = Some(*limit);
+    }
+    let mut topics: Vec<_> = topics.into_iter().collect();
+    for (topic, state) in &mut topics {
+        let rate = rates.by_topic.get(topic.as_bytes()).copied().unwrap_or_default();
+        state.per_second = (rate * 10.0).round() / 10.0;
+        state.pending = state.pending.max(state.overdue + state.parked);
+        topic.clone_into(&mut state.topic);
+    }
+    let mut topics: Vec<_> = topics.into_iter().map(|(_, state)| state).collect();
+    topics.sort_by_key(|state| {
+        let is_paused = state.paused.is_some();
+        let oldest = state.oldest_ms.filter(|_| !is_paused).unwrap_or(EpochMs::MAX);
+        (oldest, is_paused, std::cmp::Reverse(state.pending))
+    });
+    topics
+}
+
+/// All brokers of the cluster, and others that messages are for.
+pub(super) fn brokers(
+    masters: &BTreeMap<String, String>,
+    overview: &Overview,
+    steering: &Steering,
+    now_ms: EpochMs,
+) -> Vec<Broker> {
+    let mut brokers: BTreeMap<&str, Broker> = BTreeMap::new();
+    for (name, address) in masters {
+        brokers.entry(name).or_default().address = Some(address.clone());
+    }
+    for ((_, name), backlog) in &overview.backlogs {
+        let state = brokers.entry(name).or_default();
+        state.overdue += backlog.overdue;
+        state.parked += backlog.parked;
+        state.oldest_ms = state.oldest_ms.into_iter().chain(backlog.oldest_ms).min();
+    }
+    for (name, trouble) in &overview.brokers {
+        if let Some(trouble) = trouble {
+            let state = brokers.entry(name).or_default();
+            let lasts_ms = i64::try_from(trouble.lasts.as_millis()).unwrap_or(i64::MAX);
+            state.failing_since = Some(stamp(now_ms.saturating_sub(lasts_ms)));
+            state.why = Some(trouble.words.clone());
+        }
+    }
+    for (from, to) in &steering.redirects {
+        brokers.entry(from).or_default().redirected_to = Some(to.clone());
+    }
+    let named = brokers.into_iter();
+    named.map(|(broker, state)| Broker { broker: broker.to_owned(), ..state }).collect()
+}
+
+/// The part of the status that follows from the backlog.
+pub(super) fn status(
+    topics: &[Topic],
+    overview: &Overview,
+    masters: &BTreeMap<String, String>,
+    now_ms: EpochMs,
+) -> Status {
+    let late = || topics.iter().filter(|it| it.paused.is_none() && it.oldest_ms.is_some());
+    Status {
+        overdue: topics.iter().map(|it| it.overdue).sum(),
+        late: late().map(|it| it.overdue).sum(),
+        paused: topics.iter().filter(|it| it.paused.is_some()).map(|it| it.overdue).sum(),
+        parked: topics.iter().map(|it| it.parked).sum(),
+        oldest_ms: late().filter_map(|it| it.oldest_ms).min(),
+        at_ms: now_ms,
+        causes: causes(topics, overview, masters),
+        ..Status::default()
+    }
+}
+
+/// Why messages of a topic wait for a broker, if anything holds them up.
+pub(super) fn why(causes: &[Cause], topic: &str, broker: &str) -> Option<String> {
+    let holds_up = |cause: &&Cause| {
+        cause.topic.as_ref().is_none_or(|of| of == topic)
+            && cause.broker.as_ref().is_none_or(|of| of == broker)
+    };
+    let cause = causes.iter().find(holds_up)?;
+    Some(match &cause.broker {
+        Some(broker) => format!("{broker}: {}", cause.why),
+        None => cause.why.clone(),
+    })
+}
+
+pub(super) fn causes(
+    topics: &[Topic],
+    overview: &Overview,
+    masters: &BTreeMap<String, String>,
+) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    for (name, trouble) in &overview.brokers {
+        let Some(trouble) = trouble else { continue };
+        let of = |((_, home), backlog): &(&(Bytes, String), &Backlog)| {
+            backlog.away.as_ref().unwrap_or(home) == name
+        };
+        let backlogs: Vec<_> = overview.backlogs.iter().filter(of).map(|(_, b)| b).collect();
+        let messages = backlogs.iter().map(|backlog| backlog.overdue).sum();
+        if messages == 0 {
+            continue;
+        }
+        let other = masters.keys().find(|other| *other != name);
+        let remedy = other.map(|to| {
+            let path = query("/api/v1/redirects", &[("from", name), ("to", to)]);
+            Remedy { label: format!("Send them to {to}"), method: "PUT".into(), path }
+        });
+        causes.push(Cause {
+            topic: None,
+            broker: Some(name.clone()),
+            messages,
+            oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
+            why: trouble.words.clone(),
+            remedy,
+            proxy: None,
+        });
+    }
+    for ((topic, broker), backlog) in &overview.backlogs {
+        let topic = text(topic);
+        if backlog.unwritable {
+            causes.push(Cause {
+                topic: Some(topic.clone()),
+                broker: Some(broker.clone()),
+                messages: backlog.overdue,
+                oldest_ms: backlog.oldest_ms,
+                why: format!(
+                    "may not be written to for {topic}: give it its permission or its write queues back"
+                ),
+                remedy: None,
+proxy: None,
+            });
+        }
+        let Some(Refusal { words, by }) = &backlog.refusal else { continue };
+        // Brokers add advice for programmers.
+        let words = words.lines().next().unwrap_or_default();
+        let why = match by {
+            Some(other) => format!("{other} has its messages, and refuses them: {words}"),
+            None => format!("refuses messages: {words}"),
+        };
+        let path = query("/api/v1/parked/redrive", &[("topic", &topic)]);
+        let remedy = Remedy { label: "Try them again".into(), method: "POST".into(), path };
+        causes.push(Cause {
+            topic: Some(topic),
+            broker: Some(broker.clone()),
+            messages: backlog.refused.max(1),
+            oldest_ms: backlog.oldest_ms,
+            why,
+            remedy: (backlog.parked > 0).then_some(remedy),
+            proxy: None,
+        });
+    }
+    causes.extend(topics.iter().filter_map(override_cause));
+    causes.sort_by_key(|cause| std::cmp::Reverse(cause.messages));
+    causes
+}
+
+/// A pause, or a rate limit that messages wait for.
+fn override_cause(state: &Topic) -> Option<Cause> {
+    let names = [("topic", state.topic.as_str())];
+    let (why, label, path) = match (&state.paused, state.limit) {
+        (Some(paused), _) => {
+            let why = format!("paused by {} until {}: {}", paused.by, paused.until, paused.reason);
+            (why, "Resume", query("/api/v1/pauses", &names))
+        }
+        (None, Some(limit)) if state.overdue > 0 => (
+            format!("limited to {limit} a second"),
+            "Lift the limit",
+            query("/api/v1/rates", &names),
+        ),
+        _ => return None,
+    };
+    Some(Cause {
+        topic: Some(state.topic.clone()),
+        broker: None,
+        messages: state.overdue,
+        oldest_ms: state.oldest_ms,
+        why,
+        remedy: Some(Remedy { label: label.into(), method: "DELETE".into(), path }),
+        proxy: None,
+    })
+}
+
+fn query(path: &str, names: &[(&str, &str)]) -> String {
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(names).finish();
+    format!("{path}?{query}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::dispatch::controls::Trouble;
+    use crate::dispatch::steering::Pause;
+
+    const NOW: EpochMs = 1_800_000_000_000;
+
+    fn overview() -> Overview {
+        let key = |topic: &'static str, broker: &str| {
+            (Bytes::from_static(topic.as_bytes()), broker.to_owned())
+        };
+        let late =
+            Backlog { overdue: 12_400, oldest_ms: Some(NOW - 540_700), ..Backlog::default() };
+        let refused = Backlog {
+            overdue: 1,
+            parked: 3,
+            refused: 3,
+            refusal: Some(Refusal { words: "the topic[x] not exist".to_owned(), by: None }),
+            ..Backlog::default()
+        };
+        let trouble =
+            Trouble { lasts: Duration::from_secs(60), words: "connection refused".to_owned() };
+        Overview {
+            backlogs: BTreeMap::from([(key("orders", "b"), late), (key("x", "a"), refused)]),
+            brokers: BTreeMap::from([("a".to_owned(), None), ("b".to_owned(), Some(trouble))]),
+            delivered: BTreeMap::new(),
+        }
+    }
+
+    fn masters() -> BTreeMap<String, String> {
+        BTreeMap::from([
+            ("a".to_owned(), "10.0.0.1:10911".to_owned()),
+            ("b".to_owned(), "10.0.0.2:10911".to_owned()),
+        ])
+    }
+
+    #[test]
+    fn the_summary_names_counts_and_the_main_cause() {
+        let well = Status { pending: 1, ..Status::default() };
+        assert_eq!(
+            well.summary(&[]),
+            "1 message waits, none is late; nothing that was accepted is lost"
+        );
+        assert!(
+            well.summary(&["b".into()])
+                .ends_with("messages at b are not counted: no valid response")
+        );
+        let states = topics(&[], &overview(), &Steering::default(), &Rates::default(), NOW);
+        let bad = status(&states, &overview(), &masters(), NOW);
+        assert_eq!(
+            bad.summary(&[]),
+            "12,400 messages are late, the oldest by 9m; 3 are refused by brokers; b: connection refused; \
+             nothing that was accepted is lost"
+        );
+        let remedies: Vec<_> =
+            bad.causes.iter().map(|it| (it.messages, &*it.remedy.as_ref().unwrap().path)).collect();
+        assert_eq!(
+            remedies,
+            [(12_400, "/api/v1/redirects?from=b&to=a"), (3, "/api/v1/parked/redrive?topic=x")]
+        );
+        let worse = Status {
+            refuses: Some("no room".into()),
+            closed: ["b".into()].into(),
+            damaged: 2,
+            missing: [crate::admin::readiness::Latch::NameServer.name().into()].into(),
+            ..Status::default()
+        };
+        assert_eq!(
+            worse.summary(&[]),
+            "0 messages wait, none is late; producers can send nothing to b; no name server responds, clients get the \
+             last known routes; new delayed messages are refused: no room; 2 corrupt records on disk: see the log"
+        );
+    }
+
+    #[test]
+    fn a_message_that_waits_is_told_why() {
+        let pause = Pause {
+            since_ms: NOW - 1,
+            until_ms: NOW,
+            reason: "stock-taking".to_owned(),
+            by: "ann".to_owned(),
+        };
+        let steering = Steering {
+            paused: BTreeMap::from([("bills".to_owned(), pause)]),
+            ..Steering::default()
+        };
+        let mut overview = overview();
+        let taken_over = Backlog {
+            parked: 1,
+            refused: 1,
+            refusal: Some(Refusal {
+                words: "the topic[y] not exist".to_owned(),
+                by: Some("b".to_owned()),
+            }),
+            ..Backlog::default()
+        };
+        overview.backlogs.insert((Bytes::from_static(b"y"), "a".to_owned()), taken_over);
+        let states = topics(&[], &overview, &steering, &Rates::default(), NOW);
+        let causes = causes(&states, &overview, &masters());
+        for (topic, broker, expected) in [
+            ("orders", "b", Some("b: connection refused")),
+            ("x", "a", Some("a: refuses messages: the topic[x] not exist")),
+            ("y", "a", Some("a: b has its messages, and refuses them: the topic[y] not exist")),
+            ("bills", "a", Some("paused by ann until 2027-01-15T08:00:00.000Z: stock-taking")),
+            ("orders", "a", None),
+        ] {
+            assert_eq!(why(&causes, topic, broker).as_deref(), expected, "{topic} {broker}");
+        }
+    }
+
+    #[test]
+    fn who_waits_for_a_write_permission_is_told() {
+        let mut overview = overview();
+        overview.brokers.clear();
+        overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
+        let states = topics(&[], &overview, &Steering::default(), &Rates::default(), NOW);
+        let said = status(&states, &overview, &masters(), NOW).summary(&[]);
+        let why = "; b: may not be written to for orders: give it its permission or its write queues back; nothing";
+        assert!(said.contains(why), "{said}");
+    }
+
+    #[test]
+    fn a_paused_topic_is_not_late() {
+        let pause = Pause {
+            since_ms: NOW - 1,
+            until_ms: NOW + 1,
+            reason: "stock-taking".to_owned(),
+            by: "ann".to_owned(),
+        };
+        let steering = Steering {
+            paused: BTreeMap::from([("orders".to_owned(), pause)]),
+            ..Steering::default()
+        };
+        let states = topics(&[], &overview(), &steering, &Rates::default(), NOW);
+        assert_eq!(states.last().unwrap().topic, "orders");
+        let status = status(&states, &Overview::default(), &masters(), NOW);
+        let summary = status.summary(&[]);
+        assert!(
+            summary.contains("none is late; 3 are refused by brokers; 12,400 wait for paused"),
+            "{summary}"
+        );
+        assert_eq!(status.causes[0].remedy.as_ref().unwrap().method, "DELETE");
+    }
+}

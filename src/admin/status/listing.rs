@@ -1,0 +1,176 @@
+//! Pages of messages by state, with what dispatch knows about those that are due.
+
+use std::collections::HashMap;
+
+use super::StatusService;
+use super::diagnosis::{causes, why};
+use crate::api::messages::{Message, MessageState, Messages, StateFilter, cursor};
+use crate::background::aside;
+use crate::dispatch::lane::Parked;
+use crate::store::{End, Filter, Found, LastEnds, LookupError, Place, TimerId, WantedEnds};
+use crate::timers::{State, Timer};
+
+impl StatusService {
+    /// Held messages by due time; completed ones by the time of completion, the latest first.
+    pub(crate) async fn list(
+        &self,
+        state: Option<StateFilter>,
+        mut filter: Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Result<Messages, LookupError> {
+        let (store, now_ms) = (&self.timers.store, self.timers.now_ms());
+        match state {
+            Some(StateFilter::Pending) => filter.due_ms.start = filter.due_ms.start.max(now_ms + 1),
+            Some(StateFilter::Overdue) => filter.due_ms.end = filter.due_ms.end.min(now_ms + 1),
+            _ => {}
+        }
+        let completed = |end| {
+            let before = after.map(|(at_ms, position)| (at_ms, TimerId(position.0)));
+            store.lives(
+                WantedEnds::last(LastEnds {
+                    end,
+                    topic: filter.topic.clone(),
+                    at_ms: filter.due_ms.clone(),
+                    before,
+                }),
+                limit,
+            )
+        };
+        let (records, history) = match state {
+            None | Some(StateFilter::Pending | StateFilter::Overdue) => {
+                (store.list_page(&filter, after, limit).await?, Vec::new())
+            }
+            Some(StateFilter::InFlight) => {
+                (self.dispatched(false, &filter, after, limit).await?, Vec::new())
+            }
+            Some(StateFilter::Parked) => {
+                (self.dispatched(true, &filter, after, limit).await?, Vec::new())
+            }
+            Some(StateFilter::InDoubt) => (self.in_doubt(&filter, after, limit).await?, Vec::new()),
+            Some(StateFilter::Delivered) => (Vec::new(), completed(End::Delivered).await?),
+            Some(StateFilter::Cancelled) => (Vec::new(), completed(End::Cancelled).await?),
+        };
+        let service = self.timers.clone();
+        let describe = move || {
+            let mut timers = Timer::join(records, history);
+            for timer in timers.iter_mut().filter(|it| it.state == State::Held) {
+                timer.state = service.blocked_state(timer).unwrap_or(State::Held);
+            }
+            let messages: Vec<_> = timers
+                .iter()
+                .map(|it| Message { place: cursor_of(it), ..it.describe(now_ms) })
+                .collect();
+            (timers, messages)
+        };
+        let (timers, mut messages) =
+            aside(describe).await.map_err(|err| LookupError::Io(err.to_string()))?;
+        self.add_delivery_state(&timers, &mut messages).await;
+        let next =
+            messages.last().filter(|_| messages.len() == limit).and_then(|last| last.place.clone());
+        Ok(Messages { messages, next, ..Messages::default() })
+    }
+
+    /// Messages that are parked, or else in flight.
+    async fn dispatched(
+        &self,
+        parked: bool,
+        filter: &Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        let (controls, store) = (self.controls()?, &self.timers.store);
+        let mut dues = if parked {
+            controls.parked().await.into_iter().map(|it| it.due).collect()
+        } else {
+            controls.in_flight().await
+        };
+        dues.retain(|due| {
+            store
+                .lane(due.lane)
+                .is_some_and(|lane| is_on_page((due.due_ms, due.lsn), &lane.topic, filter, after))
+        });
+        dues.sort_unstable_by_key(|due| (due.due_ms, due.lsn));
+        let (mut records, mut rest) = (Vec::new(), dues.into_iter());
+        // An unreadable record must not make the page look like the last one.
+        while records.len() < limit && rest.len() > 0 {
+            let read = store.read(rest.by_ref().take(limit - records.len()).collect()).await;
+            records.extend(
+                read.into_iter()
+                    .filter_map(|(due, held)| Some(Found { lsn: due.lsn, held: held.ok()? })),
+            );
+        }
+        Ok(records)
+    }
+
+    async fn in_doubt(
+        &self,
+        filter: &Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        let ids: Vec<_> =
+            self.timers.doubt.load().iter().flat_map(|doubt| &doubt.ids).copied().collect();
+        let timers = self.timers.by_local_ids(&ids).await?.into_iter();
+        let records =
+            timers.filter(|it| matches!(it.state, State::InDoubt(_))).filter_map(|it| it.record);
+        Ok(records
+            .filter(|it| {
+                is_on_page((it.held.hold.due_ms, it.lsn), &it.held.hold.lane.topic, filter, after)
+            })
+            .take(limit)
+            .collect())
+    }
+
+    /// Adds to overdue messages whether they are in flight or parked, and why they wait.
+    pub(crate) async fn add_delivery_state(&self, timers: &[Timer], messages: &mut [Message]) {
+        let overdue =
+            timers.iter().zip(messages).filter(|(_, it)| it.state == MessageState::Overdue);
+        let mut overdue: HashMap<_, _> =
+            overdue.filter_map(|(timer, it)| Some((timer.record.as_ref()?.lsn, it))).collect();
+        let Some(controls) = self.controls().ok().filter(|_| !overdue.is_empty()) else { return };
+        for (lsn, delivery) in controls.underway(overdue.keys().copied().collect()).await {
+            let Some(message) = overdue.get_mut(&lsn) else { continue };
+            (message.refusals, message.why) =
+                (delivery.refusals, delivery.cause.map(parking_cause));
+            if delivery.in_flight {
+                message.state = MessageState::InFlight;
+            } else if delivery.is_parked {
+                message.state = MessageState::Parked;
+            }
+        }
+        let overview = controls.overview().await;
+        let causes = causes(&self.topic_rows(&[], &overview), &overview, &self.cluster.masters());
+        let mut known = HashMap::new();
+        for message in overdue.into_values().filter(|it| it.state != MessageState::InFlight) {
+            let Some(lane) = message.topic.clone().zip(message.broker.clone()) else { continue };
+            let shared =
+                known.entry(lane).or_insert_with_key(|(topic, broker)| why(&causes, topic, broker));
+            message.why = match (message.why.take(), shared.clone()) {
+                (Some(own), Some(shared)) => {
+                    Some(format!("{own}; of the last message there: {shared}"))
+                }
+                (own, shared) => own.or(shared),
+            };
+        }
+    }
+}
+
+fn is_on_page(place: Place, topic: &[u8], filter: &Filter, after: Option<Place>) -> bool {
+    filter.due_ms.contains(&place.0)
+        && Some(place) > after
+        && filter.topic.as_ref().is_none_or(|it| it == topic)
+}
+
+fn cursor_of(timer: &Timer) -> Option<String> {
+    let held = timer.record.as_ref().map(|it| cursor(it.held.hold.due_ms, it.lsn.0));
+    held.or_else(|| timer.history.as_ref().map(|it| cursor(it.ending.at_ms, it.ending.id.0)))
+}
+
+fn parking_cause(cause: Parked) -> String {
+    match cause {
+        Parked::Refused(code) => format!("its broker refuses it with code {code}"),
+        Parked::HungUp => "its broker closes the connection on it".to_owned(),
+        Parked::Unreadable => "it cannot be read back from disk".to_owned(),
+    }
+}

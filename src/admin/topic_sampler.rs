@@ -1,0 +1,123 @@
+//! Looks at dispatch every few seconds: how fast messages of each topic go, and the metrics by topic.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::status::StatusService;
+use crate::api::status::Topic;
+use crate::dispatch::controls::Overview;
+use crate::metrics::OfTopic;
+
+/// Between two looks.
+const EVERY: Duration = Duration::from_secs(5);
+/// Looks of a minute.
+const MINUTE: usize = 12;
+/// Topics with metrics of their own: those that are late longest, then the largest.
+const TOPICS: usize = 100;
+
+pub(crate) struct TopicSampler(pub(crate) Arc<StatusService>);
+
+impl TopicSampler {
+    /// The task's loop.
+    pub(crate) async fn run(self) {
+        let mut past: VecDeque<(Instant, BTreeMap<Bytes, u64>)> = VecDeque::new();
+        let mut shown = BTreeSet::new();
+        let mut tick = interval(EVERY);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tick.tick().await;
+            let Ok(controls) = self.0.controls() else { continue };
+            let overview = controls.overview().await;
+            let now = Instant::now();
+            let fastest = past.back().map_or(0.0, |(at, before)| {
+                total(&rates(before, &overview.delivered, now.duration_since(*at)))
+            });
+            past.push_back((now, overview.delivered.clone()));
+            if past.len() > MINUTE + 1 {
+                past.pop_front();
+            }
+            if let Some((at, first)) = past.front() {
+                let by_topic = rates(first, &overview.delivered, now.duration_since(*at));
+                self.0.rates.send_modify(|rates| {
+                    rates.by_topic = by_topic;
+                    rates.fastest = rates.fastest.max(fastest);
+                });
+            }
+            self.show(&overview, &mut shown);
+        }
+    }
+
+    /// Sets the metrics of the topics that matter most, and forgets the others'.
+    fn show(&self, overview: &Overview, shown: &mut BTreeSet<OfTopic>) {
+        let now_ms = self.0.timers.now_ms();
+        let Ok(counts) = self.0.counts() else { return };
+        let all = self.0.topic_rows(&counts, overview);
+        let mut labels = BTreeSet::new();
+        for state in all.iter().take(TOPICS) {
+            let of = OfTopic { topic: state.topic.clone() };
+            self.set(&of, state, now_ms);
+            labels.insert(of);
+        }
+        for gone in shown.difference(&labels) {
+            self.0.metrics.topics.all().into_iter().for_each(|family| {
+                family.remove(gone);
+            });
+        }
+        *shown = labels;
+    }
+
+    fn set(&self, of: &OfTopic, state: &Topic, now_ms: i64) {
+        let metrics = &self.0.metrics;
+        let late_ms = state.oldest_ms.map_or(0, |oldest| now_ms.saturating_sub(oldest).max(0));
+        let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+        for (family, value) in metrics.topics.all().into_iter().zip([
+            count(state.pending),
+            count(state.overdue),
+            late_ms / 1_000,
+            count(state.parked),
+            i64::from(state.paused.is_some()),
+        ]) {
+            family.get_or_create(of).set(value);
+        }
+    }
+}
+
+fn rates(
+    before: &BTreeMap<Bytes, u64>,
+    now: &BTreeMap<Bytes, u64>,
+    within: Duration,
+) -> BTreeMap<Bytes, f64> {
+    let seconds = within.as_secs_f64();
+    if seconds <= 0.0 {
+        return BTreeMap::new();
+    }
+    let rate = |(topic, count): (&Bytes, &u64)| {
+        let more = count.saturating_sub(before.get(topic).copied().unwrap_or_default());
+        (more > 0).then(|| (topic.clone(), more as f64 / seconds))
+    };
+    now.iter().filter_map(rate).collect()
+}
+
+fn total(rates: &BTreeMap<Bytes, f64>) -> f64 {
+    rates.values().sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_of_what_has_come_since() {
+        let topic = |name: &'static str| Bytes::from_static(name.as_bytes());
+        let before = BTreeMap::from([(topic("a"), 10), (topic("b"), 5)]);
+        let now = BTreeMap::from([(topic("a"), 30), (topic("b"), 5), (topic("c"), 5)]);
+        let rates = rates(&before, &now, Duration::from_secs(10));
+        assert_eq!(rates, BTreeMap::from([(topic("a"), 2.0), (topic("c"), 0.5)]));
+        assert!((total(&rates) - 2.5).abs() < 1e-9);
+        assert!(super::rates(&before, &now, Duration::ZERO).is_empty());
+    }
+}

@@ -1,0 +1,110 @@
+//! The admin API's requests and responses, shared by the server, its peers and the command line.
+//!
+//! Responses tolerate unknown fields, and fields added since release 89519ed have defaults, so that
+//! proxies of different releases can be peers.
+
+pub(crate) mod changes;
+pub(crate) mod client;
+pub(crate) mod messages;
+pub(crate) mod overrides;
+pub(crate) mod peers;
+pub(crate) mod problem;
+pub(crate) mod status;
+pub(crate) mod transfer;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub(crate) mod path {
+    pub(crate) const LIVE: &str = "/live";
+    pub(crate) const LATE: &str = "/late";
+    pub(crate) const TIMERS: &str = "/api/v1/timers";
+    pub(crate) const TIMER: &str = "/api/v1/timers/{id}";
+    pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
+    pub(crate) const RECALL: &str = "/api/v1/recall";
+    pub(crate) const EXPORT: &str = "/api/v1/export";
+    pub(crate) const IMPORT: &str = "/api/v1/import";
+    pub(crate) const EVACUATE: &str = "/api/v1/evacuate";
+    pub(crate) const HANDOFF: &str = "/api/v1/handoff";
+    pub(crate) const RESOLVE_HANDOFF: &str = "/api/v1/handoff/resolve";
+    pub(crate) const STATUS: &str = "/api/v1/status";
+    pub(crate) const TOPICS: &str = "/api/v1/topics";
+    pub(crate) const BROKERS: &str = "/api/v1/brokers";
+    pub(crate) const FORECAST: &str = "/api/v1/forecast";
+    pub(crate) const PARKED: &str = "/api/v1/parked";
+    pub(crate) const REDRIVE: &str = "/api/v1/parked/redrive";
+    pub(crate) const PAUSES: &str = "/api/v1/pauses";
+    pub(crate) const RATES: &str = "/api/v1/rates";
+    pub(crate) const REDIRECTS: &str = "/api/v1/redirects";
+    pub(crate) const OVERRIDES: &str = "/api/v1/overrides";
+    pub(crate) const PEERS: &str = "/api/v1/peers";
+    pub(crate) const OBSERVED: &str = "/api/v1/observed";
+    pub(crate) const CHANGES: &str = "/api/v1/changes";
+    pub(crate) const CONFIG: &str = "/api/v1/config";
+    pub(crate) const OPENAPI: &str = "/api/v1/openapi.json";
+}
+
+pub(crate) mod header {
+    /// On a request that a proxy forwards, which is not forwarded again. Release 89519ed sends `1`.
+    pub(crate) const PEER: &str = "x-timer-proxy-peer";
+    /// The value of [`PEER`] from a proxy that understands transferred messages.
+    pub(crate) const PEER_VERSION: &str = "2";
+    /// The process that responds.
+    pub(crate) const PROCESS: &str = "x-timer-proxy-process";
+    /// The data directory that responds, or that imported messages come from.
+    pub(crate) const STORE: &str = "x-timer-proxy-store";
+    /// The data directory that a handoff is for.
+    pub(crate) const TARGET: &str = "x-timer-proxy-target";
+    /// The sequence number of a handoff.
+    pub(crate) const HANDOFF: &str = "x-timer-proxy-handoff";
+    /// The cursor of the next page of an export.
+    pub(crate) const NEXT: &str = "x-timer-proxy-next";
+    /// The peers whose messages an export or a bulk cancel does not include.
+    pub(crate) const EXCLUDES: &str = "x-timer-proxy-excludes";
+}
+
+/// A response that can be combined with those of other proxies.
+pub(crate) trait Merge: DeserializeOwned {
+    fn merge(&mut self, other: Self);
+
+    /// Records which proxy the response came from.
+    fn label(&mut self, _proxy: &str) {}
+
+    fn decode(body: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(body)
+    }
+}
+
+/// The combined response of all proxies.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Merged<T> {
+    #[serde(flatten)]
+    pub(crate) body: T,
+    /// Peers that did not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unanswered: Vec<String>,
+    /// Errors from proxies, each with the proxy's address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) problems: Vec<String>,
+}
+
+impl<T> Merged<T> {
+    pub(crate) fn is_partial(&self) -> bool {
+        !self.unanswered.is_empty() || !self.problems.is_empty()
+    }
+}
+
+/// The query of a route that has no parameters.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NoQuery {}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Combines two optional values; a missing one is ignored.
+fn combine<T>(own: &mut Option<T>, other: Option<T>, both: impl FnMut(T, T) -> T) {
+    *own = own.take().into_iter().chain(other).reduce(both);
+}

@@ -1,0 +1,477 @@
+//! Cancels and reschedules. Every kind of request reports its outcomes as [`Results`], which are
+//! combined across proxies in one way.
+
+use std::collections::HashSet;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::messages::{Delivered, MatchedBy};
+use super::{Merge, is_default};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ChangeByKeyQuery {
+    pub(crate) topic: String,
+    /// A word of a message's keys, or its unique key.
+    pub(crate) key: String,
+    /// With `key`: only messages with this tag.
+    pub(crate) tag: Option<String>,
+    /// With `key`: how many held messages match. Required for more than 100.
+    pub(crate) expect: Option<usize>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct CancelRangeQuery {
+    pub(crate) topic: String,
+    /// Start of the due times: a date with its zone, epoch milliseconds, or a duration from now.
+    pub(crate) from: Option<String>,
+    /// End of the due times, exclusive.
+    pub(crate) to: Option<String>,
+    /// The token from the preview, which is this request without `confirm`.
+    pub(crate) confirm: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct Reschedule {
+    pub(crate) due: Time,
+}
+
+/// A date with its zone, a duration from now, or epoch milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(untagged, expecting = "due must be a string or a whole number")]
+pub(crate) enum Time {
+    Text(String),
+    Millis(i64),
+}
+
+/// The messages that a client recalls.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct Recall {
+    pub(crate) topic: String,
+    /// The unique key.
+    pub(crate) key: String,
+    /// The due time that the message was sent with.
+    pub(crate) due_ms: Option<i64>,
+    /// Only from a recall handle.
+    pub(crate) broker: Option<String>,
+}
+
+/// The outcome of a change. Of several, the last in this order applies to them all.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Outcome {
+    #[serde(rename = "never")]
+    Cancelled,
+    #[serde(rename = "moved")]
+    Rescheduled,
+    Delivered,
+    #[serde(rename = "maybe")]
+    MaybeDelivered,
+    /// Repeating the request is safe.
+    #[default]
+    #[serde(other)]
+    Undecided,
+}
+
+impl Outcome {
+    const ALL: [Self; 5] = [
+        Self::Cancelled,
+        Self::Rescheduled,
+        Self::Delivered,
+        Self::MaybeDelivered,
+        Self::Undecided,
+    ];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Cancelled => "never",
+            Self::Rescheduled => "moved",
+            Self::Delivered => "delivered",
+            Self::MaybeDelivered => "maybe",
+            Self::Undecided => "undecided",
+        }
+    }
+}
+
+/// The outcome for one message.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct MessageResult {
+    pub(crate) id: String,
+    pub(crate) outcome: Outcome,
+    /// When it completed, if that was before this request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) delivered: Option<Delivered>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) why: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) accepted_ms: Option<i64>,
+    /// The proxy no longer holds it and has no history of it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) forgotten: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<String>,
+}
+
+/// A message that a proxy has handed off. Its new owner decides the outcome.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Transferred {
+    pub(crate) id: String,
+    pub(crate) to: String,
+    /// Identifies the message instead of its id, if the id was not unique and has changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) accepted_ms: Option<i64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Results {
+    #[serde(default)]
+    pub(crate) messages: Vec<MessageResult>,
+    /// Only between proxies.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) transferred: Vec<Transferred>,
+    /// Only between proxies: imported messages that have completed and whose tag is no longer
+    /// known. They count if their former owner reports them as a match.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) candidates: Vec<MessageResult>,
+}
+
+impl Results {
+    /// From a peer of release 89519ed, which reports no ids for this kind of request.
+    fn legacy(outcome: Option<Outcome>, why: Option<String>) -> Self {
+        let result =
+            outcome.map(|outcome| MessageResult { outcome, why, ..MessageResult::default() });
+        Self { messages: result.into_iter().collect(), ..Self::default() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        is_default(self)
+    }
+
+    /// The result that applies to the request as a whole.
+    pub(crate) fn worst(&self) -> Option<&MessageResult> {
+        self.messages.iter().max_by_key(|result| result.outcome)
+    }
+
+    fn extend(&mut self, other: Self) {
+        self.messages.extend(other.messages);
+        self.transferred.extend(other.transferred);
+        self.candidates.extend(other.candidates);
+    }
+
+    /// Drops each transferred message whose new owner has reported on it.
+    pub(crate) fn match_transfers(&mut self) {
+        if self.transferred.is_empty() {
+            return;
+        }
+        let transferred: HashSet<_> = self.transferred.iter().map(|it| &it.id).collect();
+        self.messages.extend(self.candidates.extract_if(.., |it| transferred.contains(&it.id)));
+        let ids: HashSet<_> = self.messages.iter().map(|it| &it.id).collect();
+        let times: HashSet<_> = self.messages.iter().filter_map(|it| it.accepted_ms).collect();
+        self.transferred.retain(|it| match it.accepted_ms {
+            Some(accepted_ms) => !times.contains(&accepted_ms),
+            None => !ids.contains(&it.id),
+        });
+    }
+
+    /// Adds the results of repeating the request, for messages that were missed while they moved.
+    pub(crate) fn add_retry(&mut self, retry: Self) {
+        if self.transferred.is_empty() {
+            return;
+        }
+        // Release 89519ed gives imported messages new ids, so they cannot be matched one by one.
+        if retry.messages.iter().any(|it| it.accepted_ms.is_none()) {
+            self.transferred.clear();
+        }
+        let known: HashSet<_> = self.messages.iter().map(|it| it.id.clone()).collect();
+        self.messages.extend(
+            retry.messages.into_iter().filter(|it| it.id.is_empty() || !known.contains(&it.id)),
+        );
+        self.match_transfers();
+    }
+
+    /// Leaves one result per message. A message whose owner has not reported is undecided.
+    pub(crate) fn finish(&mut self) {
+        self.candidates.clear();
+        self.messages.extend(self.transferred.drain(..).map(|Transferred { id, to, .. }| {
+            let why = format!("transferred to the proxy at {to}, which has not confirmed: retry, or send the request there");
+            MessageResult { id, why: Some(why), ..MessageResult::default() }
+        }));
+        if self.messages.len() < 2 {
+            return;
+        }
+        // What a former owner has forgotten counts least; otherwise the worst outcome stands.
+        let mut all: Vec<_> = self.messages.drain(..).enumerate().collect();
+        all.sort_by_key(|(_, it)| (it.forgotten, std::cmp::Reverse(it.outcome)));
+        let mut seen = HashSet::new();
+        all.retain(|(_, it)| seen.insert((it.id.clone(), it.accepted_ms)));
+        all.sort_by_key(|(position, _)| *position);
+        self.messages.extend(all.into_iter().map(|(_, result)| result));
+    }
+}
+
+/// A response with the results for one name or for several.
+pub(crate) trait HasResults: Merge {
+    fn results(&mut self) -> impl Iterator<Item = &mut Results>;
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Changed {
+    pub(crate) by: MatchedBy,
+    #[serde(flatten)]
+    pub(crate) results: Results,
+    /// False if an outcome is undecided, or a proxy that did not respond may hold further matches.
+    #[serde(default)]
+    pub(crate) complete: bool,
+    /// The backup file of a cancel by time range, in each proxy's data directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) saved: Option<String>,
+    /// The confirmation tokens that were recognized.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) confirmed: Vec<String>,
+}
+
+impl Changed {
+    pub(crate) fn new(by: MatchedBy, results: Results) -> Self {
+        Self { by, results, complete: false, saved: None, confirmed: Vec::new() }
+    }
+
+    /// `is_partial`: some proxy has no result.
+    pub(crate) fn is_complete(&self, is_partial: bool) -> bool {
+        let all = &self.results.messages;
+        // An id names one message, so no other proxy has a further match.
+        let is_owner_found = self.by == MatchedBy::Id && all.iter().all(|it| !it.forgotten);
+        (!is_partial || is_owner_found) && all.iter().all(|it| it.outcome != Outcome::Undecided)
+    }
+}
+
+impl Merge for Changed {
+    fn merge(&mut self, other: Self) {
+        self.by = self.by.min(other.by);
+        self.results.extend(other.results);
+        self.confirmed.extend(other.confirmed);
+        super::combine(&mut self.saved, other.saved, |own, other| format!("{own}, {other}"));
+    }
+
+    fn label(&mut self, proxy: &str) {
+        self.results.messages.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
+        self.saved = self.saved.take().map(|file| format!("{file} ({proxy})"));
+    }
+}
+
+impl HasResults for Changed {
+    fn results(&mut self) -> impl Iterator<Item = &mut Results> {
+        std::iter::once(&mut self.results)
+    }
+}
+
+/// The results of a bulk cancel, in the order of its names. Users get them as lines of text.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BulkResults(pub(crate) Vec<NameResult>);
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct NameResult {
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) results: Results,
+    /// A proxy holds too many messages with this name, and has cancelled none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) many: bool,
+}
+
+impl NameResult {
+    pub(crate) fn as_str(&self) -> &'static str {
+        match self.results.worst() {
+            _ if self.many => "many",
+            Some(result) => result.outcome.as_str(),
+            None => "unknown",
+        }
+    }
+}
+
+impl Merge for BulkResults {
+    fn merge(&mut self, other: Self) {
+        let missing =
+            NameResult { results: Results::legacy(Some(Outcome::Undecided), None), many: false };
+        for (own, other) in
+            self.0.iter_mut().zip(other.0.into_iter().chain(std::iter::repeat(missing)))
+        {
+            own.results.extend(other.results);
+            own.many |= other.many;
+        }
+    }
+
+    fn decode(body: &[u8]) -> serde_json::Result<Self> {
+        if body.starts_with(b"[") {
+            return serde_json::from_slice(body);
+        }
+        let parse = |line: &str| {
+            let word = line.split(' ').next().unwrap_or_default();
+            let outcome =
+                Outcome::ALL.into_iter().find(|it| it.as_str() == word).unwrap_or_default();
+            NameResult {
+                results: Results::legacy((word != "unknown").then_some(outcome), None),
+                many: word == "many",
+            }
+        };
+        Ok(Self(String::from_utf8_lossy(body).lines().map(parse).collect()))
+    }
+}
+
+impl HasResults for BulkResults {
+    fn results(&mut self) -> impl Iterator<Item = &mut Results> {
+        self.0.iter_mut().map(|name| &mut name.results)
+    }
+}
+
+/// The summary of a recall.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum RecallOutcome {
+    Unknown,
+    /// A message has the handle's key, but another due time or broker.
+    #[serde(rename = "another")]
+    Mismatch,
+    #[serde(rename = "back")]
+    Cancelled,
+    Undecided,
+    Late,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Recalled {
+    pub(crate) outcome: RecallOutcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) why: Option<String>,
+    #[serde(flatten)]
+    pub(crate) results: Results,
+}
+
+impl Recalled {
+    /// `if_empty` is the outcome without any result.
+    pub(crate) fn new(results: Results, if_empty: RecallOutcome) -> Self {
+        let Some(worst) = results.worst() else {
+            return Self { outcome: if_empty, why: None, results };
+        };
+        let why = match (worst.outcome, &worst.at) {
+            (Outcome::Delivered, Some(at)) => format!("it was delivered at {at}"),
+            _ => worst.why.clone().unwrap_or_default(),
+        };
+        let cancelled =
+            results.messages.iter().filter(|it| it.outcome == Outcome::Cancelled).count();
+        let (outcome, why) = match worst.outcome {
+            Outcome::Cancelled => (RecallOutcome::Cancelled, None),
+            Outcome::Undecided | Outcome::Rescheduled => (RecallOutcome::Undecided, Some(why)),
+            _ if cancelled == 0 => (RecallOutcome::Late, Some(format!("too late: {why}"))),
+            _ => (
+                RecallOutcome::Late,
+                Some(format!("too late: {why}; other copies cancelled: {cancelled}")),
+            ),
+        };
+        Self { outcome, why, results }
+    }
+}
+
+impl Merge for Recalled {
+    fn merge(&mut self, other: Self) {
+        self.outcome = self.outcome.max(other.outcome);
+        self.results.extend(other.results);
+    }
+
+    fn decode(body: &[u8]) -> serde_json::Result<Self> {
+        let mut recalled: Self = serde_json::from_slice(body)?;
+        if recalled.results.is_empty() {
+            let outcome = match recalled.outcome {
+                RecallOutcome::Unknown | RecallOutcome::Mismatch => None,
+                RecallOutcome::Cancelled => Some(Outcome::Cancelled),
+                RecallOutcome::Undecided => Some(Outcome::Undecided),
+                RecallOutcome::Late => Some(Outcome::MaybeDelivered),
+            };
+            recalled.results = Results::legacy(outcome, recalled.why.take());
+        }
+        Ok(recalled)
+    }
+}
+
+impl HasResults for Recalled {
+    fn results(&mut self) -> impl Iterator<Item = &mut Results> {
+        std::iter::once(&mut self.results)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome::{Cancelled, Delivered, MaybeDelivered, Undecided};
+    use super::*;
+
+    fn result(id: &str, outcome: Outcome) -> MessageResult {
+        MessageResult { id: id.into(), outcome, accepted_ms: Some(1), ..MessageResult::default() }
+    }
+
+    fn finished(
+        messages: Vec<MessageResult>,
+        transferred: &[&str],
+        retry: Vec<MessageResult>,
+    ) -> Vec<Outcome> {
+        let transferred =
+            transferred.iter().map(|&id| Transferred { id: id.into(), ..Transferred::default() });
+        let mut results = Results {
+            messages,
+            transferred: transferred.collect(),
+            candidates: vec![result("c", Delivered)],
+        };
+        results.match_transfers();
+        results.add_retry(Results { messages: retry, ..Results::default() });
+        results.finish();
+        results.messages.iter().map(|it| it.outcome).collect()
+    }
+
+    #[test]
+    fn a_transferred_message_is_undecided_until_its_owner_reports() {
+        let (a, b) = (|| result("a", Cancelled), || result("b", Cancelled));
+        assert_eq!(finished(vec![], &["c"], vec![]), [Delivered]);
+        assert_eq!(finished(vec![a()], &["a"], vec![]), [Cancelled]);
+        assert_eq!(finished(vec![a()], &["b"], vec![a()]), [Cancelled, Undecided]);
+        assert_eq!(finished(vec![a()], &["b"], vec![a(), b()]), [Cancelled, Cancelled]);
+    }
+
+    #[test]
+    fn the_worst_known_outcome_of_a_message_stands() {
+        let forgotten = MessageResult { forgotten: true, ..result("a", MaybeDelivered) };
+        for (other, expected) in [
+            (result("a", Undecided), Undecided),
+            (result("a", Delivered), Delivered),
+            (forgotten, Cancelled),
+        ] {
+            assert_eq!(finished(vec![result("a", Cancelled), other], &[], vec![]), [expected]);
+        }
+    }
+
+    #[test]
+    fn responses_of_older_and_newer_peers_are_read_conservatively() {
+        let mut bulk =
+            BulkResults::decode(b"never a\nunknown b\nmany c\nnovel d\nnever e\n").unwrap();
+        bulk.merge(BulkResults::decode(b"[{}, {}, {}, {}]").unwrap());
+        let words: Vec<_> = bulk.0.iter().map(NameResult::as_str).collect();
+        assert_eq!(words, ["never", "unknown", "many", "undecided", "undecided"]);
+        let late = Recalled::decode(br#"{"outcome": "late", "why": "x"}"#).unwrap();
+        assert_eq!(late.results.worst().unwrap().outcome, MaybeDelivered);
+        let newer =
+            br#"{"by": "id", "messages": [{"id": "a", "outcome": "novel", "x": 1}], "y": 1}"#;
+        assert_eq!(Changed::decode(newer).unwrap().results.worst().unwrap().outcome, Undecided);
+        for outcome in Outcome::ALL {
+            assert_eq!(serde_json::to_value(outcome).unwrap(), outcome.as_str());
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The HTTP client of the admin API. Each request has its own connection.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1::handshake;
+use hyper::header::HOST;
+use hyper::{Method, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::header;
+use super::problem::Problem;
+use crate::tls::Upstream;
+use crate::wire::Wire;
+
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Request {
+    pub(crate) method: Method,
+    /// The path and the query.
+    target: String,
+    headers: Vec<(&'static str, String)>,
+    body: Bytes,
+}
+
+impl Request {
+    pub(crate) fn new(method: Method, target: &str) -> Self {
+        Self { method, target: target.to_owned(), headers: Vec::new(), body: Bytes::new() }
+    }
+
+    pub(crate) fn get(path: &str) -> Self {
+        Self::new(Method::GET, path)
+    }
+
+    /// Replaces the query. The API's query types are flat, so they always encode.
+    pub(crate) fn query(mut self, query: &impl Serialize) -> Self {
+        self.target.truncate(self.target.find('?').unwrap_or(self.target.len()));
+        let query = serde_urlencoded::to_string(query).unwrap_or_default();
+        if !query.is_empty() {
+            self.target = format!("{}?{query}", self.target);
+        }
+        self
+    }
+
+    pub(crate) fn body(self, body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..self }
+    }
+
+    pub(crate) fn json(self, body: &impl Serialize) -> Self {
+        self.body(serde_json::to_vec(body).unwrap_or_default())
+    }
+
+    pub(crate) fn header(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
+        self.headers.extend(value.map(|value| (name, value.to_string())));
+        self
+    }
+
+    pub(crate) fn token(self, token: Option<&str>) -> Self {
+        self.header("authorization", token.map(|token| format!("Bearer {token}")))
+    }
+
+    /// The receiver responds for itself alone.
+    pub(crate) fn forwarded(self) -> Self {
+        self.header(header::PEER, Some(header::PEER_VERSION))
+    }
+}
+
+pub(crate) struct Response(pub(crate) hyper::Response<Bytes>);
+
+impl Response {
+    pub(crate) fn header(&self, name: &str) -> Option<String> {
+        Some(self.0.headers().get(name)?.to_str().ok()?.to_owned())
+    }
+
+    /// The body of a successful response.
+    pub(crate) fn bytes(&self) -> Result<&Bytes, Problem> {
+        let (status, body) = (self.0.status(), self.0.body());
+        if status.is_success() {
+            return Ok(body);
+        }
+        // Another server's status says nothing about a message.
+        Err(serde_json::from_slice(body).unwrap_or_else(|_| {
+            unexpected(format!("status {status}: {}", body[..body.len().min(100)].escape_ascii()))
+        }))
+    }
+
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        serde_json::from_slice(self.bytes()?).map_err(unexpected)
+    }
+}
+
+pub(crate) fn unexpected(cause: impl std::fmt::Display) -> Problem {
+    Problem::new(StatusCode::BAD_GATEWAY, format!("unexpected response: {cause}"))
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClientError {
+    /// The request has had no effect.
+    #[error("{0:#}")]
+    NotSent(anyhow::Error),
+    /// The request may have been executed, or may still be.
+    #[error("{0:#}")]
+    NoResponse(anyhow::Error),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Client {
+    pub(crate) address: SocketAddr,
+    /// `HOST:PORT`, which the server's certificate must be for.
+    pub(crate) name: String,
+    pub(crate) tls: Option<Arc<Upstream>>,
+}
+
+impl Client {
+    pub(crate) async fn send(
+        &self,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, ClientError> {
+        let deadline = Instant::now() + timeout;
+        let timed_out = |_| anyhow!("timed out after {timeout:?}");
+        let wire = timeout_at(deadline, self.connect()).await.map_err(timed_out).flatten();
+        let exchange = self.exchange(wire.map_err(ClientError::NotSent)?, request);
+        timeout_at(deadline, exchange)
+            .await
+            .map_err(timed_out)
+            .flatten()
+            .map_err(ClientError::NoResponse)
+    }
+
+    async fn connect(&self) -> anyhow::Result<Wire> {
+        let socket = TcpStream::connect(self.address).await?;
+        Ok(match &self.tls {
+            Some(tls) => tls.secure(&self.name, socket).await?,
+            None => Wire::from(socket),
+        })
+    }
+
+    async fn exchange(&self, wire: Wire, request: &Request) -> anyhow::Result<Response> {
+        let mut builder = hyper::Request::builder()
+            .method(&request.method)
+            .uri(&request.target)
+            .header(HOST, self.address.to_string());
+        for (name, value) in &request.headers {
+            builder = builder.header(*name, value);
+        }
+        let request = builder.body(Full::new(request.body.clone()))?;
+        let (mut sender, connection) = handshake(TokioIo::new(wire.into_stream())).await?;
+        // If the connection fails, so does the request.
+        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let (parts, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+        let body = body.map_err(|err| anyhow!("cannot read the response: {err}"))?;
+        Ok(Response(hyper::Response::from_parts(parts, body.to_bytes())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_values_are_encoded() {
+        let query = [("topic", Some("%a/b&c")), ("key", Some("x y+")), ("tag", None)];
+        assert_eq!(Request::get("/p?old").query(&query).target, "/p?topic=%25a%2Fb%26c&key=x+y%2B");
+    }
+
+    #[test]
+    fn another_servers_404_does_not_mean_that_a_message_is_unknown() {
+        let response = hyper::Response::builder().status(404).body("<html>".into()).unwrap();
+        assert_eq!(Response(response).bytes().unwrap_err().status(), 502);
+    }
+}

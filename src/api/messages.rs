@@ -1,0 +1,243 @@
+//! Lookups and lists of messages. Ids are strings, because scripts read large numbers as floats.
+
+use std::collections::{BTreeMap, HashSet};
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{Merge, is_default};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct KeyQuery {
+    pub(crate) topic: Option<String>,
+    /// A word of a message's keys, or its unique key. Also finds completed messages.
+    pub(crate) key: String,
+    /// With `key`: only messages with this tag.
+    pub(crate) tag: Option<String>,
+    /// With `key`: include properties and bodies.
+    pub(crate) body: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct IdQuery {
+    /// Include the properties and the body.
+    pub(crate) body: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ListQuery {
+    pub(crate) topic: Option<String>,
+    /// Start of the time range: a date with its zone, epoch milliseconds, or a duration from now.
+    pub(crate) from: Option<String>,
+    /// End of the time range, exclusive.
+    pub(crate) to: Option<String>,
+    #[param(inline)]
+    pub(crate) state: Option<StateFilter>,
+    /// Messages per page: 1 to 10000, default 100.
+    pub(crate) limit: Option<usize>,
+    /// `next` of the previous page.
+    pub(crate) after: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum StateFilter {
+    Pending,
+    Overdue,
+    InFlight,
+    Parked,
+    Delivered,
+    Cancelled,
+    InDoubt,
+}
+
+/// How the request's name was interpreted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum MatchedBy {
+    /// `getOffsetMsgId()`.
+    Id,
+    /// `getMsgId()`.
+    UniqueKey,
+    RecallHandle,
+    Filter,
+    #[serde(other)]
+    Key,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum MessageState {
+    #[default]
+    Pending,
+    Overdue,
+    InFlight,
+    Parked,
+    Delivered,
+    Cancelled,
+    #[serde(rename = "moved")]
+    Transferred,
+    /// No longer held here, and the history does not say why.
+    Ended,
+    /// Part of an unresolved handoff.
+    #[serde(other)]
+    InDoubt,
+}
+
+impl MessageState {
+    pub(crate) fn is_held(self) -> bool {
+        !matches!(self, Self::Delivered | Self::Cancelled | Self::Transferred | Self::Ended)
+    }
+}
+
+/// Where a broker stored a message.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Delivered {
+    pub(crate) broker: String,
+    pub(crate) queue: i32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) offset: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Message {
+    pub(crate) id: String,
+    pub(crate) state: MessageState,
+    /// When it was delivered, cancelled or transferred.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ended: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) delivered: Option<Delivered>,
+    /// How often brokers have rejected it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) refusals: u32,
+    /// Why it is waiting, or more about its state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) why: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) due: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) due_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) accepted: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) client: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broker: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) queue: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unique_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) keys: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tag: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) properties: Option<BTreeMap<String, String>>,
+    /// The body, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) body: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) body_base64: Option<String>,
+    /// Whether the producer compressed the body.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) compressed: bool,
+    /// The cursor of this message in a list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) place: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<String>,
+}
+
+/// The result of a lookup, or one page of a list.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Messages {
+    /// Only in the result of a lookup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) by: Option<MatchedBy>,
+    pub(crate) messages: Vec<Message>,
+    /// The `after` parameter for the next page.
+    pub(crate) next: Option<String>,
+    /// Only for parked messages: how many there are in total.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) count: Option<usize>,
+}
+
+impl Merge for Messages {
+    fn merge(&mut self, other: Self) {
+        self.messages.extend(other.messages);
+        super::combine(&mut self.by, other.by, Ord::min);
+        super::combine(&mut self.next, other.next, |own, _| own);
+        super::combine(&mut self.count, other.count, usize::saturating_add);
+    }
+
+    fn label(&mut self, proxy: &str) {
+        self.messages.iter_mut().for_each(|message| message.proxy = Some(proxy.to_owned()));
+    }
+}
+
+impl Messages {
+    /// Makes one page of the first pages of several proxies.
+    pub(crate) fn paginate(&mut self, limit: usize, newest_first: bool) {
+        self.messages.sort_by_cached_key(|message| message.place.as_deref().and_then(parse_cursor));
+        if newest_first {
+            self.messages.reverse();
+        }
+        if self.messages.len() > limit {
+            self.messages.truncate(limit);
+            self.next = self.messages.last().and_then(|last| last.place.clone());
+        }
+    }
+
+    /// Hides what former owners know about a message whose current owner has responded.
+    pub(crate) fn hide_former_owners(&mut self) {
+        let is_former =
+            |it: &Message| matches!(it.state, MessageState::Transferred | MessageState::Ended);
+        let owned = self.messages.iter().filter(|it| !is_former(it));
+        let owned: HashSet<_> = owned.map(|it| (it.id.clone(), it.accepted.clone())).collect();
+        self.messages
+            .retain(|it| !is_former(it) || !owned.contains(&(it.id.clone(), it.accepted.clone())));
+    }
+}
+
+/// A position in a list: a time and a log position. It stays valid across restarts.
+pub(crate) fn cursor(at_ms: i64, position: u64) -> String {
+    format!("{at_ms}.{position}")
+}
+
+pub(crate) fn parse_cursor(text: &str) -> Option<(i64, u64)> {
+    let (at_ms, position) = text.split_once('.')?;
+    Some((at_ms.parse().ok()?, position.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merged_page_has_the_first_messages_of_all_proxies() {
+        let page = |places: [&str; 2]| Messages {
+            messages: places
+                .map(|it| Message { place: Some(it.into()), ..Message::default() })
+                .into(),
+            ..Messages::default()
+        };
+        for (newest_first, expected) in [(false, ["5.1", "5.2"]), (true, ["10.1", "6.9"])] {
+            let mut all = page(["5.1", "10.1"]);
+            all.merge(page(["5.2", "6.9"]));
+            all.paginate(2, newest_first);
+            assert_eq!(all, Messages { next: Some(expected[1].into()), ..page(expected) });
+        }
+    }
+}

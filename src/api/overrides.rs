@@ -1,0 +1,133 @@
+//! Operator overrides: pauses, rate limits, redirects and redrives.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{Merge, combine};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct TopicQuery {
+    pub(crate) topic: String,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct OptionalTopicQuery {
+    pub(crate) topic: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RedirectQuery {
+    /// The broker that the messages are for.
+    pub(crate) from: String,
+    /// The broker that gets them.
+    pub(crate) to: String,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct UndoRedirectQuery {
+    pub(crate) from: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct PauseRequest {
+    /// A duration, or the time at which the pause ends. Default: 1h.
+    #[serde(rename = "for")]
+    pub(crate) until: Option<String>,
+    #[serde(default)]
+    pub(crate) reason: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct RateRequest {
+    /// Deliveries per second from each proxy: 1 to 1000000.
+    pub(crate) per_second: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PauseSet {
+    pub(crate) topic: String,
+    pub(crate) paused_until: String,
+    /// Held messages of the topic; null while they are being counted.
+    pub(crate) pending: Option<u64>,
+    /// Set if the name may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
+}
+
+impl Merge for PauseSet {
+    fn merge(&mut self, other: Self) {
+        combine(&mut self.pending, other.pending, u64::saturating_add);
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Resumed {
+    pub(crate) topic: String,
+    pub(crate) was_paused: bool,
+}
+
+impl Merge for Resumed {
+    fn merge(&mut self, other: Self) {
+        self.was_paused |= other.was_paused;
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RateSet {
+    pub(crate) topic: String,
+    pub(crate) limit: Option<u32>,
+    /// Held messages of the topic; null while they are being counted.
+    pub(crate) pending: Option<u64>,
+    /// Set if the name may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
+}
+
+impl Merge for RateSet {
+    fn merge(&mut self, other: Self) {
+        combine(&mut self.pending, other.pending, u64::saturating_add);
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RedirectSet {
+    pub(crate) from: String,
+    pub(crate) to: Option<String>,
+    /// Due messages that wait for `from`.
+    pub(crate) overdue: Option<u64>,
+    /// Set if the name may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
+}
+
+impl Merge for RedirectSet {
+    fn merge(&mut self, other: Self) {
+        combine(&mut self.overdue, other.overdue, u64::saturating_add);
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Redriven {
+    pub(crate) redriven: usize,
+}
+
+impl Merge for Redriven {
+    fn merge(&mut self, other: Self) {
+        self.redriven = self.redriven.saturating_add(other.redriven);
+    }
+}

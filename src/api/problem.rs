@@ -1,0 +1,101 @@
+//! Error responses: problem+json (RFC 9457), with the cause and the remedy.
+
+use std::fmt::Display;
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::messages::Message;
+use crate::config::Invalid;
+
+pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema, thiserror::Error)]
+#[error("{detail}")]
+pub(crate) struct Problem {
+    r#type: String,
+    title: String,
+    status: u16,
+    pub(crate) detail: String,
+    #[serde(flatten)]
+    pub(crate) preview: Box<Preview>,
+}
+
+/// What a cancel by time range would cancel. Absent from other errors.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Preview {
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub(crate) count: usize,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) samples: Vec<Message>,
+    /// The token that stands for these messages.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) confirm: String,
+    /// More messages match than one request cancels.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub(crate) more: bool,
+}
+
+impl Preview {
+    pub(crate) fn and(mut self, other: Self) -> Self {
+        self.count += other.count;
+        self.more |= other.more;
+        self.samples.extend(other.samples);
+        Self { confirm: format!("{},{}", self.confirm, other.confirm), ..self }
+    }
+}
+
+impl From<Preview> for Problem {
+    fn from(preview: Preview) -> Self {
+        let Preview { count, confirm, more, .. } = &preview;
+        let more = if *more { " (more remain for another request)" } else { "" };
+        // Clients match the phrase before the token.
+        let detail = format!(
+            "matching messages: {count}{more}. Nothing was cancelled yet: repeat it with confirm={confirm}"
+        );
+        Self { preview: Box::new(preview), ..Self::new(StatusCode::CONFLICT, detail) }
+    }
+}
+
+impl Problem {
+    pub(crate) fn new(status: StatusCode, detail: impl Display) -> Self {
+        Self {
+            r#type: "about:blank".to_owned(),
+            title: status.canonical_reason().unwrap_or_default().to_owned(),
+            status: status.as_u16(),
+            detail: detail.to_string(),
+            preview: Box::default(),
+        }
+    }
+
+    /// A field of the request is invalid.
+    pub(crate) fn of(field: &str, cause: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, format!("{field}: {cause}"))
+    }
+
+    pub(crate) fn in_field(field: &'static str) -> impl FnOnce(Invalid) -> Self {
+        move |Invalid(cause)| Self::of(field, cause)
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY)
+    }
+
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.status() == StatusCode::NOT_FOUND
+    }
+
+    pub(crate) fn is_preview(&self) -> bool {
+        !self.preview.confirm.is_empty()
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        (self.status(), [(CONTENT_TYPE, PROBLEM_JSON)], Json(self)).into_response()
+    }
+}

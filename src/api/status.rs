@@ -1,0 +1,415 @@
+//! The state of proxies, topics and brokers, the forecast and the audit log.
+
+mod summary;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::Hash;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{Merge, combine, is_default};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ForecastQuery {
+    pub(crate) topic: Option<String>,
+    /// The width of a bar, 10s to 366d. Without it, bars widen with the distance.
+    pub(crate) step: Option<String>,
+    /// With `step`: the number of bars, 1 to 1000, default 60.
+    pub(crate) count: Option<usize>,
+    /// When the first bar starts. Default: now.
+    pub(crate) at: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct AuditQuery {
+    /// Entries from each proxy: 1 to 1000, default 50.
+    pub(crate) limit: Option<usize>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct LateQuery {
+    /// The tolerated lateness. Default: 1m.
+    pub(crate) by: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Live {
+    pub(crate) live: bool,
+    pub(crate) wheel_stuck_ms: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Ready {
+    pub(crate) ready: bool,
+    pub(crate) missing: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Late {
+    pub(crate) late: bool,
+    pub(crate) oldest_late_ms: i64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Status {
+    /// A summary in one sentence.
+    pub(crate) says: String,
+    pub(crate) pending: u64,
+    pub(crate) overdue: u64,
+    /// Overdue by more than a second, in topics that are not paused.
+    pub(crate) late: u64,
+    /// Overdue in paused topics.
+    pub(crate) paused: u64,
+    pub(crate) parked: u64,
+    /// In an unresolved handoff.
+    #[serde(default)]
+    pub(crate) in_doubt: u64,
+    /// The due time of the oldest late message.
+    pub(crate) oldest_ms: Option<i64>,
+    pub(crate) at_ms: i64,
+    /// Corrupt records found since the start.
+    pub(crate) damaged: u64,
+    /// Why new delayed messages are rejected.
+    pub(crate) refuses: Option<String>,
+    /// Brokers that refuse connections.
+    pub(crate) closed: BTreeSet<String>,
+    /// Unmet conditions of `/ready`.
+    pub(crate) missing: BTreeSet<String>,
+    pub(crate) causes: Vec<Cause>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) warnings: BTreeSet<String>,
+}
+
+/// One reason why messages are waiting.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Cause {
+    pub(crate) topic: Option<String>,
+    pub(crate) broker: Option<String>,
+    pub(crate) messages: u64,
+    pub(crate) oldest_ms: Option<i64>,
+    pub(crate) why: String,
+    pub(crate) remedy: Option<Remedy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<String>,
+}
+
+/// A request that removes a cause.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Remedy {
+    pub(crate) label: String,
+    pub(crate) method: String,
+    pub(crate) path: String,
+}
+
+impl Merge for Status {
+    fn merge(&mut self, other: Self) {
+        add(&mut self.pending, other.pending);
+        add(&mut self.overdue, other.overdue);
+        add(&mut self.late, other.late);
+        add(&mut self.paused, other.paused);
+        add(&mut self.parked, other.parked);
+        add(&mut self.in_doubt, other.in_doubt);
+        add(&mut self.damaged, other.damaged);
+        combine(&mut self.oldest_ms, other.oldest_ms, Ord::min);
+        combine(&mut self.refuses, other.refuses, |own, _| own);
+        self.closed.extend(other.closed);
+        self.missing.extend(other.missing);
+        self.causes.extend(other.causes);
+        self.warnings.extend(other.warnings);
+    }
+
+    fn label(&mut self, proxy: &str) {
+        self.causes.iter_mut().for_each(|cause| cause.proxy = Some(proxy.to_owned()));
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Topics {
+    pub(crate) topics: Vec<Topic>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Topic {
+    pub(crate) topic: String,
+    pub(crate) pending: u64,
+    pub(crate) overdue: u64,
+    pub(crate) parked: u64,
+    /// The due time of the oldest late message.
+    pub(crate) oldest_ms: Option<i64>,
+    pub(crate) next_due: Option<String>,
+    /// Deliveries per second during the last minute.
+    pub(crate) per_second: f64,
+    /// The rate limit of each proxy.
+    pub(crate) limit: Option<u32>,
+    pub(crate) paused: Option<Paused>,
+    /// Proxies that still deliver this paused topic.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) not_paused_at: Vec<String>,
+    /// Proxies that lack this rate limit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) not_limited_at: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Paused {
+    pub(crate) since: String,
+    pub(crate) until: String,
+    pub(crate) reason: String,
+    pub(crate) by: String,
+}
+
+impl Merge for Topics {
+    fn merge(&mut self, other: Self) {
+        merge_by(
+            &mut self.topics,
+            other.topics,
+            |it| it.topic.clone(),
+            |own, other| {
+                add(&mut own.pending, other.pending);
+                add(&mut own.overdue, other.overdue);
+                add(&mut own.parked, other.parked);
+                own.per_second += other.per_second;
+                combine(&mut own.oldest_ms, other.oldest_ms, Ord::min);
+                combine(&mut own.next_due, other.next_due, Ord::min);
+                combine(&mut own.limit, other.limit, Ord::max);
+                combine(&mut own.paused, other.paused, |own, _| own);
+            },
+        );
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Brokers {
+    pub(crate) brokers: Vec<Broker>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Broker {
+    pub(crate) broker: String,
+    /// Its master, if it has one.
+    pub(crate) address: Option<String>,
+    pub(crate) overdue: u64,
+    pub(crate) parked: u64,
+    pub(crate) oldest_ms: Option<i64>,
+    pub(crate) failing_since: Option<String>,
+    pub(crate) why: Option<String>,
+    pub(crate) redirected_to: Option<String>,
+}
+
+impl Merge for Brokers {
+    fn merge(&mut self, other: Self) {
+        merge_by(
+            &mut self.brokers,
+            other.brokers,
+            |it| it.broker.clone(),
+            |own, other| {
+                add(&mut own.overdue, other.overdue);
+                add(&mut own.parked, other.parked);
+                combine(&mut own.oldest_ms, other.oldest_ms, Ord::min);
+                combine(&mut own.failing_since, other.failing_since, Ord::min);
+                combine(&mut own.address, other.address, |own, _| own);
+                combine(&mut own.why, other.why, |own, _| own);
+                combine(&mut own.redirected_to, other.redirected_to, |own, _| own);
+            },
+        );
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Forecast {
+    pub(crate) bars: Vec<Bar>,
+    /// The resolution of the due times.
+    pub(crate) exact_to_ms: i64,
+    /// The highest delivery rate since the start.
+    pub(crate) fastest_per_second: f64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Bar {
+    pub(crate) from_ms: i64,
+    pub(crate) to_ms: i64,
+    pub(crate) due: u64,
+    /// Of these, messages of paused topics.
+    pub(crate) paused: u64,
+}
+
+impl Merge for Forecast {
+    fn merge(&mut self, other: Self) {
+        self.exact_to_ms = self.exact_to_ms.max(other.exact_to_ms);
+        self.fastest_per_second += other.fastest_per_second;
+        merge_by(
+            &mut self.bars,
+            other.bars,
+            |it| it.to_ms,
+            |own, other| {
+                add(&mut own.due, other.due);
+                add(&mut own.paused, other.paused);
+            },
+        );
+    }
+}
+
+/// What `--mode observe` has seen.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Observations {
+    pub(crate) observed: Vec<Observation>,
+    /// Messages that did not fit into the list.
+    pub(crate) others: u64,
+}
+
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Would {
+    /// Rewrite a half message, and hold it when it is committed.
+    Change,
+    #[default]
+    Hold,
+    Refuse,
+}
+
+impl Would {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Change => "change",
+            Self::Hold => "hold",
+            Self::Refuse => "refuse",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Observation {
+    pub(crate) client: String,
+    pub(crate) topic: String,
+    /// What `--mode hold` would do.
+    pub(crate) would: Would,
+    /// The delay property, or the kind of rejection.
+    pub(crate) by: String,
+    pub(crate) messages: u64,
+    pub(crate) longest_delay: String,
+    pub(crate) last_ms: i64,
+    pub(crate) remark: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<String>,
+}
+
+impl Merge for Observations {
+    fn merge(&mut self, other: Self) {
+        self.observed.extend(other.observed);
+        add(&mut self.others, other.others);
+    }
+
+    fn label(&mut self, proxy: &str) {
+        self.observed.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AuditLog {
+    pub(crate) changes: Vec<AuditEntry>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AuditEntry {
+    pub(crate) at: String,
+    /// The name of the token, or `loopback`.
+    pub(crate) who: String,
+    pub(crate) request: String,
+    /// The start of the request's body.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) body: String,
+    pub(crate) status: u16,
+    /// The request was marked as coming from another proxy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) forwarded: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<String>,
+}
+
+impl Merge for AuditLog {
+    fn merge(&mut self, other: Self) {
+        self.changes.extend(other.changes);
+    }
+
+    fn label(&mut self, proxy: &str) {
+        self.changes.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Config {
+    /// The effective value of each flag.
+    pub(crate) config: BTreeMap<String, String>,
+}
+
+fn add(sum: &mut u64, more: u64) {
+    *sum = sum.saturating_add(more);
+}
+
+/// Merges rows with equal keys and appends the others.
+fn merge_by<T, K: Eq + Hash>(
+    own: &mut Vec<T>,
+    others: Vec<T>,
+    key: fn(&T) -> K,
+    merge: fn(&mut T, T),
+) {
+    let positions: HashMap<_, _> = own.iter().map(key).zip(0..).collect();
+    for other in others {
+        match positions.get(&key(&other)) {
+            Some(&position) => merge(&mut own[position], other),
+            None => own.push(other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merging_adds_counts_and_keeps_the_earliest_time() {
+        let topic = |name: &str, pending, oldest_ms| Topic {
+            topic: name.into(),
+            pending,
+            oldest_ms,
+            ..Topic::default()
+        };
+        let mut all = Topics { topics: vec![topic("t", 2, Some(9)), topic("u", 1, None)] };
+        all.merge(Topics {
+            topics: vec![topic("v", 1, None), topic("u", 1, Some(4)), topic("t", 3, Some(7))],
+        });
+        assert_eq!(
+            all.topics,
+            [topic("t", 5, Some(7)), topic("u", 2, Some(4)), topic("v", 1, None)]
+        );
+    }
+}

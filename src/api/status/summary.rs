@@ -1,0 +1,78 @@
+//! The one-sentence summary of a status response.
+
+use super::Status;
+use crate::config::units::Millis;
+
+impl Status {
+    /// `excluded` are the proxies whose messages are not counted.
+    pub(crate) fn summary(&self, excluded: &[String]) -> String {
+        let mut parts = vec![match self.late {
+            0 => format!("{}, none is late", count(self.pending, "message waits", "messages wait")),
+            late => {
+                let age = self.at_ms.saturating_sub(self.oldest_ms.unwrap_or(self.at_ms)).max(0)
+                    / 1_000
+                    * 1_000;
+                format!(
+                    "{} late, the oldest by {}",
+                    count(late, "message is", "messages are"),
+                    Millis(age.into())
+                )
+            }
+        }];
+        if self.in_doubt > 0 {
+            parts.push(format!(
+                "{} in doubt after an interrupted evacuation",
+                count(self.in_doubt, "is", "are")
+            ));
+        }
+        if self.parked > 0 {
+            parts.push(format!("{} refused by brokers", count(self.parked, "is", "are")));
+        }
+        if self.paused > 0 {
+            parts.push(format!("{} for paused topics", count(self.paused, "waits", "wait")));
+        }
+        let of_brokers =
+            self.causes.iter().filter_map(|cause| Some((cause.broker.as_ref()?, cause)));
+        if let Some((broker, cause)) = of_brokers.max_by_key(|(_, cause)| cause.messages) {
+            parts.push(format!("{broker}: {}", cause.why));
+        }
+        if !self.closed.is_empty() {
+            let closed: Vec<_> = self.closed.iter().map(String::as_str).collect();
+            parts.push(format!("producers can send nothing to {}", closed.join(", ")));
+        }
+        if self.missing.contains("nameServer") {
+            parts.push("no name server responds, clients get the last known routes".to_owned());
+        }
+        parts.extend(
+            self.refuses.iter().map(|cause| format!("new delayed messages are refused: {cause}")),
+        );
+        if !excluded.is_empty() {
+            parts.push(format!(
+                "messages at {} are not counted: no valid response",
+                excluded.join(", ")
+            ));
+        }
+        if self.damaged > 0 {
+            parts.push(format!(
+                "{} on disk: see the log",
+                count(self.damaged, "corrupt record", "corrupt records")
+            ));
+        } else if excluded.is_empty() {
+            parts.push("nothing that was accepted is lost".to_owned());
+        }
+        parts.join("; ")
+    }
+}
+
+/// `1 message is`, `12,400 messages are`.
+fn count(number: u64, one: &str, many: &str) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    format!("{text} {}", if number == 1 { one } else { many })
+}

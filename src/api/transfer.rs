@@ -1,0 +1,157 @@
+//! Export, import and evacuation.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ExportQuery {
+    pub(crate) topic: Option<String>,
+    /// Start of the due times: a date with its zone, epoch milliseconds, or a duration from now.
+    pub(crate) from: Option<String>,
+    /// End of the due times, exclusive.
+    pub(crate) to: Option<String>,
+    /// The `x-timer-proxy-next` header of the previous page.
+    pub(crate) after: Option<String>,
+    /// Messages per page: 1 to 10000, default 5000.
+    pub(crate) limit: Option<usize>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ImportQuery {
+    /// Also hold messages that this proxy transferred to another, which has lost them.
+    #[param(value_type = Option<String>, example = "true")]
+    pub(crate) again: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct EvacuateQuery {
+    /// The target's admin address, `HOST:PORT`.
+    pub(crate) to: String,
+    /// `next` of the previous page.
+    pub(crate) after: Option<String>,
+    /// Messages per page: 1 to 10000, default 5000.
+    pub(crate) limit: Option<usize>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ResolveQuery {
+    #[param(inline)]
+    pub(crate) owner: Owner,
+}
+
+/// Which proxy gets the messages of a handoff whose target cannot be asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Owner {
+    /// This proxy delivers them, even if the target has delivered or cancelled them.
+    Source,
+    /// This proxy drops them; they are lost unless the target has them.
+    Target,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ImportOutcome {
+    /// Held now, under this id.
+    Held(String),
+    /// Imported before; with its id if it is still held.
+    Known(Option<String>),
+    Refused(String),
+    /// Written but not confirmed by the disk. Repeating the import is safe.
+    Undecided,
+}
+
+/// One line of an import's response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ImportResult {
+    /// The id in the request's line, or `line-N` if that could not be read.
+    pub(crate) id: String,
+    pub(crate) outcome: ImportOutcome,
+}
+
+impl ImportResult {
+    pub(crate) fn parse_all(body: &[u8]) -> Vec<Self> {
+        let parse = |line: &str| {
+            let mut words = line.splitn(3, ' ');
+            let (word, id) = (words.next(), words.next().unwrap_or_default().to_owned());
+            let outcome = match (word, words.next().map(str::to_owned)) {
+                (Some("held"), Some(id)) => ImportOutcome::Held(id),
+                (Some("known"), id) => ImportOutcome::Known(id),
+                (Some("refused"), cause) => ImportOutcome::Refused(cause.unwrap_or_default()),
+                _ => ImportOutcome::Undecided,
+            };
+            Self { id, outcome }
+        };
+        String::from_utf8_lossy(body).lines().map(parse).collect()
+    }
+}
+
+impl fmt::Display for ImportResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let id = &self.id;
+        match &self.outcome {
+            ImportOutcome::Held(new) => writeln!(f, "held {id} {new}"),
+            ImportOutcome::Known(Some(new)) => writeln!(f, "known {id} {new}"),
+            ImportOutcome::Known(None) => writeln!(f, "known {id}"),
+            ImportOutcome::Refused(cause) => {
+                writeln!(f, "refused {id} {}", cause.replace(char::is_control, " "))
+            }
+            ImportOutcome::Undecided => writeln!(f, "undecided {id}"),
+        }
+    }
+}
+
+/// One page of an evacuation.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Evacuated {
+    pub(crate) moved: usize,
+    /// Messages that both proxies deliver. Only release 89519ed reports any.
+    pub(crate) twice: usize,
+    /// Each message's id here and at the target.
+    pub(crate) ids: Vec<[String; 2]>,
+    /// Messages that the target rejected. They stay here.
+    pub(crate) refused: Vec<Refused>,
+    pub(crate) next: Option<String>,
+    /// Messages that are still here.
+    pub(crate) pending: u64,
+    /// The proxy is shutting down, and will transfer what it accepts until then.
+    pub(crate) stopping: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Refused {
+    pub(crate) id: String,
+    pub(crate) why: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct HandoffStatus {
+    /// Messages that the target may or may not have. This proxy does not deliver them.
+    pub(crate) in_doubt: usize,
+    pub(crate) to: Option<String>,
+    pub(crate) since: Option<String>,
+    /// Why the last attempt to resolve the handoff failed.
+    pub(crate) why: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct HandoffResolved {
+    pub(crate) moved: usize,
+    pub(crate) kept: usize,
+    /// False if the target responded after all, so that `owner` was not needed.
+    pub(crate) forced: bool,
+}

@@ -1,0 +1,57 @@
+//! Builds the services behind the admin API and recalls from the data directory.
+
+use std::sync::Arc;
+
+use super::access::Access;
+use crate::clock::Clock;
+use crate::config::Settings;
+use crate::dispatch::helm::Helm;
+use crate::metrics::Metrics;
+use crate::peers::Peers;
+use crate::store::Store;
+use crate::timers::{TimerService, TimerSettings};
+use crate::transfer::{Evacuator, Files};
+
+pub(super) struct Services {
+    pub(super) timers: Arc<TimerService>,
+    pub(super) overrides: Arc<Helm>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) handoff_files: Arc<Files>,
+}
+
+impl Services {
+    pub(super) fn open(
+        settings: &Settings,
+        store: &Store,
+        access: &Access,
+        clock: &Arc<dyn Clock>,
+        metrics: &Metrics,
+    ) -> anyhow::Result<(Self, Evacuator)> {
+        let data_dir = &settings.config.data_dir;
+        let overrides = Arc::new(Helm::read(data_dir, Arc::clone(clock)));
+        let timer_settings = TimerSettings {
+            history: settings.config.history,
+            backup_dir: data_dir.join("cancelled"),
+            account: access.acl.own.clone(),
+            paused_at_start: overrides.steering().stopped_ms,
+        };
+        let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
+        let tokens = access.tokens.clone();
+        let token = Box::new(move || tokens.as_ref()?.own());
+        let peers = Arc::new(Peers::new(
+            settings.peers.clone(),
+            (data_dir, store.number()),
+            access.tls.peers.clone(),
+            token,
+        ));
+        let handoff_files = Arc::new(Files::open(data_dir, Arc::clone(&timers)));
+        let evacuator = Evacuator::open(
+            Arc::clone(&timers),
+            Arc::clone(&handoff_files),
+            Arc::clone(&peers),
+            Arc::clone(&overrides),
+            metrics.handoff_in_doubt.clone(),
+        )?;
+        Ok((Self { timers, overrides, peers, handoff_files }, evacuator))
+    }
+}

@@ -1,0 +1,126 @@
+//! Merges the overrides of several proxies: for each topic or broker, the latest change wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Pause, Steering};
+use crate::clock::EpochMs;
+
+/// How long a removal is remembered for peers that are down.
+const REMOVAL_RETENTION_MS: i64 = 30 * 86_400_000;
+
+type Times = BTreeMap<String, EpochMs>;
+
+/// When each override was last set or removed. Those of release 89519ed have no entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Versions {
+    paused: BTreeMap<String, i64>,
+    rates: BTreeMap<String, i64>,
+    redirects: BTreeMap<String, i64>,
+}
+
+/// A new value for a topic or broker; `None` removes the override.
+pub(crate) enum Override {
+    Pause(Option<Pause>),
+    Rate(Option<u32>),
+    Redirect(Option<String>),
+}
+
+impl Steering {
+    pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
+        let Self { paused, rates, redirects, versions, .. } = self;
+        match value {
+            Override::Pause(value) => set((paused, &mut versions.paused), name, value, now_ms),
+            Override::Rate(value) => set((rates, &mut versions.rates), name, value, now_ms),
+            Override::Redirect(value) => {
+                set((redirects, &mut versions.redirects), name, value, now_ms)
+            }
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: &Self) {
+        let (own, versions) = (&mut self.versions, &other.versions);
+        merge((&mut self.paused, &mut own.paused), &other.paused, &versions.paused);
+        merge((&mut self.rates, &mut own.rates), &other.rates, &versions.rates);
+        merge((&mut self.redirects, &mut own.redirects), &other.redirects, &versions.redirects);
+        self.rates.retain(|_, rate| *rate > 0);
+    }
+
+    /// Whether merging `other` would change anything.
+    pub(crate) fn is_behind(&self, other: &Self, now_ms: EpochMs) -> bool {
+        let mut merged = self.clone();
+        merged.merge(other);
+        merged.at(now_ms) != self.clone().at(now_ms)
+    }
+
+    /// Overrides and remembered removals.
+    pub(crate) fn entries(&self) -> usize {
+        self.versions.paused.len() + self.versions.rates.len() + self.versions.redirects.len()
+    }
+
+    pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {
+        let oldest_ms = now_ms.saturating_sub(REMOVAL_RETENTION_MS);
+        self.versions.paused.retain(|name, at| *at > oldest_ms || self.paused.contains_key(name));
+        self.versions.rates.retain(|name, at| *at > oldest_ms || self.rates.contains_key(name));
+        self.versions
+            .redirects
+            .retain(|name, at| *at > oldest_ms || self.redirects.contains_key(name));
+    }
+}
+
+/// The new version is at least `at_ms`, and later than the last one even if clocks differ.
+fn set<T>(
+    (values, versions): (&mut BTreeMap<String, T>, &mut Times),
+    name: &str,
+    value: Option<T>,
+    at_ms: EpochMs,
+) {
+    let next = versions.get(name).map_or(at_ms, |last| at_ms.max(last.saturating_add(1)));
+    versions.insert(name.to_owned(), next);
+    values.remove(name);
+    values.extend(value.map(|value| (name.to_owned(), value)));
+}
+
+fn merge<T: Ord + Clone>(
+    (values, versions): (&mut BTreeMap<String, T>, &mut Times),
+    others: &BTreeMap<String, T>,
+    other_versions: &Times,
+) {
+    let version = |times: &Times, name| times.get(name).copied().unwrap_or_default();
+    for name in others.keys().chain(other_versions.keys()).collect::<BTreeSet<_>>() {
+        // The values break ties, so that all proxies choose the same.
+        let other = (version(other_versions, name), others.get(name));
+        if other > (version(versions, name), values.get(name)) {
+            versions.remove(name);
+            set((values, versions), name, other.1.cloned(), other.0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_change_wins_in_either_order() {
+        let with = |(rate, at_ms)| {
+            let mut steering = Steering::default();
+            steering.set("t", Override::Rate(rate), at_ms);
+            steering
+        };
+        for (loser, winner) in
+            [((Some(9), 1), (Some(5), 2)), ((Some(9), 1), (None, 2)), ((None, 2), (Some(9), 2))]
+        {
+            let (mut loser, winner) = (with(loser), with(winner));
+            assert!(loser.is_behind(&winner, 3) && !winner.is_behind(&loser, 3));
+            loser.merge(&winner);
+            assert_eq!(loser, winner);
+        }
+        let mut slow_clock = with((Some(9), 100));
+        slow_clock.set("t", Override::Rate(None), 50);
+        assert!(!slow_clock.is_behind(&with((Some(9), 100)), 100));
+        assert_eq!(slow_clock.at(200 + REMOVAL_RETENTION_MS), Steering::default());
+    }
+}

@@ -1,0 +1,372 @@
+//! Responses as text for a terminal.
+
+use std::fmt::Display;
+
+use hyper::Method;
+use serde::de::DeserializeOwned;
+
+use super::Exit;
+use crate::api::changes::{Changed, Outcome};
+use crate::api::messages::{Message, Messages};
+use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
+use crate::api::peers::{PeerList, PeerRemoved};
+use crate::api::status::{Brokers, Forecast, Live, Observations, Status, Topics};
+use crate::api::transfer::{HandoffResolved, HandoffStatus};
+use crate::config::times::stamp;
+
+/// A proxy finds at most this many messages by one key.
+const MAX_FOUND: usize = 10_000;
+
+pub(crate) trait Render: DeserializeOwned {
+    fn render(&self, text: &mut Text);
+
+    fn exit(&self, method: &Method, is_partial: bool) -> Exit {
+        if is_partial && method != Method::GET { Exit::Failed } else { Exit::Done }
+    }
+}
+
+/// Lines in which control characters are escaped.
+#[derive(Default)]
+pub(crate) struct Text(pub(super) String);
+
+impl Text {
+    pub(super) fn line(&mut self, line: impl Display) {
+        self.0 += &escaped(&line.to_string());
+        self.0.push('\n');
+    }
+
+    /// Left out if the value is empty.
+    pub(super) fn fact(&mut self, name: &str, value: impl Display) {
+        named(&format!("{name}:"), Some(value)).into_iter().for_each(|line| self.line(line));
+    }
+
+    fn optional(&mut self, name: &str, value: Option<impl Display>) {
+        value.into_iter().for_each(|value| self.fact(name, value));
+    }
+
+    /// One line per item; missing cells are left out.
+    fn rows<T, const N: usize>(&mut self, items: &[T], cells: impl Fn(&T) -> [Option<String>; N]) {
+        if items.is_empty() {
+            self.line("none");
+        }
+        for item in items {
+            let cells = cells(item)
+                .into_iter()
+                .flatten()
+                .map(|it| if it.is_empty() { "-".into() } else { it });
+            self.line(cells.collect::<Vec<_>>().join("  "));
+        }
+    }
+}
+
+/// Users' text must not control the terminal.
+pub(crate) fn escaped(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            out.extend(character.escape_unicode())
+        } else {
+            out.push(character)
+        }
+    }
+    out
+}
+
+fn cell(value: impl Display) -> Option<String> {
+    Some(value.to_string())
+}
+
+fn named(name: &str, value: Option<impl Display>) -> Option<String> {
+    cell(value?).filter(|value| !value.is_empty()).map(|value| format!("{name} {value}"))
+}
+
+fn nonzero<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+fn state(message: &Message) -> Option<String> {
+    cell(serde_json::to_value(message.state).ok()?.as_str()?)
+}
+
+impl Render for Message {
+    fn render(&self, text: &mut Text) {
+        let it = self.clone();
+        let delivered = it.delivered.map(|to| {
+            format!(
+                "broker {}, queue {}{}",
+                to.broker,
+                to.queue,
+                named(", offset", to.offset).unwrap_or_default()
+            )
+        });
+        for (name, value) in [
+            ("id", Some(it.id)),
+            ("state", state(self)),
+            ("ended", it.ended),
+            ("delivered", delivered),
+            ("refusals", nonzero(it.refusals).and_then(cell)),
+            ("why", it.why),
+            ("due", it.due),
+            ("dueMs", it.due_ms.and_then(cell)),
+            ("accepted", it.accepted),
+            ("client", it.client),
+            ("broker", it.broker),
+            ("topic", it.topic),
+            ("queue", it.queue.and_then(cell)),
+            ("uniqueKey", it.unique_key),
+            ("keys", it.keys),
+            ("tag", it.tag),
+            ("proxy", it.proxy),
+        ] {
+            named(&format!("{name:<10}"), value).into_iter().for_each(|line| text.line(line));
+        }
+    }
+}
+
+impl Render for Messages {
+    fn render(&self, text: &mut Text) {
+        if let (Some(_), [one]) = (self.by, &self.messages[..]) {
+            return one.render(text);
+        }
+        text.rows(&self.messages, |message| {
+            let it = message.clone();
+            [
+                Some(it.id),
+                state(message),
+                it.ended,
+                it.due,
+                it.topic,
+                it.tag,
+                it.keys,
+                it.why,
+                it.proxy,
+            ]
+        });
+        text.optional("count", self.count);
+        text.optional("next", self.next.as_ref());
+        if self.messages.len() > MAX_FOUND {
+            note!("there may be more than these: `list --topic` pages through all held messages");
+        }
+    }
+}
+
+impl Render for Changed {
+    fn render(&self, text: &mut Text) {
+        text.rows(&self.results.messages, |it| {
+            [
+                cell(&it.id),
+                cell(it.outcome.as_str()),
+                it.at.clone(),
+                it.why.clone(),
+                it.proxy.clone(),
+            ]
+        });
+        text.optional("saved", self.saved.as_ref());
+    }
+
+    fn exit(&self, method: &Method, is_partial: bool) -> Exit {
+        let wanted =
+            if method == Method::PATCH { Outcome::Rescheduled } else { Outcome::Cancelled };
+        if !self.is_complete(is_partial) {
+            Exit::Failed
+        } else if self.results.messages.iter().all(|it| it.outcome == wanted) {
+            Exit::Done
+        } else {
+            Exit::TooLate
+        }
+    }
+}
+
+impl Render for Status {
+    fn render(&self, text: &mut Text) {
+        text.line(&self.says);
+        for (name, count) in [
+            ("pending", self.pending),
+            ("overdue", self.overdue),
+            ("late", self.late),
+            ("paused", self.paused),
+            ("parked", self.parked),
+            ("in doubt", self.in_doubt),
+            ("damaged", self.damaged),
+        ] {
+            text.optional(name, nonzero(count));
+        }
+        text.optional("oldest", self.oldest_ms.map(stamp));
+        text.optional("refuses", self.refuses.as_ref());
+        for (name, values) in
+            [("closed", &self.closed), ("missing", &self.missing), ("warnings", &self.warnings)]
+        {
+            text.fact(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
+        }
+        if !self.causes.is_empty() {
+            text.rows(&self.causes, |it| {
+                [
+                    cell(it.messages),
+                    it.topic.clone(),
+                    it.broker.clone(),
+                    cell(&it.why),
+                    it.proxy.clone(),
+                ]
+            });
+        }
+    }
+}
+
+impl Render for Topics {
+    fn render(&self, text: &mut Text) {
+        text.rows(&self.topics, |it| {
+            let paused = it.paused.as_ref().map(|it| {
+                let reason = named(", reason", Some(&it.reason)).unwrap_or_default();
+                format!("paused since {}, until {}{reason}, by {}", it.since, it.until, it.by)
+            });
+            [
+                cell(&it.topic),
+                named("pending", Some(it.pending)),
+                named("overdue", Some(it.overdue)),
+                named("parked", nonzero(it.parked)),
+                named("oldest", it.oldest_ms.map(stamp)),
+                named("next about", it.next_due.as_ref()),
+                named("delivered a second", nonzero(it.per_second)),
+                named("limit", it.limit),
+                named("NOT LIMITED at", Some(it.not_limited_at.join(", "))),
+                paused,
+                named("NOT PAUSED at", Some(it.not_paused_at.join(", "))),
+            ]
+        });
+    }
+}
+
+impl Render for Brokers {
+    fn render(&self, text: &mut Text) {
+        text.rows(&self.brokers, |it| {
+            [
+                cell(&it.broker),
+                it.address.clone(),
+                named("overdue", Some(it.overdue)),
+                named("parked", nonzero(it.parked)),
+                named("oldest", it.oldest_ms.map(stamp)),
+                named("failingSince", it.failing_since.as_ref()),
+                named("why", it.why.as_ref()),
+                named("redirectedTo", it.redirected_to.as_ref()),
+            ]
+        });
+    }
+}
+
+impl Render for Observations {
+    fn render(&self, text: &mut Text) {
+        text.rows(&self.observed, |it| {
+            [
+                cell(&it.client),
+                cell(&it.topic),
+                cell(it.would.as_str()),
+                cell(&it.by),
+                named("messages", Some(it.messages)),
+                named("longest delay", Some(&it.longest_delay)),
+                named("last", Some(stamp(it.last_ms))),
+                named("remark", Some(&it.remark)),
+                named("proxy", it.proxy.as_ref()),
+            ]
+        });
+        text.fact("others", self.others);
+    }
+}
+
+impl Render for Forecast {
+    fn render(&self, text: &mut Text) {
+        let bars: Vec<_> = self.bars.iter().filter(|it| it.due > 0).collect();
+        text.rows(&bars, |it| {
+            [
+                Some(stamp(it.from_ms)),
+                named("due", Some(it.due)),
+                named("paused", nonzero(it.paused)),
+            ]
+        });
+        text.fact("highest delivery rate so far, per second", self.fastest_per_second);
+    }
+}
+
+impl Render for Live {
+    fn render(&self, text: &mut Text) {
+        text.fact("live", self.live);
+        text.fact("wheelStuckMs", self.wheel_stuck_ms);
+    }
+}
+
+impl Render for PauseSet {
+    fn render(&self, text: &mut Text) {
+        text.fact("topic", &self.topic);
+        text.fact("pausedUntil", &self.paused_until);
+        text.optional("pending", self.pending);
+        text.optional("warning", self.warning.as_ref());
+    }
+}
+
+impl Render for Resumed {
+    fn render(&self, text: &mut Text) {
+        text.fact("topic", &self.topic);
+        text.fact("wasPaused", self.was_paused);
+    }
+}
+
+impl Render for RateSet {
+    fn render(&self, text: &mut Text) {
+        text.fact("topic", &self.topic);
+        text.optional("limit", self.limit);
+        text.optional("pending", self.pending);
+        text.optional("warning", self.warning.as_ref());
+    }
+}
+
+impl Render for RedirectSet {
+    fn render(&self, text: &mut Text) {
+        text.fact("from", &self.from);
+        text.optional("to", self.to.as_ref());
+        text.optional("overdue", self.overdue);
+        text.optional("warning", self.warning.as_ref());
+    }
+}
+
+impl Render for Redriven {
+    fn render(&self, text: &mut Text) {
+        text.fact("redriven", self.redriven);
+    }
+}
+
+impl Render for PeerList {
+    fn render(&self, text: &mut Text) {
+        text.rows(&self.peers, |it| {
+            [
+                cell(&it.address),
+                cell(if it.reachable { "reachable" } else { "NO RESPONSE" }),
+                named("store", it.store.as_ref()),
+                named("pending", it.pending),
+            ]
+        });
+    }
+}
+
+impl Render for PeerRemoved {
+    fn render(&self, text: &mut Text) {
+        text.fact("removed", &self.removed);
+    }
+}
+
+impl Render for HandoffStatus {
+    fn render(&self, text: &mut Text) {
+        text.fact("in doubt at this proxy", self.in_doubt);
+        text.optional("target", self.to.as_ref());
+        text.optional("since", self.since.as_ref());
+        text.optional("last error", self.why.as_ref());
+    }
+}
+
+impl Render for HandoffResolved {
+    fn render(&self, text: &mut Text) {
+        if !self.forced {
+            text.line("the target has responded, so --owner was not needed");
+        }
+        text.fact("left to the target", self.moved);
+        text.fact("kept here", self.kept);
+    }
+}

@@ -1,0 +1,187 @@
+//! The other proxies: who they are, and sending one request to all of them.
+//!
+//! `--peers` may be a name with many addresses, this proxy's own among them. Response headers say
+//! which process and which data directory responded.
+
+mod fan_out;
+mod members;
+mod responses;
+mod sync;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dashmap::DashSet;
+use futures_util::future::join_all;
+use hyper::Method;
+use tokio::net::lookup_host;
+use tokio::time::{sleep, timeout};
+
+pub(crate) use self::fan_out::FanOut;
+pub(crate) use self::members::Members;
+use crate::api::client::{Client, Request, Response};
+use crate::api::peers::{PeerRemoved, RemovePeerQuery};
+use crate::api::{header, path};
+use crate::clock::{Clock, SystemClock};
+use crate::quiet::Quiet;
+use crate::tls::Upstream;
+
+/// For requests that a peer responds to within a second.
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
+const DNS_TIMEOUT: Duration = Duration::from_millis(450);
+/// While a request is in flight, the peer is pinged, to tell a slow request from a frozen process.
+const PING_INTERVAL: Duration = Duration::from_millis(100);
+const PING_TIMEOUT: Duration = Duration::from_millis(1_100);
+/// For a peer whose last request failed.
+const SUSPECT_PING_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// The current token for requests that the proxy makes on its own.
+pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
+pub(crate) struct Peers {
+    /// `--peers`.
+    names: Vec<String>,
+    /// The ids of this process and of its data directory.
+    pub(crate) process: String,
+    pub(crate) store: String,
+    pub(crate) members: Members,
+    own_addresses: DashSet<SocketAddr>,
+    suspects: DashSet<SocketAddr>,
+    tls: Option<Arc<Upstream>>,
+    token: TokenSource,
+    log: Quiet,
+    clock: SystemClock,
+}
+
+/// An address that a peer may have.
+struct Candidate {
+    client: Client,
+    /// False for a remembered address, which may belong to another host by now.
+    is_configured: bool,
+}
+
+impl Peers {
+    pub(crate) fn new(
+        names: Vec<String>,
+        (data_dir, store): (&Path, u64),
+        tls: Option<Arc<Upstream>>,
+        token: TokenSource,
+    ) -> Self {
+        Self {
+            names,
+            process: rand::random::<u64>().to_string(),
+            store: format!("{store:x}"),
+            members: Members::read(data_dir),
+            own_addresses: DashSet::new(),
+            suspects: DashSet::new(),
+            tls,
+            token,
+            log: Quiet::default(),
+            clock: SystemClock::new(),
+        }
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.names.is_empty()
+    }
+
+    pub(crate) fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    pub(crate) fn own_token(&self) -> Option<String> {
+        (self.token)()
+    }
+
+    pub(crate) fn client(&self, address: SocketAddr, name: &str) -> Client {
+        Client { address, name: name.to_owned(), tls: self.tls.clone() }
+    }
+
+    /// For a request that the proxy makes with its own token.
+    pub(crate) fn fan_out(self: &Arc<Self>) -> FanOut {
+        FanOut::new(self, self.own_token(), SHORT_TIMEOUT)
+    }
+
+    /// Tells the peers that this proxy stops with no messages, so that they need not wait for it.
+    pub(crate) async fn leave(self: &Arc<Self>) {
+        let query =
+            RemovePeerQuery { address: self.store.clone(), process: Some(self.process.clone()) };
+        let request = Request::new(Method::DELETE, path::PEERS).query(&query);
+        self.fan_out().gather(&request, async { Ok(PeerRemoved::default()) }).await;
+    }
+
+    /// The addresses to try, and the names that do not resolve.
+    async fn candidates(&self) -> (Vec<Candidate>, BTreeSet<String>) {
+        let (mut all, mut unresolved) = (BTreeMap::new(), BTreeSet::new());
+        let mut add = |address, name: &str, is_configured| {
+            all.insert(address, Candidate { client: self.client(address, name), is_configured });
+        };
+        self.members.all().values().for_each(|member| add(member.address, &member.name, false));
+        let lookups =
+            join_all(self.names.iter().map(|name| timeout(DNS_TIMEOUT, lookup_host(name))));
+        for (name, found) in self.names.iter().zip(lookups.await) {
+            match found {
+                Ok(Ok(addresses)) => addresses.for_each(|address| add(address, name, true)),
+                _ => drop(unresolved.insert(name.clone())),
+            }
+        }
+        all.retain(|address, _| !self.own_addresses.contains(address));
+        self.suspects.retain(|address| all.contains_key(address));
+        (all.into_values().collect(), unresolved)
+    }
+
+    /// `None` if the peer does not respond.
+    async fn send(&self, peer: &Candidate, request: &Request, limit: Duration) -> Option<Response> {
+        let address = peer.client.address;
+        match self.send_while_alive(peer, request, limit).await {
+            Ok(response) => {
+                if self.suspects.remove(&address).is_some() {
+                    tracing::info!(%address, "a peer responds again");
+                }
+                Some(response)
+            }
+            Err(err) => {
+                if self.suspects.insert(address)
+                    && let Some(unlogged) = self.log.may_log("peer", self.clock.monotonic())
+                {
+                    tracing::warn!(%address, cause = format!("{err:#}"), unlogged, "a peer does not respond");
+                }
+                None
+            }
+        }
+    }
+
+    async fn send_while_alive(
+        &self,
+        peer: &Candidate,
+        request: &Request,
+        limit: Duration,
+    ) -> anyhow::Result<Response> {
+        let (client, ping) = (&peer.client, Request::get(path::LIVE));
+        let is_suspect = self.suspects.contains(&client.address);
+        let mut ping_timeout = if is_suspect { SUSPECT_PING_TIMEOUT } else { PING_TIMEOUT };
+        if !peer.is_configured {
+            // The token and the request must not reach the address's next user.
+            let store = client.send(&ping, ping_timeout).await?.header(header::STORE);
+            let is_member = store.is_some_and(|store| self.members.all().contains_key(&store));
+            anyhow::ensure!(is_member, "another server has the peer's address now");
+        }
+        let watchdog = async {
+            loop {
+                sleep(PING_INTERVAL).await;
+                match client.send(&ping, ping_timeout).await {
+                    Ok(_) => ping_timeout = PING_TIMEOUT,
+                    Err(err) => break err,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            response = client.send(request, limit) => Ok(response?),
+            err = watchdog => Err(err.into()),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Combines the responses of several proxies.
+
+use hyper::StatusCode;
+
+use crate::api::problem::{Preview, Problem};
+use crate::api::{Merge, Merged};
+
+/// The name of the proxy that received the request.
+pub(super) const LOCAL: &str = "here";
+
+/// Responses and errors by the proxy's address, the local one first.
+pub(crate) struct Responses<T> {
+    pub(crate) bodies: Vec<(String, T)>,
+    pub(crate) errors: Vec<(String, Problem)>,
+    pub(crate) unanswered: Vec<String>,
+    has_peers: bool,
+}
+
+impl<T: Merge> Responses<T> {
+    pub(super) fn new(unanswered: Vec<String>, has_peers: bool) -> Self {
+        Self { bodies: Vec::new(), errors: Vec::new(), unanswered, has_peers }
+    }
+
+    pub(super) fn push(&mut self, proxy: String, response: Result<T, Problem>) {
+        match response {
+            Ok(body) => self.bodies.push((proxy, body)),
+            Err(problem) => self.errors.push((proxy, problem)),
+        }
+    }
+
+    /// The response of a peer, or without an address the local one.
+    pub(crate) fn of(&self, address: Option<&str>) -> Option<&T> {
+        self.bodies
+            .iter()
+            .find(|(proxy, _)| proxy == address.unwrap_or(LOCAL))
+            .map(|(_, body)| body)
+    }
+
+    /// Fails only if no proxy succeeded, and with 404 only if every proxy responded with 404.
+    pub(crate) fn merge(mut self) -> Result<Merged<T>, Problem> {
+        if self.has_peers {
+            self.bodies.iter_mut().for_each(|(proxy, body)| body.label(proxy));
+        }
+        let mut bodies = std::mem::take(&mut self.bodies).into_iter().map(|(_, body)| body);
+        let Some(mut body) = bodies.next() else { return Err(self.into_problem()) };
+        bodies.for_each(|other| body.merge(other));
+        let errors = self.errors.iter().filter(|(_, problem)| !problem.is_not_found());
+        let problems = errors.map(|(proxy, problem)| format!("{proxy}: {problem}")).collect();
+        Ok(Merged { body, unanswered: self.unanswered, problems })
+    }
+
+    /// The most informative error.
+    pub(crate) fn into_problem(self) -> Problem {
+        let (previews, others): (Vec<_>, Vec<_>) =
+            self.errors.into_iter().partition(|(_, it)| it.is_preview());
+        let preview = previews.into_iter().map(|(_, it)| *it.preview).reduce(Preview::and);
+        let other = others.into_iter().min_by_key(|(_, problem)| problem.is_not_found());
+        let mut problem = match (other, preview) {
+            (Some((proxy, mut problem)), _) if !problem.is_not_found() => {
+                if proxy != LOCAL {
+                    problem.detail = format!("{proxy}: {problem}");
+                }
+                problem
+            }
+            (_, Some(preview)) => preview.into(),
+            (Some((_, not_found)), None) if self.unanswered.is_empty() => not_found,
+            _ => Problem::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "undecided: not found at the proxies that responded",
+            ),
+        };
+        if !self.unanswered.is_empty() {
+            problem.detail += &format!("; no response from {}", self.unanswered.join(", "));
+        }
+        problem
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::overrides::Redriven;
+
+    fn merged(statuses: [u16; 2], unanswered: &[&str]) -> Result<Merged<Redriven>, Problem> {
+        let mut all = Responses::new(unanswered.iter().map(|&it| it.into()).collect(), true);
+        for (proxy, status) in [LOCAL, "b"].into_iter().zip(statuses) {
+            let response = match status {
+                200 => Ok(Redriven { redriven: 1 }),
+                409 => {
+                    Err(Preview { count: 3, confirm: proxy.into(), ..Preview::default() }.into())
+                }
+                _ => Err(Problem::new(StatusCode::from_u16(status).unwrap(), "failed")),
+            };
+            all.push(proxy.into(), response);
+        }
+        all.merge()
+    }
+
+    #[test]
+    fn a_message_is_unknown_only_if_every_proxy_says_so() {
+        assert_eq!(merged([404, 404], &[]).unwrap_err().status(), 404);
+        assert_eq!(merged([404, 401], &[]).unwrap_err().detail, "b: failed");
+        let problem = merged([404, 404], &["c"]).unwrap_err();
+        assert!(problem.status() == 503 && problem.detail.ends_with("no response from c"));
+    }
+
+    #[test]
+    fn a_result_is_partial_if_a_proxy_fails() {
+        assert!(!merged([404, 200], &[]).unwrap().is_partial());
+        assert_eq!(merged([200, 503], &[]).unwrap().problems, ["b: failed"]);
+        let all = merged([200, 200], &["c"]).unwrap();
+        assert!(all.is_partial() && all.body.redriven == 2);
+    }
+
+    #[test]
+    fn previews_are_combined() {
+        let preview = merged([409, 409], &[]).unwrap_err().preview;
+        assert_eq!((preview.count, &*preview.confirm), (6, "here,b"));
+    }
+}

@@ -1,0 +1,59 @@
+//! Keeps pauses, rate limits and redirects the same on all peers, and learns who the peers are.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::Method;
+use tokio::time::sleep;
+
+use super::Peers;
+use crate::api::client::Request;
+use crate::api::path;
+use crate::clock::Clock;
+use crate::dispatch::helm::Helm;
+use crate::dispatch::startup_gate::StartupGuard;
+use crate::dispatch::steering::Steering;
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Peers {
+    /// Deliveries start after the first round, so a proxy that was down catches up first.
+    pub(crate) async fn synchronize(self: Arc<Self>, overrides: Arc<Helm>, guard: StartupGuard) {
+        let mut guard = Some(guard);
+        loop {
+            let mut fan_out = self.fan_out();
+            let responses = fan_out.send(|_| Request::get(path::OVERRIDES)).await;
+            let mut others = Vec::new();
+            for (peer, response) in responses {
+                match response.json::<Steering>() {
+                    Ok(theirs) => others.push(theirs),
+                    // Release 89519ed has no such route.
+                    Err(problem) if problem.is_not_found() => {}
+                    Err(problem) => self.log_sync_error(&format!("{peer}: {problem}")),
+                }
+            }
+            let merged = overrides.merge(&others).await;
+            drop(guard.take());
+            if let Err(err) = merged.and(self.members.save().await) {
+                self.log_sync_error(&err.to_string());
+            }
+            // A peer need not have this proxy in its own --peers.
+            let own = overrides.steering();
+            if others.iter().any(|theirs| theirs.is_behind(&own, overrides.now_ms())) {
+                fan_out.send(|_| Request::new(Method::PUT, path::OVERRIDES).json(&own)).await;
+            }
+            sleep(SYNC_INTERVAL).await;
+        }
+    }
+
+    fn log_sync_error(&self, cause: &str) {
+        // One line a minute.
+        if let Some(unlogged) = self.log.may_log("sync", self.clock.monotonic() / 60) {
+            tracing::warn!(
+                cause,
+                unlogged,
+                "cannot synchronize pauses, rate limits and redirects with the peers"
+            );
+        }
+    }
+}

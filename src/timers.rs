@@ -1,0 +1,142 @@
+//! The timer service: lookup, cancel and reschedule of this proxy's messages.
+//!
+//! Each kind of request only selects records. Their state is derived in one place, [`resolve`], and
+//! turned into outcomes in one place, [`results`]. The admin API, recalls and imports all use it.
+
+mod bulk;
+mod commits;
+mod describe;
+mod range;
+mod recall;
+mod resolve;
+mod results;
+mod select;
+mod timer;
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+
+pub(crate) use self::commits::{PendingCommit, PendingCommits};
+pub(crate) use self::describe::{add_contents, text};
+use self::range::Previews;
+pub(crate) use self::resolve::Operation;
+pub(crate) use self::select::{Selector, check_count};
+pub(crate) use self::timer::{State, Timer};
+use crate::acl::Account;
+use crate::api::problem::Preview;
+use crate::clock::{Clock, EpochMs};
+use crate::store::{Hold, LookupError, Lsn, Store, TimerId};
+
+/// Messages that one request may show or change.
+pub(crate) const MAX_MESSAGES: usize = 10_000;
+/// Messages that one key may change unless the request states their number.
+pub(crate) const MAX_UNCONFIRMED: usize = 100;
+/// Records that the names of a bulk request may match in total.
+pub(crate) const MAX_BULK_RECORDS: usize = 200_000;
+/// For lookups and for changes of thousands of messages.
+pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TimerError {
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    #[error("no such message is known: there was none, or it ended longer ago than --history")]
+    NotFound,
+    #[error("{0:?} is a key of messages, not an id: give their topic, too")]
+    KeyWithoutTopic(String),
+    #[error(
+        "several messages have this id, after an import into a restored directory: use the unique key"
+    )]
+    AmbiguousId,
+    // Clients match the phrase before the number.
+    #[error("matching messages: {0}. Nothing was changed: repeat it with expect={0}")]
+    UnexpectedCount(usize),
+    #[error("undecided: a transaction with this key is being committed; retry")]
+    CommitPending,
+    #[error("the request needs confirmation")]
+    Unconfirmed(Preview),
+    #[error("nothing was cancelled: cannot write the backup: {0}")]
+    Backup(#[from] std::io::Error),
+}
+
+pub(crate) struct TimerSettings {
+    /// `--history`.
+    pub(crate) history: Duration,
+    /// Where a cancel by time range saves its messages.
+    pub(crate) backup_dir: PathBuf,
+    /// Seals the exported messages that the proxy signs.
+    pub(crate) account: Option<Arc<Account>>,
+    /// The topics that were paused when the previous process ended, and since when.
+    pub(crate) paused_at_start: BTreeMap<String, EpochMs>,
+}
+
+/// A handoff whose result is unknown.
+pub(crate) struct Doubt {
+    pub(crate) ids: HashSet<TimerId>,
+    pub(crate) target: String,
+    pub(crate) since_ms: EpochMs,
+    pub(crate) cause: String,
+}
+
+pub(crate) struct TimerService {
+    pub(crate) store: Store,
+    pub(crate) settings: TimerSettings,
+    pub(crate) commits: Arc<PendingCommits>,
+    /// These three are written by the transfer service.
+    pub(crate) doubt: ArcSwapOption<Doubt>,
+    /// No message has been transferred to or from this proxy after this time.
+    pub(crate) transfers_until_ms: AtomicI64,
+    /// No record from this position on was written by an earlier process.
+    pub(crate) recovered_end: OnceLock<Lsn>,
+    clock: Arc<dyn Clock>,
+    started_ms: EpochMs,
+    previews: Previews,
+}
+
+impl TimerService {
+    pub(crate) fn new(store: Store, clock: Arc<dyn Clock>, settings: TimerSettings) -> Self {
+        Self {
+            store,
+            settings,
+            commits: Arc::default(),
+            doubt: ArcSwapOption::empty(),
+            transfers_until_ms: AtomicI64::new(EpochMs::MIN),
+            recovered_end: OnceLock::new(),
+            started_ms: clock.wall_ms(),
+            clock,
+            previews: Previews::default(),
+        }
+    }
+
+    pub(crate) fn now_ms(&self) -> EpochMs {
+        self.clock.wall_ms()
+    }
+
+    /// Whether an earlier process may have delivered this record and died before logging that.
+    pub(crate) fn maybe_sent_before_start(&self, lsn: Lsn, hold: &Hold) -> bool {
+        let deliverable_ms = hold.due_ms.max(hold.accepted_ms);
+        let paused_ms = || self.settings.paused_at_start.get(&text(&hold.lane.topic));
+        deliverable_ms <= self.started_ms
+            && self.recovered_end.get().is_none_or(|end| lsn < *end)
+            && paused_ms().is_none_or(|since_ms| deliverable_ms <= *since_ms)
+    }
+
+    async fn wait_for_commit(&self, key: &[u8]) -> Result<(), TimerError> {
+        self.commits.wait(&[key]).await.is_empty().then_some(()).ok_or(TimerError::CommitPending)
+    }
+
+    fn history_start_ms(&self) -> EpochMs {
+        self.now_ms()
+            .saturating_sub(self.settings.history.as_millis().try_into().unwrap_or(i64::MAX))
+    }
+
+    /// Whether the history may name transferred messages. If not, most changes need not read it.
+    fn has_recent_transfers(&self) -> bool {
+        self.transfers_until_ms.load(Ordering::Acquire) >= self.history_start_ms()
+    }
+}

@@ -1,0 +1,135 @@
+//! Cancels by thousands of names at once, each an id, a unique key or a key.
+
+use std::collections::{BTreeSet, HashMap};
+
+use tokio::time::Instant;
+
+use super::resolve::{Operation, before};
+use super::select::is_ambiguous;
+use super::timer::Timer;
+use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
+use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
+use crate::store::{LookupError, TimerId, WantedEnds};
+
+/// The distinct names of a request.
+struct Names<'a> {
+    topic: Option<&'a [u8]>,
+    keys: Vec<&'a [u8]>,
+    /// For each key, the id that it spells, if any.
+    ids: Vec<Option<TimerId>>,
+}
+
+/// Messages, and for each the positions of the names that it matches.
+struct Matches {
+    timers: Vec<Timer>,
+    names: Vec<BTreeSet<usize>>,
+}
+
+impl TimerService {
+    /// One result for each line. Without a topic, only ids and unique keys match.
+    pub(crate) async fn cancel_all(
+        &self,
+        topic: Option<&str>,
+        lines: &[&str],
+        is_forwarded: bool,
+    ) -> Result<BulkResults, TimerError> {
+        let deadline = Instant::now() + BULK_TIMEOUT;
+        let mut names =
+            Names { topic: topic.map(str::as_bytes), keys: Vec::new(), ids: Vec::new() };
+        let (mut distinct, mut positions) = (HashMap::with_capacity(lines.len()), Vec::new());
+        for line in lines {
+            // One id has several spellings.
+            let id = self.parse_id(line, is_forwarded);
+            positions.push(*distinct.entry(id.ok_or(*line)).or_insert_with(|| {
+                names.keys.push(line.as_bytes());
+                names.ids.push(id);
+                names.keys.len() - 1
+            }));
+        }
+        let committing = self.commits.wait(&names.keys).await;
+        let mut matches = before(deadline, self.match_all(&names)).await?;
+        let mut too_many = matches.too_many(&names);
+        if too_many.contains(&true) {
+            self.inspect(&mut matches.timers).await;
+            too_many = matches.too_many(&names);
+            let all = matches.timers.into_iter().zip(matches.names);
+            (matches.timers, matches.names) =
+                all.filter(|(_, names)| names.iter().any(|at| !too_many[*at])).unzip();
+        }
+        self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
+        let mut results: Vec<_> =
+            too_many.into_iter().map(|many| NameResult { many, ..NameResult::default() }).collect();
+        for (timer, names) in matches.timers.iter().zip(&matches.names) {
+            names.iter().for_each(|at| self.add_result(timer, &mut results[*at].results));
+        }
+        for at in committing {
+            let undecided = MessageResult {
+                outcome: Outcome::Undecided,
+                accepted_ms: Some(0),
+                ..MessageResult::default()
+            };
+            results[at].results.messages.push(undecided);
+        }
+        if results.len() < lines.len() {
+            let repeated = positions.iter().map(|at| &results[*at]);
+            let size = |it: &NameResult| it.results.messages.len() + it.results.transferred.len();
+            if repeated.clone().map(size).sum::<usize>() > 2 * MAX_BULK_RECORDS {
+                return Err(LookupError::TooMany.into());
+            }
+            results = repeated.cloned().collect();
+        }
+        Ok(BulkResults(results))
+    }
+
+    async fn match_all(&self, names: &Names<'_>) -> Result<Matches, LookupError> {
+        let records =
+            self.store.find_all(names.topic, &names.keys, &names.ids, MAX_BULK_RECORDS).await?;
+        let (mut matched, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
+        let mut has_record = vec![false; names.keys.len()];
+        matched.iter().flatten().for_each(|at| has_record[*at] = true);
+
+        let has_transfers = self.has_recent_transfers();
+        let wanted = (0..names.keys.len()).filter(|at| has_transfers || !has_record[*at]);
+        let hashes = |at: usize| {
+            WantedEnds::names_of(names.topic, names.keys[at]).chain(names.ids[at].map(|id| id.0))
+        };
+        let by_hash: HashMap<_, _> =
+            wanted.clone().flat_map(|at| hashes(at).map(move |hash| (hash, at))).collect();
+        let wanted =
+            WantedEnds::new(wanted.filter_map(|at| names.ids[at]), by_hash.keys().copied());
+        let history = if by_hash.is_empty() {
+            Vec::new()
+        } else {
+            self.store.lives(wanted, MAX_BULK_RECORDS).await?
+        };
+        if history.len() >= MAX_BULK_RECORDS {
+            return Err(LookupError::TooMany);
+        }
+        let timers = Timer::join(records, history);
+        for timer in &timers[matched.len()..] {
+            let hashes = timer.history.iter().flat_map(|it| &it.keys).chain([&timer.local_id.0]);
+            let names = hashes.filter_map(|hash| by_hash.get(hash).copied());
+            matched
+                .push(names.filter(|at| !has_record[*at] || timer.has_changed_owner()).collect());
+        }
+        Ok(Matches { timers, names: matched })
+    }
+}
+
+impl Matches {
+    /// For each name, whether it matches so many messages that it is probably a mistake.
+    fn too_many(&self, names: &Names<'_>) -> Vec<bool> {
+        let (mut counts, mut first) = (vec![0; names.keys.len()], vec![None; names.keys.len()]);
+        for (timer, positions) in self.timers.iter().zip(&self.names) {
+            for &at in positions {
+                counts[at] += usize::from(timer.state.may_be_held());
+                if names.ids[at] == Some(timer.id)
+                    && is_ambiguous([*first[at].get_or_insert(timer), timer])
+                {
+                    counts[at] += MAX_UNCONFIRMED + 1;
+                }
+            }
+        }
+        counts.into_iter().map(|count| count > MAX_UNCONFIRMED).collect()
+    }
+}

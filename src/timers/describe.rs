@@ -1,0 +1,92 @@
+//! How a message is shown to operators.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::timer::{State, Timer};
+use crate::api::messages::{Delivered, Message, MessageState};
+use crate::clock::EpochMs;
+use crate::config::times::stamp;
+use crate::intercept::half::keys_of_producer;
+use crate::remoting::properties::name;
+use crate::remoting::send::{Send, SendField};
+use crate::remoting::{message_id, stored};
+use crate::store::{Hold, Story};
+
+/// The bit of `sysFlag` for a body that the producer compressed.
+const COMPRESSED: i32 = 1;
+
+impl Timer {
+    pub(crate) fn describe(&self, now_ms: EpochMs) -> Message {
+        let (hold, story) = (self.record.as_ref().map(|it| &it.held.hold), self.story());
+        // The record may predate a reschedule.
+        let due_ms = story.map(|it| it.due_ms).or(hold.map(|it| it.due_ms));
+        let state = match self.state {
+            State::Cancelled | State::MaybeDelivered => MessageState::Cancelled,
+            State::Delivered => MessageState::Delivered,
+            State::Transferred(_) => MessageState::Transferred,
+            State::Ended => MessageState::Ended,
+            State::InDoubt(_) => MessageState::InDoubt,
+            State::Held | State::Rescheduled | State::Changing | State::Unknown(_) => {
+                if due_ms > Some(now_ms) { MessageState::Pending } else { MessageState::Overdue }
+            }
+        };
+        let former_broker =
+            || story.map(|it| if it.moved { String::new() } else { text(&it.broker) });
+        Message {
+            id: message_id::short(self.id.0),
+            state,
+            ended: self.ended_at(),
+            delivered: self.delivered(),
+            refusals: story.map_or(0, |it| it.refusals),
+            why: self.state.explanation(),
+            due: due_ms.map(stamp),
+            due_ms,
+            accepted: due_ms.map(|_| stamp(self.accepted_ms)),
+            client: hold.map(|it| it.client.clone()).or_else(|| story.map(|it| text(&it.client))),
+            broker: hold.map(|it| it.lane.broker.clone()).or_else(former_broker),
+            topic: hold.map(|it| &it.lane.topic).or(story.map(|it| &it.topic)).map(|it| text(it)),
+            queue: hold.map(|it| it.lane.queue).or(story.map(|it| it.queue)),
+            unique_key: hold.map(|it| text(&it.unique_key)),
+            keys: hold.map(|it| text(keys_of_producer(&it.keys))),
+            tag: hold.map(|it| tag_of(it).unwrap_or_default()),
+            ..Message::default()
+        }
+    }
+
+    pub(super) fn story(&self) -> Option<&Story> {
+        self.history.as_ref()?.story.as_ref()
+    }
+
+    pub(crate) fn ended_at(&self) -> Option<String> {
+        self.history.as_ref().map(|it| stamp(it.ending.at_ms))
+    }
+
+    pub(crate) fn delivered(&self) -> Option<Delivered> {
+        let story = self.story().filter(|_| self.state == State::Delivered)?;
+        Some(Delivered { broker: text(&story.broker), queue: story.queue, offset: story.offset })
+    }
+}
+
+pub(crate) fn add_contents(message: &mut Message, hold: &Hold) {
+    let properties = message.properties.insert(Default::default());
+    if let Ok(header) = stored::decode(&hold.header)
+        && let Some(send) = Send::of(&header)
+    {
+        properties.extend(send.properties().iter().map(|(name, value)| (text(name), text(value))));
+        let flags = send.field(SendField::SysFlag).and_then(|flags| text(flags).parse().ok());
+        message.compressed = flags.is_some_and(|flags: i32| flags & COMPRESSED != 0);
+    }
+    match std::str::from_utf8(&hold.body) {
+        Ok(body) => message.body = Some(body.to_owned()),
+        Err(_) => message.body_base64 = Some(STANDARD.encode(&hold.body)),
+    }
+}
+
+pub(super) fn tag_of(hold: &Hold) -> Option<String> {
+    Send::of(&stored::decode(&hold.header).ok()?)?.properties().get(name::TAGS).map(text)
+}
+
+pub(crate) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,94 @@
+//! Selects and cancels the messages that a client recalls.
+//!
+//! A unique key is not unique: a client's retry repeats it, and so does a consumer that resends a
+//! message. A recall means the message with the stated due time, and retries of the same send.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::resolve::{Operation, before};
+use super::timer::Timer;
+use super::{MAX_MESSAGES, TimerError, TimerService};
+use crate::api::changes::{Recall, RecallOutcome, Recalled};
+use crate::clock::EpochMs;
+use crate::store::{Found, LookupError, WantedEnds};
+
+/// Clients wait for 3 s.
+const TIMEOUT: Duration = Duration::from_millis(2_500);
+/// How long a client may keep retrying one send.
+const RETRY_WINDOW_MS: u64 = 120_000;
+
+impl TimerService {
+    pub(crate) async fn recall(&self, recall: &Recall) -> Result<Recalled, TimerError> {
+        let deadline = Instant::now() + TIMEOUT;
+        self.wait_for_commit(recall.key.as_bytes()).await?;
+        let mut timers = before(deadline, self.with_unique_key(recall)).await?;
+        let if_empty = if timers.iter().any(|it| it.record.is_some()) {
+            RecallOutcome::Mismatch
+        } else {
+            RecallOutcome::Unknown
+        };
+        let is_for_broker = |record: &Found| {
+            recall.broker.as_ref().is_none_or(|it| *it == record.held.hold.lane.broker)
+        };
+        let candidates =
+            timers.iter().filter(|it| it.history.is_some() || it.record.iter().all(is_for_broker));
+        let sent = candidates.flat_map(times).find(|it| Some(it.due_ms) == recall.due_ms);
+        match sent {
+            Some(sent) => timers
+                .retain(|it| times(it).any(|other| sent.is_retried_as(other)) || sent.may_be(it)),
+            None => timers.retain(|it| recall.broker.is_none() || may_be_rescheduled(it)),
+        }
+        self.apply(&mut timers, Operation::Cancel, deadline).await;
+        Ok(Recalled::new(self.results(&timers), if_empty))
+    }
+
+    async fn with_unique_key(
+        &self,
+        Recall { topic, key, .. }: &Recall,
+    ) -> Result<Vec<Timer>, LookupError> {
+        let mut records =
+            self.store.lookup_key(Some(topic.as_bytes()), key.as_bytes(), MAX_MESSAGES).await?;
+        if records.len() == MAX_MESSAGES {
+            return Err(LookupError::TooMany);
+        }
+        records.retain(|it| it.held.hold.unique_key == key);
+        let mut history = self
+            .store
+            .lives(WantedEnds::default().or_key(None, key.as_bytes()), MAX_MESSAGES)
+            .await?;
+        history.retain(|it| it.story.as_ref().is_some_and(|story| story.topic == topic));
+        Ok(Timer::join(records, history))
+    }
+}
+
+/// Then its original due time is unknown.
+fn may_be_rescheduled(timer: &Timer) -> bool {
+    timer.history.is_some() || timer.record.as_ref().is_none_or(|record| record.lsn.0 != timer.id.0)
+}
+
+fn times(timer: &Timer) -> impl Iterator<Item = Times> {
+    let due =
+        timer.record.iter().map(|it| it.held.hold.due_ms).chain(timer.story().map(|it| it.due_ms));
+    due.map(|due_ms| Times { due_ms, accepted_ms: timer.accepted_ms })
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Times {
+    due_ms: EpochMs,
+    accepted_ms: EpochMs,
+}
+
+impl Times {
+    fn is_retried_as(self, other: Self) -> bool {
+        let later = self.accepted_ms.saturating_sub(other.accepted_ms);
+        let has_same_delay = self.due_ms.saturating_sub(other.due_ms) == later;
+        self.due_ms == other.due_ms || (has_same_delay && later.unsigned_abs() <= RETRY_WINDOW_MS)
+    }
+
+    /// The same message, back from a proxy that rescheduled it.
+    fn may_be(self, timer: &Timer) -> bool {
+        timer.has_changed_owner() && timer.accepted_ms == self.accepted_ms
+    }
+}

@@ -1,0 +1,51 @@
+//! Turns the states of messages after a cancel or reschedule into the outcomes that users get.
+
+use super::TimerService;
+use super::timer::{State, Timer};
+use crate::api::changes::{MessageResult, Outcome, Results, Transferred};
+use crate::remoting::message_id;
+
+impl TimerService {
+    pub(super) fn results<'a>(&self, timers: impl IntoIterator<Item = &'a Timer>) -> Results {
+        let mut results = Results::default();
+        timers.into_iter().for_each(|timer| self.add_result(timer, &mut results));
+        results
+    }
+
+    pub(super) fn add_result(&self, timer: &Timer, results: &mut Results) {
+        let id = message_id::short(timer.id.0);
+        let outcome = match &timer.state {
+            State::Cancelled => Outcome::Cancelled,
+            State::Rescheduled => Outcome::Rescheduled,
+            State::Delivered => Outcome::Delivered,
+            State::MaybeDelivered | State::Ended => Outcome::MaybeDelivered,
+            State::Held | State::InDoubt(_) | State::Changing | State::Unknown(_) => {
+                Outcome::Undecided
+            }
+            State::Transferred(to) => {
+                // History files are deleted late, and the new owner may have forgotten it by then.
+                if timer
+                    .history
+                    .as_ref()
+                    .is_some_and(|it| it.ending.at_ms >= self.history_start_ms())
+                {
+                    let accepted_ms = (!timer.id.is_unique()).then_some(timer.accepted_ms);
+                    results.transferred.push(Transferred { id, to: to.clone(), accepted_ms });
+                }
+                return;
+            }
+        };
+        // A bulk cancel has one list per name, nearly always with one entry.
+        results.messages.reserve_exact(usize::from(results.messages.is_empty()));
+        results.messages.push(MessageResult {
+            id,
+            outcome,
+            at: timer.ended_at(),
+            delivered: timer.delivered(),
+            why: timer.state.explanation(),
+            accepted_ms: Some(timer.accepted_ms),
+            forgotten: timer.state == State::Ended,
+            proxy: None,
+        });
+    }
+}

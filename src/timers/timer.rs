@@ -1,0 +1,132 @@
+//! A message and its state at this proxy.
+
+use crate::clock::EpochMs;
+use crate::store::{End, Found, Life, TimerId};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum State {
+    Held,
+    /// Held, with the due time that this request gave it.
+    Rescheduled,
+    Cancelled,
+    /// Cancelled or rescheduled after a delivery attempt whose result is unknown.
+    MaybeDelivered,
+    Delivered,
+    /// Owned by the proxy at this address.
+    Transferred(String),
+    /// Not held, and not in the history.
+    Ended,
+    /// In an unresolved handoff to the proxy at this address.
+    InDoubt(String),
+    /// Another request is cancelling, rescheduling or transferring it.
+    Changing,
+    /// The store could not tell, for this reason.
+    Unknown(String),
+}
+
+impl State {
+    pub(super) fn of(history: &Life) -> Self {
+        match (history.ending.end, &history.story) {
+            (End::Delivered, _) => Self::Delivered,
+            (End::Cancelled, Some(it)) if it.moved => {
+                Self::Transferred(String::from_utf8_lossy(&it.broker).into())
+            }
+            (End::Cancelled, Some(it)) if it.maybe_sent => Self::MaybeDelivered,
+            (End::Cancelled, _) => Self::Cancelled,
+        }
+    }
+
+    pub(crate) fn may_be_held(&self) -> bool {
+        matches!(
+            self,
+            Self::Held | Self::Rescheduled | Self::InDoubt(_) | Self::Changing | Self::Unknown(_)
+        )
+    }
+
+    /// What users need to know beyond the state's name.
+    pub(crate) fn explanation(&self) -> Option<String> {
+        Some(match self {
+            Self::Held | Self::Rescheduled | Self::Cancelled | Self::Delivered => return None,
+            Self::MaybeDelivered => {
+                "a broker may have it: a delivery got no response, or it was due when the proxy restarted".into()
+            }
+            Self::Transferred(to) => format!("transferred to the proxy at {to}: send requests there"),
+            Self::Ended => "it was delivered, cancelled or transferred; the history entry has expired or was lost in a crash".into(),
+            Self::InDoubt(to) => format!("in doubt: {to} has not confirmed its transfer; see the handoff command"),
+            Self::Changing => "another request is changing or transferring it".into(),
+            Self::Unknown(cause) => cause.clone(),
+        })
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Timer {
+    /// The id that its producer got.
+    pub(crate) id: TimerId,
+    /// Its id in this store, which differs after an import.
+    pub(crate) local_id: TimerId,
+    /// 0 in the history of release 1e5166b.
+    pub(crate) accepted_ms: EpochMs,
+    pub(crate) state: State,
+    /// Records outlive their messages until the disk space is reclaimed.
+    pub(crate) record: Option<Found>,
+    pub(crate) history: Option<Box<Life>>,
+}
+
+impl From<Found> for Timer {
+    fn from(record: Found) -> Self {
+        Self {
+            id: record.held.public_id(),
+            local_id: record.held.id,
+            accepted_ms: record.held.hold.accepted_ms,
+            state: State::Held,
+            record: Some(record),
+            history: None,
+        }
+    }
+}
+
+impl From<Life> for Timer {
+    fn from(history: Life) -> Self {
+        Self {
+            id: history.public_id(),
+            local_id: history.ending.id,
+            accepted_ms: history.story.as_ref().map_or(0, |story| story.accepted_ms),
+            state: State::of(&history),
+            record: None,
+            history: Some(Box::new(history)),
+        }
+    }
+}
+
+impl Timer {
+    /// One timer per message: those with a record in their order, then those only in the history.
+    pub(crate) fn join(records: Vec<Found>, history: Vec<Life>) -> Vec<Self> {
+        let mut timers: Vec<_> = records.into_iter().map(Self::from).collect();
+        if history.is_empty() {
+            return timers;
+        }
+        let positions: std::collections::HashMap<_, _> =
+            timers.iter().map(|it| it.local_id).zip(0_usize..).collect();
+        for entry in history {
+            match positions.get(&entry.ending.id) {
+                Some(&position) => timers[position].complete(entry),
+                None => timers.push(entry.into()),
+            }
+        }
+        timers
+    }
+
+    /// A crash can make a delivered message pending again, so there may be several entries.
+    pub(super) fn complete(&mut self, history: Life) {
+        if self.history.is_none() || history.ending.end == End::Delivered {
+            self.state = State::of(&history);
+            self.history = Some(Box::new(history));
+        }
+    }
+
+    /// Whether another proxy may report on the same message.
+    pub(super) fn has_changed_owner(&self) -> bool {
+        self.id != self.local_id || matches!(self.state, State::Transferred(_))
+    }
+}

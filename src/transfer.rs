@@ -1,0 +1,49 @@
+//! Moves messages between proxies: export, import, and evacuation as a durable handoff.
+//!
+//! ```text
+//! source                                      target
+//! withdraw a page from delivery
+//! write the intent ──── import, sequence ───► write a receipt, hold, sync, complete the receipt
+//! complete what the target has ◄── results ──┘
+//! clear the intent, put the rest back
+//! ```
+//!
+//! While an intent exists, the source neither delivers nor changes its messages, also after a
+//! restart. It repeats the import until it has results, and the receipt makes every repeat return
+//! the same ones. So a message has at most one owner that may deliver it.
+
+mod dedup;
+mod evacuator;
+mod export;
+mod files;
+mod import;
+mod target;
+
+use std::io;
+
+pub(crate) use self::evacuator::{Evacuation, Evacuator};
+pub(crate) use self::export::export;
+pub(crate) use self::files::Files;
+pub(crate) use self::import::{Importer, Source};
+pub(crate) use self::target::Destination;
+use crate::store::{HoldError, LookupError};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransferError {
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    #[error(transparent)]
+    Store(#[from] HoldError),
+    #[error("cannot update handoffs/ in the data directory: {0}")]
+    Disk(#[from] io::Error),
+    /// The request does not fit this proxy's state, and has had no effect.
+    #[error("{0}")]
+    Conflict(&'static str),
+    #[error("cannot transfer to {to}, so the messages stay here: {cause}")]
+    Rejected { to: String, cause: String },
+    #[error(
+        "{to} has not confirmed a transfer ({cause}). Messages in doubt: {count}. This proxy does not deliver \
+         them and keeps retrying; if the target is gone for good, see handoff --help"
+    )]
+    InDoubt { to: String, count: usize, cause: String },
+}

@@ -1,0 +1,84 @@
+//! Finds what this proxy already knows of imported messages: the originals, or earlier copies.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::intercept::moved::Origin;
+use crate::store::{LookupError, WantedEnds};
+use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
+
+/// A local message that is the same as an imported one.
+#[derive(Clone)]
+pub(super) struct Match {
+    pub(super) timer: Timer,
+    /// False if the imported message has had another owner since.
+    pub(super) is_latest: bool,
+}
+
+/// An origin, and the lines that have it: their position, and whether it is their last one.
+type Wanted<'a> = (&'a Origin, Vec<(usize, bool)>);
+
+/// The matches of each line, which is given as its topic and its origins.
+pub(super) async fn find(
+    timers: &TimerService,
+    lines: &[(&[u8], &[Origin])],
+) -> Result<Vec<Vec<Match>>, LookupError> {
+    let mut by_topic = BTreeMap::<_, HashMap<_, Wanted<'_>>>::new();
+    for (position, (topic, origins)) in lines.iter().enumerate() {
+        for origin in *origins {
+            let wanted = by_topic
+                .entry(*topic)
+                .or_default()
+                .entry(&origin.word)
+                .or_insert((origin, Vec::new()));
+            wanted.1.push((position, Some(origin) == origins.last()));
+        }
+    }
+    let mut matches = vec![Vec::new(); lines.len()];
+    for (topic, wanted) in by_topic {
+        find_in_topic(timers, topic, &wanted.into_values().collect::<Vec<_>>(), &mut matches)
+            .await?;
+    }
+    Ok(matches)
+}
+
+async fn find_in_topic(
+    service: &TimerService,
+    topic: &[u8],
+    wanted: &[Wanted<'_>],
+    matches: &mut [Vec<Match>],
+) -> Result<(), LookupError> {
+    let (words, ids): (Vec<_>, Vec<_>) =
+        wanted.iter().map(|(it, _)| (it.word.as_bytes(), Some(it.id))).unzip();
+    let records = service.store.find_all(Some(topic), &words, &ids, MAX_BULK_RECORDS).await?;
+    let (named, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
+
+    let by_id: HashMap<_, _> = wanted.iter().map(|it| ((it.0.id, it.0.accepted_ms), it)).collect();
+    let hashes = wanted
+        .iter()
+        .zip(words)
+        .flat_map(|(it, word)| WantedEnds::names_of(Some(topic), word).map(move |hash| (hash, it)));
+    let by_hash: HashMap<_, _> = hashes.collect();
+    let ended = WantedEnds::new(ids.into_iter().flatten(), by_hash.keys().copied());
+    let mut timers = Timer::join(records, service.store.lives(ended, usize::MAX).await?);
+    service.inspect(&mut timers).await;
+
+    for (position, timer) in timers.iter().enumerate() {
+        let origins: Vec<_> = match (&timer.record, &timer.history) {
+            (Some(record), _) => {
+                let is_same = |(it, _): &&Wanted<'_>| {
+                    it.is(&record.held) || it.is_among(&record.held.hold.keys)
+                };
+                named[position].iter().map(|at| &wanted[*at]).filter(is_same).collect()
+            }
+            (None, history) => {
+                let copies =
+                    history.iter().flat_map(|it| &it.keys).filter_map(|hash| by_hash.get(hash));
+                copies.chain(by_id.get(&(timer.local_id, timer.accepted_ms))).copied().collect()
+            }
+        };
+        for &(line, is_latest) in origins.into_iter().flat_map(|(_, lines)| lines) {
+            matches[line].push(Match { timer: timer.clone(), is_latest });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,447 @@
+//! The source's side of a handoff. One task owns it, and has at most one handoff open.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use futures_util::future::join_all;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::TransferError;
+use super::export::encode;
+use super::files::{Files, Intent, Outgoing};
+use super::target::{Destination, Target};
+use crate::api::client::ClientError;
+use crate::api::messages::cursor;
+use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
+use crate::background::aside;
+use crate::dispatch::helm::Helm;
+use crate::dispatch::startup_gate::StartupGuard;
+use crate::peers::Peers;
+use crate::remoting::{message_id, stored};
+use crate::store::{Filter, Held, HoldError, Lsn, Place, Taken, TimerId};
+use crate::timers::{Doubt, MAX_MESSAGES, TimerService};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
+
+type Reply<T> = oneshot::Sender<Result<T, TransferError>>;
+
+enum Command {
+    Page {
+        to: Destination,
+        page: (Option<Place>, usize),
+        is_stopping: bool,
+        reply: Reply<Evacuated>,
+    },
+    Resolve(Owner, Reply<HandoffResolved>),
+    Finish(Duration, Reply<()>),
+}
+
+/// The handle of the [`Evacuator`]. A started command completes even if the caller gives up.
+#[derive(Clone)]
+pub(crate) struct Evacuation(mpsc::Sender<Command>);
+
+impl Evacuation {
+    /// Hands off one page. If the proxy `is_stopping`, [`Evacuation::finish`] uses the same target.
+    pub(crate) async fn page(
+        &self,
+        to: Destination,
+        page: (Option<Place>, usize),
+        is_stopping: bool,
+    ) -> Result<Evacuated, TransferError> {
+        self.call(|reply| Command::Page { to, page, is_stopping, reply }).await
+    }
+
+    /// The operator's decision on a handoff in doubt.
+    pub(crate) async fn resolve(&self, owner: Owner) -> Result<HandoffResolved, TransferError> {
+        self.call(|reply| Command::Resolve(owner, reply)).await
+    }
+
+    /// At shutdown, hands off what was accepted since an evacuation. Starts no page after `limit`.
+    pub(crate) async fn finish(&self, limit: Duration) {
+        if let Err(err) = self.call(|reply| Command::Finish(limit, reply)).await {
+            tracing::warn!(%err, "messages are left here: start this proxy again on its directory, and evacuate it");
+        }
+    }
+
+    async fn call<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, TransferError> {
+        let (reply, result) = oneshot::channel();
+        self.0.send(command(reply)).await.map_err(|_| HoldError::Closed)?;
+        result.await.map_err(|_| HoldError::Closed)?
+    }
+}
+
+/// A handoff whose intent is on disk.
+struct Handoff {
+    intent: Intent,
+    to: Destination,
+    messages: Vec<Taken>,
+}
+
+pub(crate) struct Evacuator {
+    timers: Arc<TimerService>,
+    files: Arc<Files>,
+    peers: Arc<Peers>,
+    overrides: Arc<Helm>,
+    in_doubt: Gauge,
+    sequence: i64,
+    open: Option<Handoff>,
+    /// Results that no operator has been told yet.
+    unreported: Evacuated,
+    final_target: Option<Destination>,
+}
+
+impl Evacuator {
+    /// Messages of an unresolved handoff are in doubt from here on.
+    pub(crate) fn open(
+        timers: Arc<TimerService>,
+        files: Arc<Files>,
+        peers: Arc<Peers>,
+        overrides: Arc<Helm>,
+        in_doubt: Gauge,
+    ) -> anyhow::Result<Self> {
+        let Outgoing { sequence, intent } = files.read_outgoing().context(
+            "cannot tell which messages were being evacuated; restore the file, or delete it and accept that up \
+             to 10000 messages may be delivered twice",
+        )?;
+        let (unreported, final_target) = (Evacuated::default(), None);
+        let mut this = Self {
+            timers,
+            files,
+            peers,
+            overrides,
+            in_doubt,
+            sequence,
+            open: None,
+            unreported,
+            final_target,
+        };
+        if let Some(intent) = intent {
+            let to = Destination { name: intent.target.clone(), token: None };
+            this.keep_open(
+                Handoff { intent, to, messages: Vec::new() },
+                &anyhow!("this proxy was restarted"),
+            );
+        }
+        Ok(this)
+    }
+
+    /// Returns the handle and the task. Nothing is delivered until messages in doubt are withdrawn.
+    pub(crate) fn start(self, guard: StartupGuard) -> (Evacuation, impl Future<Output = ()>) {
+        let (sender, commands) = mpsc::channel(4);
+        let guard = self.open.is_some().then_some(guard);
+        (Evacuation(sender), self.run(commands, guard))
+    }
+
+    async fn run(mut self, mut commands: mpsc::Receiver<Command>, guard: Option<StartupGuard>) {
+        while let Some(mut handoff) = self.open.take() {
+            let Err(err) = self.withdraw_again(&mut handoff).await else {
+                self.open = Some(handoff);
+                break;
+            };
+            self.keep_open(
+                handoff,
+                &anyhow!("all deliveries wait until its messages can be read: {err}"),
+            );
+            sleep(RECOVERY_INTERVAL).await;
+        }
+        drop(guard);
+        loop {
+            let command = tokio::select! {
+                Some(command) = commands.recv() => command,
+                () = sleep(RETRY_INTERVAL), if self.open.is_some() => {
+                    drop(self.retry(None).await);
+                    continue;
+                }
+                else => return,
+            };
+            match command {
+                Command::Page { to, page, is_stopping, reply } => {
+                    self.final_target = is_stopping.then(|| to.clone());
+                    let next = self.page(&to, page).await;
+                    drop(reply.send(next.map(|next| Evacuated {
+                        next: next.map(|(due_ms, lsn)| cursor(due_ms, lsn.0)),
+                        pending: self.timers.store.pending(),
+                        stopping: is_stopping,
+                        ..std::mem::take(&mut self.unreported)
+                    })));
+                }
+                Command::Resolve(owner, reply) => drop(reply.send(self.resolve(owner).await)),
+                Command::Finish(limit, reply) => drop(reply.send(self.finish(limit).await)),
+            }
+        }
+    }
+
+    /// After a restart. Messages that are no longer pending were completed before the crash.
+    async fn withdraw_again(
+        &self,
+        Handoff { intent, messages, .. }: &mut Handoff,
+    ) -> Result<(), TransferError> {
+        let ids: HashSet<_> = intent.ids.iter().collect();
+        let (filter, mut after) = (Filter { topic: None, due_ms: intent.due_ms.clone() }, None);
+        loop {
+            let mut page =
+                self.timers.store.list_whole(&filter, after, MAX_MESSAGES, |page| page).await?;
+            page.messages.retain(|(_, held)| ids.contains(&held.id.0));
+            // They have not been deliverable since the intent was written.
+            self.withdraw(page.messages, intent.started_ms, messages).await?;
+            after = page.next;
+            if after.is_none() || messages.len() == ids.len() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Adds to `taken` what could be withdrawn, even if it fails for others.
+    async fn withdraw(
+        &self,
+        messages: Vec<(Lsn, Held)>,
+        as_of_ms: i64,
+        taken: &mut Vec<Taken>,
+    ) -> Result<(), HoldError> {
+        let withdrawals = messages.into_iter().map(|(lsn, held)| {
+            let maybe_sent = held.hold.due_ms <= as_of_ms
+                && self.timers.maybe_sent_before_start(lsn, &held.hold);
+            self.timers.store.take_out(lsn, held, maybe_sent)
+        });
+        let mut result = Ok(());
+        for withdrawn in join_all(withdrawals).await {
+            result = result.and(withdrawn.map(|it| taken.extend(it)));
+        }
+        result
+    }
+
+    /// Returns where the next page starts.
+    async fn page(
+        &mut self,
+        to: &Destination,
+        (after, limit): (Option<Place>, usize),
+    ) -> Result<Option<Place>, TransferError> {
+        self.retry(Some(to)).await?;
+        let rejected = |err: anyhow::Error| TransferError::Rejected {
+            to: to.name.clone(),
+            cause: format!("{err:#}"),
+        };
+        let target = Target::connect(&self.peers, to, None).await.map_err(rejected)?;
+        // An empty import checks the token and the target's state before anything is at stake.
+        target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
+        target.copy_overrides(&self.overrides.steering()).await.map_err(rejected)?;
+        let mut page =
+            self.timers.store.list_whole(&Filter::default(), after, limit, |page| page).await?;
+        // An unreadable message is parked here at its due time.
+        page.messages.retain(|(_, held)| stored::decode(&held.hold.header).is_ok());
+        let Some(handoff) = self.begin(page.messages, to, &target).await? else {
+            return Ok(page.next);
+        };
+        match self.send(&handoff, &target).await {
+            Ok(outcomes) => self.settle(handoff, outcomes).await.map(|()| page.next),
+            // Only on the first attempt does this prove that the target has nothing.
+            Err(ClientError::NotSent(err)) => self.close(handoff).await.and(Err(rejected(err))),
+            Err(err) => Err(self.keep_open(handoff, &err.into())),
+        }
+    }
+
+    async fn begin(
+        &mut self,
+        page: Vec<(Lsn, Held)>,
+        to: &Destination,
+        target: &Target,
+    ) -> Result<Option<Handoff>, TransferError> {
+        let mut messages = Vec::with_capacity(page.len());
+        let record = async {
+            self.withdraw(page, i64::MAX, &mut messages).await?;
+            let (Some(first), Some(last)) = (messages.first(), messages.last()) else {
+                return Ok(None);
+            };
+            let intent = Intent {
+                target: to.name.clone(),
+                target_store: target.store.clone(),
+                started_ms: self.timers.now_ms(),
+                ids: messages.iter().map(|it| it.held().id.0).collect(),
+                due_ms: first.held().hold.due_ms..last.held().hold.due_ms.saturating_add(1),
+            };
+            // Based on the time, so that it also grows across a restore from a backup.
+            self.sequence = intent.started_ms.max(self.sequence.saturating_add(1));
+            self.files
+                .write_outgoing(Outgoing { sequence: self.sequence, intent: Some(intent.clone()) })
+                .await?;
+            Ok(Some(intent))
+        };
+        match record.await {
+            Ok(intent) => Ok(intent.map(|intent| Handoff { intent, to: to.clone(), messages })),
+            Err(err) => {
+                messages.into_iter().for_each(Taken::put_back);
+                Err(err)
+            }
+        }
+    }
+
+    /// One definite outcome for each message.
+    async fn send(
+        &self,
+        handoff: &Handoff,
+        target: &Target,
+    ) -> Result<Vec<ImportOutcome>, ClientError> {
+        let messages: Vec<_> = handoff.messages.iter().map(|it| it.held().clone()).collect();
+        let account = self.timers.settings.account.clone();
+        let lines = aside(move || encode(messages.iter(), account.as_deref())).await;
+        let results = target
+            .import(lines.map_err(|err| ClientError::NotSent(err.into()))?, Some(self.sequence))
+            .await?;
+        let outcomes: Vec<_> = results.into_iter().map(|it| it.outcome).collect();
+        if outcomes.len() != handoff.messages.len() || outcomes.contains(&ImportOutcome::Undecided)
+        {
+            return Err(ClientError::NoResponse(anyhow!("it has not confirmed every message")));
+        }
+        Ok(outcomes)
+    }
+
+    /// Tries to resolve the open handoff. `hint` may have a new address or token of its target.
+    async fn retry(&mut self, hint: Option<&Destination>) -> Result<(), TransferError> {
+        let Some(mut handoff) = self.open.take() else { return Ok(()) };
+        if handoff.messages.is_empty() {
+            return self.close(handoff).await;
+        }
+        let store = handoff.intent.target_store.as_ref();
+        if let Some(to) = hint
+            && (to.name == handoff.to.name
+                || store.is_some() && Target::connect(&self.peers, to, store).await.is_ok())
+        {
+            handoff.to = to.clone();
+        }
+        let attempt = async {
+            let target = Target::connect(&self.peers, &handoff.to, store).await?;
+            target.copy_overrides(&self.overrides.steering()).await?;
+            anyhow::Ok(self.send(&handoff, &target).await?)
+        };
+        match attempt.await {
+            Ok(outcomes) => self.settle(handoff, outcomes).await,
+            Err(err) => Err(self.keep_open(handoff, &err)),
+        }
+    }
+
+    /// Completes the messages that the target has, and keeps the others.
+    async fn settle(
+        &mut self,
+        mut handoff: Handoff,
+        outcomes: Vec<ImportOutcome>,
+    ) -> Result<(), TransferError> {
+        if let Err(err) = self.files.note_activity().await {
+            return Err(self.keep_open(handoff, &TransferError::Disk(err).into()));
+        }
+        self.unreported.refused.clear();
+        self.unreported.ids.truncate(MAX_MESSAGES);
+        for (message, outcome) in std::mem::take(&mut handoff.messages).into_iter().zip(outcomes) {
+            let id = message_id::short(message.held().public_id().0);
+            if let ImportOutcome::Refused(why) = outcome {
+                self.unreported.refused.push(Refused { id, why });
+                handoff.messages.push(message);
+                continue;
+            }
+            if let ImportOutcome::Held(new) | ImportOutcome::Known(Some(new)) = outcome {
+                self.unreported.ids.push([id, new]);
+            }
+            self.unreported.moved += 1;
+            message.transferred_to(&handoff.to.name);
+        }
+        self.close(handoff).await
+    }
+
+    /// Clears the intent once all completions are durable, then puts the remaining messages back.
+    async fn close(&mut self, handoff: Handoff) -> Result<(), TransferError> {
+        let store = &self.timers.store;
+        let clear = async {
+            store.sync().await?;
+            store.flush_history().await;
+            Ok::<_, TransferError>(
+                self.files
+                    .write_outgoing(Outgoing { sequence: self.sequence, intent: None })
+                    .await?,
+            )
+        };
+        if let Err(err) = clear.await {
+            return Err(
+                self.keep_open(handoff, &anyhow!("this proxy cannot record the result: {err}"))
+            );
+        }
+        handoff.messages.into_iter().for_each(Taken::put_back);
+        self.in_doubt.set(0);
+        if self.timers.doubt.swap(None).is_some() {
+            tracing::info!(to = handoff.to.name, "the handoff in doubt is resolved");
+        }
+        Ok(store.sync().await?)
+    }
+
+    fn keep_open(&mut self, handoff: Handoff, cause: &anyhow::Error) -> TransferError {
+        let (to, count, cause) =
+            (handoff.to.name.clone(), handoff.intent.ids.len(), format!("{cause:#}"));
+        let ids = handoff.intent.ids.iter().copied().map(TimerId).collect();
+        let doubt = Doubt {
+            ids,
+            target: to.clone(),
+            since_ms: handoff.intent.started_ms,
+            cause: cause.clone(),
+        };
+        if self.timers.doubt.swap(Some(Arc::new(doubt))).is_none_or(|former| former.cause != cause)
+        {
+            tracing::warn!(
+                to,
+                messages = count,
+                cause,
+                "a handoff is in doubt; its messages wait until it is resolved"
+            );
+        }
+        self.in_doubt.set(count.try_into().unwrap_or(i64::MAX));
+        self.open = Some(handoff);
+        TransferError::InDoubt { to, count, cause }
+    }
+
+    async fn resolve(&mut self, owner: Owner) -> Result<HandoffResolved, TransferError> {
+        let count = self
+            .open
+            .as_ref()
+            .ok_or(TransferError::Conflict("no handoff is in doubt at this proxy"))?
+            .messages
+            .len();
+        self.unreported = Evacuated::default();
+        // The target knows better than the operator.
+        let forced = self.retry(None).await.is_err();
+        if let Some(handoff) = self.open.take() {
+            tracing::warn!(
+                ?owner,
+                messages = count,
+                to = handoff.to.name,
+                "an operator resolves a handoff in doubt"
+            );
+            match owner {
+                Owner::Source => self.close(handoff).await?,
+                Owner::Target => {
+                    self.settle(handoff, vec![ImportOutcome::Known(None); count]).await?
+                }
+            }
+        }
+        let moved = std::mem::take(&mut self.unreported).moved;
+        Ok(HandoffResolved { moved, kept: count - moved, forced })
+    }
+
+    async fn finish(&mut self, limit: Duration) -> Result<(), TransferError> {
+        let Some(to) = self.final_target.take() else { return Ok(()) };
+        let (started, mut after) = (Instant::now(), None);
+        while let Some(next) = self.page(&to, (after, MAX_MESSAGES)).await?
+            && started.elapsed() < limit
+        {
+            after = Some(next);
+        }
+        if self.timers.store.pending() > 0 {
+            return Err(TransferError::Conflict(
+                "the grace period was too short, or the target refused some",
+            ));
+        }
+        tracing::info!(moved = self.unreported.moved, to = to.name, "no message is left here");
+        Ok(())
+    }
+}

@@ -1,0 +1,51 @@
+//! Pages of pending messages as JSON Lines.
+
+use std::borrow::Cow;
+
+use tokio::time::{Instant, sleep};
+
+use crate::acl::Account;
+use crate::intercept::moved;
+use crate::metrics::Metrics;
+use crate::store::{Filter, Held, LookupError, Place, Whole};
+use crate::timers::TimerService;
+
+/// Above this many holds per second, an export leaves them two thirds of the time.
+const BUSY_RATE: f64 = 10_000.0;
+
+/// The lines, and where the next page starts.
+pub(crate) async fn export(
+    timers: &TimerService,
+    metrics: &Metrics,
+    filter: &Filter,
+    (after, limit): (Option<Place>, usize),
+) -> Result<(Vec<u8>, Option<Place>), LookupError> {
+    let account = timers.settings.account.clone();
+    let encode = move |page: Whole| {
+        (encode(page.messages.iter().map(|(_, held)| held), account.as_deref()), page.next)
+    };
+    let (started, accepted) = (Instant::now(), metrics.store_accepted.get());
+    let page = timers.store.list_whole(filter, after, limit, encode).await?;
+    let elapsed = started.elapsed();
+    if (metrics.store_accepted.get() - accepted) as f64 > BUSY_RATE * elapsed.as_secs_f64() {
+        sleep(2 * elapsed).await;
+    }
+    Ok(page)
+}
+
+pub(super) fn encode<'a>(
+    messages: impl Iterator<Item = &'a Held>,
+    account: Option<&Account>,
+) -> Vec<u8> {
+    let mut lines = Vec::new();
+    for mut held in messages.map(Cow::Borrowed) {
+        // The importer derives this mark again. Release 89519ed would index it wrongly.
+        if held.hold.original_id().is_some() {
+            held.to_mut().hold.set_original_id(None);
+        }
+        if let Err(cause) = moved::write(&held, account, &mut lines) {
+            tracing::error!(id = held.id.0, cause, "cannot export a message");
+        }
+    }
+    lines
+}

@@ -1,0 +1,303 @@
+//! Holds messages from an export file or a handoff, each once.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::TransferError;
+use super::dedup::{self, Match};
+use super::files::{Files, Receipt};
+use crate::api::transfer::{ImportOutcome, ImportResult};
+use crate::background::aside;
+use crate::intercept::moved::{self, Arrival, Origin};
+use crate::remoting::message_id;
+use crate::store::{HoldError, LookupError, Outcome};
+use crate::timers::{Operation, State, TimerService, text};
+use crate::upstream::cluster::Cluster;
+
+const STORE_TIMEOUT: Duration = Duration::from_secs(8);
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_LINES: usize = 200_000;
+
+/// Where imported messages come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// `again`: also hold messages that were transferred from here.
+    File {
+        again: bool,
+    },
+    /// A proxy of release 89519ed, whose retries cannot be told from first attempts.
+    LegacyHandoff,
+    Handoff {
+        store: u64,
+        sequence: i64,
+    },
+}
+
+pub(crate) struct Importer {
+    timers: Arc<TimerService>,
+    files: Arc<Files>,
+    cluster: Cluster,
+    /// `--mode observe`.
+    observes: bool,
+    /// Serializes imports, so that duplicate detection sees the earlier ones.
+    permit: Semaphore,
+}
+
+/// A message without an outcome yet, and the position of its line.
+type Line = (usize, Arrival);
+
+impl Importer {
+    pub(crate) fn new(
+        timers: Arc<TimerService>,
+        files: Arc<Files>,
+        cluster: Cluster,
+        observes: bool,
+    ) -> Self {
+        Self { timers, files, cluster, observes, permit: Semaphore::new(1) }
+    }
+
+    /// Settles the receipts that a crash interrupted, while their records still exist.
+    pub(crate) async fn recover(self: Arc<Self>) {
+        while self.timers.store.sync().await == Err(HoldError::Recovering) {
+            sleep(RECOVERY_INTERVAL).await;
+        }
+        self.timers.recovered_end.get_or_init(|| self.timers.store.log_end());
+        for source in self.files.sources() {
+            let settle = async || {
+                let _permit = self.permit.acquire().await;
+                self.settled_receipt(source).await
+            };
+            // Other errors are reported to the source when it retries.
+            while let Err(TransferError::Lookup(LookupError::NotReady | LookupError::Busy)) =
+                settle().await
+            {
+                sleep(RECOVERY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// One result for each line that is not blank. Completes even if the caller gives up.
+    pub(crate) async fn import(
+        self: Arc<Self>,
+        body: Bytes,
+        source: Source,
+    ) -> Result<Vec<ImportResult>, TransferError> {
+        if self.observes {
+            return Err(TransferError::Conflict(
+                "this proxy only observes (--mode observe), and holds nothing",
+            ));
+        }
+        if self.cluster.bound().borrow().is_foreign() {
+            return Err(TransferError::Conflict(
+                "this proxy's messages are for another cluster than its name servers'",
+            ));
+        }
+        if memchr::memchr_iter(b'\n', &body).count() > MAX_LINES {
+            return Err(TransferError::Conflict("one request may have at most 200000 lines"));
+        }
+        let timers = Arc::clone(&self.timers);
+        let (mut results, lines) = aside(move || parse(&body, &timers)).await?;
+        let work = async move {
+            let _permit = self.permit.acquire().await;
+            // An earlier import's unconfirmed writes cannot be found yet.
+            self.sync().await?;
+            self.timers.recovered_end.get_or_init(|| self.timers.store.log_end());
+            match source {
+                _ if lines.is_empty() => {}
+                Source::Handoff { store, sequence } => {
+                    self.receive(lines, (store, sequence), &mut results).await?
+                }
+                _ => self.hold_new(lines, source, &mut results).await?,
+            }
+            Ok(results)
+        };
+        tokio::spawn(work).await.map_err(|_| HoldError::Closed)?
+    }
+
+    async fn receive(
+        &self,
+        mut lines: Vec<Line>,
+        (store, sequence): (u64, i64),
+        results: &mut [ImportResult],
+    ) -> Result<(), TransferError> {
+        let mut receipt = self.settled_receipt(store).await?;
+        if sequence < receipt.sequence {
+            return Err(TransferError::Conflict(
+                "a later handoff from the same data directory has been received",
+            ));
+        } else if sequence > receipt.sequence {
+            receipt = Receipt { sequence, ..Receipt::default() };
+        }
+        for result in &mut *results {
+            receipt.outcomes.get(&result.id).inspect(|outcome| result.outcome.clone_from(outcome));
+        }
+        lines.retain(|(_, line)| !receipt.outcomes.contains_key(&line.id));
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let entry = |(_, it): &Line| {
+            Some([it.id.clone(), text(&it.hold.lane.topic), it.origins.last()?.word.clone()])
+        };
+        let (unsettled, position) =
+            (lines.iter().filter_map(entry).collect(), self.timers.store.log_end().0);
+        self.files.write_receipt(store, Receipt { unsettled, position, ..receipt.clone() }).await?;
+        self.hold_new(lines, Source::Handoff { store, sequence }, results).await?;
+        if results.iter().all(|it| it.outcome != ImportOutcome::Undecided) {
+            receipt.outcomes.extend(results.iter().map(|it| (it.id.clone(), it.outcome.clone())));
+            self.files.write_receipt(store, receipt).await?;
+        }
+        Ok(())
+    }
+
+    /// A source's receipt, with the messages that an interrupted attempt did write.
+    async fn settled_receipt(&self, source: u64) -> Result<Receipt, TransferError> {
+        let mut receipt = self.files.read_receipt(source).await?;
+        let unsettled = std::mem::take(&mut receipt.unsettled);
+        if unsettled.is_empty() {
+            return Ok(receipt);
+        }
+        self.sync().await?;
+        let origins: Vec<_> = unsettled.iter().map(|[.., word]| Origin::read(word)).collect();
+        let lines: Vec<_> = unsettled
+            .iter()
+            .zip(&origins)
+            .map(|([_, topic, _], it)| (topic.as_bytes(), it.as_slice()))
+            .collect();
+        for ([id, ..], matches) in unsettled.iter().zip(dedup::find(&self.timers, &lines).await?) {
+            if let Some(written) = matches.iter().find(|it| it.timer.local_id.0 >= receipt.position)
+            {
+                receipt
+                    .outcomes
+                    .insert(id.clone(), ImportOutcome::Held(message_id::short(written.timer.id.0)));
+            }
+        }
+        self.files.write_receipt(source, receipt.clone()).await?;
+        Ok(receipt)
+    }
+
+    async fn hold_new(
+        &self,
+        lines: Vec<Line>,
+        source: Source,
+        results: &mut [ImportResult],
+    ) -> Result<(), TransferError> {
+        self.files.note_activity().await?;
+        let wanted: Vec<_> =
+            lines.iter().map(|(_, it)| (&it.hold.lane.topic[..], &it.origins[..])).collect();
+        let matches = dedup::find(&self.timers, &wanted).await?;
+        let (masters, mut submitted) = (self.cluster.masters(), Vec::new());
+        for ((position, Arrival { hold, .. }), matches) in lines.into_iter().zip(matches) {
+            if let Some(outcome) = known_outcome(&matches, source) {
+                let is_outdated = matches!(source, Source::Handoff { .. })
+                    && !self.update_due(matches, hold.due_ms).await;
+                results[position].outcome =
+                    if is_outdated { ImportOutcome::Undecided } else { outcome };
+            } else if !masters.is_empty() && !masters.contains_key(&hold.lane.broker) {
+                results[position].outcome =
+                    ImportOutcome::Refused(format!("there is no broker {} here", hold.lane.broker));
+            } else {
+                let (sender, receiver) = oneshot::channel();
+                submitted.push((position, hold.original_id(), receiver));
+                self.timers.store.submit(hold, Box::new(|outcome| drop(sender.send(outcome))));
+            }
+        }
+        let mut written = Vec::with_capacity(submitted.len());
+        for (position, original_id, receiver) in submitted {
+            match receiver.await {
+                Ok(Outcome::Held(id) | Outcome::Unconfirmed { id, .. }) => {
+                    written.push((position, original_id.unwrap_or(id)))
+                }
+                Ok(Outcome::Refused(cause)) => {
+                    results[position].outcome = ImportOutcome::Refused(cause.to_string())
+                }
+                Err(_) => {}
+            }
+        }
+        // The source drops its copy on this response, so `--flush async` is not enough.
+        if self.sync().await.is_ok() {
+            for (position, id) in written {
+                results[position].outcome = ImportOutcome::Held(message_id::short(id.0));
+            }
+        }
+        Ok(())
+    }
+
+    /// A copy from an export file takes the due time of the original that it replaces.
+    async fn update_due(&self, matches: Vec<Match>, due_ms: i64) -> bool {
+        let mut copies: Vec<_> = matches.into_iter().map(|it| it.timer).collect();
+        copies.retain(|it| {
+            it.state == State::Held && it.record.iter().any(|it| it.held.hold.due_ms != due_ms)
+        });
+        copies.truncate(1);
+        self.timers
+            .apply(&mut copies, Operation::Reschedule(due_ms), Instant::now() + STORE_TIMEOUT)
+            .await;
+        copies.iter().all(|it| matches!(it.state, State::Rescheduled | State::MaybeDelivered))
+    }
+
+    async fn sync(&self) -> Result<(), TransferError> {
+        Ok(timeout(STORE_TIMEOUT, self.timers.store.sync())
+            .await
+            .map_err(|_| LookupError::Busy)??)
+    }
+}
+
+/// The results so far, and the lines that are valid and not repeated.
+fn parse(body: &[u8], timers: &TimerService) -> (Vec<ImportResult>, Vec<Line>) {
+    let (mut results, mut lines, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
+    let (account, now_ms) = (timers.settings.account.as_deref(), timers.now_ms());
+    for (number, line) in
+        (1..).zip(body.split(|byte| *byte == b'\n')).filter(|(_, it)| !it.trim_ascii().is_empty())
+    {
+        let (id, outcome) = match moved::read(line, account, now_ms) {
+            Err(cause) => (format!("line-{number}"), ImportOutcome::Refused(cause)),
+            Ok(it)
+                if !seen.insert((
+                    it.hold.lane.topic.clone(),
+                    it.origins.last().map(|last| last.word.clone()),
+                )) =>
+            {
+                (it.id, ImportOutcome::Known(None))
+            }
+            Ok(mut arrival) => {
+                // Its id at the first proxy whose ids are unique.
+                arrival.hold.set_original_id(
+                    arrival.origins.iter().map(|it| it.id).find(|id| id.is_unique()),
+                );
+                let id = arrival.id.clone();
+                lines.push((results.len(), arrival));
+                (id, ImportOutcome::Undecided)
+            }
+        };
+        results.push(ImportResult { id, outcome });
+    }
+    (results, lines)
+}
+
+/// The outcome for a message that must not be held again; `None` if it is to be held.
+fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
+    // A handoff's source owns the message, whatever this proxy did with it before.
+    let is_wanted_back = matches!(source, Source::Handoff { .. } | Source::File { again: true });
+    let ranked = matches.iter().filter_map(|Match { timer, is_latest }| {
+        let cause = || timer.state.explanation().unwrap_or_default();
+        Some(match &timer.state {
+            State::Unknown(_) => (0, ImportOutcome::Undecided),
+            // If two proxies that hand it to each other both said "known", it would be lost.
+            State::InDoubt(_) | State::Changing => (1, ImportOutcome::Refused(cause())),
+            State::Held | State::Rescheduled => (2, ImportOutcome::Known(Some(message_id::short(timer.id.0)))),
+            State::Cancelled | State::MaybeDelivered | State::Delivered => (3, ImportOutcome::Known(None)),
+            State::Transferred(_) | State::Ended if is_wanted_back || !is_latest => return None,
+            State::Transferred(to) if source != Source::LegacyHandoff => {
+                let cause = format!("it was transferred to the proxy at {to}; if that has lost it, repeat with --again");
+                (4, ImportOutcome::Refused(cause))
+            }
+            State::Transferred(_) | State::Ended => (5, ImportOutcome::Known(None)),
+        })
+    });
+    ranked.min_by_key(|(rank, _)| *rank).map(|(_, outcome)| outcome)
+}

@@ -1,0 +1,149 @@
+//! The requests that an evacuating proxy sends to its target.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use hyper::Method;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use crate::api::client::{Client, ClientError, Request};
+use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
+use crate::api::status::{Brokers, Live, Topics};
+use crate::api::transfer::ImportResult;
+use crate::api::{header, path};
+use crate::config::times::stamp;
+use crate::dispatch::steering::Steering;
+use crate::peers::Peers;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct Destination {
+    /// The target's admin address, `HOST:PORT`.
+    pub(crate) name: String,
+    /// The operator's. It is never written to disk.
+    pub(crate) token: Option<String>,
+}
+
+pub(super) struct Target {
+    client: Client,
+    token: Option<String>,
+    own_store: String,
+    /// Unknown for release 89519ed.
+    pub(super) store: Option<String>,
+}
+
+impl Target {
+    /// Finds the proxy, without sending the token. If `store` is given, only that one will do, at
+    /// this name or wherever it has been seen as a peer.
+    pub(super) async fn connect(
+        peers: &Peers,
+        to: &Destination,
+        store: Option<&String>,
+    ) -> anyhow::Result<Self> {
+        let resolved = timeout(CONNECT_TIMEOUT, lookup_host(&to.name)).await;
+        let mut clients: Vec<_> =
+            resolved.into_iter().flatten().flatten().map(|it| peers.client(it, &to.name)).collect();
+        let member = store.and_then(|store| peers.members.all().remove(store));
+        clients.extend(member.map(|it| peers.client(it.address, &it.name)));
+        clients.dedup_by_key(|client| client.address);
+        let mut error = anyhow!("the name does not resolve");
+        for client in clients {
+            match identify(&client).await {
+                Ok(found) if store.is_none_or(|_| store == found.as_ref()) => {
+                    let token = to.token.clone().or_else(|| peers.own_token());
+                    return Ok(Self {
+                        client,
+                        token,
+                        own_store: peers.store.clone(),
+                        store: found,
+                    });
+                }
+                Ok(_) => error = anyhow!("the proxy there has another data directory now"),
+                Err(err) => {
+                    error = err.context("it does not respond as the --admin of a timer proxy")
+                }
+            }
+        }
+        Err(error)
+    }
+
+    /// [`ClientError::NotSent`] means that this request has had no effect.
+    pub(super) async fn import(
+        &self,
+        lines: Vec<u8>,
+        sequence: Option<i64>,
+    ) -> Result<Vec<ImportResult>, ClientError> {
+        let request = Request::new(Method::POST, path::IMPORT)
+            .header(header::STORE, Some(&self.own_store))
+            .header(header::TARGET, self.store.as_ref())
+            .header(header::HANDOFF, sequence)
+            .token(self.token.as_deref());
+        match self.client.send(&request.forwarded().body(lines), REQUEST_TIMEOUT).await?.bytes() {
+            Ok(body) => Ok(ImportResult::parse_all(body)),
+            Err(problem) if problem.status().is_client_error() => {
+                Err(ClientError::NotSent(problem.into()))
+            }
+            Err(problem) => Err(ClientError::NoResponse(problem.into())),
+        }
+    }
+
+    /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.
+    pub(super) async fn copy_overrides(&self, own: &Steering) -> anyhow::Result<()> {
+        if own.paused.is_empty() && own.rates.is_empty() && own.redirects.is_empty() {
+            return Ok(());
+        }
+        let Topics { topics } = self.call(Request::get(path::TOPICS)).await?;
+        let Brokers { brokers } = self.call(Request::get(path::BROKERS)).await?;
+        let topic = |name: &String| topics.iter().find(|it| it.topic == *name);
+        let put = |path, topic: &String| {
+            Request::new(Method::PUT, path).query(&TopicQuery { topic: topic.clone() })
+        };
+        let mut requests = Vec::new();
+        for (name, pause) in &own.paused {
+            let until = stamp(pause.until_ms);
+            if topic(name).and_then(|it| it.paused.as_ref()).is_none_or(|it| it.until < until) {
+                requests.push(
+                    put(path::PAUSES, name)
+                        .json(&PauseRequest { until: Some(until), reason: pause.reason.clone() }),
+                );
+            }
+        }
+        for (name, &per_second) in &own.rates {
+            if topic(name).and_then(|it| it.limit).is_none_or(|limit| limit > per_second) {
+                requests.push(
+                    put(path::RATES, name).json(&RateRequest { per_second: per_second.into() }),
+                );
+            }
+        }
+        for (from, to) in &own.redirects {
+            if !brokers.iter().any(|it| it.broker == *from && it.redirected_to.is_some()) {
+                let query = RedirectQuery { from: from.clone(), to: to.clone() };
+                requests.push(Request::new(Method::PUT, path::REDIRECTS).query(&query));
+            }
+        }
+        for request in requests {
+            self.call::<IgnoredAny>(request)
+                .await
+                .context("cannot copy a pause, rate limit or redirect")?;
+        }
+        Ok(())
+    }
+
+    async fn call<T: DeserializeOwned>(&self, request: Request) -> anyhow::Result<T> {
+        Ok(self
+            .client
+            .send(&request.forwarded().token(self.token.as_deref()), REQUEST_TIMEOUT)
+            .await?
+            .json()?)
+    }
+}
+
+async fn identify(client: &Client) -> anyhow::Result<Option<String>> {
+    let response = client.send(&Request::get(path::LIVE), CONNECT_TIMEOUT).await?;
+    serde_json::from_slice::<Live>(response.0.body())?;
+    Ok(response.header(header::STORE))
+}
