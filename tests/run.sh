@@ -10,6 +10,13 @@ for part in report cache install jars go processes released; do
     source "$ROOT/deploy/lib/$part.sh"
 done
 
+# export_release VARIABLE RELEASE: the path of its binary. A shallow clone uses this build instead.
+export_release() {
+    local path=$CARGO_TARGET_DIR/debug/rocketmq-timer-proxy
+    ! has_release "$2" || build_release path "$2"
+    export "$1=$path"
+}
+
 main() {
     trap clean_up EXIT
     prepare_cache
@@ -33,10 +40,8 @@ main() {
     export ROCKETMQ_TIMER_PROXY_TEST_KUBERNETES_VALIDATE=$CACHE/validators/bin/kubernetes-validate
     export ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER ROCKETMQ_TIMER_PROXY_TEST_PROMTOOL=$CACHE/promtool/usr/bin/promtool
     claim_target
-    # Without the history, as in a shallow clone, this build stands for the one before it.
-    ROCKETMQ_TIMER_PROXY_TEST_RELEASED=$CARGO_TARGET_DIR/debug/rocketmq-timer-proxy
-    ! has_release || build_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED
-    export ROCKETMQ_TIMER_PROXY_TEST_RELEASED
+    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED 1e5166b
+    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER 89519ed
     say "Running all tests (target folder: $CARGO_TARGET_DIR)"
     cd "$ROOT"
     unclaimed cargo test --locked "$@"

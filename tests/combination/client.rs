@@ -7,9 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
-use crate::accounts::Sender;
+use serde_json::{Value, json};
+
+use crate::accounts::{Account, Sender};
 use crate::scenario::{Decision, Release};
-use crate::wire::{COMMIT, ONE_WAY, Packet, RESPONSE, ROLLBACK, Socket, request};
+use crate::wire::{COMMIT, ONE_WAY, Packet, RESPONSE, ROLLBACK, Socket, request, response};
+
+/// How long the client waits during a fault, as stock clients do.
+pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The producer's decided transactions, by unique key. They outlive connections.
 pub(crate) type Transactions = Arc<Mutex<BTreeMap<String, Transaction>>>;
@@ -55,6 +60,14 @@ impl Transaction {
     }
 }
 
+/// The master's address in the route of a topic.
+pub(crate) fn broker_address(namesrv: &str, topic: &str) -> Option<String> {
+    let route = Client::connect(namesrv, Transactions::default())?
+        .call(Packet::new(request::ROUTE, &[("topic", topic)]), CLIENT_TIMEOUT)?;
+    let route: Value = serde_json::from_slice(&route.body).ok()?;
+    route["brokerDatas"][0]["brokerAddrs"]["0"].as_str().map(String::from)
+}
+
 pub(crate) struct Client {
     socket: Socket,
     responses: Receiver<Packet>,
@@ -79,6 +92,15 @@ impl Client {
             }
         });
         Some(Self { socket, responses, reader, opaque: 0 })
+    }
+
+    /// Connects and registers for the check-backs of a producer group.
+    pub(crate) fn producer(address: &str, group: &str, transactions: Transactions) -> Option<Self> {
+        let mut client = Self::connect(address, transactions)?;
+        let body = json!({"clientID": group, "producerDataSet": [{"groupName": group}]});
+        let heartbeat = Packet::new(request::HEARTBEAT, &[]).with_body(body.to_string());
+        let response = client.call(Account::Operator.sign(heartbeat), CLIENT_TIMEOUT)?;
+        (response.code == response::OK).then_some(client)
     }
 
     pub(crate) fn is_open(&self) -> bool {

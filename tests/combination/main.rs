@@ -9,7 +9,8 @@
 //!
 //! To cover a new feature, add a `scenario::Step` or a field of `Setup` or `Send`, execute it in
 //! `runner`, record what its response promises in the `ledger`, and give it a weight in
-//! `generator`. Documented limits belong in `contract`.
+//! `generator`. Documented limits belong in `contract`. Features that involve a second proxy belong
+//! in `pair`, which has its own steps.
 //!
 //! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
 //!
@@ -23,7 +24,8 @@
 //! | `PAIRWISE` | `full` runs all pairs under every proxy configuration against stock brokers |
 //!
 //! A seed fixes the configuration and the steps, but not the timing, so a race may need several
-//! runs to recur. The `stock` tests need the jars that `tests/run.sh` provides.
+//! runs to recur. `tests/run.sh` provides the jars for the `stock` tests and the older binary for
+//! `pair::directed::mixed`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
@@ -37,6 +39,7 @@ mod client;
 mod contract;
 mod directed;
 mod generator;
+mod http;
 #[path = "../interop"]
 #[allow(dead_code, reason = "shared with the interop tests")]
 mod interop {
@@ -45,8 +48,10 @@ mod interop {
 }
 mod ledger;
 mod model;
+mod pair;
 #[path = "../support/process.rs"]
 mod process;
+mod producer;
 mod proxy;
 mod random;
 mod report;

@@ -1,20 +1,28 @@
 //! The proxy process of one scenario, and its admin API.
 
 use std::fs;
-use std::io::Write;
-use std::net::TcpStream;
+use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::accounts::{Account, acl_file};
+use crate::http;
 use crate::process::{ProxyProcess, Settings};
-use crate::runner::TIMEOUT;
 use crate::scenario::{AclMode, Setup};
 
-/// Small segments: a debug build needs seconds to scan one of the default size at each restart.
-const STORE_FORMAT: &str =
-    r#"{"format":2,"store":"0123456789abcdef","segment_bytes":262144,"first_segment":7}"#;
+/// Creates an empty data directory. Different numbers give different store and message ids.
+pub(crate) fn create_store(data_dir: &Path, number: u64) {
+    let format = json!({
+        "format": 2,
+        "store": format!("0123456789ab{number:04x}"),
+        // A debug build needs seconds to scan a segment of the default size at each restart.
+        "segment_bytes": 262_144,
+        "first_segment": (number << 32) + 7,
+    });
+    fs::create_dir(data_dir).unwrap();
+    fs::write(data_dir.join("FORMAT"), format.to_string()).unwrap();
+}
 
 pub(crate) struct Proxy {
     pub(crate) process: ProxyProcess,
@@ -33,7 +41,7 @@ pub(crate) struct Timer {
 
 impl Timer {
     pub(crate) fn is_held(&self) -> bool {
-        !matches!(&*self.state, "delivered" | "cancelled" | "completed")
+        !matches!(&*self.state, "delivered" | "cancelled" | "ended")
     }
 }
 
@@ -57,8 +65,7 @@ impl Proxy {
             flags.extend(["--mode", "observe"]);
         }
         let mut settings = Settings::new(namesrv, dir.path()).flags(&flags);
-        fs::create_dir(&settings.data_dir).unwrap();
-        fs::write(settings.data_dir.join("FORMAT"), STORE_FORMAT).unwrap();
+        create_store(&settings.data_dir, 0);
         if let Some(binary) = crate::variable("BINARY") {
             settings.binary = binary;
         }
@@ -102,20 +109,7 @@ impl Proxy {
 
     /// Held and completed messages with this key. `None` while the proxy cannot tell.
     pub(crate) fn timers(&self, key: &str) -> Option<Vec<Timer>> {
-        let mut timers = self.list(&format!("key={key}"))?;
-        // A crash loses the last second of history, and a lookup by key then shows completed
-        // messages as held. The list of held messages does not depend on history.
-        let held = self.list("limit=1000")?;
-        for timer in timers.iter_mut().filter(|timer| timer.is_held()) {
-            if held.iter().all(|other| other.unique_key != timer.unique_key) {
-                timer.state = "completed".into();
-            }
-        }
-        Some(timers)
-    }
-
-    fn list(&self, query: &str) -> Option<Vec<Timer>> {
-        match self.http("GET", &format!("/api/v1/timers?{query}"), "")? {
+        match self.http("GET", &format!("/api/v1/timers?key={key}"), "")? {
             (200, mut body) => Some(serde_json::from_value(body["messages"].take()).unwrap()),
             (404, _) => Some(Vec::new()),
             _ => None,
@@ -127,24 +121,13 @@ impl Proxy {
         match self.http(method, &format!("/api/v1/timers/{unique_key}"), body) {
             Some((200, body)) => body["messages"][0]["outcome"].as_str().unwrap().into(),
             Some((404, _)) => "unknown".into(),
-            // A commit stored the message between two lookups of this request.
-            Some((400, body)) if body.to_string().contains("is a key of") => "unknown".into(),
             Some((503, _)) | None => "undecided".into(),
             Some(other) => panic!("unexpected response to {method} {unique_key}: {other:?}"),
         }
     }
 
     fn http(&self, method: &str, path: &str, body: &str) -> Option<(u16, Value)> {
-        let mut stream = TcpStream::connect(&self.process.admin).ok()?;
-        stream.set_read_timeout(Some(TIMEOUT)).ok()?;
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        stream.write_all(request.as_bytes()).ok()?;
-        let response = std::io::read_to_string(stream).ok()?;
-        let (head, body) = response.split_once("\r\n\r\n")?;
-        Some((head.split(' ').nth(1)?.parse().ok()?, serde_json::from_str(body).ok()?))
+        let response = http::request(&self.process.admin, method, path, body)?;
+        Some((response.status, serde_json::from_str(&response.body).ok()?))
     }
 }

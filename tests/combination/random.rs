@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::generator::generate;
-use crate::report::run_all;
+use crate::report::{Case, Report, run_all};
 use crate::runner::run_on_model;
 use crate::variable;
 
@@ -45,17 +45,25 @@ const REQUIRED_COVERAGE: &[&str] = &[
 
 #[test]
 fn generated_scenarios_keep_the_guarantees() {
+    run_seeds(FIXED_SEEDS.chain(RARE_SEEDS), REQUIRED_COVERAGE, generate, run_on_model);
+}
+
+/// Runs the `fixed` seeds, unless the variables `SEED` and `SECONDS` select others.
+pub(crate) fn run_seeds<S: Case + Send>(
+    fixed: impl Iterator<Item = u64> + Send,
+    required: &[&str],
+    generate: fn(u64) -> S,
+    run: fn(&S) -> Report,
+) {
     match (variable::<u64>("SEED"), variable("SECONDS")) {
-        (None, None) => {
-            run_all(FIXED_SEEDS.chain(RARE_SEEDS).map(generate), REQUIRED_COVERAGE, run_on_model)
-        }
-        (Some(seed), None) => run_all(std::iter::once(generate(seed)), &[], run_on_model),
+        (None, None) => run_all(fixed.map(generate), required, run),
+        (Some(seed), None) => run_all(std::iter::once(generate(seed)), &[], run),
         (first, Some(seconds)) => {
             let first = first.unwrap_or_else(|| rand::random::<u32>().into());
             eprintln!("first seed: {first}");
             let deadline = Instant::now() + Duration::from_secs(seconds);
             let seeds = (first..).take_while(|_| Instant::now() < deadline);
-            run_all(seeds.map(generate), &[], run_on_model);
+            run_all(seeds.map(generate), &[], run);
         }
     }
 }

@@ -1,17 +1,37 @@
 //! Results of scenarios, and running many of them at once.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Mutex;
 
 use crate::scenario::Scenario;
 
+/// A scenario of any kind, as a failure report describes it.
+pub(crate) trait Case {
+    fn name(&self) -> &str;
+
+    fn setup(&self) -> impl Debug;
+}
+
+impl Case for Scenario {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn setup(&self) -> impl Debug {
+        self.setup
+    }
+}
+
 /// The ways in which the proxy can break its guarantees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Violation {
     Lost,
     Early,
+    /// Delivered by a proxy that knew the topic to be paused.
+    PauseIgnored,
     Altered,
     OutOfOrder,
     WrongDueTime,
@@ -49,8 +69,7 @@ impl Report {
     }
 
     /// Prints the violations and saves the trace.
-    fn publish(&mut self, scenario: &Scenario) {
-        let Scenario { name, setup, .. } = scenario;
+    pub(crate) fn publish(&mut self, name: &str, setup: impl Debug) {
         let mut text = format!("FAILED {name}: {setup:?}\n");
         text.extend(self.violations.iter().map(|(kind, why)| format!("  {kind:?}: {why}\n")));
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("combination-{name}.log"));
@@ -63,10 +82,10 @@ impl Report {
 
 /// Runs all scenarios, several at a time since they mostly wait. Panics if any had a violation, or
 /// if one of the `required` events occurred in none of them.
-pub(crate) fn run_all(
-    scenarios: impl Iterator<Item = Scenario> + Send,
+pub(crate) fn run_all<S: Case>(
+    scenarios: impl Iterator<Item = S> + Send,
     required: &[&str],
-    run: impl Fn(&Scenario) -> Report + Sync,
+    run: impl Fn(&S) -> Report + Sync,
 ) {
     let scenarios = Mutex::new(scenarios);
     let next = || scenarios.lock().unwrap().next();
@@ -76,12 +95,12 @@ pub(crate) fn run_all(
             let result = catch_unwind(AssertUnwindSafe(|| run(&scenario)));
             let (failed, coverage) = &mut *totals.lock().unwrap();
             let Ok(mut report) = result else {
-                failed.push(format!("{} (panicked)", scenario.name));
+                failed.push(format!("{} (panicked)", scenario.name()));
                 continue;
             };
             if !report.violations.is_empty() {
-                report.publish(&scenario);
-                failed.push(scenario.name);
+                report.publish(scenario.name(), scenario.setup());
+                failed.push(scenario.name().into());
             }
             report.count("scenarios");
             for (event, count) in report.coverage {

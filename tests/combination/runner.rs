@@ -10,11 +10,9 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-
-use crate::accounts::{Account, Sender};
+use crate::accounts::Sender;
 use crate::backend::Backend;
-use crate::client::{Client, Transactions};
+use crate::client::{CLIENT_TIMEOUT, Client, Transactions, broker_address};
 use crate::contract::{Conditions, Expected};
 use crate::leash::now_ms;
 use crate::ledger::Ledger;
@@ -22,13 +20,11 @@ use crate::model::{INJECTED, Model};
 use crate::proxy::Proxy;
 use crate::report::{Report, Violation};
 use crate::scenario::{Caller, Fault, MessageId, Scenario, Setup, Step, Topic};
+use crate::wire::Packet;
 use crate::wire::response::{BUSY, OK, UNCONFIRMED};
-use crate::wire::{Packet, request};
 
 /// The limit for anything that must happen. It exceeds the proxy's longest backoff, 60 s.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(75);
-/// How long the client waits during a fault, as stock clients do.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn run_on_model(scenario: &Scenario) -> Report {
@@ -149,18 +145,10 @@ impl Runner<'_> {
     fn try_connect(&mut self) -> Option<Client> {
         if self.broker_address.is_none() {
             let topic = self.scenario.topic_name(Topic::Held, 0);
-            let route = Client::connect(&self.proxy.process.namesrv, Transactions::default())?
-                .call(Packet::new(request::ROUTE, &[("topic", &topic)]), CLIENT_TIMEOUT)?;
-            let route: Value = serde_json::from_slice(&route.body).ok()?;
-            let master = &route["brokerDatas"][0]["brokerAddrs"]["0"];
-            self.broker_address = master.as_str().map(String::from);
+            self.broker_address = broker_address(&self.proxy.process.namesrv, &topic);
         }
-        let mut client = Client::connect(self.broker_address.as_ref()?, self.transactions.clone())?;
-        let group = &self.scenario.name;
-        let body = json!({"clientID": group, "producerDataSet": [{"groupName": group}]});
-        let heartbeat = Packet::new(request::HEARTBEAT, &[]).with_body(body.to_string());
-        let response = client.call(Account::Operator.sign(heartbeat), CLIENT_TIMEOUT)?;
-        (response.code == OK).then_some(client)
+        let address = self.broker_address.as_ref()?;
+        Client::producer(address, &self.scenario.name, self.transactions.clone())
     }
 
     /// Signs and sends one request. With `strict`, it waits as long as a response may take.

@@ -5,15 +5,10 @@ use crate::contract::Expected;
 use crate::leash::now_ms;
 use crate::ledger::audit::DUE_TIMESTAMP;
 use crate::ledger::{Entry, Obligation};
-use crate::scenario::{
-    Decision, Fault, HOUR, Header, Kind, Message, MessageId, Property, QUEUES, Send,
-};
+use crate::producer;
+use crate::scenario::{Decision, Fault, HOUR, Kind, Message, MessageId, Property, Send};
 use crate::wire::response::{BUSY, OK};
-use crate::wire::{Fields, Packet, Record, SEND_FIELDS, encode_properties, fields, request};
-
-/// Bits of `sysFlag`.
-const COMPRESSED: i32 = 1;
-const PREPARED: i32 = 4;
+use crate::wire::{Fields, Record};
 
 impl Runner<'_> {
     pub(super) fn send(&mut self, send: &Send) {
@@ -30,7 +25,8 @@ impl Runner<'_> {
             let now = now_ms();
             let build = |(index, inherited)| this.record(send, first, index, inherited, now);
             records = inherited.iter().enumerate().map(build).collect();
-            response = this.call(send.caller, this.request(send, &records), strict);
+            let request = producer::send_request(&this.scenario.name, send, &records);
+            response = this.call(send.caller, request, strict);
             let busy = response.as_ref().is_some_and(|response| response.code == BUSY);
             was_busy |= busy;
             !(busy && strict)
@@ -140,68 +136,12 @@ impl Runner<'_> {
         now: i64,
     ) -> Record {
         let (id, message, name) = (first + index, send.messages[index], &self.scenario.name);
-        let mut record = Record {
-            topic: self.scenario.topic_name(send.topic, first),
-            queue: send.queue,
-            flag: id as i32 + 1,
-            sys_flag: if send.kind != Kind::Batch && id % 3 == 2 { COMPRESSED } else { 0 },
-            born_ms: now,
-            properties: inherited.clone(),
-            body: (0..=id * 37 % 300).map(|byte| (byte + id) as u8).collect(),
-            ..Record::default()
-        };
-        record.set("UNIQ_KEY", format!("{name}-m{id}"));
-        record.set("KEYS", format!("{name} order-{id}"));
-        record.set("TAGS", "tag");
-        record.set("note", format!("订单 \"{id}\""));
-        if send.kind == Kind::Half {
-            record.set("TRAN_MSG", true);
-            record.set("PGROUP", name);
-        }
-        if let Some((property, delay_ms)) = message.delay() {
-            record.set(property.name(), property.value(delay_ms, now));
-        } else if let Message::Cancelling(target) = message {
+        let topic = self.scenario.topic_name(send.topic, first);
+        let mut record = producer::record(name, &topic, send, id, message, now);
+        record.properties = inherited.clone().into_iter().chain(record.properties).collect();
+        if let Message::Cancelling(target) = message {
             record.set("TIMER_DEL_UNIQKEY", self.ledger.entries[target].sent.key());
-        } else if message == Message::Unreadable {
-            record.set(Property::StartDeliverTime.name(), "tomorrow");
         }
         record
-    }
-
-    fn request(&self, send: &Send, records: &[Record]) -> Packet {
-        let mut outer = records[0].clone();
-        let mut code =
-            if send.header == Header::LongNames { request::SEND_V1 } else { request::SEND };
-        match send.kind {
-            Kind::Single => {}
-            Kind::Half => outer.sys_flag |= PREPARED,
-            Kind::Batch => {
-                code = request::SEND_BATCH;
-                outer.body = records.iter().flat_map(Record::encode_batch_member).collect();
-                (outer.flag, outer.properties) = (0, fields(&[("WAIT", "true")]));
-            }
-        }
-        let values = fields(&[
-            ("producerGroup", &self.scenario.name),
-            ("topic", &outer.topic),
-            ("defaultTopic", "TBW102"),
-            ("defaultTopicQueueNums", &QUEUES.to_string()),
-            ("queueId", &outer.queue.to_string()),
-            ("sysFlag", &outer.sys_flag.to_string()),
-            ("bornTimestamp", &outer.born_ms.to_string()),
-            ("flag", &outer.flag.to_string()),
-            ("properties", &encode_properties(&outer.properties)),
-            ("reconsumeTimes", "0"),
-            ("unitMode", "false"),
-            ("batch", &(send.kind == Kind::Batch).to_string()),
-        ]);
-        let ext = SEND_FIELDS.map(|(long, short)| {
-            (if code == request::SEND_V1 { long } else { short }, &*values[long])
-        });
-        Packet {
-            binary: send.header == Header::Binary,
-            body: outer.body,
-            ..Packet::new(code, &ext)
-        }
     }
 }

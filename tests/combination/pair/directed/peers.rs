@@ -1,0 +1,212 @@
+//! Peers that are down, frozen, replaced or missing from `--peers`.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::check;
+use crate::http::{self, Response};
+use crate::pair::relay::Mode;
+use crate::pair::step::By;
+use crate::pair::{A, B, GROUP, Pair, Peers, TOPIC};
+use crate::scenario::Kind;
+use crate::wire::response::BUSY;
+
+const UNKNOWN_MESSAGE: &str = "timers?topic=Orders&key=unknown";
+
+/// What A knows about B, or null.
+fn peer(pair: &mut Pair) -> Value {
+    let json = pair.get(A, "peers");
+    let mut peers = json["peers"].as_array().into_iter().flatten();
+    peers.find(|peer| peer["address"] == pair.address(B)).cloned().unwrap_or_default()
+}
+
+fn await_peer(pair: &mut Pair, pending: u64) {
+    pair.wait_for("A to see B", |pair| {
+        let peer = peer(pair);
+        peer["reachable"] == true && peer["pending"] == pending && peer["store"].is_string()
+    });
+}
+
+/// Restarts A as if B had dropped out of the DNS name in `--peers`.
+fn unlist_peer(pair: &mut Pair) {
+    pair.kill(A);
+    let own = format!("--peers={}", pair.address(A));
+    let flags = &mut pair.nodes[A].process.settings.flags;
+    *flags.iter_mut().find(|flag| flag.starts_with("--peers")).unwrap() = own;
+    pair.nodes[A].start();
+}
+
+fn await_not_found(pair: &mut Pair) {
+    pair.wait_for("a 404", |pair| pair.api(A, "DELETE", UNKNOWN_MESSAGE, "").status == 404);
+}
+
+fn assert_unanswered(pair: &mut Pair) {
+    let (status, address) = (pair.get(A, "status"), json!(pair.address(B)));
+    assert!(status["unanswered"].as_array().is_some_and(|all| all.contains(&address)), "{status}");
+    assert_eq!(pair.api(A, "DELETE", UNKNOWN_MESSAGE, "").status, 503);
+}
+
+#[test]
+fn a_returning_peer_learns_of_a_pause_before_it_delivers() {
+    check(Peers::Other, |pair| {
+        let id = pair.send_one(B, Kind::Single, 1500);
+        pair.kill(B);
+        pair.pause(A);
+        pair.expect_paused(B);
+        pair.await_overdue(id);
+        pair.connect(B);
+        pair.await_overdue(id);
+        pair.wait_for("B to show the pause", |pair| pair.topic(B)["paused"].is_object());
+        pair.kill(B);
+        pair.resume(A);
+        pair.heal();
+        pair.wait_for("B to resume", |pair| !pair.nodes[B].delivered().is_empty());
+        assert!(pair.topic(A)["paused"].is_null());
+    });
+}
+
+#[test]
+fn overrides_spread_after_a_partition() {
+    check(Peers::Other, |pair| {
+        pair.nodes.iter().for_each(|node| node.relay.set_mode(Mode::DropAll));
+        pair.pause(A);
+        pair.cli(B, &["rate", TOPIC, "50"]);
+        pair.heal();
+        pair.wait_for("both overrides at both proxies", |pair| {
+            let topics = [A, B].map(|side| pair.topic(side));
+            topics.iter().all(|topic| topic["paused"].is_object() && topic["limit"] == 50)
+        });
+    });
+}
+
+#[test]
+fn responses_name_a_frozen_peer() {
+    /// Generous for these requests, but below the 35 s that a peer gets for bulk work.
+    const CLIENT_TIMEOUT: Duration = Duration::from_secs(25);
+    check(Peers::Other, |pair| {
+        let [id] = pair.hold(A);
+        pair.nodes[B].process.signal(Signal::STOP);
+        let by_key = pair.path(By::Key, id);
+        let requests =
+            [("GET", "status"), ("GET", "topics"), ("GET", "timers"), ("DELETE", &by_key)];
+        for (method, path) in requests {
+            let request = http::encode(method, &format!("/api/v1/{path}"), "", "");
+            let response = http::exchange(&pair.nodes[A].process.admin, &request, CLIENT_TIMEOUT);
+            let response = Response::parse(&response.expect("a response")).unwrap();
+            assert_eq!(response.json()["unanswered"], json!([pair.address(B)]), "{response:?}");
+        }
+        pair.record_cancel(id, "never");
+        pair.nodes[B].process.signal(Signal::CONT);
+    });
+}
+
+#[test]
+fn recall_with_a_dead_peer_cancels_locally_and_names_the_peer() {
+    check(Peers::Other, |pair| {
+        let [id] = pair.hold(A);
+        pair.kill(B);
+        pair.wait_for("the response to name B", |pair| {
+            let response = pair.recall(A, id).unwrap();
+            assert_eq!(response.code, BUSY);
+            response.remark.contains(&pair.address(B))
+        });
+        pair.wait_for("the local cancel", |pair| pair.state(A, By::Id, id) == "cancelled");
+        pair.heal();
+        assert_eq!(pair.recall(A, id).unwrap().code, 0);
+    });
+}
+
+#[test]
+fn an_unlisted_peer_is_remembered_until_it_is_removed() {
+    check(Peers::Both, |pair| {
+        let [id, _] = pair.hold(B);
+        await_peer(pair, 2);
+        pair.nodes[B].stop_gracefully();
+        unlist_peer(pair);
+        assert_eq!(pair.cancel(A, By::Id, id), "undecided");
+        assert_unanswered(pair);
+        assert_eq!(peer(pair)["reachable"], false);
+        pair.heal();
+        assert_eq!(pair.cancel(A, By::Id, id), "never");
+        pair.kill(B);
+        let address = pair.address(B);
+        assert!(pair.cli(A, &["peers"]).stdout.contains(&address));
+        pair.run(A, &["peers", "--remove", &address]);
+        pair.kill(A);
+        await_not_found(pair);
+    });
+}
+
+#[test]
+fn a_peer_that_leaves_empty_is_forgotten() {
+    check(Peers::Both, |pair| {
+        pair.hold::<1>(B);
+        await_peer(pair, 1);
+        unlist_peer(pair);
+        pair.evacuate(B);
+        pair.nodes[B].stop_gracefully();
+        await_not_found(pair);
+        assert_eq!(peer(pair), Value::Null);
+    });
+}
+
+#[test]
+fn a_peer_that_was_last_seen_empty_is_remembered_after_a_crash() {
+    check(Peers::Both, |pair| {
+        await_peer(pair, 0);
+        pair.kill(A);
+        pair.hold::<1>(B);
+        pair.kill(B);
+        unlist_peer(pair);
+        assert_unanswered(pair);
+    });
+}
+
+#[test]
+fn another_store_at_a_peers_address_does_not_answer_for_it() {
+    check(Peers::Other, |pair| {
+        let [id] = pair.hold(B);
+        await_peer(pair, 1);
+        pair.nodes[B].replace_store();
+        pair.ledger.entries[id].excuse = Some("its disk was lost");
+        assert_unanswered(pair);
+        let path = format!("peers?address={}", pair.address(B));
+        assert_eq!(pair.api(A, "DELETE", &path, "").status, 200);
+        await_not_found(pair);
+    });
+}
+
+#[test]
+fn a_cancel_by_key_is_plainly_partial_while_a_peer_is_down() {
+    check(Peers::Other, |pair| {
+        let ([local], [remote]) = (pair.hold(A), pair.hold(B));
+        pair.kill(B);
+        let output = pair.cli(A, &["cancel", GROUP, "--topic", TOPIC]);
+        assert_eq!(output.code, Some(1), "{output:?}");
+        assert!((output.stdout + &output.stderr).contains(&pair.address(B)));
+        let path = format!("timers?topic={TOPIC}&key={GROUP}");
+        assert_eq!(pair.api(A, "DELETE", &path, "").json()["complete"], false);
+        pair.heal();
+        pair.wait_for("a complete cancel", |pair| {
+            pair.api(A, "DELETE", &path, "").json()["complete"] == true
+        });
+        pair.record_cancel(local, "never");
+        pair.record_cancel(remote, "never");
+    });
+}
+
+#[test]
+fn export_notes_that_it_omits_peers() {
+    for peers in [Peers::Other, Peers::None] {
+        check(peers, |pair| {
+            pair.hold::<1>(A);
+            pair.hold::<1>(B);
+            let output = pair.cli(A, &["export"]);
+            assert_eq!((output.code, output.stdout.matches("dueMs").count()), (Some(0), 1));
+            let has_note = output.stderr.contains("only this proxy's messages");
+            assert_eq!(has_note, peers != Peers::None, "{output:?}");
+        });
+    }
+}

@@ -1,0 +1,138 @@
+//! One proxy of a pair, with its broker, relay and producer connection.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::TOPIC;
+use super::relay::Relay;
+use crate::backend::Backend;
+use crate::client::{Client, Transactions};
+use crate::http::{self, Response};
+use crate::leash::now_ms;
+use crate::model::Model;
+use crate::process::{ProxyProcess, Settings};
+use crate::proxy::{Timer, create_store};
+use crate::runner::TIMEOUT;
+use crate::scenario::Setup;
+use crate::wire::Record;
+
+pub(super) struct Node {
+    pub(super) relay: Relay,
+    pub(super) process: ProxyProcess,
+    pub(super) running: bool,
+    pub(super) broker: Model,
+    pub(super) client: Option<Client>,
+    pub(super) transactions: Transactions,
+    /// From each kill -9 until the next process was ready, in wall-clock milliseconds.
+    pub(super) crashes: Vec<Range<i64>>,
+    killed_ms: Option<i64>,
+    _dir: TempDir,
+}
+
+impl Node {
+    pub(super) fn new(relay: Relay, configure: impl FnOnce(&mut Settings)) -> Self {
+        let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
+        let broker = Model::start(Setup::default());
+        broker.create_topic(TOPIC);
+        let mut settings = Settings::new(broker.namesrv(), dir.path()).flags(&["--scrub-rate=0B"]);
+        settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
+        configure(&mut settings);
+        create_store(&settings.data_dir, next_store());
+        let process = ProxyProcess::start(settings);
+        relay.attach(&process.admin);
+        Self {
+            relay,
+            process,
+            running: true,
+            broker,
+            client: None,
+            transactions: Transactions::default(),
+            crashes: Vec::new(),
+            killed_ms: None,
+            _dir: dir,
+        }
+    }
+
+    /// Starts the proxy if it is down, on new ports: a parallel scenario may have the old ones.
+    pub(super) fn start(&mut self) {
+        if !self.running {
+            self.process.settings.listen = "127.0.0.1:0".into();
+            self.process.settings.admin = "127.0.0.1:0".into();
+            self.process.spawn();
+            self.process.await_ready();
+            self.relay.attach(&self.process.admin);
+            self.crashes.extend(self.killed_ms.take().map(|killed| killed..now_ms()));
+            self.running = true;
+        }
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.relay.detacher()();
+        self.process.kill();
+        (self.running, self.client, self.killed_ms) = (false, None, Some(now_ms()));
+    }
+
+    /// Returns a function that kills the proxy from any thread. It is valid until [`Self::kill`]
+    /// reaps the process.
+    pub(super) fn killer(&self) -> impl Fn() + use<> {
+        let pid = Pid::from_raw(self.process.pid().cast_signed()).unwrap();
+        let detach = self.relay.detacher();
+        move || {
+            detach();
+            kill_process(pid, Signal::KILL).unwrap();
+        }
+    }
+
+    pub(super) fn stop_gracefully(&mut self) {
+        self.client = None;
+        self.process.terminate();
+        let status = self.process.exit_within(TIMEOUT);
+        self.relay.detacher()();
+        self.running = false;
+        assert!(status.success(), "{status}");
+    }
+
+    /// Restarts the proxy on an empty data directory.
+    pub(super) fn replace_store(&mut self) {
+        self.kill();
+        std::fs::remove_dir_all(&self.process.settings.data_dir).unwrap();
+        create_store(&self.process.settings.data_dir, next_store());
+        self.start();
+    }
+
+    /// Reads `/api/v1/{path}` as a peer does, so that the response covers this proxy alone.
+    pub(super) fn local(&self, path: &str) -> Option<Value> {
+        let request =
+            http::encode("GET", &format!("/api/v1/{path}"), "x-timer-proxy-peer: 1\r\n", "");
+        let response = Response::parse(&self.relay.forward(&request)?)?;
+        (response.status == 200).then(|| response.json())
+    }
+
+    /// The messages that this proxy is responsible for delivering. `None` while it cannot tell.
+    pub(super) fn owned(&self) -> Option<Vec<Timer>> {
+        let listed = self.local("timers?limit=1000")?["messages"].take();
+        let mut timers: Vec<Timer> = serde_json::from_value(listed).ok()?;
+        timers.retain(|timer| timer.state != "in-doubt");
+        Some(timers)
+    }
+
+    /// Zero for a release without handoffs.
+    pub(super) fn in_doubt(&self) -> Option<u64> {
+        let response = http::request(&self.process.admin, "GET", "/api/v1/handoff", "")?;
+        if response.status == 404 { Some(0) } else { response.json()["inDoubt"].as_u64() }
+    }
+
+    pub(super) fn delivered(&self) -> Vec<Record> {
+        self.broker.read_topic(TOPIC)
+    }
+}
+
+fn next_store() -> u64 {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    // Larger numbers would put the first segment out of bounds.
+    1 + COUNT.fetch_add(1, Ordering::Relaxed) % 2000
+}

@@ -1,0 +1,124 @@
+//! Evacuation, export and import.
+
+use std::thread::spawn;
+
+use super::relay::Exchange;
+use super::step::{Evacuation, Fault};
+use super::{A, B, Pair, Side, other};
+use crate::http::{self, Response};
+use crate::report::Violation;
+
+impl Pair {
+    /// Runs an evacuation to its end or its first error, and returns the last status.
+    pub(super) fn evacuate_while(
+        &mut self,
+        evacuation: Evacuation,
+        meanwhile: impl FnOnce(&mut Self),
+    ) -> u16 {
+        let Evacuation { from, page_size, fault } = evacuation;
+        let to = other(from);
+        self.nodes[from].start();
+        self.nodes[to].start();
+        self.expect_pause_to_move(from);
+        if let Some((_, mode)) = fault {
+            self.nodes[to].relay.intercept(mode);
+        }
+        let admin = self.nodes[from].process.admin.clone();
+        let path = format!("/api/v1/evacuate?to={}&limit={page_size}", self.address(to));
+        let operator = spawn(move || request_pages(&admin, &path));
+        self.evacuations += 1;
+        self.wait_for("the first page", |this| {
+            fault.is_none() || operator.is_finished() || this.nodes[to].relay.has_intercepted()
+        });
+        match fault.zip(self.nodes[to].relay.stop_intercepting()) {
+            Some(((fault, _), exchange)) => self.disturb(to, fault, exchange, meanwhile),
+            None => meanwhile(self),
+        }
+        let pages = operator.join().unwrap();
+        self.evacuations -= 1;
+        for page in &pages {
+            self.trace(format!("  {from}: evacuate -> {} {}", page.status, page.body));
+            self.report.count(format!("evacuations: status {}", page.status));
+        }
+        pages.last().unwrap().status
+    }
+
+    fn disturb(
+        &mut self,
+        to: Side,
+        fault: Fault,
+        exchange: Exchange,
+        meanwhile: impl FnOnce(&mut Self),
+    ) {
+        self.report.count(format!("evacuations: {fault:?}"));
+        let response = match fault {
+            Fault::HoldResponse | Fault::DropResponse => self.forward(to, &exchange.request),
+            _ => None,
+        };
+        meanwhile(self);
+        match fault {
+            Fault::HoldRequest => {
+                let response = self.forward(to, &exchange.request);
+                exchange.respond(response);
+            }
+            Fault::HoldResponse => exchange.respond(response),
+            Fault::DelayRequest => self.delayed_imports.push((to, exchange.request)),
+            Fault::DropRequest | Fault::DropResponse => {}
+        }
+    }
+
+    fn forward(&mut self, to: Side, request: &str) -> Option<String> {
+        let response = self.nodes[to].relay.forward(request);
+        let parsed = response.as_deref().and_then(Response::parse);
+        self.trace(format!("  {to}: intercepted import -> {parsed:?}"));
+        response
+    }
+
+    pub(super) fn deliver_delayed_imports(&mut self) {
+        for (to, request) in std::mem::take(&mut self.delayed_imports) {
+            self.nodes[to].start();
+            self.forward(to, &request);
+        }
+    }
+
+    pub(super) fn await_resolution(&mut self) {
+        self.wait_for("handoffs to resolve", |this| {
+            [A, B].iter().all(|&side| this.nodes[side].in_doubt() == Some(0))
+        });
+    }
+
+    pub(super) fn export(&mut self, at: Side) -> String {
+        let response = self.api(at, "GET", "export", "");
+        for line in response.body.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+            if let Some((_, rest)) = line.split_once(r"UNIQ_KEY\u0001") {
+                let key = rest.split(['\\', '"']).next().unwrap();
+                self.exported.push((at, key.into(), line.into()));
+            }
+        }
+        response.body
+    }
+
+    /// Import knows nothing of other proxies, so this offers only messages that the proxy has had.
+    /// Whatever has become of them, it must not store them again.
+    pub(super) fn reimport(&mut self, at: Side) {
+        let has_had = |key| self.exported.iter().any(|(side, own, _)| *side == at && own == key);
+        let lines = self.exported.iter().filter(|(_, key, _)| has_had(key));
+        let file: String = lines.map(|(_, _, line)| &**line).collect();
+        let response = self.api(at, "POST", "import", &file);
+        for line in response.body.lines().filter(|_| response.status == 200) {
+            match line.split(' ').next().unwrap() {
+                "held" => self.report.add(Violation::Duplicate, format!("import at {at}: {line}")),
+                result => self.report.count(format!("imports: {result}")),
+            }
+        }
+    }
+}
+
+fn request_pages(admin: &str, path: &str) -> Vec<Response> {
+    let request = |path: &str| http::request(admin, "POST", path, "").unwrap_or_default();
+    let next = |page: &Response| {
+        let json = (page.status == 200).then(|| page.json())?;
+        Some(request(&format!("{path}&after={}", json["next"].as_str()?)))
+    };
+    std::iter::successors(Some(request(path)), next).collect()
+}
