@@ -21,7 +21,7 @@ pub(super) enum Step {
     /// Delivers the requests kept by [`Fault::DelayRequest`].
     DeliverDelayedImports,
     Export(Side),
-    /// Imports every exported line whose message this proxy has held at some time.
+    /// Imports every exported line that this proxy must recognize.
     Reimport(Side),
     Pause(Side),
     Resume(Side),

@@ -8,6 +8,9 @@ use super::{A, B, Pair, Side, other};
 use crate::http::{self, Response};
 use crate::report::Violation;
 
+/// More than the messages of any scenario fill.
+const MAX_PAGES: usize = 100;
+
 impl Pair {
     /// Runs an evacuation to its end or its first error, and returns the last status.
     pub(super) fn evacuate_while(
@@ -39,6 +42,12 @@ impl Pair {
         for page in &pages {
             self.trace(format!("  {from}: evacuate -> {} {}", page.status, page.body));
             self.report.count(format!("evacuations: status {}", page.status));
+        }
+        // Two evacuations in opposite directions may keep returning each other's messages.
+        if pages.len() == MAX_PAGES
+            && pages[MAX_PAGES / 2..].iter().all(|page| page.json()["moved"] == 0)
+        {
+            self.report.add(Violation::Stuck, "an evacuation repeats pages and moves nothing");
         }
         pages.last().unwrap().status
     }
@@ -98,11 +107,12 @@ impl Pair {
         response.body
     }
 
-    /// Import knows nothing of other proxies, so this offers only messages that the proxy has had.
-    /// Whatever has become of them, it must not store them again.
+    /// Import knows nothing of other proxies, so a line of the other one is safe only while this
+    /// one owns the message. Its own lines are safe whatever has become of their messages.
     pub(super) fn reimport(&mut self, at: Side) {
-        let has_had = |key| self.exported.iter().any(|(side, own, _)| *side == at && own == key);
-        let lines = self.exported.iter().filter(|(_, key, _)| has_had(key));
+        let owned = self.nodes[at].owned().filter(|_| self.is_healthy()).unwrap_or_default();
+        let owns = |key: &str| owned.iter().any(|timer| timer.unique_key == key);
+        let lines = self.exported.iter().filter(|(side, key, _)| *side == at || owns(key));
         let file: String = lines.map(|(_, _, line)| &**line).collect();
         let response = self.api(at, "POST", "import", &file);
         for line in response.body.lines().filter(|_| response.status == 200) {
@@ -120,5 +130,5 @@ fn request_pages(admin: &str, path: &str) -> Vec<Response> {
         let json = (page.status == 200).then(|| page.json())?;
         Some(request(&format!("{path}&after={}", json["next"].as_str()?)))
     };
-    std::iter::successors(Some(request(path)), next).collect()
+    std::iter::successors(Some(request(path)), next).take(MAX_PAGES).collect()
 }

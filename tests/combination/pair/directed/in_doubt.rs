@@ -4,7 +4,7 @@ use super::check;
 use crate::pair::relay::Mode;
 use crate::pair::step::{By, Evacuation, Fault};
 use crate::pair::{A, B, Pair, Peers};
-use crate::scenario::{Kind, MessageId};
+use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 
 /// Leaves a message in doubt at A that is due or about to be.
 fn due_and_in_doubt(pair: &mut Pair, fault: Fault) -> MessageId {
@@ -118,5 +118,15 @@ fn evacuating_back_to_a_source_in_doubt_loses_nothing() {
         pair.heal();
         pair.await_resolution();
         pair.evacuate(A);
+    });
+}
+
+#[test]
+fn an_evacuation_ends_although_the_target_refuses_every_page() {
+    check(Peers::None, |pair| {
+        let same_due_time = [Message::Delayed(Property::StartDeliverTime, HOUR); 5];
+        pair.send(A, &Send::new(Kind::Batch, &same_due_time));
+        pair.interrupt_handoff(Fault::DropResponse);
+        pair.evacuate_while(Evacuation { page_size: 2, ..Evacuation::of(B) }, |_| {});
     });
 }

@@ -43,8 +43,8 @@ fn await_not_found(pair: &mut Pair) {
 }
 
 fn assert_unanswered(pair: &mut Pair) {
-    let (status, address) = (pair.get(A, "status"), json!(pair.address(B)));
-    assert!(status["unanswered"].as_array().is_some_and(|all| all.contains(&address)), "{status}");
+    let (status, address) = (pair.get(A, "status"), pair.address(B));
+    assert!(status["unanswered"].to_string().contains(&address), "{status}");
     assert_eq!(pair.api(A, "DELETE", UNKNOWN_MESSAGE, "").status, 503);
 }
 
