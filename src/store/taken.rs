@@ -48,6 +48,13 @@ impl Store {
         self.take_back((id, place), topic, maybe_sent, then).await?;
         Ok(receiver.try_recv().ok())
     }
+
+    /// Writes the history entry of [`Taken::transferred_to`] again.
+    pub(crate) fn note_transferred(&self, held: &Held, proxy: &str) {
+        let mut identity = Identity::of(held);
+        identity.moved_to(proxy);
+        self.shared.history.note(&identity, End::Cancelled);
+    }
 }
 
 impl Taken {

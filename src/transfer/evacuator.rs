@@ -22,7 +22,7 @@ use crate::dispatch::helm::Helm;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
-use crate::store::{Filter, Held, HoldError, Lsn, Place, Taken, TimerId};
+use crate::store::{Filter, Held, HoldError, LookupError, Lsn, Place, Taken, TimerId};
 use crate::timers::{Doubt, MAX_MESSAGES, TimerService};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -238,7 +238,13 @@ impl Evacuator {
             return Ok(page.next);
         };
         match self.send(&handoff, &target).await {
-            Ok(outcomes) => self.settle(handoff, outcomes).await.map(|()| page.next),
+            Ok(outcomes) => {
+                // Refused messages get new records behind the cursor, and would be listed forever.
+                if outcomes.iter().all(|it| matches!(it, ImportOutcome::Refused(_))) {
+                    page.next = page.next.map(|(due_ms, _)| (due_ms, Lsn(u64::MAX)));
+                }
+                self.settle(handoff, outcomes).await.map(|()| page.next)
+            }
             // Only on the first attempt does this prove that the target has nothing.
             Err(ClientError::NotSent(err)) => self.close(handoff).await.and(Err(rejected(err))),
             Err(err) => Err(self.keep_open(handoff, &err.into())),
@@ -300,9 +306,29 @@ impl Evacuator {
         Ok(outcomes)
     }
 
+    /// A crash can lose the history of messages that the handoff had already completed here.
+    async fn restore_history(&self, handoff: &Handoff) -> Result<(), LookupError> {
+        let withdrawn: HashSet<_> = handoff.messages.iter().map(|it| it.held().id).collect();
+        let ids = handoff.intent.ids.iter().copied().map(TimerId);
+        let (completed, store): (Vec<_>, _) =
+            (ids.filter(|id| !withdrawn.contains(id)).collect(), &self.timers.store);
+        if completed.is_empty() || store.key_index_failed() || store.poisoned().is_some() {
+            return Ok(());
+        }
+        for timer in self.timers.by_local_ids(&completed).await? {
+            if let (Some(record), None) = (timer.record, timer.history) {
+                store.note_transferred(&record.held, &handoff.to.name);
+            }
+        }
+        Ok(())
+    }
+
     /// Tries to resolve the open handoff. `hint` may have a new address or token of its target.
     async fn retry(&mut self, hint: Option<&Destination>) -> Result<(), TransferError> {
         let Some(mut handoff) = self.open.take() else { return Ok(()) };
+        if let Err(err) = self.restore_history(&handoff).await {
+            return Err(self.keep_open(handoff, &err.into()));
+        }
         if handoff.messages.is_empty() {
             return self.close(handoff).await;
         }
