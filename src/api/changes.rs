@@ -148,6 +148,17 @@ pub(crate) struct Results {
     pub(crate) candidates: Vec<MessageResult>,
 }
 
+impl Transferred {
+    /// The value of `to` for a proxy. The history has room for only one string.
+    pub(crate) fn owner(address: &str, store: Option<&str>) -> String {
+        store.map_or_else(|| address.to_owned(), |store| format!("{address} (store {store})"))
+    }
+
+    fn store(&self) -> Option<&str> {
+        self.to.rsplit_once(" (store ")?.1.strip_suffix(')')
+    }
+}
+
 impl Results {
     /// From a peer of release 89519ed, which reports no ids for this kind of request.
     fn legacy(outcome: Option<Outcome>, why: Option<String>) -> Self {
@@ -202,11 +213,26 @@ impl Results {
         self.match_transfers();
     }
 
+    /// For results from all proxies: a message whose owner has left for good is held nowhere.
+    pub(crate) fn settle_departed(&mut self, has_left: impl Fn(&str) -> bool) {
+        for it in self.transferred.iter().filter(|it| it.store().is_some_and(&has_left)) {
+            self.messages.push(MessageResult {
+                id: it.id.clone(),
+                outcome: Outcome::MaybeDelivered,
+                why: Some(format!("no proxy holds it, and its last owner has left: {}", it.to)),
+                accepted_ms: it.accepted_ms,
+                ..MessageResult::default()
+            });
+        }
+        self.match_transfers();
+    }
+
     /// Leaves one result per message. A message whose owner has not reported is undecided.
     pub(crate) fn finish(&mut self) {
         self.candidates.clear();
         self.messages.extend(self.transferred.drain(..).map(|Transferred { id, to, .. }| {
-            let why = format!("transferred to the proxy at {to}, which has not confirmed: retry, or send the request there");
+            let why = format!("transferred to the proxy at {to}, which gave no result for it. Retry; if that does not help, \
+                 send the request there, by its unique key or with a new preview");
             MessageResult { id, why: Some(why), ..MessageResult::default() }
         }));
         if self.messages.len() < 2 {
@@ -232,7 +258,7 @@ pub(crate) struct Changed {
     pub(crate) by: MatchedBy,
     #[serde(flatten)]
     pub(crate) results: Results,
-    /// False if an outcome is undecided, or a proxy that did not respond may hold further matches.
+    /// False if an outcome is undecided, or a proxy gave no result and may hold further matches.
     #[serde(default)]
     pub(crate) complete: bool,
     /// The backup file of a cancel by time range, in each proxy's data directory.
@@ -248,12 +274,8 @@ impl Changed {
         Self { by, results, complete: false, saved: None, confirmed: Vec::new() }
     }
 
-    /// `is_partial`: some proxy has no result.
-    pub(crate) fn is_complete(&self, is_partial: bool) -> bool {
-        let all = &self.results.messages;
-        // An id names one message, so no other proxy has a further match.
-        let is_owner_found = self.by == MatchedBy::Id && all.iter().all(|it| !it.forgotten);
-        (!is_partial || is_owner_found) && all.iter().all(|it| it.outcome != Outcome::Undecided)
+    pub(crate) fn is_decided(&self) -> bool {
+        self.results.messages.iter().all(|it| it.outcome != Outcome::Undecided)
     }
 }
 

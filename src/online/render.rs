@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
-use crate::api::messages::{Message, Messages};
+use crate::api::messages::{MatchedBy, Message, Messages};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Status, Topics};
@@ -167,7 +167,10 @@ impl Render for Changed {
     fn exit(&self, method: &Method, is_partial: bool) -> Exit {
         let wanted =
             if method == Method::PATCH { Outcome::Rescheduled } else { Outcome::Cancelled };
-        if !self.is_complete(is_partial) {
+        // An id names one message, unless an operator has imported a copy.
+        let is_owner_found =
+            self.by == MatchedBy::Id && self.results.messages.iter().all(|it| !it.forgotten);
+        if !self.is_decided() || (is_partial && !is_owner_found) {
             Exit::Failed
         } else if self.results.messages.iter().all(|it| it.outcome == wanted) {
             Exit::Done
@@ -349,6 +352,7 @@ impl Render for PeerList {
 impl Render for PeerRemoved {
     fn render(&self, text: &mut Text) {
         text.fact("removed", &self.removed);
+        text.line("if --peers lists it, take it out there too");
     }
 }
 
@@ -368,5 +372,10 @@ impl Render for HandoffResolved {
         }
         text.fact("left to the target", self.moved);
         text.fact("kept here", self.kept);
+        if self.forced && self.kept > 0 {
+            text.line(
+                "do not start the target on its data directory again: it may deliver them too",
+            );
+        }
     }
 }

@@ -79,13 +79,14 @@ impl FanOut {
         merged.body.results().for_each(Results::match_transfers);
         let is_missing = merged.body.results().any(|results| !results.transferred.is_empty());
         if is_missing
-            && self.has_peers()
+            && let Some(peers) = self.peers.clone()
             && !merged.is_partial()
             && let Ok(mut retry) = self.gather(request, local()).await.merge()
             && !retry.is_partial()
         {
             for (first, second) in merged.body.results().zip(retry.body.results()) {
                 first.add_retry(std::mem::take(second));
+                first.settle_departed(|store| peers.members.has_left(store));
             }
         }
         Ok(merged)

@@ -26,6 +26,9 @@ pub(crate) struct Member {
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
     peers: BTreeMap<String, Member>,
+    /// The stores of the last peers that left or were removed.
+    #[serde(default)]
+    former: VecDeque<String>,
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
     departed: VecDeque<String>,
@@ -53,6 +56,11 @@ impl Members {
         self.lock().peers.clone()
     }
 
+    pub(super) fn has_left(&self, store: &str) -> bool {
+        let state = self.lock();
+        !state.peers.contains_key(store) && state.former.iter().any(|it| it == store)
+    }
+
     pub(super) fn insert(&self, store: &str, process: &String, member: Member) {
         let mut state = self.lock();
         let known = state.peers.get(store);
@@ -65,12 +73,14 @@ impl Members {
 
     /// Removes the peers with this address or store id. Returns whether there was one.
     pub(crate) fn remove(&self, name: &str, leaving_process: Option<String>) -> bool {
-        let mut state = self.lock();
+        let state = &mut *self.lock();
         let before = state.peers.len();
-        state.peers.retain(|store, member| store != name && member.address.to_string() != name);
+        let removed =
+            state.peers.extract_if(.., |store, it| store == name || it.address.to_string() == name);
+        state.former.extend(removed.map(|(store, _)| store));
         state.departed.extend(leaving_process);
-        if state.departed.len() > MAX_MEMBERS {
-            state.departed.pop_front();
+        for list in [&mut state.former, &mut state.departed] {
+            list.drain(..list.len().saturating_sub(MAX_MEMBERS));
         }
         let is_removed = state.peers.len() < before;
         state.is_unsaved |= is_removed;

@@ -14,6 +14,7 @@ use super::TransferError;
 use super::export::encode;
 use super::files::{Files, Intent, Outgoing};
 use super::target::{Destination, Target};
+use crate::api::changes::Transferred;
 use crate::api::client::ClientError;
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
@@ -82,6 +83,12 @@ struct Handoff {
     messages: Vec<Taken>,
 }
 
+impl Handoff {
+    fn owner(&self) -> String {
+        Transferred::owner(&self.to.name, self.intent.target_store.as_deref())
+    }
+}
+
 pub(crate) struct Evacuator {
     timers: Arc<TimerService>,
     files: Arc<Files>,
@@ -145,7 +152,7 @@ impl Evacuator {
             };
             self.keep_open(
                 handoff,
-                &anyhow!("all deliveries wait until its messages can be read: {err}"),
+                &anyhow!("this proxy delivers nothing until it has read them: {err}"),
             );
             sleep(RECOVERY_INTERVAL).await;
         }
@@ -317,7 +324,7 @@ impl Evacuator {
         }
         for timer in self.timers.by_local_ids(&completed).await? {
             if let (Some(record), None) = (timer.record, timer.history) {
-                store.note_transferred(&record.held, &handoff.to.name);
+                store.note_transferred(&record.held, &handoff.owner());
             }
         }
         Ok(())
@@ -372,7 +379,7 @@ impl Evacuator {
                 self.unreported.ids.push([id, new]);
             }
             self.unreported.moved += 1;
-            message.transferred_to(&handoff.to.name);
+            message.transferred_to(&handoff.owner());
         }
         self.close(handoff).await
     }

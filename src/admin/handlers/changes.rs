@@ -139,7 +139,11 @@ async fn cancel_range(api: &Services, mut call: Call) -> Reply<Changed> {
     } else if all.errors.iter().any(|(_, it)| it.is_preview())
         && all.bodies.iter().all(|(_, it)| it.results.is_empty())
     {
-        return Err(all.into_problem());
+        let mut problem = all.into_problem();
+        if query.confirm.is_some() && problem.is_preview() {
+            problem.detail.insert_str(0, "the token has expired or is for another request; ");
+        }
+        return Err(problem);
     }
     finish(all.merge()?, &call)
 }
@@ -175,7 +179,7 @@ fn finish(mut merged: Merged<Changed>, call: &Call) -> Reply<Changed> {
         results.transferred.clear();
     }
     results.finish();
-    merged.body.complete = merged.body.is_complete(is_partial);
+    merged.body.complete = !is_partial && merged.body.is_decided();
     Ok(Json(merged))
 }
 

@@ -56,7 +56,10 @@ pub(crate) async fn import(
     let again = call.query::<ImportQuery>()?.again == Some(true);
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     if text(header::STORE) == Some(&api.peers.store) {
-        return Err(TransferError::Conflict("these messages are held here already").into());
+        return Err(TransferError::Conflict(
+            "the target is the source itself, or a copy of its data directory",
+        )
+        .into());
     } else if text(header::TARGET).is_some_and(|store| store != api.peers.store) {
         return Err(TransferError::Conflict("this handoff is for another data directory").into());
     }

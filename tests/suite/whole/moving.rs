@@ -92,7 +92,7 @@ async fn a_proxy_that_is_taken_away_leaves_nothing_behind_and_nothing_twice() {
 
     let own = here.app.admin.to_string();
     let (_, said, code) = say(&here, &["evacuate", "--to", &own]).await;
-    assert!(said.contains("held here already") && code == Some(1), "{said}");
+    assert!(said.contains("is the source itself") && code == Some(1), "{said}");
     let (_, said, _) = say(&here, &["evacuate", "--to", "127.0.0.1:1"]).await;
     assert!(said.contains("the messages stay here"), "{said}");
     here.pending(9).await;

@@ -153,6 +153,23 @@ fn a_peer_that_leaves_empty_is_forgotten() {
 }
 
 #[test]
+fn a_cancel_is_decided_after_the_last_owner_has_left() {
+    check(Peers::Both, |pair| {
+        let [id] = pair.hold(A);
+        pair.evacuate(A);
+        await_peer(pair, 1);
+        assert_eq!(pair.cancel(A, By::Id, id), "never");
+        unlist_peer(pair);
+        pair.nodes[B].stop_gracefully();
+        let path = format!("timers?topic={TOPIC}&key={GROUP}");
+        pair.wait_for("a final outcome", |pair| {
+            let response = pair.api(A, "DELETE", &path, "").json();
+            response["complete"] == true && response["messages"][0]["outcome"] == "maybe"
+        });
+    });
+}
+
+#[test]
 fn a_peer_that_was_last_seen_empty_is_remembered_after_a_crash() {
     check(Peers::Both, |pair| {
         await_peer(pair, 0);
