@@ -88,11 +88,17 @@ proptest! {
         let all: Vec<_> = Properties::new(text.as_bytes()).iter().collect();
         let mut kept = all.clone();
         kept.retain(|(name, _)| !is_removed(name));
-        if kept.len() < all.len() {
+        // The due time also corrects an absolute time that differs from it.
+        let time = |name| {
+            std::str::from_utf8(Properties::new(text.as_bytes()).get(name)?).ok()?.parse().ok()
+        };
+        let times: [Option<i64>; 2] = ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"].map(time);
+        let is_stamped = kept.len() < all.len() || times != [None; 2] && !times.contains(&Some(9));
+        if is_stamped {
             kept.push((b"DUE_TIMESTAMP", b"9"));
         }
         prop_assert_eq!(Properties::new(after).iter().collect::<Vec<_>>(), kept);
-        if !REMOVED.iter().any(|name| Properties::new(text.as_bytes()).get(name).is_some()) {
+        if !is_stamped {
             prop_assert_eq!(after, text.as_bytes());
         }
     }
