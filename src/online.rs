@@ -145,7 +145,7 @@ impl Proxy {
                 .send(&request, TIMEOUT)
                 .await
             {
-                Err(ClientError::NotSent(err)) => error = err,
+                Err(ClientError::NoEffect(err)) => error = err,
                 result => return result.with_context(|| self.no_response()),
             }
         }
@@ -204,7 +204,7 @@ mod tests {
             (Method::DELETE, "key", &["delivered", "undecided"], &[], Exit::Failed),
             (Method::DELETE, "filter", &[], &[], Exit::Done),
             (Method::DELETE, "key", &["never"], &["b"], Exit::Failed),
-            (Method::DELETE, "id", &["never"], &["b"], Exit::Done),
+            (Method::DELETE, "id", &["never"], &["b"], Exit::Failed),
             (Method::PATCH, "key", &["moved", "never"], &[], Exit::TooLate),
         ] {
             let messages: Vec<_> =

@@ -107,7 +107,7 @@ pub(crate) fn unexpected(cause: impl std::fmt::Display) -> Problem {
 pub(crate) enum ClientError {
     /// The request has had no effect.
     #[error("{0:#}")]
-    NotSent(anyhow::Error),
+    NoEffect(anyhow::Error),
     /// The request may have been executed, or may still be.
     #[error("{0:#}")]
     NoResponse(anyhow::Error),
@@ -130,7 +130,7 @@ impl Client {
         let deadline = Instant::now() + timeout;
         let timed_out = |_| anyhow!("timed out after {timeout:?}");
         let wire = timeout_at(deadline, self.connect()).await.map_err(timed_out).flatten();
-        let exchange = self.exchange(wire.map_err(ClientError::NotSent)?, request);
+        let exchange = self.exchange(wire.map_err(ClientError::NoEffect)?, request);
         timeout_at(deadline, exchange)
             .await
             .map_err(timed_out)

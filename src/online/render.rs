@@ -7,15 +7,13 @@ use serde::de::DeserializeOwned;
 
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
-use crate::api::messages::{MatchedBy, Message, Messages};
+use crate::api::messages::{Message, Messages};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::config::times::stamp;
-
-/// A proxy finds at most this many messages by one key.
-const MAX_FOUND: usize = 10_000;
+use crate::timers::MAX_MESSAGES;
 
 pub(crate) trait Render: DeserializeOwned {
     fn render(&self, text: &mut Text);
@@ -144,7 +142,7 @@ impl Render for Messages {
         });
         text.optional("count", self.count);
         text.optional("next", self.next.as_ref());
-        if self.messages.len() > MAX_FOUND {
+        if self.messages.len() > MAX_MESSAGES {
             note!("there may be more than these: `list --topic` pages through all held messages");
         }
     }
@@ -167,10 +165,7 @@ impl Render for Changed {
     fn exit(&self, method: &Method, is_partial: bool) -> Exit {
         let wanted =
             if method == Method::PATCH { Outcome::Rescheduled } else { Outcome::Cancelled };
-        // An id names one message, unless an operator has imported a copy.
-        let is_owner_found =
-            self.by == MatchedBy::Id && self.results.messages.iter().all(|it| !it.forgotten);
-        if !self.is_decided() || (is_partial && !is_owner_found) {
+        if !self.is_decided() || is_partial {
             Exit::Failed
         } else if self.results.messages.iter().all(|it| it.outcome == wanted) {
             Exit::Done

@@ -81,6 +81,8 @@ struct Handoff {
     intent: Intent,
     to: Destination,
     messages: Vec<Taken>,
+    /// The outcomes of `messages`, if they are decided but could not be recorded yet.
+    decided: Option<Vec<ImportOutcome>>,
 }
 
 impl Handoff {
@@ -130,7 +132,7 @@ impl Evacuator {
         if let Some(intent) = intent {
             let to = Destination { name: intent.target.clone(), token: None };
             this.keep_open(
-                Handoff { intent, to, messages: Vec::new() },
+                Handoff { intent, to, messages: Vec::new(), decided: None },
                 &anyhow!("this proxy was restarted"),
             );
         }
@@ -253,7 +255,7 @@ impl Evacuator {
                 self.settle(handoff, outcomes).await.map(|()| page.next)
             }
             // Only on the first attempt does this prove that the target has nothing.
-            Err(ClientError::NotSent(err)) => self.close(handoff).await.and(Err(rejected(err))),
+            Err(ClientError::NoEffect(err)) => self.close(handoff).await.and(Err(rejected(err))),
             Err(err) => Err(self.keep_open(handoff, &err.into())),
         }
     }
@@ -285,7 +287,9 @@ impl Evacuator {
             Ok(Some(intent))
         };
         match record.await {
-            Ok(intent) => Ok(intent.map(|intent| Handoff { intent, to: to.clone(), messages })),
+            Ok(intent) => {
+                Ok(intent.map(|intent| Handoff { intent, to: to.clone(), messages, decided: None }))
+            }
             Err(err) => {
                 messages.into_iter().for_each(Taken::put_back);
                 Err(err)
@@ -303,7 +307,7 @@ impl Evacuator {
         let account = self.timers.settings.account.clone();
         let lines = aside(move || encode(messages.iter(), account.as_deref())).await;
         let results = target
-            .import(lines.map_err(|err| ClientError::NotSent(err.into()))?, Some(self.sequence))
+            .import(lines.map_err(|err| ClientError::NoEffect(err.into()))?, Some(self.sequence))
             .await?;
         let outcomes: Vec<_> = results.into_iter().map(|it| it.outcome).collect();
         if outcomes.len() != handoff.messages.len() || outcomes.contains(&ImportOutcome::Undecided)
@@ -333,6 +337,9 @@ impl Evacuator {
     /// Tries to resolve the open handoff. `hint` may have a new address or token of its target.
     async fn retry(&mut self, hint: Option<&Destination>) -> Result<(), TransferError> {
         let Some(mut handoff) = self.open.take() else { return Ok(()) };
+        if let Some(outcomes) = handoff.decided.take() {
+            return self.settle(handoff, outcomes).await;
+        }
         if let Err(err) = self.restore_history(&handoff).await {
             return Err(self.keep_open(handoff, &err.into()));
         }
@@ -364,6 +371,7 @@ impl Evacuator {
         outcomes: Vec<ImportOutcome>,
     ) -> Result<(), TransferError> {
         if let Err(err) = self.files.note_activity().await {
+            handoff.decided = Some(outcomes);
             return Err(self.keep_open(handoff, &TransferError::Disk(err).into()));
         }
         self.unreported.refused.clear();
@@ -385,7 +393,7 @@ impl Evacuator {
     }
 
     /// Clears the intent once all completions are durable, then puts the remaining messages back.
-    async fn close(&mut self, handoff: Handoff) -> Result<(), TransferError> {
+    async fn close(&mut self, mut handoff: Handoff) -> Result<(), TransferError> {
         let store = &self.timers.store;
         let clear = async {
             store.sync().await?;
@@ -397,6 +405,8 @@ impl Evacuator {
             )
         };
         if let Err(err) = clear.await {
+            let kept = ImportOutcome::Refused("the target did not accept it".to_owned());
+            handoff.decided = Some(vec![kept; handoff.messages.len()]);
             return Err(
                 self.keep_open(handoff, &anyhow!("this proxy cannot record the result: {err}"))
             );
@@ -442,7 +452,12 @@ impl Evacuator {
             .len();
         self.unreported = Evacuated::default();
         // The target knows better than the operator.
-        let forced = self.retry(None).await.is_err();
+        let forced = match self.retry(None).await {
+            Err(err) if self.open.as_ref().is_some_and(|it| it.decided.is_some()) => {
+                return Err(err);
+            }
+            result => result.is_err(),
+        };
         if let Some(handoff) = self.open.take() {
             tracing::warn!(
                 ?owner,

@@ -63,10 +63,12 @@ impl Importer {
 
     /// Settles the receipts that a crash interrupted, while their records still exist.
     pub(crate) async fn recover(self: Arc<Self>) {
-        while self.timers.store.sync().await == Err(HoldError::Recovering) {
+        while let Err(
+            TransferError::Store(HoldError::Recovering) | TransferError::Lookup(LookupError::Busy),
+        ) = self.sync().await
+        {
             sleep(RECOVERY_INTERVAL).await;
         }
-        self.timers.recovered_end.get_or_init(|| self.timers.store.log_end());
         for source in self.files.sources() {
             let settle = async || {
                 let _permit = self.permit.acquire().await;
@@ -101,17 +103,16 @@ impl Importer {
             return Err(TransferError::Conflict("one request may have at most 200000 lines"));
         }
         let timers = Arc::clone(&self.timers);
-        let (mut results, lines) = aside(move || parse(&body, &timers)).await?;
+        let (mut results, lines) = aside(move || parse(&body, source, &timers)).await?;
         let work = async move {
             let _permit = self.permit.acquire().await;
             // An earlier import's unconfirmed writes cannot be found yet.
             self.sync().await?;
-            self.timers.recovered_end.get_or_init(|| self.timers.store.log_end());
             match source {
-                _ if lines.is_empty() => {}
                 Source::Handoff { store, sequence } => {
                     self.receive(lines, (store, sequence), &mut results).await?
                 }
+                _ if lines.is_empty() => {}
                 _ => self.hold_new(lines, source, &mut results).await?,
             }
             Ok(results)
@@ -137,7 +138,7 @@ impl Importer {
             receipt.outcomes.get(&result.id).inspect(|outcome| result.outcome.clone_from(outcome));
         }
         lines.retain(|(_, line)| !receipt.outcomes.contains_key(&line.id));
-        if lines.is_empty() {
+        if results.iter().all(|it| receipt.outcomes.contains_key(&it.id)) {
             return Ok(());
         }
         let entry = |(_, it): &Line| {
@@ -241,21 +242,25 @@ impl Importer {
     }
 
     async fn sync(&self) -> Result<(), TransferError> {
-        Ok(timeout(STORE_TIMEOUT, self.timers.store.sync())
-            .await
-            .map_err(|_| LookupError::Busy)??)
+        timeout(STORE_TIMEOUT, self.timers.store.sync()).await.map_err(|_| LookupError::Busy)??;
+        self.timers.recovered_end.get_or_init(|| self.timers.store.log_end());
+        Ok(())
     }
 }
 
 /// The results so far, and the lines that are valid and not repeated.
-fn parse(body: &[u8], timers: &TimerService) -> (Vec<ImportResult>, Vec<Line>) {
+fn parse(body: &[u8], source: Source, timers: &TimerService) -> (Vec<ImportResult>, Vec<Line>) {
     let (mut results, mut lines, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
     let (account, now_ms) = (timers.settings.account.as_deref(), timers.now_ms());
     for (number, line) in
         (1..).zip(body.split(|byte| *byte == b'\n')).filter(|(_, it)| !it.trim_ascii().is_empty())
     {
         let (id, outcome) = match moved::read(line, account, now_ms) {
-            Err(cause) => (format!("line-{number}"), ImportOutcome::Refused(cause)),
+            Err(cause) => {
+                // An earlier attempt may have accepted the line, and its receipt is keyed by id.
+                let id = matches!(source, Source::Handoff { .. }).then(|| id_of(line)).flatten();
+                (id.unwrap_or_else(|| format!("line-{number}")), ImportOutcome::Refused(cause))
+            }
             Ok(it)
                 if !seen.insert((
                     it.hold.lane.topic.clone(),
@@ -279,6 +284,16 @@ fn parse(body: &[u8], timers: &TimerService) -> (Vec<ImportResult>, Vec<Line>) {
     (results, lines)
 }
 
+/// The message id of a line that may be invalid otherwise.
+fn id_of(line: &[u8]) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    struct IdOnly {
+        id: String,
+    }
+    let IdOnly { id } = serde_json::from_slice(line).ok()?;
+    message_id::decode(&id).map(|_| id)
+}
+
 /// The outcome for a message that must not be held again; `None` if it is to be held.
 fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
     // A handoff's source owns the message, whatever this proxy did with it before.
@@ -292,11 +307,16 @@ fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
             State::Held | State::Rescheduled => (2, ImportOutcome::Known(Some(message_id::short(timer.id.0)))),
             State::Cancelled | State::MaybeDelivered | State::Delivered => (3, ImportOutcome::Known(None)),
             State::Transferred(_) | State::Ended if is_wanted_back || !is_latest => return None,
-            State::Transferred(to) if source != Source::LegacyHandoff => {
+            // "Known" would make the source drop what may be the last copy.
+            State::Transferred(_) | State::Ended if source == Source::LegacyHandoff => {
+                let cause = "this proxy held it before; upgrade the source and evacuate again";
+                (4, ImportOutcome::Refused(cause.to_owned()))
+            }
+            State::Transferred(to) => {
                 let cause = format!("it was transferred to the proxy at {to}; if that has lost it, repeat with --again");
                 (4, ImportOutcome::Refused(cause))
             }
-            State::Transferred(_) | State::Ended => (5, ImportOutcome::Known(None)),
+            State::Ended => (5, ImportOutcome::Known(None)),
         })
     });
     ranked.min_by_key(|(rank, _)| *rank).map(|(_, outcome)| outcome)

@@ -71,7 +71,7 @@ impl Target {
         Err(error)
     }
 
-    /// [`ClientError::NotSent`] means that this request has had no effect.
+    /// [`ClientError::NoEffect`] means that this request has had no effect.
     pub(super) async fn import(
         &self,
         lines: Vec<u8>,
@@ -85,7 +85,7 @@ impl Target {
         match self.client.send(&request.forwarded().body(lines), REQUEST_TIMEOUT).await?.bytes() {
             Ok(body) => Ok(ImportResult::parse_all(body)),
             Err(problem) if problem.status().is_client_error() => {
-                Err(ClientError::NotSent(problem.into()))
+                Err(ClientError::NoEffect(problem.into()))
             }
             Err(problem) => Err(ClientError::NoResponse(problem.into())),
         }

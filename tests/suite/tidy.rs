@@ -37,7 +37,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers", "transfer"],
     ),
     ("offline", &["store"]),
-    ("online", &[]),
+    ("online", &["timers"]),
     ("check", &["remoting", "upstream"]),
     ("sender", &["remoting", "upstream", "intercept"]),
     (

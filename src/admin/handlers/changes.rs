@@ -19,7 +19,6 @@ use crate::api::problem::Problem;
 use crate::api::{Merged, NoQuery, header, path};
 use crate::config::times::parse_time;
 use crate::config::units::Millis;
-use crate::remoting::message_id;
 use crate::store::Filter;
 use crate::timers::{self, MAX_MESSAGES, Operation, Selector, TimerError, check_count};
 
@@ -204,16 +203,9 @@ pub(crate) async fn cancel_many(
             result.results.transferred.clear();
         }
         result.results.finish();
-        // A proxy without a result may hold more messages with the same key, but not with the same id.
-        let is_final = || {
-            result.many
-                || result
-                    .results
-                    .worst()
-                    .is_some_and(|it| !it.forgotten && message_id::decode(name).is_some())
-        };
+        // A proxy without a result may hold another match, or an imported copy.
         text.extend([
-            if is_partial && !is_final() { Outcome::Undecided.as_str() } else { result.as_str() },
+            if is_partial && !result.many { Outcome::Undecided.as_str() } else { result.as_str() },
             " ",
             name,
             "\n",

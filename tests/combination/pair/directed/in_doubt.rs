@@ -1,6 +1,7 @@
 //! Handoffs whose result the source does not know.
 
 use super::check;
+use crate::http::{self, Response};
 use crate::pair::relay::Mode;
 use crate::pair::step::{By, Evacuation, Fault};
 use crate::pair::{A, B, Pair, Peers};
@@ -128,5 +129,43 @@ fn an_evacuation_ends_although_the_target_refuses_every_page() {
         pair.send(A, &Send::new(Kind::Batch, &same_due_time));
         pair.interrupt_handoff(Fault::DropResponse);
         pair.evacuate_while(Evacuation { page_size: 2, ..Evacuation::of(B) }, |_| {});
+    });
+}
+
+#[test]
+fn a_retry_keeps_its_outcome_although_its_line_has_become_invalid() {
+    check(Peers::None, |pair| {
+        let [id] = pair.hold(A);
+        let line = pair.export(A);
+        pair.evacuate(A);
+        let import = |pair: &Pair, sequence: u32, body: &str| {
+            let headers =
+                format!("x-timer-proxy-store: abc\r\nx-timer-proxy-handoff: {sequence}\r\n");
+            let request = http::encode("POST", "/api/v1/import", &headers, body);
+            Response::parse(&pair.nodes[B].relay.forward(&request).unwrap()).unwrap().body
+        };
+        let invalid = line.replace("\"fields\"", "\"unknown\"");
+        pair.wait_for("a result", |pair| import(pair, 1, &line).starts_with("known"));
+        assert_eq!(import(pair, 1, &invalid), import(pair, 1, &line));
+        assert!(import(pair, 2, &invalid).starts_with("refused"));
+        assert!(import(pair, 2, &line).starts_with("refused"));
+        assert!(pair.owns(B, id));
+    });
+}
+
+#[test]
+fn an_operator_cannot_give_away_messages_that_the_target_refused() {
+    check(Peers::None, |pair| {
+        let [id] = pair.hold(A);
+        pair.interrupt_handoff(Fault::DropResponse);
+        // A refuses the message, which is in doubt there, and B cannot record that.
+        let file = pair.nodes[B].process.settings.data_dir.join("handoffs/outgoing.json");
+        pair.evacuate_while(Evacuation::of(B).with(Fault::HoldResponse, Mode::DropAll), |_| {
+            std::fs::remove_file(&file).unwrap();
+            std::fs::create_dir(&file).unwrap();
+        });
+        assert_ne!(pair.api(B, "POST", "handoff/resolve?owner=target", "").status, 200);
+        std::fs::remove_dir(&file).unwrap();
+        pair.wait_for("B to keep the message", |pair| pair.owns(B, id));
     });
 }

@@ -3,7 +3,7 @@
 
 use super::check_with;
 use crate::cluster::from_env;
-use crate::pair::step::{By, Fault};
+use crate::pair::step::{By, Evacuation, Fault};
 use crate::pair::{A, B, Pair, Peers, other};
 use crate::process::Settings;
 use crate::scenario::{HOUR, Kind};
@@ -68,4 +68,16 @@ fn a_handoff_to_the_older_release_resolves_after_a_kill() {
             pair.kill(A);
         });
     }
+}
+
+#[test]
+fn the_older_release_does_not_drop_the_last_copy() {
+    check_mixed(|pair| {
+        let [id] = pair.hold(B);
+        let file = pair.export(B);
+        pair.wait_for("the import", |pair| pair.api(A, "POST", "import", &file).status == 200);
+        pair.evacuate(A);
+        pair.evacuate_while(Evacuation::of(B), |_| {});
+        pair.wait_for("an owner", |pair| pair.owns(A, id) || pair.owns(B, id));
+    });
 }
