@@ -69,19 +69,19 @@ impl Peers {
         (data_dir, store): (&Path, u64),
         tls: Option<Arc<Upstream>>,
         token: TokenSource,
-    ) -> Self {
-        Self {
+    ) -> std::io::Result<Self> {
+        Ok(Self {
             names,
             process: rand::random::<u64>().to_string(),
             store: format!("{store:x}"),
-            members: Members::read(data_dir),
+            members: Members::read(data_dir)?,
             own_addresses: DashSet::new(),
             suspects: DashSet::new(),
             tls,
             token,
             log: Quiet::default(),
             clock: SystemClock::new(),
-        }
+        })
     }
 
     pub(crate) fn is_enabled(&self) -> bool {

@@ -154,7 +154,7 @@ impl Transferred {
         store.map_or_else(|| address.to_owned(), |store| format!("{address} (store {store})"))
     }
 
-    fn store(&self) -> Option<&str> {
+    pub(crate) fn store(&self) -> Option<&str> {
         self.to.rsplit_once(" (store ")?.1.strip_suffix(')')
     }
 }
@@ -198,13 +198,13 @@ impl Results {
     }
 
     /// Adds the results of repeating the request, for messages that were missed while they moved.
-    pub(crate) fn add_retry(&mut self, retry: Self) {
+    pub(crate) fn add_retry(&mut self, retry: Self, legacy_owners: &HashSet<String>) {
         if self.transferred.is_empty() {
             return;
         }
         // Release 89519ed gives imported messages new ids, so they cannot be matched one by one.
         if retry.messages.iter().any(|it| it.accepted_ms.is_none()) {
-            self.transferred.clear();
+            self.transferred.retain(|it| !legacy_owners.contains(&it.to));
         }
         let known: HashSet<_> = self.messages.iter().map(|it| it.id.clone()).collect();
         self.messages.extend(
@@ -446,15 +446,19 @@ mod tests {
         transferred: &[&str],
         retry: Vec<MessageResult>,
     ) -> Vec<Outcome> {
-        let transferred =
-            transferred.iter().map(|&id| Transferred { id: id.into(), ..Transferred::default() });
+        let transferred = transferred.iter().map(|&id| Transferred {
+            id: id.into(),
+            to: id.into(),
+            ..Transferred::default()
+        });
         let mut results = Results {
             messages,
             transferred: transferred.collect(),
             candidates: vec![result("c", Delivered)],
         };
         results.match_transfers();
-        results.add_retry(Results { messages: retry, ..Results::default() });
+        results
+            .add_retry(Results { messages: retry, ..Results::default() }, &["old".into()].into());
         results.finish();
         results.messages.iter().map(|it| it.outcome).collect()
     }
@@ -466,6 +470,13 @@ mod tests {
         assert_eq!(finished(vec![a()], &["a"], vec![]), [Cancelled]);
         assert_eq!(finished(vec![a()], &["b"], vec![a()]), [Cancelled, Undecided]);
         assert_eq!(finished(vec![a()], &["b"], vec![a(), b()]), [Cancelled, Cancelled]);
+    }
+
+    #[test]
+    fn an_old_peers_result_covers_only_transfers_to_an_old_peer() {
+        let legacy = || Results::legacy(Some(Cancelled), None).messages;
+        assert_eq!(finished(vec![], &["old"], legacy()), [Cancelled]);
+        assert_eq!(finished(vec![], &["old", "b"], legacy()), [Cancelled, Undecided]);
     }
 
     #[test]

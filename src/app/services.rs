@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use anyhow::Context;
+
 use super::access::Access;
 use crate::clock::Clock;
 use crate::config::Settings;
@@ -28,7 +30,10 @@ impl Services {
         metrics: &Metrics,
     ) -> anyhow::Result<(Self, Evacuator)> {
         let data_dir = &settings.config.data_dir;
-        let overrides = Arc::new(Helm::read(data_dir, Arc::clone(clock)));
+        let overrides = Arc::new(Helm::read(data_dir, Arc::clone(clock)).context(
+            "cannot tell which topics are paused; restore the file, or delete it to drop all \
+             pauses, rate limits and redirects",
+        )?);
         let timer_settings = TimerSettings {
             history: settings.config.history,
             backup_dir: data_dir.join("cancelled"),
@@ -38,12 +43,18 @@ impl Services {
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
         let tokens = access.tokens.clone();
         let token = Box::new(move || tokens.as_ref()?.own());
-        let peers = Arc::new(Peers::new(
-            settings.peers.clone(),
-            (data_dir, store.number()),
-            access.tls.peers.clone(),
-            token,
-        ));
+        let peers = Arc::new(
+            Peers::new(
+                settings.peers.clone(),
+                (data_dir, store.number()),
+                access.tls.peers.clone(),
+                token,
+            )
+            .context(
+                "cannot tell which peers may hold messages; restore the file, or delete it while \
+                 all peers are running",
+            )?,
+        );
         let handoff_files = Arc::new(Files::open(data_dir, Arc::clone(&timers)));
         let evacuator = Evacuator::open(
             Arc::clone(&timers),

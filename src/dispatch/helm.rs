@@ -28,10 +28,10 @@ pub(crate) struct Helm {
 
 impl Helm {
     /// As it was when the process ended.
-    pub(crate) fn read(data_dir: &Path, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn read(data_dir: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let file = data_dir.join("steering.json");
-        let current = ArcSwap::from_pointee(table::read(&file).unwrap_or_default());
-        Self { file, clock, controls: Arc::default(), current, turn: Semaphore::new(1) }
+        let current = ArcSwap::from_pointee(table::try_read(&file)?.unwrap_or_default());
+        Ok(Self { file, clock, controls: Arc::default(), current, turn: Semaphore::new(1) })
     }
 
     /// What counts now.

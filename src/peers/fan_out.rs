@@ -1,14 +1,17 @@
 //! Executes a request locally and at every peer, concurrently.
 
 use std::collections::{BTreeSet, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
-use super::Peers;
 use super::members::Member;
 use super::responses::{LOCAL, Responses};
+use super::{DNS_TIMEOUT, Peers};
 use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, unexpected};
 use crate::api::problem::Problem;
@@ -22,6 +25,8 @@ pub(crate) struct FanOut {
     timeout: Duration,
     /// Later rounds do not wait for these again.
     unanswered: BTreeSet<String>,
+    /// Peers that responded without a store id, as release 89519ed does.
+    legacy: HashSet<SocketAddr>,
 }
 
 impl FanOut {
@@ -31,6 +36,7 @@ impl FanOut {
             token,
             timeout,
             unanswered: BTreeSet::new(),
+            legacy: HashSet::new(),
         }
     }
 
@@ -84,12 +90,32 @@ impl FanOut {
             && let Ok(mut retry) = self.gather(request, local()).await.merge()
             && !retry.is_partial()
         {
+            let mut owners = HashSet::new();
+            for results in merged.body.results() {
+                owners.extend(
+                    results
+                        .transferred
+                        .iter()
+                        .filter(|it| it.store().is_none())
+                        .map(|it| it.to.clone()),
+                );
+            }
+            let legacy_owners = self.legacy_among(owners).await;
             for (first, second) in merged.body.results().zip(retry.body.results()) {
-                first.add_retry(std::mem::take(second));
+                first.add_retry(std::mem::take(second), &legacy_owners);
                 first.settle_departed(|store| peers.members.has_left(store));
             }
         }
         Ok(merged)
+    }
+
+    /// Returns the names that resolve to a peer of release 89519ed that has responded.
+    async fn legacy_among(&self, names: HashSet<String>) -> HashSet<String> {
+        let check = |name: String| async move {
+            let mut addresses = timeout(DNS_TIMEOUT, lookup_host(name.clone())).await.ok()?.ok()?;
+            addresses.any(|address| self.legacy.contains(&address)).then_some(name)
+        };
+        join_all(names.into_iter().map(check)).await.into_iter().flatten().collect()
     }
 
     /// One response per peer, with its address.
@@ -112,7 +138,7 @@ impl FanOut {
         let sent = join_all(sent).await;
 
         let (mut responses, mut processes) = (Vec::new(), HashSet::new());
-        let (mut stores, mut legacy) = (HashSet::new(), HashSet::new());
+        let mut stores = HashSet::new();
         for (peer, response) in candidates.into_iter().zip(sent) {
             let (address, name) = (peer.client.address, peer.client.name);
             let Some(response) = response else {
@@ -127,14 +153,14 @@ impl FanOut {
                     Some(store) if stores.insert(store.clone()) => {
                         peers.members.insert(&store, &process, Member { address, name });
                     }
-                    // Release 89519ed has no store id, and is known only by its address.
-                    _ => drop(legacy.insert(address)),
+                    Some(_) => {}
+                    None => drop(self.legacy.insert(address)),
                 }
                 responses.push((address.to_string(), response));
             }
         }
         for (store, Member { address, .. }) in peers.members.all() {
-            if !stores.contains(&store) && !legacy.contains(&address) {
+            if !stores.contains(&store) {
                 let address = address.to_string();
                 let is_replaced = responses.iter().any(|(other, _)| *other == address);
                 self.unanswered.insert(if is_replaced {

@@ -27,11 +27,11 @@ pub(crate) struct Member {
 struct State {
     peers: BTreeMap<String, Member>,
     /// The stores of the last peers that left or were removed.
-    #[serde(default)]
-    former: VecDeque<String>,
+    #[serde(default, rename = "former")]
+    removed_stores: VecDeque<String>,
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
-    departed: VecDeque<String>,
+    stopped_processes: VecDeque<String>,
     #[serde(skip)]
     is_unsaved: bool,
 }
@@ -43,13 +43,10 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub(super) fn read(data_dir: &Path) -> Self {
+    pub(super) fn read(data_dir: &Path) -> io::Result<Self> {
         let file = data_dir.join("peers.json");
-        Self {
-            state: Mutex::new(table::read(&file).unwrap_or_default()),
-            file,
-            writer: Semaphore::new(1),
-        }
+        let state = Mutex::new(table::try_read(&file)?.unwrap_or_default());
+        Ok(Self { state, file, writer: Semaphore::new(1) })
     }
 
     pub(crate) fn all(&self) -> BTreeMap<String, Member> {
@@ -58,14 +55,14 @@ impl Members {
 
     pub(super) fn has_left(&self, store: &str) -> bool {
         let state = self.lock();
-        !state.peers.contains_key(store) && state.former.iter().any(|it| it == store)
+        !state.peers.contains_key(store) && state.removed_stores.iter().any(|it| it == store)
     }
 
     pub(super) fn insert(&self, store: &str, process: &String, member: Member) {
         let mut state = self.lock();
         let known = state.peers.get(store);
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
-        if known != Some(&member) && fits && !state.departed.contains(process) {
+        if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
             state.peers.insert(store.to_owned(), member);
             state.is_unsaved = true;
         }
@@ -77,9 +74,9 @@ impl Members {
         let before = state.peers.len();
         let removed =
             state.peers.extract_if(.., |store, it| store == name || it.address.to_string() == name);
-        state.former.extend(removed.map(|(store, _)| store));
-        state.departed.extend(leaving_process);
-        for list in [&mut state.former, &mut state.departed] {
+        state.removed_stores.extend(removed.map(|(store, _)| store));
+        state.stopped_processes.extend(leaving_process);
+        for list in [&mut state.removed_stores, &mut state.stopped_processes] {
             list.drain(..list.len().saturating_sub(MAX_MEMBERS));
         }
         let is_removed = state.peers.len() < before;

@@ -32,9 +32,14 @@ impl Peers {
                     Err(problem) => self.log_sync_error(&format!("{peer}: {problem}")),
                 }
             }
-            let merged = overrides.merge(&others).await;
-            drop(guard.take());
-            if let Err(err) = merged.and(self.members.save().await) {
+            match overrides.merge(&others).await {
+                Ok(()) => guard = None,
+                Err(err) if guard.is_some() => self.log_sync_error(&format!(
+                    "no message is delivered until steering.json can be written: {err}"
+                )),
+                Err(err) => self.log_sync_error(&err.to_string()),
+            }
+            if let Err(err) = self.members.save().await {
                 self.log_sync_error(&err.to_string());
             }
             // A peer need not have this proxy in its own --peers.

@@ -227,3 +227,62 @@ fn export_notes_that_it_omits_peers() {
         });
     }
 }
+
+#[test]
+fn a_cancel_by_id_is_undecided_while_a_peer_may_hold_a_copy() {
+    check(Peers::Other, |pair| {
+        let [id] = pair.hold(A);
+        let file = pair.export(A);
+        pair.wait_for("the import", |pair| pair.api(B, "POST", "import", &file).status == 200);
+        pair.kill(B);
+        assert_eq!(pair.cancel_list(A, &[(By::Id, id)]), ["undecided"]);
+        pair.heal();
+        assert_eq!(pair.cancel(A, By::Id, id), "never");
+    });
+}
+
+#[test]
+fn an_older_release_at_a_peers_address_does_not_respond_for_it() {
+    check(Peers::Other, |pair| {
+        await_peer(pair, 0);
+        pair.nodes[B].process.settings.binary =
+            crate::cluster::from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER");
+        pair.nodes[B].replace_store();
+        assert_unanswered(pair);
+        pair.run(A, &["peers", "--remove", &pair.address(B)]);
+        await_not_found(pair);
+    });
+}
+
+#[test]
+fn corrupt_peers_or_overrides_prevent_a_start() {
+    check(Peers::Other, |pair| {
+        pair.kill(A);
+        let process = &mut pair.nodes[A].process;
+        for name in ["peers.json", "steering.json"] {
+            let file = process.settings.data_dir.join(name);
+            std::fs::write(&file, "{").unwrap();
+            process.spawn();
+            assert!(!process.exit_within(crate::runner::TIMEOUT).success());
+            assert!(process.log().contains(name));
+            std::fs::remove_file(file).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_returning_peer_does_not_deliver_until_it_has_saved_a_pause() {
+    check(Peers::Other, |pair| {
+        let id = pair.send_one(B, Kind::Single, 1500);
+        pair.kill(B);
+        pair.pause(A);
+        pair.expect_paused(B);
+        let obstacle = pair.nodes[B].process.settings.data_dir.join("steering.json.new");
+        std::fs::create_dir(&obstacle).unwrap();
+        pair.connect(B);
+        pair.await_overdue(id);
+        assert!(pair.topic(B)["paused"].is_null());
+        std::fs::remove_dir(obstacle).unwrap();
+        pair.wait_for("B to show the pause", |pair| pair.topic(B)["paused"].is_object());
+    });
+}
