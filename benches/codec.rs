@@ -17,7 +17,6 @@ use rocketmq_timer_proxy::remoting::properties::{Properties, name};
 use rocketmq_timer_proxy::remoting::route;
 use rocketmq_timer_proxy::remoting::scan;
 
-#[path = "sample/mod.rs"]
 mod sample;
 use sample::{PROPERTIES, send};
 

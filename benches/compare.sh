@@ -60,7 +60,7 @@ main() {
     measure relay relay "${RELAY[@]}" --target "$OLD_NAME=$OLD_AT" --target "$BOTH_NAME=$BOTH_AT"
     stolen=$((100 * ($(ticks 8) - stolen) / ($(ticks) - all)))
     ((stolen <= STOLEN)) || [[ -n $QUICK ]] || not_quiet "$stolen % of its time went to other guests of its host meanwhile"
-    jq --slurp --raw-output --slurpfile bars "$ROOT/src/bench/bars.json" --from-file "$ROOT/benches/report.jq" \
+    jq --slurp --raw-output --slurpfile bars "$ROOT/src/bench/thresholds.json" --from-file "$ROOT/benches/report.jq" \
         "$SCRATCH"/{disk,hold,steady,storm,relay}.json >"$OUT"
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
 }

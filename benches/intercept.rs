@@ -21,7 +21,6 @@ use rocketmq_timer_proxy::store::{Held, Outcome, TimerId};
 const NOW: i64 = 1_800_000_000_000;
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-#[path = "sample/mod.rs"]
 mod sample;
 
 /// The sample with this delay.

@@ -1,5 +1,5 @@
 # What `bench --json` found, several reports of one machine, as docs/BENCHMARKS.md. Called by compare.sh, with
-# src/bench/bars.json as $bars.
+# src/bench/thresholds.json as $bars.
 
 # === numbers ===
 
@@ -17,13 +17,13 @@ def words: gsub("_"; " ");
 
 # === bars ===
 
-# A figure as `src/bench/bars.rs` finds it: by part, words of the case, subject and name.
+# A figure as `src/bench/thresholds.rs` finds it: by part, words of the case, subject and name.
 def found($of; $which):
     [.parts | to_entries[] | select($of[0] == "" or .key == $of[0]) | .value[] | select(.case | contains($of[1]))] as $rows
     | first($rows[] | select(.subject == $of[2]) | .figures[$of[3]] | objects[$which] | numbers)
         // ([$rows[] | select(.subject | startswith($of[2])) | .figures[$of[3]] | numbers] | add);
 
-# Those of `src/bench/bars.json`, with what was seen.
+# Those of `src/bench/thresholds.json`, with what was seen.
 def judged:
     . as $report | $bars[0][] | . as $bar
     | ($report | found($bar.of; if $bar.ratio then "ratio" else "median" end)) as $figure

@@ -3,9 +3,9 @@
 //! The proxy signs for a client only what the rules allow that client to do. Signing takes a
 //! [`Grant`], which cannot be built from anything in a request.
 
-mod addresses;
+pub(crate) mod export_seal;
+mod ip_whitelist;
 mod rules;
-pub(crate) mod seal;
 pub(crate) mod signature;
 mod signer;
 mod yaml;
@@ -22,9 +22,9 @@ use self::signature::Secret;
 pub(crate) use self::signer::{Signer, has_reserved_field};
 use crate::config::Invalid;
 use crate::config::acl::AclSettings;
-use crate::followed::{self, Followed, read_text};
 use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
+use crate::util::reload::{self, Followed, read_text};
 
 /// Bytes of a secret.
 const MOST: u64 = 4_096;
@@ -104,7 +104,7 @@ impl Acl {
     /// Follows the files for ever. While one is faulty, what was read before counts.
     pub(crate) async fn follow(self) -> anyhow::Result<()> {
         loop {
-            followed::pause().await;
+            reload::pause().await;
             let (rules, own) = (self.rules.clone(), self.own.clone());
             let look = move || {
                 rules.is_some_and(|rules| rules.look()) | own.is_some_and(|own| own.secret.look())
@@ -182,6 +182,6 @@ fn secret_in(file: &Path) -> Result<Secret, Invalid> {
         let why = format!("{}: is to have the secret and nothing else", file.display());
         return Err(at(Invalid(why)));
     }
-    followed::look_at_mode(file);
+    reload::look_at_mode(file);
     Ok(Secret::new(secret))
 }

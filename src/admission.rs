@@ -30,10 +30,10 @@ use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::remoting::send::{SIGNATURE, Send, SendField, is_send};
-use crate::upstream::asked::Verdict;
 use crate::upstream::broker_config::{BrokerConfig, Signatures};
-use crate::upstream::brokers::BrokerState;
+use crate::upstream::broker_metadata::BrokerState;
 use crate::upstream::config_cache::ConfigState;
+use crate::upstream::probe_cache::Verdict;
 use crate::upstream::signature_probe::ProbeError;
 
 /// Whether the proxy holds the messages of a topic.

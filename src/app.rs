@@ -3,13 +3,13 @@
 //! Ports are bound first and relay from the first moment; holds wait until the log has been read.
 //! Nothing below this file knows more than its own part.
 
-mod access;
-mod ending;
-mod pages;
-mod place;
-mod room;
+mod admin_server;
+mod credentials;
+mod data_dir;
+mod disk_monitor;
+mod ready_notification;
 mod services;
-mod supervisor;
+mod shutdown;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -22,32 +22,32 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::access::Access;
-use self::ending::AtLast;
-use self::room::Room;
+use self::credentials::Access;
+use self::disk_monitor::Room;
 use self::services::Services;
+use self::shutdown::AtLast;
 use crate::admin::readiness::{Latch, Readiness};
-use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Config, OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::Pace;
 use crate::dispatch::startup_gate::StartupGate;
-use crate::intercept::observed::Observed;
+use crate::intercept::observe_mode::Observed;
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
 use crate::namesrv::facade;
 use crate::namesrv::routes::{LastRoutes, RouteSettings};
 use crate::remoting::frame;
-use crate::requests::{self, Requests};
 use crate::session;
-use crate::shutdown::{self, Stop, Stopping};
+use crate::session::local_requests::{self, Requests};
+use crate::shutdown::{Stop, Stopping};
 use crate::store::{self, Notice, OpenError, Opening, Recovery, Store};
-use crate::upstream::brokers::Brokers;
+use crate::upstream::broker_metadata::Brokers;
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::upstream::order::{self, OrderSettings, OrderTopics};
 use crate::upstream::pool::{Pool, PoolSettings};
+use crate::util::budget::Budget;
 
 /// Bytes of frames that may be buffered whole at one time, on all broker ports.
 const FRAMES: usize = 64 << 20;
@@ -77,7 +77,7 @@ pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow
         }
     };
     let outcome = tokio::select! {
-        ready = app.ready() => match ready.and_then(|()| supervisor::ready(&app)) {
+        ready = app.ready() => match ready.and_then(|()| ready_notification::ready(&app)) {
             Ok(()) => tokio::select! {
                 signal = stopped() => Ok(signal),
                 failure = app.failed() => Err(failure),
@@ -87,7 +87,7 @@ pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow
         },
         signal = stopped() => Ok(signal),
     };
-    supervisor::stopping();
+    ready_notification::stopping();
     match &outcome {
         Ok(signal) => tracing::info!(signal, "stopping"),
         Err(failure) => tracing::error!("stopping: {failure:#}"),
@@ -159,9 +159,9 @@ impl App {
         let is_new = !config.data_dir.join("FORMAT").exists();
         let Opening { store, due, recovered } =
             Store::open(options(config), Arc::clone(&clock), &metrics)
-                .map_err(|err| place::explained(err, &config.data_dir))?;
-        place::tell(&config.data_dir, is_new);
-        let (stop, stopping) = shutdown::stop();
+                .map_err(|err| data_dir::explained(err, &config.data_dir))?;
+        data_dir::tell(&config.data_dir, is_new);
+        let (stop, stopping) = crate::shutdown::stop();
         let (asking, to_names) = (NameServerSettings::default(), access.to_name_servers());
         let nameservers = NameServers::over(&config.namesrv, asking, metrics.clone(), to_names);
         let watching = ClusterSettings {
@@ -377,7 +377,7 @@ impl App {
         let config = &common.settings.config;
         let mut pace = Pace::new(config.park_after);
         pace.batches_after = pace.batches_after.filter(|_| config.storm_batches);
-        let (stop, stopping) = shutdown::stop();
+        let (stop, stopping) = crate::shutdown::stop();
         self.at_last.dispatch = Some(stop);
         let (dispatcher, controls) = Dispatcher::new(dispatcher::Parts {
             source: self.store.clone(),
@@ -421,7 +421,7 @@ impl Common {
             stopping: self.stopping.clone(),
             max_connections: self.max_connections,
         };
-        let requests = Requests::new(requests::Parts {
+        let requests = Requests::new(local_requests::Parts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
             policy: parts.policy.clone(),

@@ -3,16 +3,9 @@
 //! Whatever is wrong with what the user typed comes back as a [`clap::Error`], so that all refusals look alike
 //! and end with the same exit code.
 
-mod acl;
-mod adoption;
-mod ask;
-mod audit;
-mod bench;
-mod moving;
+pub(crate) mod commands;
 mod run;
-mod serve;
-mod tls;
-mod values;
+mod value_parsers;
 
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
@@ -24,19 +17,19 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::bench::Options;
 use crate::bench::child::Role;
-use crate::bypass::Search;
+use crate::cli::commands::admin::{AdminCommand, Proxy};
+use crate::cli::commands::audit::Search;
+use crate::cli::commands::send::Errand;
+use crate::cli::commands::transfer::Move;
 use crate::config::tls::Identity;
 use crate::config::{Config, Invalid, Settings};
-use crate::mover::Move;
-use crate::online::{AdminCommand, Proxy};
-use crate::sender::Errand;
 
-use self::ask::{Ask, Send};
-use self::audit::Audit;
-use self::bench::{Bench, BenchChild};
-use self::moving::Moving;
+use self::commands::admin::flags::{Ask, Send};
+use self::commands::audit::flags::Audit;
+use self::commands::bench::{Bench, BenchChild};
+use self::commands::serve::Serve;
+use self::commands::transfer::flags::Moving;
 pub use self::run::main;
-use self::serve::Serve;
 
 /// Exit code of a command line that cannot be used (EX_USAGE).
 pub const EXIT_USAGE: u8 = 64;
@@ -46,7 +39,7 @@ pub const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
 /// What the user wants done.
 #[derive(Debug)]
-enum Action {
+pub(crate) enum Action {
     /// Run the proxy.
     Serve(Box<Settings>),
     /// Say what a data directory holds.

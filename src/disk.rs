@@ -3,8 +3,8 @@
 //!
 //! Called by the store, and for the small tables beside it. Blocks: never on an async worker.
 
-pub(crate) mod kind;
-pub(crate) mod table;
+pub(crate) mod filesystem_type;
+pub(crate) mod json_file;
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -48,42 +48,31 @@ macro_rules! note {
     }};
 }
 
-mod accept;
 mod acl;
 pub mod admin;
 mod admission;
 mod api;
 pub mod app;
-mod background;
-mod backoff;
 pub mod bench;
-pub mod budget;
-mod bypass;
-mod check;
 pub mod cli;
 pub mod clock;
 pub mod config;
 pub mod disk;
 pub mod dispatch;
-mod ending;
-mod followed;
 pub mod intercept;
-mod lines;
 pub mod metrics;
-mod mover;
 pub mod namesrv;
-pub mod offline;
-mod online;
+mod net;
 mod peers;
-pub mod quiet;
 pub mod remoting;
-mod requests;
-mod sender;
 pub mod session;
 pub mod shutdown;
 pub mod store;
 mod timers;
-mod tls;
 mod transfer;
 pub mod upstream;
-mod wire;
+mod util;
+
+// The released paths of modules that have moved.
+pub use self::cli::commands::inspect as offline;
+pub use self::util::{budget, log_limit as quiet};

@@ -26,8 +26,8 @@ use crate::api::client::{Client, Request, Response};
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
-use crate::quiet::Quiet;
-use crate::tls::Upstream;
+use crate::net::tls::Upstream;
+use crate::util::log_limit::Quiet;
 
 /// For requests that a peer responds to within a second.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);

@@ -3,10 +3,11 @@
 //! Each kind of request only selects records. Their state is derived in one place, [`resolve`], and
 //! turned into outcomes in one place, [`results`]. The admin API, recalls and imports all use it.
 
-mod bulk;
-mod commits;
+mod bulk_cancel;
 mod describe;
-mod range;
+pub(crate) mod export_format;
+mod pending_commits;
+mod range_cancel;
 mod recall;
 mod resolve;
 mod results;
@@ -21,9 +22,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 
-pub(crate) use self::commits::{PendingCommit, PendingCommits};
 pub(crate) use self::describe::{add_contents, text};
-use self::range::Previews;
+pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
+use self::range_cancel::Previews;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::select::{Selector, check_count};
 pub(crate) use self::timer::{State, Timer};

@@ -15,7 +15,7 @@
 mod dedup;
 mod evacuator;
 mod export;
-mod files;
+mod handoff_files;
 mod import;
 mod target;
 
@@ -23,7 +23,7 @@ use std::io;
 
 pub(crate) use self::evacuator::{Evacuation, Evacuator};
 pub(crate) use self::export::export;
-pub(crate) use self::files::Files;
+pub(crate) use self::handoff_files::Files;
 pub(crate) use self::import::{Importer, Source};
 pub(crate) use self::target::Destination;
 use crate::store::{HoldError, LookupError};

@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# The Go program of deploy/go, with the stock Go client in it. Needs report.sh, cache.sh and install.sh.
+# The Go program of tests/clients/go, with the stock Go client in it. Needs report.sh, cache.sh and install.sh.
 
 # go_driver: where compile_go puts it; changes with any source.
 go_driver() {
-    printf '%s/classes/go-%s' "$CACHE" "$(hash_of "$ROOT"/deploy/go/*)"
+    printf '%s/classes/go-%s' "$CACHE" "$(hash_of "$ROOT"/tests/clients/go/*)"
 }
 
 compile_go() {
@@ -16,5 +16,5 @@ compile_go_locked() {
     [[ ! -x $place ]] || return 0
     command -v go >/dev/null || apt_install golang-go
     quietly "$CACHE/logs/go.log" "Compiling the Go program" \
-        env "GOFLAGS=-mod=readonly -modcacherw" "GOMODCACHE=$CACHE/go" go build -C "$ROOT/deploy/go" -o "$place" . || exit 1
+        env "GOFLAGS=-mod=readonly -modcacherw" "GOMODCACHE=$CACHE/go" go build -C "$ROOT/tests/clients/go" -o "$place" . || exit 1
 }

@@ -7,7 +7,7 @@
 //! granted. A feature that older brokers lack altogether is not such a difference: `conf/acl`
 //! (before 4.9.3), IPv6 and `10.*.*.*` (before 4.6), default permissions and `admin` (4.4).
 
-mod definition;
+mod account_entry;
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -15,8 +15,8 @@ use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use self::definition::{Action, Definition, RETRY_PREFIX, white_list};
-use super::addresses::Addresses;
+use self::account_entry::{Action, Definition, RETRY_PREFIX, white_list};
+use super::ip_whitelist::Addresses;
 use super::signature::ACCESS_KEY;
 use super::yaml::{Node, Value, decode, parse};
 use crate::config::Invalid;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 
-use super::audit::Audit;
+use super::audit_log::Audit;
 use super::status::StatusService;
 use crate::api::Merged;
 use crate::api::problem::Problem;

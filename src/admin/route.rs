@@ -17,7 +17,7 @@ use utoipa::openapi::{
 };
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
-use super::access::{BodyLimits, Gate, guard};
+use super::auth::{BodyLimits, Gate, guard};
 use super::handlers::Services;
 use super::handlers::extract::PeerTimeout;
 use crate::api::Merged;

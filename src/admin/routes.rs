@@ -9,7 +9,7 @@ use axum::routing::any;
 use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
-use super::access::{BodyLimits, Gate, guard};
+use super::auth::{BodyLimits, Gate, guard};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{Services, changes, messages, overrides, peers, status, transfer};
 use super::route::{Route, openapi};
@@ -31,7 +31,7 @@ use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportQuery,
     ResolveQuery,
 };
-use crate::dispatch::steering::Steering;
+use crate::dispatch::overrides::Steering;
 
 const TEXT: &str = "text/plain";
 

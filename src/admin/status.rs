@@ -19,9 +19,9 @@ use crate::api::status::{Brokers, Cause, Observation, Observations, Status, Topi
 use crate::config::Settings;
 use crate::config::adoption::Mode;
 use crate::config::units::Millis;
-use crate::dispatch::controls::{Controls, Overview};
-use crate::dispatch::helm::Helm;
-use crate::intercept::observed::Observed;
+use crate::dispatch::admin_handle::{Controls, Overview};
+use crate::dispatch::override_store::Helm;
+use crate::intercept::observe_mode::Observed;
 use crate::metrics::Metrics;
 use crate::remoting::command::Command;
 use crate::shutdown::{Stage, Stopping};

@@ -14,7 +14,7 @@ use axum::http::Method;
 use subtle::ConstantTimeEq;
 
 use crate::config::Invalid;
-use crate::followed::{self, Followed, read_text};
+use crate::util::reload::{self, Followed, read_text};
 
 /// Bytes of the file: a thousand tokens.
 const MOST: u64 = 128 << 10;
@@ -83,7 +83,7 @@ impl Tokens {
     /// Follows the file. While it is faulty the tokens read last count.
     pub(crate) async fn follow(&self) {
         loop {
-            followed::pause().await;
+            reload::pause().await;
             let known = Arc::clone(&self.known);
             // Fails only while the runtime shuts down.
             drop(tokio::task::spawn_blocking(move || known.look()).await);

@@ -9,7 +9,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::status::StatusService;
 use crate::api::status::Topic;
-use crate::dispatch::controls::Overview;
+use crate::dispatch::admin_handle::Overview;
 use crate::metrics::OfTopic;
 
 /// Between two looks.

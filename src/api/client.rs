@@ -19,8 +19,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::header;
 use super::problem::Problem;
-use crate::tls::Upstream;
-use crate::wire::Wire;
+use crate::net::stream::Wire;
+use crate::net::tls::Upstream;
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-use super::access::Access;
+use super::credentials::Access;
 use crate::clock::Clock;
 use crate::config::Settings;
-use crate::dispatch::helm::Helm;
+use crate::dispatch::override_store::Helm;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::store::Store;

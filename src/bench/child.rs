@@ -16,8 +16,8 @@ use crate::app;
 use crate::clock::{Alarm, Clock, EpochMs, SystemClock};
 use crate::config::tls::Identity;
 use crate::config::{Config, Settings};
-use crate::tls::Doorman;
-use crate::wire::Stream;
+use crate::net::stream::Stream;
+use crate::net::tls::Doorman;
 
 /// Who is to be measured.
 #[derive(Debug)]

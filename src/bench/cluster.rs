@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use super::blocking_client::{self, Wire};
 use super::ledger::Ledger;
-use super::load::{Load, QUEUES, number_in};
+use super::load_generator::{Load, QUEUES, number_in};
 use super::options::{Shape, Target};
-use super::wire::{self, Wire};
 use crate::clock::{Clock, SystemClock};
 use crate::remoting::code::{request, response};
 
@@ -32,7 +32,7 @@ impl Topic {
     /// Makes a topic with this name on the first master of the cluster.
     pub(super) fn create(target: &Target, name: String) -> anyhow::Result<Self> {
         let namesrv = target.namesrv;
-        let topic = Self { name, broker: wire::master(namesrv)?, namesrv };
+        let topic = Self { name, broker: blocking_client::master(namesrv)?, namesrv };
         let queues = QUEUES.to_string();
         let ext = [
             ("topic", topic.name.as_str()),

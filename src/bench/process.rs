@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use super::scratch::Scratch;
-use super::wire;
+use super::blocking_client;
+use super::cleanup::Scratch;
 use crate::clock::{Clock, SystemClock};
 
 /// Variables that set flags of `serve`.
@@ -92,7 +92,7 @@ impl Proxy {
                 .with_context(|| format!("no {name} in {ready:?}"))
         };
         let (namesrv, admin) = (address("namesrv=")?, address("admin=")?);
-        Ok(Self { process, broker: wire::master(namesrv)?, admin })
+        Ok(Self { process, broker: blocking_client::master(namesrv)?, admin })
     }
 
     /// Waits until no more than so many messages are in memory: all far ones are in files.

@@ -11,9 +11,10 @@ use tracing_subscriber::EnvFilter;
 
 use super::{Action, EXIT_USAGE, exit_code, read, stray_variables};
 use crate::bench::child;
+use crate::cli::commands::{admin, audit, check, inspect, send, transfer};
 use crate::clock::SystemClock;
 use crate::config::Settings;
-use crate::{app, bench, bypass, check, mover, offline, online, sender};
+use crate::{app, bench};
 
 /// All of the binary but its allocator. Takes the arguments and the environment of the process, and its log.
 pub fn main() -> ExitCode {
@@ -37,12 +38,12 @@ pub fn main() -> ExitCode {
             log_effective(&settings);
             run(app::run(*settings, Arc::new(SystemClock::new())))
         }
-        Action::Inspect(dir) => offline::inspect(&dir),
-        Action::Verify(dir) => offline::verify(&dir),
-        Action::Ask(proxy, command) => run_to_code(online::run(&proxy, &command)),
-        Action::Move(proxy, wanted) => run_to_code(mover::run(&proxy, &wanted)),
-        Action::Send(errand) => run_to_code(sender::send(&errand)),
-        Action::Audit(search) => run_to_code(bypass::audit(&search)),
+        Action::Inspect(dir) => inspect::inspect(&dir),
+        Action::Verify(dir) => inspect::verify(&dir),
+        Action::Ask(proxy, command) => run_to_code(admin::run(&proxy, &command)),
+        Action::Move(proxy, wanted) => run_to_code(transfer::run(&proxy, &wanted)),
+        Action::Send(errand) => run_to_code(send::send(&errand)),
+        Action::Audit(search) => run_to_code(audit::audit(&search)),
         Action::Check(settings) => run_to_code(check::check(*settings)),
         Action::Bench(options) => bench::run(*options),
         Action::BenchProxy(settings, ahead) => run(child::proxy(*settings, ahead)),

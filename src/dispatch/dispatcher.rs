@@ -4,14 +4,14 @@
 //! One task; it never waits for a disk, a connection or an answer, so that no lane waits for
 //! another. Started by [`crate::app`].
 
-mod back;
-mod course;
-mod denials;
-mod operators;
-mod patience;
-mod returns;
-mod routes;
-mod slot;
+mod admin_commands;
+mod lane_state;
+mod missing_topics;
+mod results;
+mod route_lookup;
+mod routing;
+mod wakeup;
+mod withdrawals;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -24,32 +24,32 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::operators::Delivered;
-use self::routes::Routes;
-use self::slot::{Queue, Slot};
-use super::attempt::Job;
-use super::bodies::Bodies;
-use super::broker::Broker;
-use super::controls::{Ask, controls};
-pub use super::controls::{Controls, ParkedMessage};
-use super::courier::Courier;
+use self::admin_commands::Delivered;
+use self::lane_state::{Queue, Slot};
+use self::route_lookup::Routes;
+use super::admin_handle::{Ask, controls};
+pub use super::admin_handle::{Controls, ParkedMessage};
+use super::batch_support::Acquaintance;
+use super::body_budget::Bodies;
+use super::broker_state::Broker;
+use super::broker_worker::Courier;
 pub use super::event::DispatchError;
 use super::event::Event;
 use super::lane::{Lane, Pace};
+use super::overrides::{Gate, Gates};
+use super::poison_suspects::Suspects;
+use super::send_attempt::Job;
 use super::source::Source;
-use super::steering::{Gate, Gates};
-use super::suspects::Suspects;
-use super::taker::Acquaintance;
-use super::unanswered::Unanswered;
+use super::unconfirmed_sends::Unanswered;
 use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
-use crate::quiet::Quiet;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, LaneId, Lsn, Notice, Stops, Withdrawal};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
+use crate::util::log_limit::Quiet;
 
 /// Bytes of messages in memory that no broker has confirmed.
 const BODIES: usize = 64 << 20;

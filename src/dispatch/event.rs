@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::attempt::{Fate, Job};
 use super::failover::Route;
+use super::send_attempt::{Fate, Job};
 
 /// Why dispatch ended before it was told to. The process must not live on: nothing is delivered.
 #[derive(Debug, thiserror::Error)]

@@ -10,13 +10,13 @@
 //! it has: also while that one is refused, the later ones wait behind it. Driven by
 //! [`super::dispatcher`] alone.
 
-mod pause;
+mod backoff;
 mod withdraw;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use self::pause::Pause;
+use self::backoff::Pause;
 use crate::clock::EpochMs;
 use crate::store::{Due, Lsn, Place};
 

@@ -7,7 +7,7 @@
 
 use super::batch;
 use super::delay::{Ask, Excerpt, Fault, Kind};
-use super::request::Request;
+use super::request_reply::Request;
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::config::{BadDelay, Policy};

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use super::number::{self, Number};
+use super::java_number::{self, Number};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::properties::{Properties, name};
@@ -145,7 +145,7 @@ fn read<'a>(kind: Kind, value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -
     if kind == Kind::Level {
         return level(value, arrival_ms, policy);
     }
-    let number = match number::long(value) {
+    let number = match java_number::long(value) {
         Number::Is(number) => number,
         Number::TooLarge => return bad(Fault::TooLong(None)),
         Number::TooSmall => return bad(Fault::TooSmall),
@@ -173,7 +173,7 @@ fn read<'a>(kind: Kind, value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -
 }
 
 fn level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> Ask<'a> {
-    let Some(level) = number::int(value) else {
+    let Some(level) = java_number::int(value) else {
         return Ask::BadLevel(value);
     };
     if level <= 0 {
@@ -191,7 +191,7 @@ fn level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> Ask<'a> {
 /// The level that a message asks for, if the table ends below it: the last one counts, as at a broker, and
 /// was hardly meant.
 pub(crate) fn level_above_table(properties: Properties<'_>, policy: &Policy) -> Option<i32> {
-    let level = number::int(properties.get(name::DELAY)?)?;
+    let level = java_number::int(properties.get(name::DELAY)?)?;
     let levels = policy.delay_levels_ms.len();
     let above = levels > 0 && usize::try_from(level).is_ok_and(|level| level > levels);
     above.then_some(level)

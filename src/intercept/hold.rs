@@ -19,9 +19,9 @@ use crate::remoting::message_id;
 pub use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
-use crate::remoting::receipt::Receipt;
 use crate::remoting::send::Send;
 pub use crate::remoting::send::Stamp;
+use crate::remoting::send_response::Receipt;
 use crate::store::{Hold, HoldError, LaneKey, Outcome, TimerId};
 
 /// A send that no stock broker would take, whatever its time: it would close the connection it comes on.

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::half::MARK;
+use super::half_message::MARK;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
 
@@ -69,7 +69,7 @@ pub(super) fn without_marks(key: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::intercept::half::keys_of_producer;
+    use crate::intercept::half_message::keys_of_producer;
     use crate::intercept::hold::record;
     use crate::remoting::broker_message::tests::sample;
     use crate::remoting::command::Command;

@@ -5,7 +5,7 @@
 //! topics, its largest message) is [`crate::upstream`]'s.
 
 use super::hold;
-use super::number::{self, Number};
+use super::java_number::{self, Number};
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
@@ -52,8 +52,8 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<Size, String> {
             return Err(format!("the field {key} is missing"));
         };
         let is_number = match field {
-            SendField::BornTimestamp => matches!(number::long(value), Number::Is(_)),
-            _ => number::int(value).is_some(),
+            SendField::BornTimestamp => matches!(java_number::long(value), Number::Is(_)),
+            _ => java_number::int(value).is_some(),
         };
         if !is_number {
             return Err(format!("the field {key} is no whole number"));
@@ -86,7 +86,7 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<Size, String> {
 fn is_for_nobody(send: &Send<'_>) -> bool {
     const TRANSACTION: i32 = 0b1100;
     const COMMITTED: i32 = 0b1000;
-    let flag = send.field(SendField::SysFlag).and_then(|flag| number::int(flag));
+    let flag = send.field(SendField::SysFlag).and_then(|flag| java_number::int(flag));
     !matches!(flag.unwrap_or_default() & TRANSACTION, 0 | COMMITTED)
 }
 

@@ -5,9 +5,9 @@
 //! the table, binds and writes the file; readers see snapshots. Never hands out a port that is not
 //! bound, and never a real address.
 
-mod lease;
+mod file_format;
+mod port_lease;
 mod ports;
-mod saved;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,13 +22,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub use self::lease::{InUse, Lease};
+pub use self::port_lease::{InUse, Lease};
 pub(crate) use self::ports::{BACKLOG, bind};
 use self::ports::{Pair, Ports};
 use crate::clock::Clock;
 use crate::config::BrokerPorts;
 use crate::config::broker_map::BrokerMap;
-use crate::disk::table;
+use crate::disk::json_file;
 use crate::remoting::route::{BrokerId, Ours};
 use crate::upstream::cluster::Cluster;
 
@@ -158,7 +158,7 @@ impl Endpoints {
             Ok(IpAddr::V6(ip)) => format!("[{ip}]"),
             _ => settings.advertise.clone(),
         };
-        let kept = saved::read(&settings.file);
+        let kept = file_format::read(&settings.file);
         let owner = Owner {
             ports: Ports::new(settings.ip, settings.ports, settings.map),
             written: kept.clone(),
@@ -397,7 +397,7 @@ impl Owner {
         if self.written == self.kept {
             return Ok(());
         }
-        let written = table::write(&self.file, saved::Saved::of(&self.kept)).await;
+        let written = json_file::write(&self.file, file_format::Saved::of(&self.kept)).await;
         written.map_err(|err| EndpointError::Kept {
             file: self.file.display().to_string(),
             why: err.to_string(),

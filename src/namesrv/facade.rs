@@ -6,8 +6,8 @@
 //! connection on behalf of another.
 
 mod acting_master;
-mod answer;
 mod replicas;
+mod response;
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,22 +21,22 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 
-use self::answer::{Answered, Answering};
+use self::response::{Answered, Answering};
 use super::endpoints::Endpoints;
 use super::routes::LastRoutes;
-use crate::accept::accept;
-use crate::budget::{Budget, Spent};
 use crate::clock::Clock;
-use crate::ending::Client;
 use crate::metrics::{Metrics, Why};
-use crate::quiet::Quiet;
+use crate::net::accept::accept;
+use crate::net::reset::Client;
+use crate::net::stream::Wire;
+use crate::net::tls::Doorman;
 use crate::remoting::frame::{Frame, PREFIX_LEN, Prefix, foreign_protocol};
 use crate::remoting::header::Header;
 use crate::shutdown::{Stage, Stopping};
-use crate::tls::Doorman;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::wire::Wire;
+use crate::util::budget::{Budget, Spent};
+use crate::util::log_limit::Quiet;
 
 /// A connection that is silent for so long is closed, as a stock name server does it.
 const IDLE: Duration = Duration::from_secs(120);

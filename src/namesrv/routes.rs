@@ -4,8 +4,8 @@
 //! addresses; whoever serves one rewrites it as any other answer. One task writes the file; the
 //! table is behind a lock that is held for a look-up and no longer.
 
-mod saved;
-mod table;
+mod file_format;
+mod lru_cache;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use self::table::RouteTable;
+use self::lru_cache::RouteTable;
 use crate::clock::Clock;
 use crate::disk;
 use crate::metrics::Metrics;
@@ -62,7 +62,7 @@ struct State {
 impl LastRoutes {
     /// Reads the file, or begins with nothing where it cannot be read; the log says why.
     pub fn start(settings: RouteSettings, clock: Arc<dyn Clock>, metrics: Metrics) -> Self {
-        let table = saved::read(&settings.file);
+        let table = file_format::read(&settings.file);
         tracing::debug!(routes = table.len(), "kept routes");
         let state = Mutex::new(State { table, unwritten: false, outage: None });
         let shared = Arc::new(Inner { state, changed: Notify::new(), clock, metrics });
@@ -215,7 +215,7 @@ async fn write(shared: &Inner, file: &Path) -> Result<(), String> {
         }
         (state.table.all(), state.table.quotes)
     };
-    let written = disk::table::write(file, saved::Saved::of(&routes, quotes)).await;
+    let written = disk::json_file::write(file, file_format::Saved::of(&routes, quotes)).await;
     let outcome = written.map_err(|err| err.to_string());
     if outcome.is_err() {
         shared.state().unwritten = true;

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::disk::table;
+use crate::disk::json_file;
 
 const MAX_MEMBERS: usize = 1_000;
 
@@ -45,7 +45,7 @@ pub(crate) struct Members {
 impl Members {
     pub(super) fn read(data_dir: &Path) -> io::Result<Self> {
         let file = data_dir.join("peers.json");
-        let state = Mutex::new(table::try_read(&file)?.unwrap_or_default());
+        let state = Mutex::new(json_file::try_read(&file)?.unwrap_or_default());
         Ok(Self { state, file, writer: Semaphore::new(1) })
     }
 
@@ -89,7 +89,7 @@ impl Members {
         let _permit = self.writer.acquire().await;
         let snapshot = Some(self.lock().clone()).filter(|state| state.is_unsaved);
         let Some(snapshot) = snapshot else { return Ok(()) };
-        table::write(&self.file, snapshot.clone()).await?;
+        json_file::write(&self.file, snapshot.clone()).await?;
         let mut state = self.lock();
         state.is_unsaved = state.peers != snapshot.peers;
         Ok(())

@@ -10,9 +10,9 @@ use super::Peers;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::clock::Clock;
-use crate::dispatch::helm::Helm;
+use crate::dispatch::override_store::Helm;
+use crate::dispatch::overrides::Steering;
 use crate::dispatch::startup_gate::StartupGuard;
-use crate::dispatch::steering::Steering;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 

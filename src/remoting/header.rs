@@ -8,7 +8,7 @@
 
 mod binary;
 mod json;
-mod usual;
+mod json_fast;
 
 use std::collections::HashMap;
 
@@ -116,7 +116,7 @@ impl Header {
     /// As [`Header::decode`], without copying: the values keep `bytes` alive.
     pub fn decode_shared(serialize: SerializeType, bytes: &Bytes) -> Result<Self, HeaderError> {
         match serialize {
-            SerializeType::Json => usual::decode(bytes)
+            SerializeType::Json => json_fast::decode(bytes)
                 .map_or_else(|| json::decode(bytes), Ok)
                 .map_err(|error| HeaderError { form: "JSON", why: error.to_string() }),
             SerializeType::RocketMq => binary::decode(bytes)

@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use self::escapes::unescape;
 pub use self::escapes::write_string;
-use super::search::first_of;
+use super::byte_search::first_of;
 
 /// Deepest nesting of objects and arrays in a skipped value.
 pub const MAX_DEPTH: usize = 64;

@@ -5,7 +5,7 @@
 //!
 //! Called by the views of sends and by what forwards a held message. Never interprets a value.
 
-use super::search::first_of;
+use super::byte_search::first_of;
 
 /// Ends a name.
 pub const NAME_END: u8 = 1;

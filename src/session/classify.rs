@@ -13,8 +13,8 @@ use crate::remoting::code::request::{END_TRANSACTION, RECALL_MESSAGE};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::send::Send;
-use crate::requests::looks_at_held;
-use crate::requests::recall::names_others;
+use crate::session::local_requests::looks_at_held;
+use crate::session::local_requests::recall::names_others;
 
 /// What the proxy does with a request if it is admitted.
 pub(super) enum Intent {

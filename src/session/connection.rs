@@ -12,18 +12,18 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use super::awaited::Awaited;
+use super::broker_port::Port;
 use super::context::RequestContext;
-use super::frames::Head;
-use super::outbox::Outbox;
-use super::port::Port;
+use super::frame_tracker::Head;
+use super::in_flight::Awaited;
+use super::response_queue::Outbox;
 use crate::admission::Admission;
 use crate::clock::EpochMs;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
-use crate::remoting::numbers::Numbers;
+use crate::remoting::header_peek::Numbers;
 use crate::remoting::{message_id, scan};
-use crate::requests::plain_halves::{ConnectionToken, KeyHash};
+use crate::session::local_requests::relayed_half_cache::{ConnectionToken, KeyHash};
 use crate::shutdown::Stage;
 
 /// Both sides silent for this long: nobody is there any more. A broker closes after 120 s itself.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
-use super::outbox::{Answer, Outbox, Permit, Reservation};
-use super::port::Port;
+use super::broker_port::Port;
+use super::response_queue::{Answer, Outbox, Permit, Reservation};
 use super::sequencer::Sequencer;
 use crate::admission::{Admission, Rejection};
 use crate::intercept::hold::Pending;
@@ -60,7 +60,7 @@ impl RequestContext {
         let Rejection { code, why, remark } = rejection;
         let Shared { metrics, log, clock, .. } = &*self.shared;
         let (counter, what) = match request.is_oneway() {
-            _ if crate::requests::CODES.contains(&request.header.code) => {
+            _ if crate::session::local_requests::CODES.contains(&request.header.code) => {
                 (None, "request rejected")
             }
             true => (Some(&metrics.intercept_dropped), "one-way delayed send dropped"),

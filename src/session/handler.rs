@@ -8,14 +8,14 @@ use std::task::{Context, Poll, Waker};
 
 use super::classify::{Class, Intent};
 use super::context::{RequestContext, Response};
-use super::outbox::Reservation;
+use super::response_queue::Reservation;
 use crate::admission::{Action, Admitted, Rejection, Scope, topic_of};
 use crate::clock::EpochMs;
-use crate::intercept::half::forwarded;
+use crate::intercept::half_message::forwarded;
 use crate::metrics::why;
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
-use crate::requests::{Origin, Requests};
+use crate::session::local_requests::{Origin, Requests};
 use crate::upstream::config_cache::ConfigState;
 
 /// What the broker gets for a request.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Shared;
 use super::context::RequestContext;
-use super::outbox::Reservation;
+use super::response_queue::Reservation;
 use crate::admission::{Action, Admitted, Rejection};
 use crate::api::changes::Recall;
 use crate::clock::EpochMs;
@@ -18,7 +18,7 @@ use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::requests::recall::names_others;
+use crate::session::local_requests::recall::names_others;
 
 /// The validated contents of a send request.
 pub(super) struct Messages {

@@ -15,23 +15,23 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
 
-use super::chunk::{CHUNK, Chunk, read_now};
+use super::buffer_pool::{CHUNK, Chunk, read_now};
 use super::connection::{Ended, ProtocolError, Session};
 use super::handler::Forward;
-use super::outbox::Reservation;
+use super::response_queue::Reservation;
 use crate::admission::Rejection;
 use crate::clock::EpochMs;
 use crate::metrics::why;
+use crate::net::stream::{ReadSide, WriteSide};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::frame::{
     self, Frame, FrameError, PREFIX_LEN, Prefix, SerializeType, foreign_protocol,
 };
 use crate::remoting::header::{FLAG_ONEWAY, HeaderError};
-use crate::remoting::numbers::Numbers;
+use crate::remoting::header_peek::Numbers;
 use crate::remoting::scan;
-use crate::requests;
-use crate::wire::{ReadSide, WriteSide};
+use crate::session::local_requests;
 
 /// A frame that holds a part of the byte budget has to be whole within this time, however steadily
 /// it comes: its sender gave up long ago, and others wait for the budget.
@@ -344,7 +344,7 @@ impl<'a> Inbound<'a> {
         let command = match Command::decode(&frame) {
             Ok(command) => command,
             // What only asks for messages makes none come early.
-            Err(_) if numbers.is_some_and(|numbers| requests::only_looks(numbers.code)) => {
+            Err(_) if numbers.is_some_and(|numbers| local_requests::only_looks(numbers.code)) => {
                 self.session.relays(numbers, frame.header());
                 return Ok(Fate::Relay(frame));
             }
@@ -458,7 +458,7 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
 /// Where a frame with this header may name a delay, or ask for what is held; `None` is certain.
 fn doubt(serialize: SerializeType, header: &[u8], numbers: Option<Numbers>) -> Option<Doubt> {
     let asks = match numbers {
-        Some(numbers) => requests::CODES.contains(&numbers.code) && !numbers.is_answer(),
+        Some(numbers) => local_requests::CODES.contains(&numbers.code) && !numbers.is_answer(),
         None => scan::may_end_transaction(header),
     };
     if asks || scan::may_ask_for_delay(serialize, header) {

@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use super::port::Port;
-use super::{Door, Shared, twin};
-use crate::accept;
-use crate::ending::Client;
+use super::broker_port::Port;
+use super::{Door, Shared, relay};
 use crate::metrics::Why;
 use crate::namesrv::endpoints::{EndpointListener, NewEndpoint};
+use crate::net::accept;
+use crate::net::reset::Client;
+use crate::net::tls::Unwelcome;
 use crate::shutdown::Stage;
-use crate::tls::Unwelcome;
 
 /// Pause between two tries to open a port again.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -111,7 +111,7 @@ pub(super) async fn serve_one(
             }
         }
     };
-    twin::serve(client, peer, port, shared).await;
+    relay::serve(client, peer, port, shared).await;
 }
 
 fn turn_away(peer: SocketAddr, port: &Port, shared: &Shared, why: &Unwelcome) {

@@ -12,11 +12,11 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::context::RequestContext;
-use super::outbox::{Answer, Reservation};
+use super::response_queue::{Answer, Reservation};
 use crate::api::changes::Recall;
 use crate::intercept::hold::Pending;
 use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SUCCESS, SYSTEM_BUSY};
-use crate::requests::Requests;
+use crate::session::local_requests::Requests;
 use crate::store::{Completion, Hold, HoldError, Outcome, Tell};
 
 /// Clients time out after 3 s.

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::chunk::{Chunk, read_now};
+use super::buffer_pool::{Chunk, read_now};
 use super::connection::{Ended, Session};
-use super::frames::Frames;
-use super::outbox::{Answer, Owed};
+use super::frame_tracker::Frames;
+use super::response_queue::{Answer, Owed};
 use crate::metrics::Why;
+use crate::net::stream::{ReadSide, WriteSide};
 use crate::store::Outcome;
-use crate::wire::{ReadSide, WriteSide};
 
 /// Bytes of answers collected for one write.
 const GATHER: usize = 64 * 1024;

@@ -1,8 +1,8 @@
 //! Sessions over real sockets: the test is the client and the broker, and says what the store does.
 
-mod ends;
-mod garbage;
+mod closing;
 mod holds;
+mod malformed_input;
 mod relay;
 
 use std::io::ErrorKind;
@@ -17,7 +17,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
 use super::{Door, Holder, Parts, Shared, listener};
-use crate::budget::Budget;
 use crate::clock::{Clock, ManualClock};
 use crate::config::Policy;
 use crate::metrics::Metrics;
@@ -28,6 +27,7 @@ use crate::remoting::header::FLAG_ONEWAY;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::{Stop, stop};
 use crate::store::{Hold, HoldError, Outcome, Receipt, Tell, TimerId};
+use crate::util::budget::Budget;
 
 const NOW: i64 = 1_700_000_000_000;
 

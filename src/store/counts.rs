@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::error::HoldError;
-use super::tally::Tally;
+use super::topic_counts::Tally;
 use crate::metrics::Metrics;
 
 /// Messages in memory, against the budget of the near level, and messages that only files have.

@@ -8,26 +8,26 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{oneshot, watch};
 
-use super::completions::{Completion, Completions};
+use super::completion_waiters::{Completion, Completions};
 use super::counts::Counts;
 use super::error::{HoldError, OpenError, ReadError};
-use super::find::history::{End, Ending, History, Identity, Life, Wanted};
-use super::find::keys::NotReady;
-use super::find::list::Filter;
-use super::find::list::whole::Whole;
-use super::find::{Finder, Found, LookupError, unreadable};
+use super::free_space::Space;
+use super::hold_outcome::{self, Outcome, Tell};
 use super::log::record;
-use super::mail::to_far::Inbox;
-use super::mail::to_wheel::Timer;
-use super::mail::to_writer::CommitQueue;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId};
-use super::near::lanes::Lanes;
+use super::near::lane_ids::Lanes;
 use super::near::order_gate::Notice;
-use super::outcome::{self, Outcome, Tell};
+use super::query::history::{End, Ending, History, Identity, Life, Wanted};
+use super::query::key_index::NotReady;
+use super::query::list::Filter;
+use super::query::list::with_bodies::Whole;
+use super::query::{Finder, Found, LookupError, unreadable};
+use super::queues::to_far::Inbox;
+use super::queues::to_wheel::Timer;
+use super::queues::to_writer::CommitQueue;
 use super::reader::Reader;
 use super::recovery::Recovery;
-use super::space::Space;
-use super::tally::Sums;
+use super::topic_counts::Sums;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 
@@ -73,7 +73,7 @@ impl Drop for Inner {
 impl Store {
     /// Queues a message for the next commit. The receipt tells the outcome after the sync.
     pub fn hold(&self, hold: Hold, receipt: Receipt) {
-        self.submit(hold, outcome::tell(receipt));
+        self.submit(hold, hold_outcome::tell(receipt));
     }
 
     /// As [`Store::hold`], for those who have to know whether a message that was not confirmed may be

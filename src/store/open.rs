@@ -15,25 +15,25 @@ use super::check::scrub::{Scrubber, Stop};
 use super::counts::Counts;
 use super::error::OpenError;
 use super::far;
-use super::find::Finder;
-use super::find::history::{Chronicler, History};
-use super::find::keys::{self, Follower, Keys};
+use super::free_space::Space;
 use super::handle::{Inner, Opening, Store};
 use super::level::Boundaries;
-use super::log::format::{self, Format, Lock};
-use super::log::segment_maker::Keeper;
+use super::log::lock_and_format::{self, Format, Lock};
+use super::log::segment_allocator::Keeper;
 use super::log::segments::Segments;
 use super::log::timerlog::Timerlog;
-use super::mail::to_far::Inbox;
-use super::mail::to_wheel::Timer;
-use super::mail::to_writer::CommitQueue;
-use super::near::lanes::Lanes;
+use super::near::lane_ids::Lanes;
 use super::near::order_gate::Notice;
 use super::near::relocated::Moved;
 use super::options::{NEAR_BYTES, Options};
+use super::query::Finder;
+use super::query::history::{Chronicler, History};
+use super::query::key_index::{self, Follower, Keys};
+use super::queues::to_far::Inbox;
+use super::queues::to_wheel::Timer;
+use super::queues::to_writer::CommitQueue;
 use super::reader::{Reader, Source};
 use super::recovery::{Found, Recoverer, Recovery};
-use super::space::Space;
 use super::thread::spawn;
 use super::writer::Writer;
 use crate::clock::{Clock, EpochMs};
@@ -81,11 +81,11 @@ impl Store {
 
 fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Opening, OpenError> {
     let dir = options.dir.clone();
-    format::refuse_unusable(&dir)?;
-    let lock = format::lock(&dir)?;
+    lock_and_format::refuse_unusable(&dir)?;
+    let lock = lock_and_format::lock(&dir)?;
     let disk = Disk::new(Arc::clone(&options.fault));
-    let format = format::read_or_create(&dir, options.segment_bytes, &disk)?;
-    let (log_dir, far_dir) = (format::dir_of(&dir), far::dir_of(&dir));
+    let format = lock_and_format::read_or_create(&dir, options.segment_bytes, &disk)?;
+    let (log_dir, far_dir) = (lock_and_format::dir_of(&dir), far::dir_of(&dir));
     make(&[&log_dir, &far_dir], &dir, &disk)?;
     let counts = Arc::new(Counts::new(options.near_memory / NEAR_BYTES, metrics));
     let cannot_start =
@@ -200,13 +200,13 @@ impl Engine {
     fn recover(&self) -> Result<Found, OpenError> {
         let far_dir = far::dir_of(&self.options.dir);
         let recoverer = Recoverer {
-            log_dir: &format::dir_of(&self.options.dir),
+            log_dir: &lock_and_format::dir_of(&self.options.dir),
             far_dir: &far_dir,
             format: self.format,
             disk: &self.disk,
             clock: &*self.clock,
             lanes: &self.lanes,
-            was_used: keys::dir_of(&self.options.dir).join("CURRENT").exists(),
+            was_used: key_index::dir_of(&self.options.dir).join("CURRENT").exists(),
         };
         let found = recoverer.recover()?;
         let far = &found.far;
@@ -225,7 +225,7 @@ impl Engine {
         self.metrics.store_damaged.inc_by(found.report.damaged);
         warn_of_overdue(&found, self.clock.wall_ms());
         let keeper = Keeper::start(
-            format::dir_of(&self.options.dir),
+            lock_and_format::dir_of(&self.options.dir),
             self.format,
             self.disk.clone(),
             Arc::clone(&self.clock),
@@ -283,7 +283,7 @@ impl Engine {
         let keys = Arc::clone(&self.keys);
         far::Parts {
             dir: far::dir_of(&self.options.dir),
-            log_dir: format::dir_of(&self.options.dir),
+            log_dir: lock_and_format::dir_of(&self.options.dir),
             format: self.format,
             disk: self.disk.clone(),
             clock: Arc::clone(&self.clock),
@@ -302,7 +302,7 @@ impl Engine {
 
     fn follower(&self) -> Follower {
         Follower {
-            dir: keys::dir_of(&self.options.dir),
+            dir: key_index::dir_of(&self.options.dir),
             far_dir: far::dir_of(&self.options.dir),
             format: self.format,
             keys: Arc::clone(&self.keys),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::log::format;
+use super::log::lock_and_format;
 use crate::config::Flush;
 use crate::disk::{Fault, NoFault};
 
@@ -40,7 +40,7 @@ impl Options {
             dir,
             flush,
             near_memory,
-            segment_bytes: format::SEGMENT_BYTES,
+            segment_bytes: lock_and_format::SEGMENT_BYTES,
             scrub_rate: 0,
             min_free: 0,
             history: Duration::ZERO,

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::error::ReadError;
 use super::far::slot_path;
-use super::log::format::Format;
+use super::log::lock_and_format::Format;
 use super::log::record::{ALIGN, Codec};
 use super::log::segment::{Segment, SegmentSeq, log_path};
 use super::log::segments::Segments;

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::damage::SET_ASIDE;
+use super::corruption::SET_ASIDE;
 use super::error::OpenError;
 use super::far::{self, Checkpoint};
 use super::level::{Fresh, Level};
-use super::log::ends::{Ends, Told};
-use super::log::format::Format;
+use super::log::completions::{Ends, Told};
+use super::log::lock_and_format::Format;
 use super::log::record::Codec;
 use super::log::scan::{Scan, scan};
 use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
@@ -25,7 +25,7 @@ use super::log::segment_index::{Contents, Entry};
 use super::log::segments::Segments;
 use super::log::timerlog::{Live, Recovered};
 use super::message::{Due, Home, Lsn};
-use super::near::lanes::Lanes;
+use super::near::lane_ids::Lanes;
 use crate::clock::Clock;
 use crate::disk::Disk;
 

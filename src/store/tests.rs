@@ -1,21 +1,21 @@
 //! The whole store against real files: what is promised at an answer, what survives, what is freed.
 
 mod backlog;
-mod clean_up;
+mod compaction;
 mod crash;
 mod crash_images;
 mod disk_faults;
 mod far;
+mod far_corruption;
 mod far_crash;
-mod far_damage;
 mod history;
+mod inspect;
 mod keys;
 mod list;
-mod patience;
 mod repeated_crashes;
 mod restored_copies;
-mod stragglers;
-mod survey;
+mod segment_removal;
+mod timeouts;
 mod withdraw;
 mod write_amplification;
 
@@ -27,8 +27,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::log::format::Format;
-use super::log::{format, record, segment, segment_index};
+use super::log::lock_and_format::Format;
+use super::log::{lock_and_format, record, segment, segment_index};
 use super::*;
 use crate::clock::{Clock, EpochMs, ManualClock};
 use crate::config::Flush;
@@ -157,7 +157,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn files(dir: &Path, suffix: &str) -> Vec<String> {
-    let mut names: Vec<_> = std::fs::read_dir(format::dir_of(dir))
+    let mut names: Vec<_> = std::fs::read_dir(lock_and_format::dir_of(dir))
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .filter(|name| name.ends_with(suffix))
@@ -260,7 +260,7 @@ fn an_ordered_lane_is_ordered_after_a_restart_too() {
 #[test]
 fn a_directory_keeps_its_segment_size_whatever_a_start_asks_for() {
     let dir = tempfile::tempdir().unwrap();
-    let log_dir = format::dir_of(dir.path());
+    let log_dir = lock_and_format::dir_of(dir.path());
     let mut ids = Vec::new();
     for (start, segment_bytes) in [16 << 10, 1 << 20, 8 << 10].into_iter().enumerate() {
         let mut options = options(dir.path());

@@ -7,7 +7,7 @@ use super::timer::{State, Timer};
 use crate::api::messages::{Delivered, Message, MessageState};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
-use crate::intercept::half::keys_of_producer;
+use crate::intercept::half_message::keys_of_producer;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};

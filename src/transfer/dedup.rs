@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::intercept::moved::Origin;
 use crate::store::{LookupError, WantedEnds};
+use crate::timers::export_format::Origin;
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.

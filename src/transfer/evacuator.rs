@@ -12,19 +12,19 @@ use tokio::time::{Instant, sleep};
 
 use super::TransferError;
 use super::export::encode;
-use super::files::{Files, Intent, Outgoing};
+use super::handoff_files::{Files, Intent, Outgoing};
 use super::target::{Destination, Target};
 use crate::api::changes::Transferred;
 use crate::api::client::ClientError;
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
-use crate::background::aside;
-use crate::dispatch::helm::Helm;
+use crate::dispatch::override_store::Helm;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
 use crate::store::{Filter, Held, HoldError, LookupError, Lsn, Place, Taken, TimerId};
 use crate::timers::{Doubt, MAX_MESSAGES, TimerService};
+use crate::util::background::aside;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);

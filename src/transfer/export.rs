@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use tokio::time::{Instant, sleep};
 
 use crate::acl::Account;
-use crate::intercept::moved;
 use crate::metrics::Metrics;
 use crate::store::{Filter, Held, LookupError, Place, Whole};
 use crate::timers::TimerService;
+use crate::timers::export_format;
 
 /// Above this many holds per second, an export leaves them two thirds of the time.
 const BUSY_RATE: f64 = 10_000.0;
@@ -43,7 +43,7 @@ pub(super) fn encode<'a>(
         if held.hold.original_id().is_some() {
             held.to_mut().hold.set_original_id(None);
         }
-        if let Err(cause) = moved::write(&held, account, &mut lines) {
+        if let Err(cause) = export_format::write(&held, account, &mut lines) {
             tracing::error!(id = held.id.0, cause, "cannot export a message");
         }
     }

@@ -10,14 +10,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
 use super::dedup::{self, Match};
-use super::files::{Files, Receipt};
+use super::handoff_files::{Files, Receipt};
 use crate::api::transfer::{ImportOutcome, ImportResult};
-use crate::background::aside;
-use crate::intercept::moved::{self, Arrival, Origin};
 use crate::remoting::message_id;
 use crate::store::{HoldError, LookupError, Outcome};
+use crate::timers::export_format::{self, Arrival, Origin};
 use crate::timers::{Operation, State, TimerService, text};
 use crate::upstream::cluster::Cluster;
+use crate::util::background::aside;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
@@ -255,7 +255,7 @@ fn parse(body: &[u8], source: Source, timers: &TimerService) -> (Vec<ImportResul
     for (number, line) in
         (1..).zip(body.split(|byte| *byte == b'\n')).filter(|(_, it)| !it.trim_ascii().is_empty())
     {
-        let (id, outcome) = match moved::read(line, account, now_ms) {
+        let (id, outcome) = match export_format::read(line, account, now_ms) {
             Err(cause) => {
                 // An earlier attempt may have accepted the line, and its receipt is keyed by id.
                 let id = matches!(source, Source::Handoff { .. }).then(|| id_of(line)).flatten();

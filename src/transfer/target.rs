@@ -14,7 +14,7 @@ use crate::api::status::{Brokers, Live, Topics};
 use crate::api::transfer::ImportResult;
 use crate::api::{header, path};
 use crate::config::times::stamp;
-use crate::dispatch::steering::Steering;
+use crate::dispatch::overrides::Steering;
 use crate::peers::Peers;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -3,8 +3,8 @@
 //! Called by the pool and by the name servers. Never reconnects and never repeats a request: a
 //! connection that ended is over, and what was in flight on it has an unknown fate.
 
-mod link;
 mod reader;
+mod shared_state;
 mod writer;
 
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use self::link::{Link, Received};
+use self::shared_state::{Link, Received};
 use self::writer::Outgoing;
 use super::UpstreamError;
-use super::line::Line;
+use super::connect_options::Line;
 use super::opaque::readdressed;
 use crate::acl::{Account, Grant};
 use crate::metrics::Metrics;
+use crate::net::stream::Wire;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
-use crate::wire::Wire;
 
 /// Frames that wait for the socket. Their bytes are bounded by the callers' own budgets.
 const QUEUE: usize = 1024;

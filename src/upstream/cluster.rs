@@ -5,9 +5,9 @@
 //! this listener lead), and by the facade (what a route answer told it). One task asks and writes
 //! the file; the table itself is a watch value.
 
-mod saved;
-mod standbys;
-mod views;
+mod file_format;
+mod merge;
+mod standby_polling;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -21,14 +21,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::saved::{Kept, read_kept};
-use self::standbys::{Polled, Standbys};
-pub(crate) use self::views::replica_ids;
-use self::views::{Views, has_replica, register};
-use super::bound::{Bound, Place};
+use self::file_format::{Kept, read_kept};
+pub(crate) use self::merge::replica_ids;
+use self::merge::{Views, has_replica, register};
+use self::standby_polling::{Polled, Standbys};
 use super::client::{Answer, Request};
+use super::cluster_binding::{Bound, Place};
 use super::nameservers::NameServers;
-use crate::disk::table;
+use crate::disk::json_file;
 use crate::remoting::code::request::GET_BROKER_CLUSTER_INFO;
 use crate::remoting::code::response::SUCCESS;
 use crate::remoting::command::Command;
@@ -435,7 +435,7 @@ fn parse_brokers(response: Answer) -> Result<Addresses, String> {
 
 /// Whether the file has this now. If not, the next answer tries again.
 async fn write<T: Serialize + Send + 'static>(file: &Path, kept: T) -> bool {
-    let written = table::write(file, kept).await;
+    let written = json_file::write(file, kept).await;
     if let Err(err) = &written {
         tracing::error!(file = %file.display(), %err, "cannot keep what the name servers say");
     }

@@ -16,10 +16,10 @@ use super::cluster::Cluster;
 use super::config_cache::{ConfigCache, ConfigState};
 use super::pool::Pool;
 use crate::acl::Acl;
-use crate::backoff::Backoff;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
+use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// While the broker rejects the proxy's account, so that a corrected secret takes effect soon.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::UpstreamError;
 use super::client::{Answer, Client, Request, Silence};
-use super::line::Line;
+use super::connect_options::Line;
 use super::pool::{Pool, PoolSettings};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::nameservers::NameServers;
-use crate::disk::table;
+use crate::disk::json_file;
 use crate::remoting::code::request::GET_KVLIST_BY_NAMESPACE;
 use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS};
 use crate::remoting::command::Command;
@@ -110,7 +110,7 @@ impl Poller {
         if self.kept.as_ref() == Some(&*topics) {
             return;
         }
-        match table::write(&self.settings.file, Kept::of(&topics)).await {
+        match json_file::write(&self.settings.file, Kept::of(&topics)).await {
             Ok(()) => self.kept = Some(OrderTopics::clone(&topics)),
             Err(err) => {
                 // Tried again with the next answer; until then a restart starts with less.
@@ -138,6 +138,6 @@ impl Kept {
 }
 
 fn read_kept(file: &Path) -> OrderTopics {
-    let kept = table::read::<Kept>(file);
+    let kept = json_file::read::<Kept>(file);
     kept.into_iter().flat_map(|kept| kept.topics).map(Bytes::from).collect()
 }

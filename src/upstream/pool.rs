@@ -15,12 +15,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::UpstreamError;
 use super::client::Client;
-use super::line::Line;
-use crate::backoff::Backoff;
+use super::connect_options::Line;
 use crate::metrics::Metrics;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
+use crate::util::backoff::Backoff;
 
 /// Waits and intervals of a pool.
 #[derive(Debug, Clone)]

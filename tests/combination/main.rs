@@ -43,8 +43,8 @@ mod http;
 #[path = "../interop"]
 #[allow(dead_code, reason = "shared with the interop tests")]
 mod interop {
+    pub(crate) mod child_guard;
     pub(crate) mod cluster;
-    pub(crate) mod leash;
 }
 mod ledger;
 mod model;
@@ -60,7 +60,7 @@ mod scenario;
 mod stock;
 mod wire;
 
-use interop::{cluster, leash};
+use interop::{child_guard, cluster};
 
 /// Reads one of the variables listed above.
 fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {

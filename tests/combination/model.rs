@@ -14,7 +14,7 @@ use std::time::Duration;
 use self::broker::Broker;
 use crate::accounts::Account;
 use crate::backend::Backend;
-use crate::leash::now_ms;
+use crate::child_guard::now_ms;
 use crate::scenario::{Fault, Setup};
 use crate::wire::{ONE_WAY, Packet, RESPONSE, Record, Socket, request, response};
 

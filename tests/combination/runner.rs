@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use crate::accounts::Sender;
 use crate::backend::Backend;
+use crate::child_guard::now_ms;
 use crate::client::{CLIENT_TIMEOUT, Client, Transactions, broker_address};
 use crate::contract::{Conditions, Expected};
-use crate::leash::now_ms;
 use crate::ledger::Ledger;
 use crate::model::{INJECTED, Model};
 use crate::proxy::Proxy;

@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::accounts::{Account, acl_file};
 use crate::backend::Backend;
+use crate::child_guard::await_start;
 use crate::client::{Client, Transactions};
 use crate::cluster::Cluster;
-use crate::leash::await_start;
 use crate::model::Model;
 use crate::report::run_all;
 use crate::runner::{TIMEOUT, run};

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use rocketmq_timer_proxy::clock::Clock;
 use rocketmq_timer_proxy::remoting::command::Command;
 
+use crate::harness::{Rig, names_in, seed};
 use crate::ledger::{
     Answer, ENOUGH_KILLS, Ledger, RECORDED_WITHIN_MS, SLACK_MS, USUAL_SLACK_MS, Verdict,
 };
-use crate::plan::{Kind, Plan};
-use crate::rig::{Rig, names_in, seed};
+use crate::message_generator::{Kind, Plan};
 
 /// Rules that the verdict says are broken.
 fn broken(verdict: &Verdict) -> Vec<&'static str> {

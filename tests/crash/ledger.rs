@@ -20,7 +20,7 @@ use rocketmq_timer_proxy::remoting::header::ExtFields;
 use rocketmq_timer_proxy::remoting::properties::{PROPERTY_END, Properties, name};
 use rocketmq_timer_proxy::remoting::send::SendField;
 
-use crate::plan::{Kind, Plan};
+use crate::message_generator::{Kind, Plan};
 use crate::support::peer::Seen;
 
 /// How long a completion may wait for its record (P7).

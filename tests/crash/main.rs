@@ -14,13 +14,13 @@
 mod support;
 
 mod canary;
-mod failing;
-mod guard_rails;
+mod graceful_shutdown;
+mod harness;
 mod ledger;
 mod load;
-mod plan;
+mod message_generator;
+mod random_kills;
 mod restart;
-mod rig;
-mod stop;
-mod storm;
+mod startup_checks;
+mod store_failure;
 mod upstream;

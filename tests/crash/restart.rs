@@ -4,9 +4,9 @@
 use rocketmq_timer_proxy::clock::Clock;
 use tokio::net::TcpStream;
 
+use crate::harness::{Rig, door_at, look, seed};
 use crate::ledger::Answer;
 use crate::load::judged;
-use crate::rig::{Rig, door_at, look, seed};
 use crate::support::client::RawClient;
 
 const KILLS: usize = 3;

@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use rocketmq_timer_proxy::clock::Clock;
 
+use crate::harness::{
+    Rig, ask_cluster, broker_script, door_at, get, look, own_ip, routes, settings,
+};
 use crate::ledger::{Answer, Ledger};
 use crate::load::judged;
-use crate::plan::Kind;
-use crate::rig::{Rig, ask_cluster, broker_script, door_at, get, look, own_ip, routes, settings};
+use crate::message_generator::Kind;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::process::ProxyProcess;

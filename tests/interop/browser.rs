@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::leash::await_start;
+use crate::child_guard::await_start;
 
 /// For a page to show something, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::certificates::Papers;
-use crate::leash::{Leash, await_start, free_ports};
+use crate::child_guard::{Leash, await_start, free_ports};
 
 /// The name that the broker goes by in routes.
 pub(crate) const BROKER_NAME: &str = "stock-broker";

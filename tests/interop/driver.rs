@@ -1,4 +1,4 @@
-//! The Java process with the stock clients in it (deploy/java/src/driver/Driver.java tells the
+//! The Java process with the stock clients in it (tests/clients/java/src/driver/Driver.java tells the
 //! protocol): requests and their replies, and the messages that its consumers got.
 
 use std::collections::{BTreeMap, HashMap};
@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use crate::child_guard::append_to;
 use crate::cluster::{JVM_FLAGS, from_env, log_config, test_folder};
-use crate::leash::append_to;
 
 const REPLY_WITHIN: Duration = Duration::from_secs(30);
 

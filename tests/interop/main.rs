@@ -24,13 +24,13 @@ mod cases;
     reason = "shared with other tests, as the rest of tests/support"
 )]
 mod certificates;
+mod child_guard;
 mod cluster;
 mod driver;
-mod lag;
-mod leash;
+mod frame_recorder;
+mod harness;
 #[path = "../support/process.rs"]
 mod process;
 mod proxy;
+mod slow_network;
 mod sockets;
-mod stage;
-mod tap;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::leash::free_ports;
+use crate::child_guard::free_ports;
 use crate::process::{self, Settings};
 use crate::sockets;
 

@@ -12,8 +12,11 @@
 
 mod api;
 mod cluster;
+mod contract;
 mod data;
+mod formats;
 mod http;
+mod openapi;
 
 use std::path::{Path, PathBuf};
 

@@ -2,20 +2,20 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the test")]
 
+mod batching;
 mod busy;
 mod dledger;
 mod election;
-mod elsewhere;
 mod failover;
+mod fake_store;
+mod harness;
 mod levels;
-mod one_by_one;
+mod moved_topics;
 mod ordered;
 mod queues;
-mod rig;
 mod round_trip;
-mod shelf;
-mod stops;
-mod storm;
+mod single_in_flight;
+mod spilled_lanes;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex};
@@ -29,8 +29,8 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::shutdown::Stage;
 use rocketmq_timer_proxy::store::{Due, ReadError};
 
-use self::rig::{Rig, pace};
-use self::shelf::Shelf;
+use self::fake_store::Shelf;
+use self::harness::{Rig, pace};
 use crate::support::client::send_v2;
 use crate::support::fault::{BlackHole, Fault, FaultRelay};
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};

@@ -1,13 +1,13 @@
 //! The name-server facade: what clients are told, and what stands behind it.
 
+mod client_failover;
 mod election;
-mod elsewhere;
 mod endpoints;
 mod facade;
-mod foreign;
-mod logged;
+mod foreign_protocols;
+mod logging;
 mod outage;
-mod pairs;
+mod port_pairs;
 mod unreachable;
 mod writes;
 

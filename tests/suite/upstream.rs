@@ -2,7 +2,7 @@
 
 mod client;
 mod cluster;
+mod idle_connections;
 mod nameservers;
 mod order;
 mod pool;
-mod silence;

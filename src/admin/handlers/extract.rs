@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use serde::de::DeserializeOwned;
 
 use super::{Reply, Services};
-use crate::admin::access::bearer_token;
+use crate::admin::auth::bearer_token;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;

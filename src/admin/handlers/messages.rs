@@ -10,9 +10,9 @@ use super::{Api, Reply, Services};
 use crate::api::NoQuery;
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, StateFilter};
 use crate::api::problem::Problem;
-use crate::background::aside;
 use crate::store::Filter;
 use crate::timers::{MAX_MESSAGES, Selector, add_contents};
+use crate::util::background::aside;
 
 const DEFAULT_PAGE: usize = 100;
 const MAX_BODIES: usize = 100;

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 
 use super::extract::{Call, parse_body};
 use super::{Api, Reply, Services};
-use crate::admin::access::Who;
+use crate::admin::auth::Who;
 use crate::api::NoQuery;
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
@@ -15,7 +15,7 @@ use crate::api::overrides::{
 };
 use crate::api::problem::Problem;
 use crate::config::times::{parse_time, stamp};
-use crate::dispatch::steering::{Override, Pause, Steering};
+use crate::dispatch::overrides::{Override, Pause, Steering};
 
 const DEFAULT_PAUSE: &str = "1h";
 const MAX_RATE: u32 = 1_000_000;

@@ -8,8 +8,8 @@ use super::Rates;
 use crate::api::status::{Broker, Cause, Paused, Remedy, Status, Topic};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
-use crate::dispatch::controls::{Backlog, Overview, Refusal};
-use crate::dispatch::steering::Steering;
+use crate::dispatch::admin_handle::{Backlog, Overview, Refusal};
+use crate::dispatch::overrides::Steering;
 use crate::store::TopicCount;
 use crate::timers::text;
 
@@ -237,8 +237,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::dispatch::controls::Trouble;
-    use crate::dispatch::steering::Pause;
+    use crate::dispatch::admin_handle::Trouble;
+    use crate::dispatch::overrides::Pause;
 
     const NOW: EpochMs = 1_800_000_000_000;
 

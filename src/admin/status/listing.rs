@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use super::StatusService;
 use super::diagnosis::{causes, why};
 use crate::api::messages::{Message, MessageState, Messages, StateFilter, cursor};
-use crate::background::aside;
 use crate::dispatch::lane::Parked;
 use crate::store::{End, Filter, Found, LastEnds, LookupError, Place, TimerId, WantedEnds};
 use crate::timers::{State, Timer};
+use crate::util::background::aside;
 
 impl StatusService {
     /// Held messages by due time; completed ones by the time of completion, the latest first.

@@ -42,12 +42,12 @@ async fn the_table_on_disk_reads_back_and_damage_gives_an_empty_one() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("endpoints.json");
     let ports = BTreeMap::from([(broker("broker-a", 0), 20_002), (broker("b\"\u{e9}", 1), 3)]);
-    assert_eq!(saved::read(&file), BTreeMap::new());
-    table::write(&file, saved::Saved::of(&ports)).await.unwrap();
-    assert_eq!(saved::read(&file), ports);
+    assert_eq!(file_format::read(&file), BTreeMap::new());
+    json_file::write(&file, file_format::Saved::of(&ports)).await.unwrap();
+    assert_eq!(file_format::read(&file), ports);
     for damage in ["", "{", r#"{"format":2,"endpoints":[]}"#] {
         std::fs::write(&file, damage).unwrap();
-        assert_eq!(saved::read(&file), BTreeMap::new(), "{damage:?}");
+        assert_eq!(file_format::read(&file), BTreeMap::new(), "{damage:?}");
     }
 }
 

@@ -1,4 +1,4 @@
-use super::table::{BYTES, TOPICS};
+use super::lru_cache::{BYTES, TOPICS};
 use super::*;
 use crate::clock::ManualClock;
 
@@ -62,7 +62,7 @@ async fn what_was_learnt_is_in_the_file_soon_and_read_at_the_next_start() {
     routes.learn("T \"\u{e9}", &quoted(&body("h:1")).into(), true).unwrap();
     routes.learn("U", &body("h:2").into(), false).unwrap();
     let written = async {
-        while saved::read(&rig.settings.file).len() < 2 {
+        while file_format::read(&rig.settings.file).len() < 2 {
             tokio::task::yield_now().await;
         }
     };
@@ -85,7 +85,7 @@ async fn damage_costs_what_is_damaged() {
     let rig = Rig::new();
     for damage in ["", "{", r#"{"format":2,"quotes":null,"routes":[]}"#] {
         std::fs::write(&rig.settings.file, damage).unwrap();
-        assert_eq!(saved::read(&rig.settings.file).len(), 0, "{damage:?}");
+        assert_eq!(file_format::read(&rig.settings.file).len(), 0, "{damage:?}");
     }
     let good = serde_json::to_string(&body("h:1")).unwrap();
     let text = format!(

@@ -373,7 +373,7 @@ proptest! {
     #[test]
     fn what_is_read_as_usual_is_what_it_means(text in object(MEMBERS, 6), ext in object(EXT, 4)) {
         let bytes = Bytes::from(text.replace("EXT", &ext));
-        if let Some(header) = usual::decode(&bytes) {
+        if let Some(header) = json_fast::decode(&bytes) {
             prop_assert_eq!(json::decode(&bytes), Ok(header), "{:?}", bytes);
         }
     }
@@ -383,7 +383,7 @@ proptest! {
 fn headers_of_java_are_usual() {
     for text in [JAVA_SEND, SEND_REPLY] {
         let bytes = Bytes::from_static(text.as_bytes());
-        assert_eq!(usual::decode(&bytes), json::decode(&bytes).ok());
-        assert!(usual::decode(&bytes).is_some());
+        assert_eq!(json_fast::decode(&bytes), json::decode(&bytes).ok());
+        assert!(json_fast::decode(&bytes).is_some());
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::metrics::count;
-use crate::session::outbox::MAX_OWED;
+use crate::session::response_queue::MAX_OWED;
 
 async fn write(stream: &mut TcpStream, bytes: &[u8]) {
     stream.write_all(bytes).await.unwrap();

@@ -14,8 +14,8 @@ use crate::clock::EpochMs;
 use crate::store::error::OpenError;
 use crate::store::far::{self, Auditor, Checkpoint, Finding, slot_path};
 use crate::store::level::Level;
-use crate::store::log::ends::{Ends, Told};
-use crate::store::log::format::{self, Format};
+use crate::store::log::completions::{Ends, Told};
+use crate::store::log::lock_and_format::{self, Format};
 use crate::store::log::record::Codec;
 use crate::store::log::scan::{Scan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
@@ -109,9 +109,9 @@ pub fn survey(
     depth: Depth,
     progress: &mut dyn FnMut(usize, usize),
 ) -> Result<Survey, OpenError> {
-    let _lock = format::lock_to_read(dir)?;
-    let format = format::read(dir)?;
-    let log_dir = format::dir_of(dir);
+    let _lock = lock_and_format::lock_to_read(dir)?;
+    let format = lock_and_format::read(dir)?;
+    let log_dir = lock_and_format::dir_of(dir);
     let seqs = segment::list(&log_dir).map_err(OpenError::io("cannot list", &log_dir))?;
     let oldest = seqs.first().copied().unwrap_or(format.first);
     let mut surveyor = Surveyor {

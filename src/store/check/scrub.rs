@@ -14,10 +14,10 @@ use bytes::Bytes;
 
 use crate::clock::Clock;
 use crate::metrics::Metrics;
-use crate::store::damage::Damage;
+use crate::store::corruption::Damage;
+use crate::store::encoding::u32_at;
 use crate::store::far::{Checkpoint, SlotFile};
-use crate::store::layout::u32_at;
-use crate::store::log::format::Format;
+use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::Codec;
 use crate::store::log::scan::scan;
 use crate::store::log::segment::{HEADER_LEN, Segment};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use super::Parts;
 use crate::metrics::Metrics;
 use crate::store::counts::Counts;
-use crate::store::mail::to_wheel::Timer;
 use crate::store::message::{LaneKey, Place};
-use crate::store::near::lanes::Lanes;
+use crate::store::near::lane_ids::Lanes;
 use crate::store::near::order_gate::Notice;
+use crate::store::queues::to_wheel::Timer;
 
 /// Messages from files that a lane may have in memory while that is short.
 const FEW: u64 = 256;

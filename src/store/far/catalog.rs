@@ -1,26 +1,26 @@
 //! The slot files there are, and the changes that the next checkpoint makes all at once.
 
-mod ends;
+mod completions;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-pub(super) use super::catalog::ends::Whereabouts;
-use super::changes::Changes;
+pub(super) use super::catalog::completions::Whereabouts;
 use super::checkpoint::{Checkpoint, FileState, unnamed};
-use super::closed::Closed;
-use super::done::{Done, done_path};
-use super::early_ends::{Marks, ends_path};
-use super::entry::{Entry, Numbered};
-use super::slot::{self, Block, SlotFile, slot_path};
+use super::checkpoint_delta::Changes;
+use super::completed_set::{Done, done_path};
+use super::early_completions::{Marks, ends_path};
+use super::index_entry::{Entry, Numbered};
+use super::sealed_slot::Closed;
+use super::slot_file::{self, Block, SlotFile, slot_path};
 use super::slot_index::{Sorted, index_path};
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::store::damage::Damage;
+use crate::store::corruption::Damage;
 use crate::store::level::{Level, Slot};
-use crate::store::log::format::Format;
+use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::Codec;
 use crate::store::message::{Lsn, Place};
 
@@ -65,7 +65,7 @@ impl Catalog {
     ) -> io::Result<Self> {
         let files: BTreeMap<_, _> =
             checkpoint.files.iter().map(|state| (state.number, *state)).collect();
-        let open = files.values().filter(|state| !state.closed && state.len < slot::MAX_LEN);
+        let open = files.values().filter(|state| !state.closed && state.len < slot_file::MAX_LEN);
         let open = open.map(|state| (state.slot, state.number)).collect();
         let kept = checkpoint.kept.iter().copied().collect();
         let mut catalog = Self {
@@ -206,7 +206,7 @@ impl Catalog {
         changes.next_number += 1;
         changes.created = true;
         let file = SlotFile::create(&self.dir, number, slot, &self.format, &self.disk)?;
-        let len = slot::HEADER_LEN;
+        let len = slot_file::HEADER_LEN;
         Ok((file, FileState { number, slot, len, messages: 0, split: 0, closed: false }))
     }
 
@@ -280,7 +280,7 @@ impl Catalog {
             file => file?,
         };
         if let Err(why) = file.check(state.slot, &self.format)? {
-            bad(&file.path, Damage { offset: 0, len: slot::HEADER_LEN, why });
+            bad(&file.path, Damage { offset: 0, len: slot_file::HEADER_LEN, why });
         }
         let mut note = |found| bad(&file.path, found);
         Sorted::build(&self.dir, &file, state, &self.format, &self.disk, &mut note)
@@ -491,5 +491,5 @@ impl Unsynced {
 }
 
 fn takes_more(state: &FileState) -> bool {
-    !state.closed && state.len < slot::MAX_LEN
+    !state.closed && state.len < slot_file::MAX_LEN
 }

@@ -19,9 +19,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::disk::Disk;
-use crate::store::layout::{FileKind, Put, i64_at, u32_at, u32_of, u64_at, unseal};
+use crate::store::encoding::{FileKind, Put, i64_at, u32_at, u32_of, u64_at, unseal};
 use crate::store::level::{Level, Slot};
-use crate::store::log::format::Format;
+use crate::store::log::lock_and_format::Format;
 use crate::store::message::Lsn;
 
 const KIND: FileKind = FileKind { magic: b"RMQTCKPT", version: 1, header_len: HEADER_LEN };

@@ -19,13 +19,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::FileState;
-use super::entry::{ENTRY_LEN, Entry, LaneTable};
-use super::slot::{self, SlotFile};
+use super::index_entry::{ENTRY_LEN, Entry, LaneTable};
+use super::slot_file::{self, SlotFile};
 use crate::clock::EpochMs;
 use crate::disk::{Disk, temporary};
-use crate::store::damage::Damage;
-use crate::store::layout::{FileKind, Put, u32_at, u32_of, u64_at};
-use crate::store::log::format::Format;
+use crate::store::corruption::Damage;
+use crate::store::encoding::{FileKind, Put, u32_at, u32_of, u64_at};
+use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::{ALIGN, Codec};
 use crate::store::message::Lsn;
 
@@ -254,14 +254,14 @@ fn gather(
     bad: &mut dyn FnMut(Damage),
 ) -> io::Result<LaneTable> {
     let mut lanes = LaneTable::default();
-    let mut block = |head: slot::Head| {
+    let mut block = |head: slot_file::Head| {
         let mapped: Vec<_> = head.lanes.lanes().iter().map(|lane| lanes.position(lane)).collect();
         head.entries.into_iter().try_for_each(|entry| {
             let lane = mapped.get(entry.lane as usize).copied();
             lane.map_or(Ok(()), |lane| add(Entry { lane, ..entry }))
         })
     };
-    let from = state.split.max(slot::HEADER_LEN);
+    let from = state.split.max(slot_file::HEADER_LEN);
     slot.walk(from, state.len, state.len, codec, &mut block, bad)?;
     Ok(lanes)
 }

@@ -5,10 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::{Checkpoint, unnamed};
-use super::entry::Entry;
-use super::slot::{self, SlotFile, slot_path};
+use super::index_entry::Entry;
+use super::slot_file::{self, SlotFile, slot_path};
 use crate::store::level::{Level, Slot};
-use crate::store::log::format::Format;
+use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::Codec;
 use crate::store::message::Lsn;
 
@@ -23,7 +23,7 @@ pub(in super::super) fn unknown(
     let begun = unnamed(far_dir, checkpoint)?.into_iter().filter_map(|path| {
         let number = path.file_name()?.to_str()?.strip_suffix(".slot")?.parse().ok()?;
         // Others were let go when all in them had ended.
-        (number >= checkpoint.next_number).then_some((number, slot::HEADER_LEN))
+        (number >= checkpoint.next_number).then_some((number, slot_file::HEADER_LEN))
     });
     let begun: Vec<(u32, u64)> = begun.collect();
     let named = checkpoint.files.iter().map(|state| (state.number, state.len));

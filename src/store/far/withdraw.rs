@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::Far;
 use super::catalog::Whereabouts;
 use crate::store::level::Fresh;
-use crate::store::mail::to_far::take_out;
 use crate::store::message::{Due, Home, LaneKey, Lsn};
 use crate::store::near::order_gate::{Notice, Withdrawal, Withdrawn};
+use crate::store::queues::to_far::take_out;
 
 impl Far {
     /// Answers the requests for what is here, and passes the others on.

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::store::marks::original_id;
+use crate::store::key_marks::original_id;
 
 /// Hashes of the unique key and of each word of the keys. An id is its own hash.
 pub(crate) fn key_hashes(

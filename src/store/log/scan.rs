@@ -10,12 +10,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::format::Format;
+use super::lock_and_format::Format;
 use super::record::{ALIGN, Codec, Former, Invalid, Kind};
 use super::segment::{END, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_index::Contents;
-use crate::store::damage::Damage;
-use crate::store::layout::{u32_at, u32_of, u64_at};
+use crate::store::corruption::Damage;
+use crate::store::encoding::{u32_at, u32_of, u64_at};
 use crate::store::message::{LaneId, LaneKey, Lsn};
 
 /// What a scan found.

@@ -19,11 +19,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
-use super::format::Format;
-pub(crate) use super::format::SegmentSeq;
+use super::lock_and_format::Format;
+pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
 use crate::disk::{Disk, temporary};
-use crate::store::layout::{FileKind, Put, u32_at, u64_at};
+use crate::store::encoding::{FileKind, Put, u32_at, u64_at};
 use crate::store::message::Lsn;
 
 /// Zeros behind the last record: no record begins so.

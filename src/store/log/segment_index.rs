@@ -20,16 +20,16 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use super::format::Format;
 use super::key_hash::key_hashes;
-use super::lane_code::{decode_lane, encode_lane, take};
+use super::lane_encoding::{decode_lane, encode_lane, take};
+use super::lock_and_format::Format;
 use super::record::Former;
 use super::segment::{SegmentSeq, index_path};
-use crate::background::let_others_go_first;
 use crate::clock::EpochMs;
-use crate::store::layout::{FileKind, Put, i64_at, u32_at, u32_of, u64_at, unseal};
+use crate::store::encoding::{FileKind, Put, i64_at, u32_at, u32_of, u64_at, unseal};
 use crate::store::level::Level;
 use crate::store::message::{Hold, LaneId, LaneKey, Lsn};
+use crate::util::background::let_others_go_first;
 
 const KIND: FileKind = FileKind { magic: b"RMQTINDX", version: 3, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 64;

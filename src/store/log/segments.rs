@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use super::segment::{Segment, SegmentSeq};
 use super::segment_index::{Contents, Cut};
-use crate::background::let_others_go_first;
+use crate::util::background::let_others_go_first;
 
 /// The segment files by number, for readers.
 #[derive(Debug, Default)]

@@ -6,16 +6,16 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::format::Format;
+use super::lock_and_format::Format;
 use super::positions::Positions;
 use super::record::{self, Codec, Former};
 use super::segment::{END, HEADER_LEN, Segment, SegmentSeq};
+use super::segment_allocator::Keeper;
 use super::segment_index::{Contents, Cut};
-use super::segment_maker::Keeper;
 use super::segments::Segments;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::store::layout::u32_of;
+use crate::store::encoding::u32_of;
 use crate::store::level::Level;
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 

@@ -127,12 +127,12 @@ fn any_torn_end_is_cut_and_everything_before_it_kept() {
         rig.hold(hold(NOW, &[i; 50])).unwrap();
     }
     rig.close();
-    let path = segment::log_path(&format::dir_of(dir.path()), segment::SegmentSeq(0));
+    let path = segment::log_path(&lock_and_format::dir_of(dir.path()), segment::SegmentSeq(0));
     let bytes = std::fs::read(&path).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     for cut in (end - 300..end).step_by(7) {
         let copy = snapshot(dir.path());
-        let path = segment::log_path(&format::dir_of(copy.path()), segment::SegmentSeq(0));
+        let path = segment::log_path(&lock_and_format::dir_of(copy.path()), segment::SegmentSeq(0));
         let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
         file.write_all_at(&vec![0; end - cut], cut as u64).unwrap();
         let (bodies, recovery) = delivered(copy.path());
@@ -156,7 +156,7 @@ fn what_a_crash_left_half_made_is_no_damage_and_goes() {
         rig.hold(hold(NOW, &[i; 900])).unwrap();
     }
     rig.close();
-    let log_dir = format::dir_of(dir.path());
+    let log_dir = lock_and_format::dir_of(dir.path());
     let spare = files(dir.path(), ".log").pop().unwrap();
     let indexes = files(dir.path(), ".idx");
     // Killed while the spare was made, and while a segment was sealed.
@@ -186,8 +186,9 @@ fn finished_segments_go_at_a_start_though_nothing_is_written_any_more() {
     for suffix in [".log", ".idx"] {
         let there = files(dir.path(), suffix);
         for name in files(before.path(), suffix).iter().filter(|name| !there.contains(name)) {
-            let log_dir = format::dir_of(before.path());
-            std::fs::copy(log_dir.join(name), format::dir_of(dir.path()).join(name)).unwrap();
+            let log_dir = lock_and_format::dir_of(before.path());
+            std::fs::copy(log_dir.join(name), lock_and_format::dir_of(dir.path()).join(name))
+                .unwrap();
         }
     }
     assert!(files(dir.path(), ".log").len() > 3, "{:?}", files(dir.path(), ".log"));
@@ -209,7 +210,7 @@ fn a_missing_or_damaged_index_is_made_again() {
     rig.close();
     let wanted = delivered(&snapshot(dir.path()).keep()).0;
     assert_eq!(wanted.len(), 60);
-    let log_dir = format::dir_of(dir.path());
+    let log_dir = lock_and_format::dir_of(dir.path());
     let indexes = files(dir.path(), ".idx");
     assert!(indexes.len() >= 3, "{indexes:?}");
     std::fs::remove_file(log_dir.join(&indexes[0])).unwrap();
@@ -230,7 +231,8 @@ fn a_segment_of_another_store_or_place_is_reported_not_believed() {
         }
         rig.close();
     }
-    let (log, other) = (format::dir_of(ours.path()), format::dir_of(theirs.path()));
+    let (log, other) =
+        (lock_and_format::dir_of(ours.path()), lock_and_format::dir_of(theirs.path()));
     for name in ["000000000001.log", "000000000001.idx"] {
         std::fs::copy(other.join(name), log.join(name)).unwrap();
     }
@@ -265,7 +267,7 @@ fn a_lost_or_shortened_segment_is_reported() {
     ];
     for (i, (name, harm)) in cases.into_iter().enumerate() {
         let copy = snapshot(dir.path());
-        harm(&format::dir_of(copy.path()).join(name));
+        harm(&lock_and_format::dir_of(copy.path()).join(name));
         let mut rig = Rig::open(options(copy.path()));
         // An open one that was shortened has lost a part of a record as well.
         assert!((1..=2).contains(&rig.recovery.damaged), "case {i}: {name}");

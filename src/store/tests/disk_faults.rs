@@ -172,7 +172,7 @@ fn what_a_failed_write_left_does_not_come_after_a_restart() {
     let rig = Rig::open(options(copy.path()));
     let torn = rig.hold(hold(NOW, b"torn")).unwrap();
     rig.close();
-    let log = |dir: &Path| segment::log_path(&format::dir_of(dir), segment::SegmentSeq(0));
+    let log = |dir: &Path| segment::log_path(&lock_and_format::dir_of(dir), segment::SegmentSeq(0));
     let [old, new] = [dir.path(), copy.path()].map(|dir| std::fs::read(log(dir)).unwrap());
     let at = old.iter().zip(&new).position(|(old, new)| old != new).unwrap();
     assert!((before.0..torn.0).contains(&(at as u64)), "{at}");
@@ -291,7 +291,7 @@ fn damaged_bytes_are_an_error_and_cost_no_neighbour() {
     let ids: Vec<_> = (0..3).map(|i| rig.hold(hold(NOW + i, b"x")).unwrap()).collect();
     rig.clock.set_wall(NOW + 10);
     let dues = rig.due(3);
-    let path = segment::log_path(&format::dir_of(dir.path()), segment::SegmentSeq(0));
+    let path = segment::log_path(&lock_and_format::dir_of(dir.path()), segment::SegmentSeq(0));
     let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(b"#", ids[1].0 + 80).unwrap();
     let read = rig.read(dues);

@@ -2,7 +2,7 @@
 
 use super::far::{DAY, HOUR, MINUTE, ROUND, until};
 use super::*;
-use crate::store::find::keys::dir_of;
+use crate::store::query::key_index::dir_of;
 
 fn named(due_ms: EpochMs, topic: &'static str, unique_key: &str, keys: &'static str) -> Hold {
     let mut hold = hold(due_ms, &[9; 2_000]);

@@ -8,9 +8,9 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 
+use super::compaction::{let_segments_go, with_straggler};
 use super::far::{DAY, HOUR, MINUTE, ROUND};
 use super::keys::ready;
-use super::stragglers::{let_segments_go, with_straggler};
 use super::withdraw::{cancel, change, come};
 use super::*;
 
@@ -152,7 +152,7 @@ fn a_message_that_cannot_be_read_is_left_out_of_its_page() {
     let dir = tempfile::tempdir().unwrap();
     let rig = Rig::open(options(dir.path()));
     let ids = [1, 2, 3, 4, 5].map(|i| rig.hold(to("A", NOW + i * MINUTE, 700)).unwrap());
-    let path = segment::log_path(&format::dir_of(dir.path()), segment::SegmentSeq(0));
+    let path = segment::log_path(&lock_and_format::dir_of(dir.path()), segment::SegmentSeq(0));
     let file = std::fs::File::options().write(true).open(path).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"bad", ids[1].0 + 500).unwrap();
     for limit in 1..6 {

@@ -20,7 +20,7 @@ struct Closed {
 }
 
 fn files_of(dir: &Path) -> Files {
-    let found = survey::contents_of(dir).into_iter();
+    let found = inspect::contents_of(dir).into_iter();
     found.map(|(path, bytes)| (path.strip_prefix(dir).unwrap().to_path_buf(), bytes)).collect()
 }
 

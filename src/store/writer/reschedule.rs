@@ -8,8 +8,8 @@ use crate::store::error::HoldError;
 use crate::store::level::{Fresh, Level};
 use crate::store::log::record::Former;
 use crate::store::log::timerlog::{Timerlog, record_len};
-use crate::store::mail::to_writer::Rescheduled;
 use crate::store::message::{Due, Home, Lsn};
+use crate::store::queues::to_writer::Rescheduled;
 
 impl Writer {
     /// Each has been taken back by its owner; answered once it lasts.

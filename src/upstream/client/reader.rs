@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
-use super::link::Link;
+use super::shared_state::Link;
 use super::writer::Outgoing;
 use crate::remoting::code::response::REQUEST_CODE_NOT_SUPPORTED;
 use crate::remoting::command::Command;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::link::Link;
+use super::shared_state::Link;
 
 /// Frames taken from the queue at once.
 const BATCH: usize = 256;

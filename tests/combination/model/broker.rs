@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::namesrv::CLUSTER;
-use crate::leash::now_ms;
+use crate::child_guard::now_ms;
 use crate::scenario::{QUEUES, Release, Setup};
 use crate::wire::response::{
     END_OF_QUEUE, ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::step::By;
 use super::{A, B, Pair, Side};
-use crate::leash::now_ms;
+use crate::child_guard::now_ms;
 use crate::ledger::audit::Evidence;
 use crate::report::{Report, Violation};
 use crate::scenario::HOUR;

@@ -2,7 +2,7 @@
 
 use super::step::By;
 use super::{GROUP, Pair, Peers, Side, TOPIC};
-use crate::leash::now_ms;
+use crate::child_guard::now_ms;
 use crate::report::Violation;
 use crate::scenario::MessageId;
 use crate::wire::response::{BUSY, OK};

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::relay::Mode;
 use super::step::{By, Evacuation, Fault};
 use super::{A, Pair, Peers, Side, TOPIC};
-use crate::leash::now_ms;
+use crate::child_guard::now_ms;
 use crate::process::Settings;
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 

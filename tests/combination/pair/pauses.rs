@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{Pair, Peers, Side, TOPIC, other};
-use crate::leash::now_ms;
+use crate::child_guard::now_ms;
 use crate::ledger::Entry;
 
 /// A message that falls due this soon after a pause may already be in flight.

@@ -1,8 +1,8 @@
 //! Sends and commits.
 
 use super::{GROUP, Pair, Side, TOPIC};
+use crate::child_guard::now_ms;
 use crate::client::{Client, Transaction, broker_address};
-use crate::leash::now_ms;
 use crate::ledger::Entry;
 use crate::producer::{record, send_request};
 use crate::report::Violation;

@@ -1,8 +1,8 @@
 //! Sends of every kind: builds the request and enters its messages in the ledger.
 
 use super::Runner;
+use crate::child_guard::now_ms;
 use crate::contract::Expected;
-use crate::leash::now_ms;
 use crate::ledger::audit::DUE_TIMESTAMP;
 use crate::ledger::{Entry, Obligation};
 use crate::producer;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Runner;
-use crate::leash::now_ms;
+use crate::child_guard::now_ms;
 use crate::ledger::Obligation;
 use crate::ledger::audit::Evidence;
 use crate::model::Model;

@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 
 use super::Runner;
+use crate::child_guard::now_ms;
 use crate::contract::Expected;
-use crate::leash::now_ms;
 use crate::report::Violation;
 use crate::scenario::{Caller, MessageId, Property, Release};
 use crate::wire::response::{BUSY, OK};

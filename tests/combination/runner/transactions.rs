@@ -1,9 +1,9 @@
 //! Steps that end transactions.
 
 use super::Runner;
+use crate::child_guard::now_ms;
 use crate::client::Transaction;
 use crate::contract::Expected;
-use crate::leash::now_ms;
 use crate::model::INJECTED;
 use crate::scenario::{Caller, Decision, MessageId, Via};
 use crate::wire::response::{BUSY, OK};

@@ -3,11 +3,11 @@
 use std::process::Command;
 use std::time::Duration;
 
+use crate::child_guard::{await_start, now_ms};
 use crate::cluster::{Cluster, from_env};
 use crate::driver::{Client, Consumer, Driver, Producer, Send, Sent};
-use crate::leash::{await_start, now_ms};
+use crate::harness::{self, Due, GRACE, assert_held, assert_relayed, find};
 use crate::proxy::ProxyProcess;
-use crate::stage::{self, Due, GRACE, assert_held, assert_relayed, find};
 
 const ACCOUNTS: &str = "
 accounts:
@@ -47,7 +47,7 @@ fn assert_refused(sent: &Sent, code: i32, words: &str) {
 #[test]
 fn what_would_be_refused_at_its_time_is_refused_at_once() {
     // The machine has room for one cluster more.
-    let _turn = stage::take();
+    let _turn = harness::take();
     let cluster = Cluster::checking("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
     let java = Driver::start(&cluster.scratch(), SIGNS);
@@ -103,7 +103,7 @@ fn what_would_be_refused_at_its_time_is_refused_at_once() {
 
 #[test]
 fn messages_are_taken_back_for_those_who_may_send_them() {
-    let _turn = stage::take();
+    let _turn = harness::take();
     let cluster = Cluster::checking("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
     let own = Driver::start(&cluster.scratch(), SIGNS_5_3_3);
@@ -127,7 +127,7 @@ fn messages_are_taken_back_for_those_who_may_send_them() {
 
 #[test]
 fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
-    let _turn = stage::take();
+    let _turn = harness::take();
     let cluster = Cluster::checking("4.7.1", ACCOUNTS);
     let conf = cluster.scratch();
     let write = |name: &str, text: &str| {

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
+use crate::child_guard::now_ms;
 use crate::driver::{Client, Producer, Send};
-use crate::leash::now_ms;
-use crate::stage::{self, Due, GRACE, find};
+use crate::harness::{self, Due, GRACE, find};
 
 const DELAYS_MS: [i64; 5] = [0, 1_500, 900, 0, 2_400];
 
@@ -21,7 +21,7 @@ fn sends(topic: &str) -> Vec<Send> {
 
 #[test]
 fn each_message_of_a_batch_comes_at_its_own_time() {
-    let stage = stage::take();
+    let stage = harness::take();
     for client in
         [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_4_9_7_BINARY, Client::JAVA_5_3_3]
     {
@@ -53,7 +53,7 @@ fn each_message_of_a_batch_comes_at_its_own_time() {
 /// The accumulator of 5.3.3 puts whatever is sent within milliseconds into one batch.
 #[test]
 fn a_client_that_makes_batches_by_itself_loses_nothing() {
-    let stage = stage::take();
+    let stage = harness::take();
     let java = stage.driver(Client::JAVA_5_3_3);
     let topic = stage.topic("AutoBatch", 1);
     let proxy = stage.proxy();

@@ -5,24 +5,24 @@ use std::net::SocketAddr;
 
 use crate::cluster::route;
 use crate::driver::{Client, Consumer, Producer, Send};
+use crate::frame_recorder;
+use crate::harness::{self, GRACE, assert_relayed, find};
 use crate::proxy::ProxyProcess;
-use crate::stage::{self, GRACE, assert_relayed, find};
-use crate::tap;
 
-use super::arrival::broker_address;
-use super::kinds::{KINDS, assert_complete, check_arrivals, send_by_every_way};
+use super::delay_properties::{KINDS, assert_complete, check_arrivals, send_by_every_way};
+use super::relative_delay::broker_address;
 
 /// Clients are sent to this address, and the tap there sees what they write.
 const TAPPED_HOST: &str = "127.0.0.2";
 
 #[test]
 fn every_kind_by_every_way_to_send() {
-    let stage = stage::take();
+    let stage = harness::take();
     let java = stage.driver(Client::JAVA_4_9_7_BINARY);
     let topic = stage.topic("Binary", 4);
     let proxy = ProxyProcess::start_with(&stage.cluster.namesrv, &["--advertise", TAPPED_HOST]);
     let tapped = broker_address(&route(&proxy.namesrv, &topic).expect("a route"), TAPPED_HOST);
-    let tap = tap::start(tapped, SocketAddr::new([127, 0, 0, 1].into(), tapped.port()));
+    let tap = frame_recorder::start(tapped, SocketAddr::new([127, 0, 0, 1].into(), tapped.port()));
     // One that speaks JSON reads what the other wrote, and the other way round.
     let witness = stage.witness(&topic);
     let consumer = Consumer::start(&java, &proxy.namesrv, &topic);

@@ -4,16 +4,16 @@
 use serde_json::json;
 
 use crate::browser::Browser;
+use crate::child_guard::now_ms;
 use crate::driver::Send;
-use crate::leash::now_ms;
-use crate::stage::{self, assert_held};
+use crate::harness::{self, assert_held};
 
 const ENTER: &str = "\u{e007}";
 const TAB: &str = "\u{e004}";
 
 #[test]
 fn an_operator_finds_cancels_and_pauses() {
-    let turn = stage::take();
+    let turn = harness::take();
     let topic = turn.topic("Console", 1);
     let proxy = turn.proxy();
     let producer = turn.producer(&proxy.namesrv);

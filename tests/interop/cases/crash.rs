@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use crate::child_guard::now_ms;
 use crate::driver::{Consumer, Send};
-use crate::leash::now_ms;
-use crate::stage::{self, Due, GRACE, assert_held, find};
+use crate::harness::{self, Due, GRACE, assert_held, find};
 
 const COUNT: usize = 30;
 
@@ -20,7 +20,7 @@ const CLIENT_RECOVERS: Duration = Duration::from_secs(34);
 
 #[test]
 fn held_messages_survive_two_kills() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Crash", 4);
     let mut proxy = stage.proxy();
     let witness = stage.witness(&topic);

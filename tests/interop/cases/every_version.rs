@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::child_guard::now_ms;
 use crate::cluster::from_env;
 use crate::driver::{Client, Message, Producer, Send, Sent};
-use crate::leash::now_ms;
+use crate::harness::{Due, GRACE, Stage, find};
 use crate::proxy::ProxyProcess;
-use crate::stage::{Due, GRACE, Stage, find};
 
 /// Versions of the brokers, with blanks between them.
 const BROKERS: &str = "ROCKETMQ_TIMER_PROXY_TEST_BROKERS";

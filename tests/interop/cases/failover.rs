@@ -10,11 +10,11 @@ use std::thread;
 use std::time::Duration;
 
 use self::traffic::{Kind, Traffic, client_interval_ms};
+use crate::child_guard::{await_start, now_ms};
 use crate::cluster::replicated::ReplicaGroup;
 use crate::driver::{Client, Driver};
-use crate::leash::{await_start, now_ms};
+use crate::harness;
 use crate::process::{ProxyProcess, Settings};
-use crate::stage;
 
 const TOPICS: [&str; 2] = ["Proxied", "Direct"];
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -63,7 +63,7 @@ struct Scenario<'a> {
 /// Runs `faults` under traffic, then checks the ledger.
 fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>)) {
     // These JVMs would make other tests' messages late.
-    let _turn = stage::take();
+    let _turn = harness::take();
     let mut group = start(&TOPICS);
     let proxy = ProxyProcess::start(Settings::new(&group.namesrv, &group.directory("proxy")));
     // One process each: a driver runs one command at a time, and sends to a frozen broker block.

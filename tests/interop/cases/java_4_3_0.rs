@@ -3,19 +3,19 @@
 
 use serde_json::json;
 
+use crate::child_guard::await_start;
 use crate::cluster::route;
 use crate::driver::{Client, Consumer, Producer, Send};
-use crate::leash::await_start;
-use crate::stage::{self, GRACE, assert_relayed, find};
+use crate::harness::{self, GRACE, assert_relayed, find};
 
-use super::kinds::{assert_complete, check_arrivals, send_by_every_way};
+use super::delay_properties::{assert_complete, check_arrivals, send_by_every_way};
 
 const KINDS: [(&str, i64); 3] =
     [("setDelayTimeLevel", 1000), ("__STARTDELIVERTIME", 1500), ("TIMER_DELAY_MS", 1234)];
 
 #[test]
 fn delays_through_the_vip_channel_to_a_topic_that_it_creates() {
-    let stage = stage::take();
+    let stage = harness::take();
     let java = stage.driver(Client::JAVA_4_3_0);
     let topic = format!("CreatedBy430-{}", std::process::id());
     let proxy = stage.proxy();

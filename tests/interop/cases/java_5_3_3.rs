@@ -1,11 +1,11 @@
 //! The Java client 5.3.3 on a 4.9.7 broker: its own setters, which that broker takes for properties of
 //! the user and ignores.
 
+use crate::child_guard::now_ms;
 use crate::driver::{Client, Consumer, Producer, Send};
-use crate::leash::now_ms;
-use crate::stage::{self, GRACE, assert_relayed, find};
+use crate::harness::{self, GRACE, assert_relayed, find};
 
-use super::kinds::{assert_complete, check_arrivals, send_by_every_way};
+use super::delay_properties::{assert_complete, check_arrivals, send_by_every_way};
 
 const KINDS: [(&str, i64); 5] = [
     ("setDelayTimeMs", 1234),
@@ -17,7 +17,7 @@ const KINDS: [(&str, i64); 5] = [
 
 #[test]
 fn its_setters_are_kept_to_the_millisecond_and_ignored_without_the_proxy() {
-    let stage = stage::take();
+    let stage = harness::take();
     let java = stage.driver(Client::JAVA_5_3_3);
     let topic = stage.topic("Newer", 4);
     let proxy = stage.proxy();

@@ -2,13 +2,13 @@
 //! sends on what it got, and has it again after the same time.
 
 use crate::driver::{Message, Send};
-use crate::stage::{self, Due, GRACE, assert_held, find};
+use crate::harness::{self, Due, GRACE, assert_held, find};
 
 const LEVEL_1_MS: i64 = 1_000;
 
 #[test]
 fn what_is_sent_on_is_delayed_again() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("SentOn", 1);
     let proxy = stage.proxy();
     let witness = stage.witness(&topic);

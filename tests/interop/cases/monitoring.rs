@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::child_guard::await_start;
 use crate::driver::Send;
-use crate::leash::await_start;
-use crate::stage::{self, assert_held};
+use crate::harness::{self, assert_held};
 
 /// They are looked at every few seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ fn alerts_and_dashboard_ask_for_what_there_is() {
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "promtool {what} rules {file}: {said}");
     }
-    let turn = stage::take();
+    let turn = harness::take();
     let (proxy, topic) = (turn.proxy(), turn.topic("Monitored", 1));
     let send = Send::new(&topic, "x").property("TIMER_DELAY_SEC", 3_600);
     assert_held(&turn.producer(&proxy.namesrv).must_send(&send), &proxy);

@@ -3,16 +3,16 @@
 
 use serde_json::json;
 
+use crate::child_guard::await_start;
 use crate::cluster::BROKER_NAME;
 use crate::driver::{Consumer, Producer, Send};
-use crate::leash::await_start;
-use crate::stage::{self, GRACE, Stage};
+use crate::harness::{self, GRACE, Stage};
 
 const HEARTBEAT_MS: u64 = 500;
 
 #[test]
 fn they_see_the_cluster_and_its_clients_through_the_proxy() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Console", 4);
     let proxy = stage.proxy();
     let consumer = Consumer::start(&stage.driver, &proxy.namesrv, &topic);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::child_guard::{await_start, now_ms};
 use crate::cluster::{BROKER_NAME, route};
 use crate::driver::{Client, Consumer, Send};
-use crate::leash::{await_start, now_ms};
-use crate::stage::{self, Due, LATE_MAX_MS, assert_held};
+use crate::harness::{self, Due, LATE_MAX_MS, assert_held};
 
 /// A consumer finds a topic when it looks for its queues, tells the broker of itself with the next
 /// heartbeat, and has them when it looks again: 2 to 4.5 s after the topic came to be.
@@ -17,7 +17,7 @@ const DELAY_MS: i64 = 6_000;
 
 #[test]
 fn who_waits_for_a_new_topic_gets_its_first_message_on_time() {
-    let stage = stage::take();
+    let stage = harness::take();
     let java = stage.driver(Client::JAVA_4_9_7_EAGER);
     let proxy = stage.proxy();
     let topic = format!("New-{}", std::process::id());

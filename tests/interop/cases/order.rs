@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use crate::child_guard::now_ms;
 use crate::driver::Send;
-use crate::leash::now_ms;
-use crate::stage::{self, Due, GRACE, assert_held, find};
+use crate::harness::{self, Due, GRACE, assert_held, find};
 
 const COUNT: i64 = 100;
 const STEP_MS: i64 = 20;
@@ -14,7 +14,7 @@ const STEP_MS: i64 = 20;
 #[test]
 fn synchronous_sends_with_a_level_and_a_selector() {
     const SENDS: usize = 300;
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Selected", 2);
     let proxy = stage.proxy();
     let witness = stage.witness(&topic);
@@ -44,7 +44,7 @@ fn synchronous_sends_with_a_level_and_a_selector() {
 fn all_of_a_key_stay_together_through_a_restart() {
     const KEYS: i64 = 12;
     const EACH: i64 = 20;
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Keys", 4);
     let mut proxy = stage.proxy();
     let witness = stage.witness(&topic);
@@ -76,7 +76,7 @@ fn all_of_a_key_stay_together_through_a_restart() {
 
 #[test]
 fn descending_due_times_in_one_queue() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Descending", 1);
     let proxy = stage.proxy();
     let witness = stage.witness(&topic);

@@ -3,9 +3,9 @@
 
 use serde_json::{Value, json};
 
+use crate::child_guard::{await_start, now_ms};
 use crate::driver::{Client, Message, Producer, Send};
-use crate::leash::{await_start, now_ms};
-use crate::stage::{self, Due, GRACE, Stage, assert_held};
+use crate::harness::{self, Due, GRACE, Stage, assert_held};
 
 fn view(stage: &Stage, namesrv: &str, topic: &str, id: &str) -> Result<Message, Value> {
     let command = json!({"cmd": "message.view", "namesrv": namesrv, "topic": topic, "msgId": id});
@@ -18,7 +18,7 @@ fn view(stage: &Stage, namesrv: &str, topic: &str, id: &str) -> Result<Message, 
 
 #[test]
 fn a_client_of_5_3_3_takes_its_message_back() {
-    let stage = stage::take();
+    let stage = harness::take();
     let java = stage.driver(Client::JAVA_5_3_3);
     let topic = stage.topic("Recall", 1);
     let proxy = stage.proxy();
@@ -51,7 +51,7 @@ fn a_client_of_5_3_3_takes_its_message_back() {
 
 #[test]
 fn a_message_that_names_another_takes_it_back() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Deleted", 1);
     let proxy = stage.proxy();
     let producer = stage.producer(&proxy.namesrv);
@@ -70,7 +70,7 @@ fn a_message_that_names_another_takes_it_back() {
 
 #[test]
 fn what_is_held_is_found_and_what_was_delivered_is_the_brokers() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Found", 1);
     let proxy = stage.proxy();
     let producer = stage.producer(&proxy.namesrv);

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::child_guard::{await_start, free_ports};
 use crate::cluster::from_env;
 use crate::driver::{Producer, Send};
-use crate::leash::{await_start, free_ports};
+use crate::harness::{self, GRACE};
 use crate::process::Settings;
 use crate::proxy::ProxyProcess;
-use crate::stage::{self, GRACE};
 
 /// As an upgrade does it, under load.
 #[test]
 fn two_proxies_are_restarted_one_after_the_other_and_no_send_fails() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("LameDuck", 4);
     let duck = || ProxyProcess::start_with(&stage.cluster.namesrv, &["--lame-duck", "8s"]);
     let (mut first, mut second) = (duck(), duck());
@@ -49,7 +49,7 @@ fn two_proxies_are_restarted_one_after_the_other_and_no_send_fails() {
 /// that was not sent twice.
 #[test]
 fn two_proxies_of_the_last_release_are_upgraded_under_load() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Upgrade", 4);
     let released = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED");
     let start = || {
@@ -79,7 +79,7 @@ fn two_proxies_of_the_last_release_are_upgraded_under_load() {
 
 #[test]
 fn who_finds_a_proxy_without_name_servers_goes_to_the_next_one() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Deaf", 1);
     let deaf = ProxyProcess::start(&format!("127.0.0.1:{}", free_ports(1)));
     let mut second = stage.proxy();

@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use crate::certificates::{Authority, Papers};
+use crate::child_guard::now_ms;
 use crate::cluster::Cluster;
 use crate::driver::{Client, Consumer, Driver, Producer, Send};
-use crate::leash::now_ms;
+use crate::harness::{self, Due, GRACE, assert_held, assert_relayed, find};
 use crate::proxy::ProxyProcess;
-use crate::stage::{self, Due, GRACE, assert_held, assert_relayed, find};
 
 /// As `-Dtls.enable=true` alone makes them: they take every certificate.
 const CLIENTS: [Client; 3] = [
@@ -18,7 +18,7 @@ const CLIENTS: [Client; 3] = [
 
 #[test]
 fn all_the_way_from_stock_clients_to_stock_servers() {
-    let stage = stage::take();
+    let stage = harness::take();
     let dir = tempfile::tempdir().expect("a folder");
     let Papers { cert, key } = Authority::new(dir.path(), "ca").papers("localhost");
     let [cert, key] = [cert, key].map(|path| path.display().to_string());
@@ -55,7 +55,7 @@ fn all_the_way_from_stock_clients_to_stock_servers() {
 #[test]
 fn everybody_shows_a_certificate_and_checks_that_of_the_other() {
     // The machine has room for one cluster more.
-    let _turn = stage::take();
+    let _turn = harness::take();
     let dir = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(dir.path(), "ca");
     let cluster = Cluster::certified("4.7.1", &authority.papers("127.0.0.1"));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::child_guard::now_ms;
 use crate::driver::{Client, Driver, Producer, Send};
-use crate::leash::now_ms;
-use crate::stage::{self, Due, GRACE, find};
+use crate::harness::{self, Due, GRACE, find};
 
 /// What clients send it by. Java from 4.6.0 on takes the level out by itself.
 const KINDS: [(&str, i64); 4] = [
@@ -28,7 +28,7 @@ fn transaction(topic: &str, body: &str) -> Send {
 
 #[test]
 fn what_is_committed_before_its_time_comes_at_its_time() {
-    let stage = stage::take();
+    let stage = harness::take();
     for client in [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_5_3_3] {
         let java = stage.driver(client);
         let topic = stage.topic("Transaction", 2);
@@ -76,7 +76,7 @@ fn what_is_committed_before_its_time_comes_at_its_time() {
 
 #[test]
 fn one_message_object_in_two_transactions_comes_twice() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("TwoTransactions", 1);
     let proxy = stage.proxy();
     let witness = stage.witness(&topic);
@@ -95,7 +95,7 @@ fn one_message_object_in_two_transactions_comes_twice() {
 /// Its producer says nothing at first, and the proxy is killed behind a commit: the broker asks, and is told.
 #[test]
 fn what_a_broker_has_to_ask_for_comes_once() {
-    let stage = stage::take();
+    let stage = harness::take();
     let topic = stage.topic("Asked", 1);
     let mut proxy = stage.proxy();
     let witness = stage.witness(&topic);

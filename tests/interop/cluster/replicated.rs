@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::{BROKER_NAME, Stock, ask, route, scratch_dir, start_namesrv, start_stock};
-use crate::leash::{Leash, await_start, free_ports};
+use crate::child_guard::{Leash, await_start, free_ports};
 
 /// Queues per topic.
 pub(crate) const QUEUES: usize = 4;

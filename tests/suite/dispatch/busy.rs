@@ -9,7 +9,7 @@ use rocketmq_timer_proxy::clock::{ManualClock, SystemClock};
 use rocketmq_timer_proxy::dispatch::lane::Pace;
 use tokio::time::advance;
 
-use super::rig::{Rig, pace};
+use super::harness::{Rig, pace};
 use super::{past, send, until};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen, stores};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::dispatch::lane::Pace;
 
-use super::rig::{Rig, pace};
+use super::harness::{Rig, pace};
 use super::{past, send};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, stores};

@@ -17,7 +17,7 @@ use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 use tokio::time::advance;
 
-use super::rig::{Rig, pace};
+use super::harness::{Rig, pace};
 use super::{past, send};
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen, stores};
 use crate::support::stands;

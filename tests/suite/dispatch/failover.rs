@@ -10,7 +10,7 @@ use rocketmq_timer_proxy::dispatch::dispatcher::Failover;
 use rocketmq_timer_proxy::dispatch::lane::Pace;
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use super::rig::{Rig, pace};
+use super::harness::{Rig, pace};
 use super::{bodies, fill, past, send, until};
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};

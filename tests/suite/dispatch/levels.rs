@@ -9,7 +9,7 @@ use rocketmq_timer_proxy::dispatch::lane::Pace;
 use rocketmq_timer_proxy::remoting::batch::Entries;
 use rocketmq_timer_proxy::remoting::properties::Properties;
 
-use super::rig::{Rig, pace};
+use super::harness::{Rig, pace};
 use super::{past, send, until};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen, stores};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rocketmq_timer_proxy::clock::SystemClock;
 
-use super::rig::{Rig, pace};
+use super::harness::{Rig, pace};
 use super::{past, send};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer};

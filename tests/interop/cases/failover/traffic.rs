@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::child_guard::now_ms;
 use crate::cluster::replicated::QUEUES;
 use crate::driver::{Consumer, Driver, Message, Producer, Send};
-use crate::leash::now_ms;
 
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
 const DELAY_MS: i64 = 2_000;

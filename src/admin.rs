@@ -1,0 +1,208 @@
+//! Health, metrics and counts over HTTP; never on the hot path. `/` lists the pages.
+//!
+//! The pages about held messages are in `routes`; the others only read what the other parts publish. Started by the
+//! composition root.
+
+pub(crate) mod audit_log;
+pub(crate) mod auth;
+mod console;
+pub(crate) mod handlers;
+pub mod readiness;
+mod route;
+mod routes;
+pub mod stats;
+pub(crate) mod status;
+mod tls_listener;
+pub(crate) mod tokens;
+pub(crate) mod topic_sampler;
+mod warnings;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{FromRef, State as Shared};
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::map_response;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
+use axum::{Json, Router};
+use prometheus_client::encoding::text::encode;
+use tokio::net::TcpListener;
+
+use self::auth::Gate;
+use self::handlers::Services;
+use self::readiness::Readiness;
+use self::stats::Stats;
+use self::tls_listener::Doors;
+use self::warnings::warnings;
+use crate::api::header;
+use crate::api::status::{Live, Ready};
+use crate::config::Config;
+use crate::config::adoption::Mode;
+use crate::metrics::Metrics;
+use crate::net::tls::Doorman;
+use crate::shutdown::{Stage, Stopping};
+
+/// How long the wheel may stand still with a message due before the process is called dead.
+pub const WHEEL_STUCK_AFTER: Duration = Duration::from_secs(10);
+
+/// All pages but `/`, which lists them: path, what it answers, and who does.
+fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Pages>)> {
+    vec![
+        ("/live", "200, or 503 when a message is due and the wheel has stopped", get(live)),
+        ("/ready", "200, or 503 and the names of what is missing", get(ready)),
+        ("/metrics", "all metrics, OpenMetrics text", get(metrics)),
+        ("/api/v1/stats", "counts, lateness and the effective configuration, JSON", get(stats)),
+    ]
+}
+
+/// For how long the wheel thread has not moved although something is due; zero when all is well.
+/// Called for each `/live`, so it must be cheap and must not block.
+pub type WheelStuckFor = Arc<dyn Fn() -> Duration + Send + Sync>;
+
+/// What the pages show. Programs build it whole: more is in [`Pages`]. Clones share it.
+#[derive(Clone)]
+pub struct State {
+    /// All metric families.
+    pub metrics: Metrics,
+    /// The conditions of being ready.
+    pub readiness: Readiness,
+    /// The effective configuration, as far as [`Pages`] says nothing else.
+    pub config: Arc<Config>,
+    /// The wheel's heartbeat.
+    pub wheel_stuck_for: WheelStuckFor,
+    /// A process that stops is not ready.
+    pub stopping: Stopping,
+}
+
+impl fmt::Debug for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("State").finish_non_exhaustive()
+    }
+}
+
+/// What [`serve`] takes: a [`State`], and whatever the pages have come to show since.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Pages {
+    /// What a program may build whole.
+    pub state: State,
+    /// The effective configuration, by flag.
+    pub flags: Vec<(&'static str, String)>,
+    /// The admin API and its authorization.
+    pub(crate) api: Option<(Arc<Services>, Gate)>,
+    /// Who lets connections in; none where all speak plain HTTP.
+    pub(crate) doorman: Option<Arc<Doorman>>,
+}
+
+impl From<State> for Pages {
+    fn from(state: State) -> Self {
+        Self { flags: state.config.flags(), state, api: None, doorman: None }
+    }
+}
+
+impl FromRef<Pages> for State {
+    fn from_ref(pages: &Pages) -> Self {
+        pages.state.clone()
+    }
+}
+
+/// Serves until [`Stage::Cut`], so that a drain can be watched; then leaves open requests unanswered.
+pub async fn serve(listener: TcpListener, pages: impl Into<Pages>, mut stopping: Stopping) {
+    let mut pages = pages.into();
+    let doorman = pages.doorman.take();
+    let (metrics, router) = (pages.state.metrics.clone(), router(pages));
+    // Accept errors are waited out within; neither ever returns.
+    let served = async {
+        match doorman {
+            None => axum::serve(listener, router).await,
+            Some(doorman) => axum::serve(Doors::new(listener, doorman, metrics), router).await,
+        }
+    };
+    tokio::select! {
+        _ = served => {}
+        () = stopping.reached(Stage::Cut) => {}
+    }
+}
+
+fn router(pages: Pages) -> Router {
+    let mut index = "rocketmq-timer-proxy\n\n".to_owned();
+    let mut list = |path: &str, about: &str| index.push_str(&format!("{path:<24} {about}\n"));
+    let mut router = Router::new();
+    for (path, about, answer) in routes() {
+        list(path, about);
+        router = router.route(path, answer);
+    }
+    let api = pages.api.clone();
+    let table = api.as_ref().map(|_| routes::table()).unwrap_or_default();
+    for methods in table.chunk_by(|a, b| a.path == b.path) {
+        list(methods[0].path, &methods.iter().map(|it| &*it.about).collect::<Vec<_>>().join("; "));
+    }
+    // Programs get the list that they have always got.
+    let has_console = api.is_some();
+    let first = move |headers: HeaderMap| async move {
+        let accepts = headers.get(ACCEPT).and_then(|accepts| accepts.to_str().ok());
+        match accepts.is_some_and(|accepts| accepts.contains("text/html")) && has_console {
+            true => console::page(),
+            false => index.into_response(),
+        }
+    };
+    let router = router.route("/", get(first)).with_state(pages);
+    let router = router.merge(console::router());
+    let Some((services, gate)) = api else { return router };
+    let identity = [
+        (header::PROCESS, services.peers.process.clone()),
+        (header::STORE, services.peers.store.clone()),
+    ];
+    let identify = move |response: Response| std::future::ready((identity.clone(), response));
+    router.merge(routes::router(services, &gate)).layer(map_response(identify))
+}
+
+async fn live(Shared(state): Shared<State>) -> Response {
+    let stuck = (state.wheel_stuck_for)();
+    let live = stuck < WHEEL_STUCK_AFTER;
+    let body = Live { live, wheel_stuck_ms: stuck.as_millis() as u64 };
+    (status(live), Json(body)).into_response()
+}
+
+async fn ready(Shared(Pages { state, api, .. }): Shared<Pages>) -> Response {
+    let mut missing = state.readiness.missing();
+    if state.stopping.stage() != Stage::Running {
+        missing.push("running");
+    }
+    let ready = missing.is_empty();
+    let mode = api.map_or(Mode::Hold, |(services, _)| services.status.settings.adoption.mode);
+    let missing = missing.into_iter().map(str::to_owned).collect();
+    let body = Ready { ready, missing, warnings: warnings(&state.metrics, mode) };
+    (status(ready), Json(body)).into_response()
+}
+
+async fn metrics(Shared(state): Shared<State>) -> Response {
+    const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    let mut page = String::new();
+    match encode(&mut page, state.metrics.registry()) {
+        Ok(()) => ([(CONTENT_TYPE, OPEN_METRICS)], page).into_response(),
+        Err(err) => failed(err),
+    }
+}
+
+async fn stats(Shared(pages): Shared<Pages>) -> Response {
+    match Stats::with_flags(&pages.state.metrics, pages.flags) {
+        Ok(stats) => Json(stats).into_response(),
+        Err(err) => failed(err),
+    }
+}
+
+fn status(well: bool) -> StatusCode {
+    if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+fn failed(err: fmt::Error) -> Response {
+    tracing::error!(%err, "cannot write the metrics page");
+    StatusCode::INTERNAL_SERVER_ERROR.into_response()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,233 @@
+//! Who may see held messages, and who may change them.
+//!
+//! Where the admin address is a loopback one, whoever reaches it may do both, but for the web pages that a browser on
+//! this machine happens to show: these come with another host's name, or with their own origin. Anywhere else, and
+//! wherever there is a token file, a token is needed.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{FromRequestParts, Request, State};
+use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use tokio::time::timeout;
+
+use super::audit_log::Audit;
+use super::tokens::{May, Tokens};
+use crate::api::header;
+use crate::api::problem::Problem;
+use crate::api::status::AuditEntry;
+
+/// For a request's body to come.
+const BODY_WITHIN: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BodyLimits {
+    pub(super) max_bytes: usize,
+    /// How much of it goes into the audit log.
+    audited_bytes: usize,
+}
+
+impl BodyLimits {
+    /// Enough for 100,000 ids or keys.
+    pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, audited_bytes: 1_000 };
+    /// The contents of messages are not logged.
+    pub(super) const MESSAGES: Self = Self { max_bytes: 64 << 20, audited_bytes: 0 };
+}
+
+/// Where the pages are, and the tokens there are.
+#[derive(Debug, Clone)]
+pub(crate) struct Access {
+    loopback: bool,
+    tokens: Option<Arc<Tokens>>,
+}
+
+impl Access {
+    pub(crate) fn new(admin: SocketAddr, tokens: Option<Arc<Tokens>>) -> Self {
+        Self { loopback: admin.ip().is_loopback(), tokens }
+    }
+
+    /// Who asks, if he may.
+    fn check(&self, wants: May, headers: &HeaderMap) -> Result<Arc<str>, Problem> {
+        match &self.tokens {
+            Some(tokens) => with_token(tokens, headers, wants),
+            None if self.loopback => no_web_page(headers, wants).map(|()| "loopback".into()),
+            None => {
+                let why = "held messages are shown on a loopback address only: start the proxy with --admin-token-file";
+                Err(Problem::new(StatusCode::FORBIDDEN, why))
+            }
+        }
+    }
+}
+
+/// What stands before the pages.
+#[derive(Debug, Clone)]
+pub(crate) struct Gate {
+    pub(crate) access: Access,
+    pub(crate) audit: Audit,
+}
+
+/// Whose request it is: the name of a token, or `loopback`.
+#[derive(Debug, Clone)]
+pub(crate) struct Who(pub(super) Arc<str>);
+
+impl<S: Sync> FromRequestParts<S> for Who {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(parts.extensions.get().cloned().unwrap_or_else(|| Self("nobody".into())))
+    }
+}
+
+/// Lets a request pass, and notes who has changed something.
+pub(super) async fn guard(
+    State((gate, limits)): State<(Gate, BodyLimits)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let wants = May::of(request.method());
+    let who = match gate.access.check(wants, request.headers()) {
+        Ok(who) => who,
+        Err(problem) => return problem.into_response(),
+    };
+    let (mut parts, body) = request.into_parts();
+    parts.extensions.insert(Who(Arc::clone(&who)));
+    if wants == May::Read {
+        return next.run(Request::from_parts(parts, body)).await;
+    }
+    let (most, noted) = (limits.max_bytes, limits.audited_bytes);
+    let forwarded = parts.headers.contains_key(header::PEER);
+    let Ok(Ok(body)) = timeout(BODY_WITHIN, to_bytes(body, most)).await else {
+        let why = format!("has more than {most} bytes, broke off, or took over {BODY_WITHIN:?}");
+        return Problem::of("the body", why).into_response();
+    };
+    let request = format!("{} {}", parts.method, parts.uri);
+    let noted = String::from_utf8_lossy(&body[..body.len().min(noted)]).into_owned();
+    let response = next.run(Request::from_parts(parts, Body::from(body))).await;
+    let (who, status) = (who.to_string(), response.status().as_u16());
+    gate.audit.note(AuditEntry {
+        who,
+        request,
+        body: noted,
+        status,
+        forwarded,
+        ..AuditEntry::default()
+    });
+    response
+}
+
+pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    text(headers, &AUTHORIZATION)?.strip_prefix("Bearer ")
+}
+
+fn with_token(tokens: &Tokens, headers: &HeaderMap, wants: May) -> Result<Arc<str>, Problem> {
+    let given = bearer_token(headers);
+    match given.and_then(|given| tokens.whose(given.trim())) {
+        Some((who, may)) if may >= wants => Ok(who),
+        Some((who, _)) => {
+            let why = format!("the token {who} may read only: changes need one with \"full\"");
+            Err(Problem::new(StatusCode::FORBIDDEN, why))
+        }
+        None => {
+            let why = match given {
+                Some(_) => "this token is not in the proxy's --admin-token-file",
+                None => "a token is needed: Authorization: Bearer TOKEN, or --token-file",
+            };
+            Err(Problem::new(StatusCode::UNAUTHORIZED, why))
+        }
+    }
+}
+
+fn no_web_page(headers: &HeaderMap, wants: May) -> Result<(), Problem> {
+    let host = text(headers, &HOST).unwrap_or_default();
+    if !is_loopback(host) {
+        let why = "Host: is to be localhost, 127.0.0.1 or [::1], with any port";
+        return Err(Problem::new(StatusCode::FORBIDDEN, why));
+    }
+    let own = |origin: &str| {
+        ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host))
+    };
+    if wants == May::Change
+        && headers.contains_key(ORIGIN)
+        && !text(headers, &ORIGIN).is_some_and(own)
+    {
+        let why = "Origin: pages of other hosts may change nothing";
+        return Err(Problem::new(StatusCode::FORBIDDEN, why));
+    }
+    Ok(())
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+fn is_loopback(host: &str) -> bool {
+    let Ok(authority) = host.parse::<Authority>() else { return false };
+    let name = authority.host().trim_start_matches('[').trim_end_matches(']');
+    name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Method;
+
+    use super::*;
+
+    fn status(access: &Access, method: &Method, headers: &[(HeaderName, &str)]) -> u16 {
+        let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap()));
+        match access.check(May::of(method), &headers.collect()) {
+            Ok(_) => 200,
+            Err(problem) => problem.status().as_u16(),
+        }
+    }
+
+    #[test]
+    fn on_loopback_no_web_page_can_do_anything() {
+        let access = Access::new("127.0.0.1:9878".parse().unwrap(), None);
+        for host in ["127.0.0.1:9878", "localhost:1234", "LOCALHOST", "[::1]:9878", "127.9.9.9"] {
+            assert_eq!(status(&access, &Method::GET, &[(HOST, host)]), 200, "{host}");
+            let own = format!("http://{host}");
+            assert_eq!(status(&access, &Method::DELETE, &[(HOST, host), (ORIGIN, &own)]), 200);
+        }
+        for host in ["evil.example:9878", "localhost.evil.example", "127.0.0.1.evil.example", ""] {
+            assert_eq!(status(&access, &Method::GET, &[(HOST, host)]), 403, "{host}");
+        }
+        assert_eq!(status(&access, &Method::GET, &[]), 403);
+        for origin in ["http://evil.example", "null", "https://localhost", "http://localhost:2"] {
+            let headers = [(HOST, "localhost:1"), (ORIGIN, origin)];
+            assert_eq!(status(&access, &Method::POST, &headers), 403, "{origin}");
+            assert_eq!(
+                status(&access, &Method::GET, &headers),
+                200,
+                "its page cannot read the answer"
+            );
+        }
+    }
+
+    #[test]
+    fn elsewhere_a_token_says_who_may_what() {
+        let admin = "10.0.0.7:9878".parse().unwrap();
+        assert_eq!(status(&Access::new(admin, None), &Method::GET, &[(HOST, "localhost")]), 403);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "a read 6f1c0a0e5d7b4f0f\nb full 9b2d4e8c7a615f30\n").unwrap();
+        let access = Access::new(admin, Some(Arc::new(Tokens::read(file.path()).unwrap())));
+        for (token, reads, changes) in [
+            ("Bearer 6f1c0a0e5d7b4f0f", 200, 403),
+            ("Bearer 9b2d4e8c7a615f30", 200, 200),
+            ("Bearer 0000000000000000", 401, 401),
+            ("Basic 9b2d4e8c7a615f30", 401, 401),
+        ] {
+            let headers = [(HOST, "10.0.0.7:9878"), (AUTHORIZATION, token)];
+            assert_eq!(status(&access, &Method::GET, &headers), reads, "{token}");
+            assert_eq!(status(&access, &Method::DELETE, &headers), changes, "{token}");
+        }
+        assert_eq!(status(&access, &Method::GET, &[]), 401);
+    }
+}

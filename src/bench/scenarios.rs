@@ -1,0 +1,53 @@
+//! One file for each thing that is measured.
+
+mod admin_api;
+mod batches;
+mod burst;
+mod cold_read;
+mod disk;
+mod export_import;
+mod hold;
+mod pending;
+mod relay;
+mod steady_load;
+mod tls;
+mod transactions;
+
+use super::environment::Bench;
+use super::options::Part;
+use super::report::{Case, Sample};
+
+/// Runs a part.
+pub(super) fn measure(part: Part, bench: &Bench) -> anyhow::Result<Vec<Case>> {
+    match part {
+        Part::Disk => disk::measure(bench),
+        Part::Hold => hold::measure(bench),
+        Part::Steady => steady_load::measure(bench),
+        Part::Storm => burst::measure(bench),
+        Part::Pending => pending::measure(bench),
+        Part::Relay => {
+            let mut cases = relay::measure(bench)?;
+            cases.extend(tls::measure(bench)?);
+            Ok(cases)
+        }
+    }
+}
+
+/// Lets subjects take turns, and says on stderr how it goes.
+fn alternate<S>(
+    part: Part,
+    case: String,
+    runs: usize,
+    subjects: &[(String, S)],
+    mut slice: impl FnMut(&S) -> anyhow::Result<Sample>,
+) -> anyhow::Result<Case> {
+    let mut taken: Vec<_> = subjects.iter().map(|(name, _)| (name.clone(), Vec::new())).collect();
+    for run in 1..=runs {
+        for ((name, subject), (_, taken)) in subjects.iter().zip(&mut taken) {
+            let sample = slice(subject)?;
+            note!("{}, {case}, {run} of {runs}: {name}: {}", part.name(), sample.headline());
+            taken.push(sample);
+        }
+    }
+    Ok(Case { name: case, subjects: taken })
+}

@@ -1,0 +1,64 @@
+//! How fast messages leave that are all due at the same moment: from the log that they were just written
+//! to, and from a far file that is not in the page cache.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::alternate;
+use super::cold_read::{self, ACCEPTED_PER_S, SHAPE};
+use crate::bench::environment::{Bench, Stage, Subject};
+use crate::bench::options::Part;
+use crate::bench::report::{Case, Sample, count};
+use crate::clock::{Clock, EpochMs, SystemClock};
+
+/// What others accept in a second at least, so that all is held before it is due.
+const TARGET_ACCEPTED_PER_S: f64 = 10_000.0;
+/// When nothing has come for so long once it was due, nothing will.
+const SILENCE: Duration = Duration::from_secs(15);
+
+pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
+    let (messages, runs) = (count(bench.options.messages), bench.options.runs);
+    let near = format!("{messages} messages, accepted seconds before");
+    let slice = |subject: &Subject| near_slice(bench, subject);
+    let near = alternate(Part::Storm, near, runs, &bench.subjects(), slice)?;
+    let far = format!("{messages} messages, from a file that is not in the page cache");
+    let slice = |binary: &PathBuf| far_slice(bench, binary);
+    let far = alternate(Part::Storm, far, runs, &bench.builds(), slice)?;
+    Ok(vec![near, far])
+}
+
+fn near_slice(bench: &Bench, subject: &Subject) -> anyhow::Result<Sample> {
+    let stage = bench.stage(subject, bench.options.messages)?;
+    let per_s = match subject {
+        Subject::Build(_) => ACCEPTED_PER_S,
+        Subject::Target(_) => TARGET_ACCEPTED_PER_S,
+    };
+    let until_due = Duration::from_secs_f64(1.0 + bench.options.messages as f64 / per_s);
+    let due_ms = SystemClock::new().wall_ms() + until_due.as_millis() as i64;
+    let load = stage.load(bench.options.body);
+    load.closed(SHAPE, |id| (id < bench.options.messages).then_some(due_ms))?;
+    drain(stage, due_ms)
+}
+
+fn far_slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
+    let (stage, due_ms) = cold_read::stage(bench, binary, bench.options.messages, |_| 0)?;
+    drain(stage, due_ms)
+}
+
+fn drain(mut stage: Stage, due_ms: EpochMs) -> anyhow::Result<Sample> {
+    let spare = due_ms - SystemClock::new().wall_ms();
+    if spare < 0 {
+        note!("note: ready only {} ms after the messages were due: take fewer --messages", -spare);
+    }
+    stage.begin();
+    let until_due = Duration::from_millis(spare.max(0).cast_unsigned());
+    let memory = stage.await_arrivals(until_due + SILENCE)?;
+    let arrivals = stage.ledger.arrivals();
+    let (first, last) = arrivals.ends().unwrap_or_default();
+    let took = (last - first).max(1) as f64 / 1e9;
+    let sample = Sample::default()
+        .measured("drained_per_s", stage.ledger.arrived_count() as f64 / took)
+        .measured("last_after_s", last as f64 / 1e9 - due_ms as f64 / 1e3);
+    let sample = stage.cpu(sample, stage.ledger.arrived_count()).known("most_memory_mib", memory);
+    Ok(stage.ledger.lateness(sample))
+}

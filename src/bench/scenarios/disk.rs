@@ -1,0 +1,120 @@
+//! The disk, bare and under the store: batches of records written and synced, one after the other, in a
+//! plain file; and the store with as many holds waiting for their answers. They are due within minutes, so
+//! that both write the same bytes: what is due later is copied once more.
+//!
+//! In this process, since nothing but the disk and the store is meant.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use anyhow::Context;
+use bytes::Bytes;
+
+use super::alternate;
+use crate::bench::environment::Bench;
+use crate::bench::options::Part;
+use crate::bench::report::{Case, Sample, count};
+use crate::clock::{Clock, SystemClock};
+use crate::config::Flush;
+use crate::disk::Disk;
+use crate::metrics::Metrics;
+use crate::store::{Hold, LaneKey, Options, Store};
+
+const BATCHES: [usize; 3] = [1, 64, 1_024];
+/// Of the plain file. A slice ends with it.
+const FILE: u64 = 256 << 20;
+const NEAR_MEMORY: u64 = 128 << 20;
+const MINUTE_MS: i64 = 60_000;
+/// What the store writes of a message beside its body, with the header of a usual send.
+const RECORD_BESIDES: usize = 72 + HEADER + 73;
+const HEADER: usize = 280;
+
+pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
+    let subjects = [
+        ("write and fdatasync".to_owned(), bare as fn(&Path, usize, usize, Duration) -> _),
+        ("store".to_owned(), store as _),
+    ];
+    let cases = BATCHES.into_iter().map(|batch| {
+        let case = format!("{} messages at a time", count(batch));
+        alternate(Part::Disk, case, bench.options.runs, &subjects, |subject| {
+            let per_s = subject(
+                &bench.scratch.dir("disk")?,
+                batch,
+                bench.options.body,
+                bench.options.slice,
+            )?;
+            Ok(Sample::default().measured("messages_per_s", per_s))
+        })
+    });
+    cases.collect()
+}
+
+fn bare(dir: &Path, batch: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
+    let path = dir.join("bare");
+    let file: File = Disk::default().allocate(&path, FILE)?;
+    file.sync_all()?;
+    let bytes = vec![7; (RECORD_BESIDES + body).next_multiple_of(8) * batch];
+    let clock = SystemClock::new();
+    let (mut at, mut messages) = (0, 0);
+    while clock.monotonic() < slice && at + bytes.len() as u64 <= FILE {
+        file.write_all_at(&bytes, at)?;
+        file.sync_data()?;
+        at += bytes.len() as u64;
+        messages += batch;
+    }
+    Ok(messages as f64 / clock.monotonic().as_secs_f64())
+}
+
+/// Keeps `window` holds waiting for their answers.
+fn store(dir: &Path, window: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
+    let clock = Arc::new(SystemClock::new());
+    let options = Options::new(dir.join("data"), Flush::Sync, NEAR_MEMORY);
+    let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new())?;
+    opening.recovered.blocking_recv().context("the store ended")??;
+    let message = message(clock.wall_ms() + MINUTE_MS, body);
+    let (told, outcome) = channel();
+    let send = || {
+        let told = told.clone();
+        // Nobody listens any more once a hold has failed.
+        let receipt = move |outcome| told.send(outcome).unwrap_or_default();
+        opening.store.hold(message.clone(), Box::new(receipt));
+    };
+    let most = FILE as usize / (RECORD_BESIDES + body);
+    let clock = SystemClock::new();
+    (0..window).for_each(|_| send());
+    let (mut sent, mut held) = (window, 0);
+    while held < sent {
+        outcome.recv()?.context("the store refused a message")?;
+        held += 1;
+        if clock.monotonic() < slice && sent < most {
+            send();
+            sent += 1;
+        }
+    }
+    let rate = held as f64 / clock.monotonic().as_secs_f64();
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    runtime.block_on(opening.store.close());
+    Ok(rate)
+}
+
+fn message(due_ms: i64, body: usize) -> Hold {
+    Hold {
+        due_ms,
+        accepted_ms: due_ms - MINUTE_MS,
+        lane: LaneKey {
+            broker: "broker-a".to_owned(),
+            topic: Bytes::from_static(b"bench-topic"),
+            queue: 1,
+            ordered: false,
+        },
+        unique_key: Bytes::from_static(b"7F0000010001000000000000ABCD0001"),
+        keys: Bytes::from_static(b"order-1"),
+        client: "127.0.0.1:40000".to_owned(),
+        header: Bytes::from(vec![b'h'; HEADER]),
+        body: Bytes::from(vec![b'b'; body]),
+    }
+}

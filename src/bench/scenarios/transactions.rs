@@ -1,0 +1,103 @@
+//! Transactions, each a half and its commit, as many connections at a time as there are: straight, through the proxy, and
+//! there with a delay, so that the message is held at its commit.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+
+use super::alternate;
+use crate::bench::blocking_client::Wire;
+use crate::bench::environment::Bench;
+use crate::bench::options::Part;
+use crate::bench::report::{Case, Sample};
+use crate::clock::{Clock, SystemClock};
+use crate::disk::side_by_side;
+use crate::remoting::code::request;
+use crate::remoting::command::Command;
+use crate::remoting::message_id;
+
+/// Each has one transaction under way, as a Java producer's thread.
+const CONNECTIONS: usize = 16;
+/// The delay of a message: beyond the end of all slices.
+const DELAY: &str = "\u{2}TIMER_DELAY_SEC\u{1}86400";
+const GROUP: &str = "rocketmq-timer-proxy-bench";
+
+/// Whom to send to, and with which delay.
+type Way = (SocketAddr, &'static str);
+
+pub(super) fn measure(
+    bench: &Bench,
+    ways: impl Iterator<Item = (String, SocketAddr, bool)>,
+) -> anyhow::Result<Case> {
+    let subjects: Vec<(String, Way)> = ways
+        .flat_map(|(name, broker, holds)| {
+            let delayed = holds.then(|| (format!("{name}, delayed"), (broker, DELAY)));
+            [(name, (broker, ""))].into_iter().chain(delayed)
+        })
+        .collect();
+    let case = format!("{CONNECTIONS} transactions at a time, to a stub");
+    alternate(Part::Relay, case, bench.options.runs, &subjects, |way| slice(bench, *way))
+}
+
+fn slice(bench: &Bench, (broker, delay): Way) -> anyhow::Result<Sample> {
+    let clock = SystemClock::new();
+    let connection = |number| -> anyhow::Result<Vec<f64>> {
+        let mut wire = Wire::open(broker)?;
+        let (mut took, mut id) = (Vec::new(), number);
+        while clock.monotonic() < bench.options.slice {
+            let start = clock.monotonic();
+            one(&mut wire, id, delay, bench.options.body)?;
+            took.push((clock.monotonic() - start).as_secs_f64() * 1e3);
+            id += CONNECTIONS;
+        }
+        Ok(took)
+    };
+    let connection = &connection;
+    let took = side_by_side((0..CONNECTIONS).map(|number| move || connection(number)))?;
+    let mut took = took.concat();
+    took.sort_by(f64::total_cmp);
+    let at = |part: f64| took.get((took.len() as f64 * part) as usize).copied().unwrap_or_default();
+    Ok(Sample::default()
+        .measured("transactions_per_s", took.len() as f64 / clock.monotonic().as_secs_f64())
+        .measured("transaction_p50_ms", at(0.5))
+        .measured("transaction_p99_ms", at(0.99))
+        .counted("messages", took.len()))
+}
+
+fn one(wire: &mut Wire, id: usize, delay: &str, body: usize) -> anyhow::Result<()> {
+    let key = format!("7F0000010A2B63947C6B1A{id:010}");
+    let properties =
+        format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}UNIQ_KEY\u{1}{key}{delay}");
+    let born = SystemClock::new().wall_ms().to_string();
+    let ext = [
+        ("a", GROUP),
+        ("b", "bench"),
+        ("c", "TBW102"),
+        ("d", "4"),
+        ("e", "0"),
+        ("f", "4"),
+        ("g", &born),
+        ("h", "0"),
+        ("i", &properties),
+        ("m", "false"),
+    ];
+    let half = Command::request(request::SEND_MESSAGE_V2, &ext, Bytes::from(vec![b'x'; body]));
+    let stored = wire.call(&half)?;
+    ensure!(stored.header.code == 0, "a half was refused: {stored:?}");
+    let text = |key| -> anyhow::Result<&str> {
+        Ok(std::str::from_utf8(stored.header.ext.get(key).context("an answer without a place")?)?)
+    };
+    let place = message_id::offset(text("msgId")?).context("an id without a place")?.to_string();
+    let ended = wire.demand(
+        request::END_TRANSACTION,
+        &[
+            ("producerGroup", GROUP),
+            ("tranStateTableOffset", text("queueOffset")?),
+            ("commitLogOffset", &place),
+            ("commitOrRollback", "8"),
+            ("msgId", &key),
+        ],
+    );
+    ended.map(drop)
+}

@@ -1,0 +1,10 @@
+//! The subcommands, each with its flags and its implementation.
+
+pub(crate) mod admin;
+pub(crate) mod audit;
+pub(crate) mod bench;
+pub(crate) mod check;
+pub mod inspect;
+pub(crate) mod send;
+pub(crate) mod serve;
+pub(crate) mod transfer;

@@ -1,0 +1,217 @@
+//! The commands that send one request to a running proxy's admin API, and print the response.
+
+pub(crate) mod flags;
+mod render;
+
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use hyper::{Method, StatusCode};
+use tokio::net::lookup_host;
+
+use self::render::Text;
+pub(crate) use self::render::{Render, escaped};
+use crate::api::client::{Client, ClientError, Request, Response};
+use crate::api::messages::Messages;
+use crate::api::problem::Problem;
+use crate::api::{Merged, path};
+use crate::net::tls::Upstream;
+
+/// Lists and pages of many millions of messages take seconds.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Done = 0,
+    /// Failed, partial or undecided.
+    Failed = 1,
+    /// A message was delivered, or may have been.
+    TooLate = 3,
+    NotFound = 4,
+    Usage = 64,
+}
+
+/// How to reach a proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Proxy {
+    /// Its `--admin`, as `HOST:PORT`.
+    pub(crate) admin: String,
+    pub(crate) token_file: Option<PathBuf>,
+    /// Without a CA, the connection is not encrypted.
+    pub(crate) admin_ca: Option<PathBuf>,
+    /// Print the response as JSON.
+    pub(crate) json: bool,
+}
+
+type Rendered = Result<(String, Exit), Problem>;
+
+/// A request, and how to print its response.
+#[derive(Debug)]
+pub(crate) struct AdminCommand {
+    request: Request,
+    /// Sent if the first request finds nothing.
+    pub(crate) fallback: Option<Request>,
+    render: fn(&Response, &Method) -> Rendered,
+}
+
+impl AdminCommand {
+    pub(crate) fn new<T: Render>(request: Request) -> Self {
+        Self { request, fallback: None, render: render::<T> }
+    }
+}
+
+/// The path of the message with this id, unique key or recall handle.
+pub(crate) fn message_path(name: &str) -> String {
+    let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+    format!("{}/{}", path::TIMERS, name.replace('+', "%20"))
+}
+
+pub(crate) async fn run(proxy: &Proxy, command: &AdminCommand) -> anyhow::Result<ExitCode> {
+    let mut response = proxy.send(command.request.clone()).await?;
+    // With 503, a peer has not said whether it knows the name.
+    if let Some(fallback) = &command.fallback
+        && matches!(response.0.status(), StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE)
+    {
+        response = proxy.send(fallback.clone()).await?;
+    }
+    let json: serde_json::Value = serde_json::from_slice(response.0.body())
+        .context("this is no timer proxy")
+        .with_context(|| proxy.no_response())?;
+    let (text, exit) = match (command.render)(&response, &command.request.method) {
+        Ok(rendered) => rendered,
+        Err(problem) => (String::new(), report(problem, proxy.json)),
+    };
+    let text = if proxy.json { format!("{json:#}\n") } else { text };
+    std::io::stdout().write_all(text.as_bytes()).context("cannot write to stdout")?;
+    Ok(ExitCode::from(exit as u8))
+}
+
+fn render<T: Render>(response: &Response, method: &Method) -> Rendered {
+    let (merged, mut text) = (response.json::<Merged<T>>()?, Text::default());
+    merged.body.render(&mut text);
+    text.fact("unanswered", merged.unanswered.join(", "));
+    text.fact("problems", as_flags(&merged.problems.join(", ")));
+    let exit = merged.body.exit(method, merged.is_partial());
+    if exit == Exit::Failed && merged.is_partial() {
+        text.line("INCOMPLETE: not done at the proxies named above; repeat it when they respond");
+    }
+    Ok((text.0, exit))
+}
+
+fn report(problem: Problem, is_quiet: bool) -> Exit {
+    let exit = match problem.status() {
+        StatusCode::NOT_FOUND => Exit::NotFound,
+        StatusCode::BAD_REQUEST => Exit::Usage,
+        _ => Exit::Failed,
+    };
+    if !is_quiet {
+        let (mut text, detail) = (Text::default(), as_flags(&problem.detail));
+        if problem.is_preview() {
+            Messages { messages: problem.preview.samples, ..Messages::default() }.render(&mut text);
+            text.line(detail);
+        } else {
+            text.fact("error", detail);
+        }
+        note!("{}", text.0.trim_end());
+    }
+    exit
+}
+
+/// Rewrites the remedy in an error from query parameters to flags.
+fn as_flags(detail: &str) -> String {
+    detail
+        .replace("repeat it with confirm=", "repeat it with --confirm ")
+        .replace("repeat it with expect=", "repeat it with --expect ")
+}
+
+impl Proxy {
+    pub(crate) async fn send(&self, request: Request) -> anyhow::Result<Response> {
+        let read = |file: &PathBuf| {
+            std::fs::read_to_string(file)
+                .with_context(|| format!("--token-file {}", file.display()))
+        };
+        let request = request
+            .token(self.token_file.as_ref().map(read).transpose()?.as_deref().map(str::trim));
+        let tls = self.admin_ca.clone().map(Upstream::to_proxies).transpose()?.map(Arc::new);
+        let name =
+            self.admin.parse().map_or_else(|_| self.admin.clone(), |it| reachable(it).to_string());
+        let mut error = anyhow!("the name has no address");
+        for address in lookup_host(&name).await.with_context(|| format!("--admin {name}"))? {
+            match (Client { address, name: name.clone(), tls: tls.clone() })
+                .send(&request, TIMEOUT)
+                .await
+            {
+                Err(ClientError::NoEffect(err)) => error = err,
+                result => return result.with_context(|| self.no_response()),
+            }
+        }
+        Err(error.context(self.no_response()))
+    }
+
+    fn no_response(&self) -> String {
+        let hint =
+            if self.admin_ca.is_none() { "; if it requires TLS, give --admin-ca" } else { "" };
+        format!("no response from {} (it must be the --admin of a running proxy{hint})", self.admin)
+    }
+}
+
+/// A proxy that listens on all addresses is reached on loopback.
+fn reachable(admin: SocketAddr) -> SocketAddr {
+    let ip = match admin.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    SocketAddr::new(ip, admin.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::api::changes::Changed;
+
+    fn rendered<T: Render>(body: &Value, method: &Method) -> (String, Exit) {
+        render::<T>(&Response(hyper::Response::new(body.to_string().into())), method).unwrap()
+    }
+
+    #[test]
+    fn users_text_stays_text() {
+        assert_eq!(message_path("a/b c?"), "/api/v1/timers/a%2Fb%20c%3F");
+        let message = json!({"id": "40", "state": "in-doubt", "keys": "\u{1b}[2Jk\n", "tag": ""});
+        let one = rendered::<Messages>(&json!({"by": "id", "messages": [message]}), &Method::GET);
+        assert_eq!(one.0, "id         40\nstate      in-doubt\nkeys       \\u{1b}[2Jk\\u{a}\n");
+        let page = rendered::<Messages>(
+            &json!({"messages": [message], "next": "5.1", "unanswered": ["b"]}),
+            &Method::GET,
+        );
+        assert_eq!(
+            page,
+            ("40  in-doubt  -  \\u{1b}[2Jk\\u{a}\nnext: 5.1\nunanswered: b\n".into(), Exit::Done)
+        );
+    }
+
+    #[test]
+    fn the_exit_code_follows_the_worst_outcome() {
+        for (method, by, outcomes, unanswered, exit) in [
+            (Method::DELETE, "key", &["never", "never"][..], &[][..], Exit::Done),
+            (Method::DELETE, "key", &["never", "maybe"], &[], Exit::TooLate),
+            (Method::DELETE, "key", &["delivered", "undecided"], &[], Exit::Failed),
+            (Method::DELETE, "filter", &[], &[], Exit::Done),
+            (Method::DELETE, "key", &["never"], &["b"], Exit::Failed),
+            (Method::DELETE, "id", &["never"], &["b"], Exit::Failed),
+            (Method::PATCH, "key", &["moved", "never"], &[], Exit::TooLate),
+        ] {
+            let messages: Vec<_> =
+                outcomes.iter().map(|it| json!({"id": "1", "outcome": it})).collect();
+            let body = json!({"by": by, "messages": messages, "unanswered": unanswered});
+            assert_eq!(rendered::<Changed>(&body, &method).1, exit, "{body}");
+        }
+    }
+}

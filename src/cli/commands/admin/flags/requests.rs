@@ -1,0 +1,131 @@
+//! The request and the response type of each admin command.
+
+use hyper::Method;
+
+use super::{Ask, Reach, Which};
+use crate::api::changes::{CancelRangeQuery, ChangeByKeyQuery, Changed, Reschedule, Time};
+use crate::api::client::Request;
+use crate::api::messages::{KeyQuery, ListQuery, Messages};
+use crate::api::overrides::{
+    OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
+    Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+};
+use crate::api::path;
+use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
+use crate::api::transfer::{HandoffResolved, HandoffStatus, Owner, ResolveQuery};
+use crate::cli::commands::admin::{AdminCommand, Proxy, Render, message_path};
+use crate::cli::value_parsers::Rate;
+
+type Prepared = (Proxy, AdminCommand);
+
+impl Ask {
+    pub(crate) fn into_command(self) -> Prepared {
+        match self {
+            Self::Find { which, reach } => reach.find(which),
+            Self::List { topic, from, to, state, limit, after, reach } => {
+                let query = ListQuery { topic, from, to, state, limit, after };
+                reach.send::<Messages>(Request::get(path::TIMERS).query(&query))
+            }
+            Self::Cancel { name: Some(name), topic, tag, expect, reach, .. } => {
+                reach.send::<Changed>(Which { name, topic, tag }.change(Method::DELETE, expect))
+            }
+            Self::Cancel { topic, from, to, confirm, reach, .. } => {
+                let query =
+                    CancelRangeQuery { topic: topic.unwrap_or_default(), from, to, confirm };
+                reach.send::<Changed>(delete(path::TIMERS).query(&query))
+            }
+            Self::Reschedule { which, due, expect, reach } => {
+                let body = Reschedule { due: Time::Text(due) };
+                reach.send::<Changed>(which.change(Method::PATCH, expect).json(&body))
+            }
+            Self::Health { reach } => reach.send::<Live>(Request::get(path::LIVE)),
+            Self::Status { reach } => reach.send::<Status>(Request::get(path::STATUS)),
+            Self::Topics { reach } => reach.send::<Topics>(Request::get(path::TOPICS)),
+            Self::Brokers { reach } => reach.send::<Brokers>(Request::get(path::BROKERS)),
+            Self::Parked { reach } => reach.send::<Messages>(Request::get(path::PARKED)),
+            Self::Observed { reach } => reach.send::<Observations>(Request::get(path::OBSERVED)),
+            Self::Forecast { topic, step, reach } => {
+                let query = ForecastQuery { topic, step, ..ForecastQuery::default() };
+                reach.send::<Forecast>(Request::get(path::FORECAST).query(&query))
+            }
+            Self::Pause { topic, lasts, reason, reach } => {
+                let body = PauseRequest { until: Some(lasts), reason };
+                reach.send::<PauseSet>(put(path::PAUSES).query(&TopicQuery { topic }).json(&body))
+            }
+            Self::Resume { topic, reach } => {
+                reach.send::<Resumed>(delete(path::PAUSES).query(&TopicQuery { topic }))
+            }
+            Self::Rate { topic, per_second: Rate(rate), reach } => {
+                let set = |per_second| put(path::RATES).json(&RateRequest { per_second });
+                let request = rate.map_or_else(|| delete(path::RATES), set);
+                reach.send::<RateSet>(request.query(&TopicQuery { topic }))
+            }
+            Self::Redirect { from, to, reach } => reach.send::<RedirectSet>(match to.as_str() {
+                "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from }),
+                _ => put(path::REDIRECTS).query(&RedirectQuery { from, to }),
+            }),
+            Self::Redrive { topic, reach } => {
+                reach.send::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
+            }
+            Self::Peers { remove, reach } => reach.peers(remove),
+            Self::Handoff { owner, reach } => reach.handoff(owner),
+        }
+    }
+}
+
+impl Reach {
+    fn send<T: Render>(self, request: Request) -> Prepared {
+        (self.door.into_proxy(self.json), AdminCommand::new::<T>(request))
+    }
+
+    fn find(self, Which { name, topic, tag }: Which) -> Prepared {
+        let by_id = topic.is_none().then(|| Request::get(&message_path(&name)));
+        let by_key =
+            Request::get(path::TIMERS).query(&KeyQuery { topic, key: name, tag, body: None });
+        let Some(by_id) = by_id else { return self.send::<Messages>(by_key) };
+        let (proxy, mut command) = self.send::<Messages>(by_id);
+        command.fallback = Some(by_key);
+        (proxy, command)
+    }
+
+    fn peers(self, remove: Option<String>) -> Prepared {
+        let Some(address) = remove else { return self.send::<PeerList>(Request::get(path::PEERS)) };
+        self.send::<PeerRemoved>(
+            delete(path::PEERS).query(&RemovePeerQuery { address, process: None }),
+        )
+    }
+
+    fn handoff(self, owner: Option<Owner>) -> Prepared {
+        let Some(owner) = owner else {
+            return self.send::<HandoffStatus>(Request::get(path::HANDOFF));
+        };
+        self.send::<HandoffResolved>(post(path::RESOLVE_HANDOFF).query(&ResolveQuery { owner }))
+    }
+}
+
+impl Which {
+    fn change(self, method: Method, expect: Option<usize>) -> Request {
+        let Some(topic) = self.topic else {
+            return Request::new(method, &message_path(&self.name));
+        };
+        Request::new(method, path::TIMERS).query(&ChangeByKeyQuery {
+            topic,
+            key: self.name,
+            tag: self.tag,
+            expect,
+        })
+    }
+}
+
+fn put(path: &str) -> Request {
+    Request::new(Method::PUT, path)
+}
+
+fn post(path: &str) -> Request {
+    Request::new(Method::POST, path)
+}
+
+fn delete(path: &str) -> Request {
+    Request::new(Method::DELETE, path)
+}

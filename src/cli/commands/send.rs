@@ -1,0 +1,99 @@
+//! `send`: sends one message through a proxy without a client library, or restores the messages of
+//! a backup or export file.
+
+mod file;
+mod producer;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+
+use self::producer::Producer;
+use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::config::times::parse_time;
+use crate::remoting::properties::name;
+use crate::timers::export_format::Record;
+use crate::upstream::UpstreamError;
+
+/// What to send, and where.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Errand {
+    /// The `--listen` of the proxy.
+    pub(crate) namesrv: String,
+    /// Whether to encrypt.
+    pub(crate) tls: bool,
+    /// What to sign with: a key, and the file with its secret.
+    pub(crate) account: Option<(String, PathBuf)>,
+    pub(crate) what: What,
+}
+
+/// One message, or those of a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum What {
+    One(One),
+    /// A bulk-cancel backup or an export.
+    File(PathBuf),
+}
+
+/// A message as somebody types it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct One {
+    pub(crate) topic: String,
+    /// When it is to be delivered; at once if nothing is said.
+    pub(crate) due: Option<String>,
+    pub(crate) keys: Option<String>,
+    pub(crate) tag: Option<String>,
+    pub(crate) body: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Sent,
+    /// Rejected, or not acknowledged.
+    Failed,
+    /// A broker stored it before its due time.
+    Early,
+}
+
+/// Sends the messages and prints the outcome of each.
+pub(crate) async fn send(errand: &Errand) -> anyhow::Result<ExitCode> {
+    let clock = SystemClock::new();
+    let mut producer = Producer::new(errand)?;
+    let mut send = async |record, location: &str| match producer.send(record, clock.wall_ms()).await
+    {
+        Ok((outcome, description)) => {
+            say!("{description}");
+            outcome
+        }
+        Err(err) => {
+            let is_closed = matches!(err.downcast_ref(), Some(UpstreamError::Closed { .. }));
+            let hint = if is_closed && !errand.tls { " (if it wants TLS: --tls)" } else { "" };
+            note!("error: {location}{err:#}{hint}");
+            Outcome::Failed
+        }
+    };
+    let succeeded = match &errand.what {
+        What::One(one) => send(one.record(clock.wall_ms())?, "").await == Outcome::Sent,
+        What::File(path) => {
+            let send = async |record, number| send(record, &format!("line {number}: ")).await;
+            file::send_all(path, clock.wall_ms(), send).await?
+        }
+    };
+    Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+impl One {
+    fn record(&self, now_ms: EpochMs) -> anyhow::Result<Record> {
+        let mut record = Record::new(&self.topic, self.body.clone().into(), now_ms);
+        if let Some(due) = &self.due {
+            // As for any producer, a past date means at once and a negative delay is an error.
+            ensure!(!due.trim().starts_with('-'), "--delay: {due} is negative; 0s sends at once");
+            record.due_ms = Some(parse_time(due, now_ms).context("--delay")?);
+        }
+        let properties = [(name::KEYS, &self.keys), (name::TAGS, &self.tag)].into_iter();
+        let properties = properties.filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        record.set_properties(properties).map_err(anyhow::Error::msg)?;
+        Ok(record)
+    }
+}

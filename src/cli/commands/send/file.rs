@@ -1,0 +1,181 @@
+//! `send --from`: validates a whole backup or export file, then sends each message once.
+//!
+//! The file is read twice, so that only one line is in memory at a time. It is renamed to
+//! `FILE.sent` before the first send, and the lines that were not sent go to `FILE.rest`.
+
+use std::fs::{self, File};
+use std::io::{Read, Seek, Write};
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail, ensure};
+
+use super::Outcome;
+use crate::clock::EpochMs;
+use crate::timers::export_format::{Entry, Record};
+use crate::util::line_reader::LineReader;
+
+const SENT: &str = "sent";
+
+#[derive(Default)]
+struct Progress {
+    sent: usize,
+    unsent: usize,
+    /// The number of the last line that was sent.
+    last_sent: usize,
+    /// A message was delivered early, and the following ones would be too.
+    stopped: bool,
+}
+
+/// Calls `send` with each record and its line number. Returns whether all were sent as intended.
+#[expect(clippy::disallowed_methods, reason = "this is a user's file, and none of the store's")]
+pub(super) async fn send_all(
+    path: &Path,
+    now_ms: EpochMs,
+    send: impl AsyncFnMut(Record, usize) -> Outcome,
+) -> anyhow::Result<bool> {
+    let name = path.display();
+    let (done, rest) = (path.with_added_extension(SENT), path.with_added_extension("rest"));
+    if path.extension().is_some_and(|extension| extension == SENT) {
+        bail!("{name} has been sent: rename it to send all of it again");
+    }
+    let metadata = fs::metadata(path).with_context(|| match done.exists() {
+        true => format!("{name} has been sent, and is called {} now", done.display()),
+        false => name.to_string(),
+    })?;
+    ensure!(metadata.is_file(), "{name} is not a regular file: save the messages to one first");
+    ensure!(!rest.exists(), "{} is left from an earlier run: move it away first", rest.display());
+    let mut file = File::open(path).with_context(|| name.to_string())?;
+    validate(&file, now_ms).with_context(|| format!("nothing was sent: {name}"))?;
+    file.rewind().with_context(|| name.to_string())?;
+
+    fs::rename(path, &done).with_context(|| format!("nothing was sent: cannot rename {name}"))?;
+    note!("{name} is called {} from now on, so that nobody sends it twice", done.display());
+    let mut progress = Progress::default();
+    let result = send_lines(file, &rest, now_ms, send, &mut progress).await;
+    let Progress { sent, unsent, last_sent, stopped } = progress;
+    if sent == 0 && (unsent > 0 || result.is_err()) {
+        fs::rename(&done, path).with_context(|| done.display().to_string())?;
+        if rest.exists() {
+            fs::remove_file(&rest).with_context(|| rest.display().to_string())?;
+        }
+        note!("none of {unsent} was sent, and {name} has its name again");
+        return result.map(|()| false);
+    }
+    result.with_context(|| format!("{sent} sent, none after line {last_sent}"))?;
+    match unsent {
+        0 => say!("{sent} sent"),
+        _ => note!("{sent} sent, {unsent} not: send --from {} sends these", rest.display()),
+    }
+    Ok(unsent == 0 && !stopped)
+}
+
+fn parse(number: usize, line: &[u8], now_ms: EpochMs) -> anyhow::Result<Entry> {
+    Entry::parse(line, now_ms).map_err(|err| anyhow!("line {number}: {err}"))
+}
+
+fn trailer(messages: usize) -> String {
+    format!(r#"{{"messages":{messages},"complete":true}}"#)
+}
+
+/// Checks every line, and that no export in the file is truncated.
+fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<()> {
+    let mut lines = LineReader::new(file);
+    let (mut count, mut needs_trailer) = (0, false);
+    while let Some((number, line)) = lines.next_line()? {
+        match parse(number, line, now_ms)? {
+            Entry::Backup(_) => count += 1,
+            Entry::Export(_) => (count, needs_trailer) = (count + 1, true),
+            Entry::Trailer { messages, complete } => {
+                ensure!(
+                    complete && messages <= count,
+                    "line {number}: the export is incomplete; to send its {count} messages \
+                     anyway, change this line to {}",
+                    trailer(count)
+                );
+                (count, needs_trailer) = (0, false);
+            }
+        }
+    }
+    ensure!(
+        !needs_trailer,
+        "the export lacks its last line and may be truncated; to send it anyway, append {}",
+        trailer(count)
+    );
+    Ok(())
+}
+
+async fn send_lines(
+    file: File,
+    rest: &Path,
+    now_ms: EpochMs,
+    mut send: impl AsyncFnMut(Record, usize) -> Outcome,
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let keep = |line: &[u8]| {
+        let file = File::options().create(true).append(true).open(rest);
+        let written = file.and_then(|mut file| file.write_all(&[line, b"\n"].concat()));
+        written.with_context(|| rest.display().to_string())
+    };
+    let (mut lines, mut needs_trailer) = (LineReader::new(file), false);
+    while let Some((number, line)) = lines.next_line()? {
+        let (record, is_export) = match parse(number, line, now_ms)? {
+            Entry::Export(record) => (record, true),
+            Entry::Backup(record) => (record, false),
+            Entry::Trailer { .. } => continue,
+        };
+        let outcome = if progress.stopped { Outcome::Failed } else { send(record, number).await };
+        progress.stopped |= outcome == Outcome::Early;
+        if outcome == Outcome::Failed {
+            progress.unsent += 1;
+            needs_trailer |= is_export;
+            keep(line)?;
+        } else {
+            progress.sent += 1;
+            progress.last_sent = number;
+        }
+    }
+    if needs_trailer {
+        keep(trailer(progress.unsent).as_bytes())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: EpochMs = 1_800_000_000_000;
+    const EXPORT: &str = include_str!("../../../../tests/suite/compat/89519ed/no-acl.export.jsonl");
+
+    #[tokio::test]
+    async fn unsent_lines_are_kept_in_a_file_that_can_be_sent() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, rest, last] = ["a", "a.rest", "a.rest.rest"].map(|name| dir.path().join(name));
+        fs::write(&file, EXPORT).unwrap();
+        assert!(!send_all(&file, NOW, async |_, _| Outcome::Failed).await.unwrap());
+        assert!(file.exists() && !rest.exists());
+
+        let send = async |_, number| if number <= 2 { Outcome::Failed } else { Outcome::Sent };
+        assert!(!send_all(&file, NOW, send).await.unwrap());
+        let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
+        assert!(err.contains("has been sent, and is called"), "{err}");
+        fs::write(&file, EXPORT).unwrap();
+        let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
+        assert!(err.contains("left from an earlier run"), "{err}");
+
+        assert!(!send_all(&rest, NOW, async |_, _| Outcome::Early).await.unwrap());
+        let expected = format!("{}\n{}\n", EXPORT.lines().nth(1).unwrap(), trailer(1));
+        assert_eq!(fs::read_to_string(&last).unwrap(), expected, "none after an early one");
+        assert!(send_all(&last, NOW, async |_, _| Outcome::Sent).await.unwrap());
+    }
+
+    #[test]
+    fn a_truncated_export_is_rejected_with_the_remedy() {
+        let (first, others) = EXPORT.split_once('\n').unwrap();
+        for (text, count) in [(first, 1), (others, 14)] {
+            let err = validate(text.as_bytes(), NOW).unwrap_err().to_string();
+            assert!(err.ends_with(&trailer(count)), "{err}");
+        }
+        validate(EXPORT.repeat(2).as_bytes(), NOW).unwrap();
+    }
+}

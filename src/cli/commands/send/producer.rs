@@ -1,0 +1,209 @@
+//! Sends a record as a producer does: looks up the route, picks a queue and waits for the response.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+
+use super::{Errand, Outcome};
+use crate::acl::signature::remove_credentials;
+use crate::acl::{Account, Grant, Signer};
+use crate::clock::EpochMs;
+use crate::config::times::stamp;
+use crate::intercept::delay::Kind;
+use crate::metrics::Metrics;
+use crate::net::tls::Upstream;
+use crate::remoting::code::response;
+use crate::remoting::command::Command;
+use crate::remoting::properties::{Properties, name};
+use crate::remoting::route::{BrokerId, broker_addresses, queues};
+use crate::remoting::send::{Send, SendField};
+use crate::remoting::{message_id, stored};
+use crate::timers::export_format::{Record, TEMPLATE_TOPIC};
+use crate::upstream::client::Client;
+use crate::upstream::connect_options::Line;
+use crate::upstream::nameservers::{NameServerSettings, NameServers};
+
+/// A message that is due this soon may be due by the time it arrives.
+const SOON_MS: i64 = 5_000;
+/// For connecting and for a response: brokers wait for their disk and for a slave.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Response codes that mean the message was stored.
+const STORED: [i32; 4] = [
+    response::SUCCESS,
+    response::FLUSH_DISK_TIMEOUT,
+    response::SLAVE_NOT_AVAILABLE,
+    response::FLUSH_SLAVE_TIMEOUT,
+];
+
+pub(super) struct Producer {
+    nameservers: NameServers,
+    metrics: Metrics,
+    line: Line,
+    /// By broker address.
+    connections: HashMap<String, Client>,
+}
+
+struct Destination {
+    broker: String,
+    address: String,
+    /// -1 leaves the choice to the broker.
+    queue: i32,
+    /// The record's own broker or queue is not available.
+    is_substitute: bool,
+}
+
+impl Producer {
+    pub(super) fn new(errand: &Errand) -> anyhow::Result<Self> {
+        let metrics = Metrics::new();
+        let settings = NameServerSettings::default();
+        let tls = errand.tls.then(Upstream::to_anybody).transpose()?.map(Arc::new);
+        let account = errand.account.as_ref().map(|(key, file)| Account::read(key, file));
+        let line = Line { tls, account: account.transpose()?.map(Arc::new) };
+        let namesrv = std::slice::from_ref(&errand.namesrv);
+        let nameservers = NameServers::over(namesrv, settings, metrics.clone(), line.clone());
+        Ok(Self { nameservers, metrics, line, connections: HashMap::new() })
+    }
+
+    /// Returns the outcome and a line that describes it.
+    pub(super) async fn send(
+        &mut self,
+        record: Record,
+        now_ms: EpochMs,
+    ) -> anyhow::Result<(Outcome, String)> {
+        let (to, due_ms) = (self.destination(&record).await?, record.due_ms);
+        let client = match self.connections.remove(&to.address).filter(Client::is_open) {
+            Some(client) => client,
+            None => Client::connect_over(&to.address, TIMEOUT, &self.metrics, &self.line).await?,
+        };
+        let request = client.signed(request(record, &to)?, Some(Grant::for_operator()));
+        let response = client.request(request, TIMEOUT).await?;
+        self.connections.insert(to.address, client);
+        if !STORED.contains(&response.header.code) {
+            bail!("refused with code {}: {}", response.header.code, response.remark());
+        }
+        let id = String::from_utf8_lossy(response.header.ext.get("msgId").map_or(&[], |id| id));
+        if to.is_substitute {
+            note!(
+                "{id}: its original queue is not available; sent to queue {} of {}",
+                to.queue,
+                to.broker
+            );
+        }
+        Ok(match due_ms {
+            Some(due_ms) if message_id::decode(&id).is_some() => {
+                (Outcome::Sent, format!("held until {}  id {id}", stamp(due_ms)))
+            }
+            Some(due_ms) if due_ms > now_ms + SOON_MS => {
+                let why = "--namesrv must be the --listen of a timer proxy that holds this topic \
+                           (--mode, --hold-topics)";
+                (Outcome::Early, format!("delivered at once, before its time  id {id}: {why}"))
+            }
+            _ => (Outcome::Sent, format!("sent at once  id {id}")),
+        })
+    }
+
+    /// The record's own broker and queue if they are writable, and otherwise another.
+    async fn destination(&self, record: &Record) -> anyhow::Result<Destination> {
+        let send = Send::of(&record.send.header).context("not a send request")?;
+        let topic = String::from_utf8_lossy(send.topic());
+        let mut route = self.nameservers.route(send.topic()).await?;
+        if route.header.code == response::TOPIC_NOT_EXIST {
+            // Brokers may create it.
+            route = self.nameservers.route(TEMPLATE_TOPIC.as_bytes()).await?;
+        }
+        if route.header.code != response::SUCCESS {
+            bail!("no route of topic {topic}: {}", route.remark());
+        }
+        let (addresses, all) = (broker_addresses(&route.body)?, queues(&route.body)?);
+        let writable = all.iter().filter(|queues| queues.takes_messages()).filter_map(|queues| {
+            let is_master = |broker: &BrokerId| broker.id == 0 && broker.name == queues.broker;
+            Some((queues, addresses.iter().find(|(broker, _)| is_master(broker))?.1))
+        });
+        let is_other = |broker: &str| record.broker().is_some_and(|own| own != broker);
+        let (queues, address) = writable
+            .min_by_key(|(queues, _)| is_other(&queues.broker))
+            .with_context(|| format!("no broker takes messages of topic {topic}"))?;
+        let has_queue = send.queue_id() < queues.write_queues;
+        Ok(Destination {
+            broker: queues.broker.clone(),
+            address: address.clone(),
+            queue: if has_queue { send.queue_id() } else { send.queue_id() % queues.write_queues },
+            is_substitute: !has_queue || is_other(&queues.broker),
+        })
+    }
+}
+
+/// The record's request for this destination, without the original credentials or seal.
+fn request(mut record: Record, to: &Destination) -> anyhow::Result<Command> {
+    record.set(SendField::Properties, with_due_time(record.properties(), record.due_ms));
+    record.set(SendField::QueueId, to.queue.to_string());
+    // Encoding drops the reserved fields.
+    let mut header = stored::decode(&Signer::Sender.encode(&record.send.header))?;
+    remove_credentials(&mut header);
+    for key in [SendField::BrokerName.key(header.code), "bname"] {
+        if header.ext.get(key).is_some() {
+            header.ext.set(key.into(), to.broker.clone().into());
+        }
+    }
+    Ok(Command { header, ..record.send })
+}
+
+/// Makes the properties ask for `due_ms`: a relative delay would start again, and an absolute
+/// time is out of date after a reschedule.
+fn with_due_time(properties: Properties<'_>, due_ms: Option<EpochMs>) -> Vec<u8> {
+    const ABSOLUTE: [&str; 2] = [name::START_DELIVER_TIME, name::TIMER_DELIVER_MS];
+    let delays = Kind::ALL.map(Kind::property);
+    let Some(due) = due_ms.map(|due_ms| due_ms.to_string()) else {
+        return properties.without(&delays);
+    };
+    let is_current =
+        |name: &&str| ABSOLUTE.contains(name) && properties.get(name) == Some(due.as_bytes());
+    let stale = delays.into_iter().filter(|name| !is_current(name)).chain([name::DUE_TIMESTAMP]);
+    let kept = properties.without(&stale.collect::<Vec<_>>());
+    let mut added = Vec::new();
+    if !ABSOLUTE.iter().any(is_current) {
+        added.push((name::START_DELIVER_TIME, &*due));
+    }
+    // Consumers would have received this with the original message.
+    if kept.len() != properties.len() {
+        added.push((name::DUE_TIMESTAMP, &*due));
+    }
+    Properties::new(&kept).with(&added)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn properties_ask_for_the_current_due_time_only() {
+        let wire = |text: &str| text.replace('=', "\u{1}").replace(';', "\u{2}").into_bytes();
+        for (before, due_ms, after) in [
+            ("K=v;", Some(7), "K=v;__STARTDELIVERTIME=7;"),
+            ("TIMER_DELIVER_MS=7;K=v", Some(7), "TIMER_DELIVER_MS=7;K=v"),
+            ("TIMER_DELIVER_MS=9;K=v", Some(7), "K=v;__STARTDELIVERTIME=7;DUE_TIMESTAMP=7;"),
+            ("DELAY=7;K=v;", Some(7), "K=v;__STARTDELIVERTIME=7;DUE_TIMESTAMP=7;"),
+            ("DUE_TIMESTAMP=9;", Some(7), "__STARTDELIVERTIME=7;DUE_TIMESTAMP=7;"),
+            ("DELAY=3;K=v;", None, "K=v;"),
+        ] {
+            let actual = with_due_time(Properties::new(&wire(before)), due_ms);
+            assert_eq!(actual, wire(after), "{before}");
+        }
+    }
+
+    #[test]
+    fn a_request_names_its_destination_and_has_no_stale_credentials() {
+        let mut record = Record::new("Orders", "x".into(), 0);
+        let stale = ["AccessKey", "Signature", "timerProxySigns", "timerProxyAsSigned"];
+        for key in stale.into_iter().chain(["bname"]) {
+            record.send.header.ext.set(key.into(), "old".into());
+        }
+        let (broker, address) = ("broker-b".to_owned(), String::new());
+        let to = Destination { broker, address, queue: 3, is_substitute: true };
+        let ext = request(record, &to).unwrap().header.ext;
+        assert_eq!(stale.map(|key| ext.get(key)), [None; 4]);
+        assert_eq!(["bname", "queueId"].map(|key| ext.get(key).unwrap()), ["broker-b", "3"]);
+    }
+}

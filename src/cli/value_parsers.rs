@@ -1,0 +1,121 @@
+//! How the values of flags are read, so that all refusals look alike.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+
+use crate::config::times::parse_time;
+use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
+use crate::config::{Invalid, is_address};
+
+/// An IP address and a port. `localhost` means 127.0.0.1, whatever the resolver says.
+pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
+    let parsed = match text.split_once(':') {
+        Some((host, port)) if host.eq_ignore_ascii_case("localhost") => {
+            format!("127.0.0.1:{port}").parse()
+        }
+        _ => text.parse(),
+    };
+    let expected = "an IP address and a port, such as 127.0.0.1:9877, [::1]:9877 or localhost:9877";
+    parsed.map_err(|_| Invalid(expected.to_owned()))
+}
+
+/// Where a proxy is asked, as a name or an IP address with its port.
+pub(super) fn place(text: &str) -> Result<String, Invalid> {
+    let why = "a name or an IP address, and a port, such as 10.0.0.8:9878";
+    if is_address(text) { Ok(text.to_owned()) } else { Err(Invalid(why.to_owned())) }
+}
+
+/// A duration from `least` to `most`, both included.
+pub(super) fn duration_within(
+    (least, most): (&'static str, &'static str),
+) -> impl Fn(&str) -> Result<Duration, Invalid> + Clone {
+    move |text| {
+        let duration = value_of(text, parse_duration, (least, most))?;
+        let allowed = parse_duration(least)?..=parse_duration(most)?;
+        if allowed.contains(&duration) {
+            return Ok(duration);
+        }
+        let read = Millis::from(duration);
+        Err(Invalid(format!("{read} is not from {least} to {most}")))
+    }
+}
+
+/// A size from `least` to `most`, both included.
+pub(super) fn size_within(
+    (least, most): (&'static str, &'static str),
+) -> impl Fn(&str) -> Result<u64, Invalid> + Clone {
+    move |text| {
+        let size = value_of(text, parse_size, (least, most))?;
+        if (parse_size(least)?..=parse_size(most)?).contains(&size) {
+            return Ok(size);
+        }
+        Err(Invalid(format!("{} is not from {least} to {most}", Bytes(size))))
+    }
+}
+
+/// Reads a value of a flag with a range; what cannot be read is answered with the range, too.
+fn value_of<T>(
+    text: &str,
+    parse: impl Fn(&str) -> Result<T, Invalid>,
+    (least, most): (&str, &str),
+) -> Result<T, Invalid> {
+    parse(text).map_err(|Invalid(said)| Invalid(format!("{said}; allowed is {least} to {most}")))
+}
+
+/// A time as pages and messages take it, as it was typed: durations count from when it is used.
+pub(super) fn time(text: &str) -> Result<String, Invalid> {
+    parse_time(text, 0).map(|_| text.to_owned())
+}
+
+/// As [`time`], but not a negative duration.
+pub(super) fn delay(text: &str) -> Result<String, Invalid> {
+    if text.trim_start().starts_with('-') {
+        Err(Invalid("a delay cannot be negative".to_owned()))
+    } else {
+        time(text)
+    }
+}
+
+/// Messages a second; `None` for as many as brokers take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Rate(pub(crate) Option<u64>);
+
+pub(super) fn rate(text: &str) -> Result<Rate, Invalid> {
+    if text == "off" {
+        return Ok(Rate(None));
+    }
+    let rate = text.parse().ok().filter(|rate| *rate > 0).map(|rate| Rate(Some(rate)));
+    let why =
+        "a number of messages a second, such as 100, or off for no limit; pause stops a topic";
+    rate.ok_or_else(|| Invalid(why.to_owned()))
+}
+
+/// One of some words. Clap lists them in the help and suggests the nearest one.
+pub(super) fn one_of<T, const N: usize>(
+    words: [(&'static str, T); N],
+) -> impl TypedValueParser<Value = T>
+where
+    T: Copy + Send + Sync + 'static,
+{
+    PossibleValuesParser::new(words.map(|(word, _)| word)).try_map(move |given| {
+        let known = words.iter().find(|(word, _)| *word == given);
+        known.map(|(_, meaning)| *meaning).ok_or_else(|| Invalid(format!("unknown: {given}")))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn localhost_is_the_only_name_accepted_as_an_address() {
+        for text in ["localhost:9878", "LocalHost:9878", "127.0.0.1:9878"] {
+            assert_eq!(address(text), Ok(SocketAddr::from(([127, 0, 0, 1], 9878))));
+        }
+        for text in ["localhost", "localhost:", "localhost:65536", "localhost.example:9878"] {
+            assert!(address(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The master that a delivery attempt is bound to, so that the attempt can end when it is replaced.
+
+use super::send_attempt::Fate;
+use crate::upstream::UpstreamError;
+use crate::upstream::client::Client;
+use crate::upstream::cluster::Cluster;
+
+/// A broker's master at the time of the lookup.
+#[derive(Clone)]
+pub(super) struct Master {
+    cluster: Cluster,
+    broker: String,
+    pub(super) address: String,
+}
+
+impl Master {
+    /// The current master; `Err` is the outcome of an attempt while there is none.
+    pub(super) fn lookup(cluster: &Cluster, broker: &str) -> Result<Self, Fate> {
+        let address = cluster.master(broker).ok_or_else(|| Fate::Unreachable {
+            why: "no_master",
+            words: format!("no master of broker {broker}"),
+        })?;
+        Ok(Self { cluster: cluster.clone(), broker: broker.to_owned(), address })
+    }
+
+    /// Runs a step that sends no message, and abandons it if the master is replaced.
+    pub(super) async fn prepare<T>(
+        &self,
+        step: impl Future<Output = Result<T, UpstreamError>>,
+    ) -> Result<T, Fate> {
+        tokio::select! {
+            biased;
+            done = step => {
+                done.map_err(|err| Fate::Unreachable { why: "connect", words: err.to_string() })
+            }
+            () = self.replaced() => Err(self.replaced_outcome()),
+        }
+    }
+
+    /// Runs a send on an unpooled connection, and retires that if the master is replaced. The send
+    /// itself is never abandoned: it must report that the broker may have the message.
+    pub(super) async fn send<T>(&self, client: &Client, send: impl Future<Output = T>) -> T {
+        tokio::pin!(send);
+        tokio::select! {
+            done = &mut send => return done,
+            () = self.replaced() => client.retire(),
+        }
+        send.await
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        self.cluster.master(&self.broker).as_ref() != Some(&self.address)
+    }
+
+    /// The outcome of an attempt that ended because the master was replaced.
+    pub(super) fn replaced_outcome(&self) -> Fate {
+        let words = format!("{} is no longer the master of broker {}", self.address, self.broker);
+        Fate::Unreachable { why: "no_master", words }
+    }
+
+    async fn replaced(&self) {
+        self.cluster.master_changed(&self.broker, Some(&self.address)).await;
+    }
+}

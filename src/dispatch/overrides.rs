@@ -1,0 +1,181 @@
+//! What operators want of dispatch: topics that wait, topics that go slowly, and brokers whose messages others take.
+//!
+//! Kept in a small file, so that it outlives a restart. Changed by [`super::admin_handle`]; heeded by
+//! [`super::dispatcher`].
+
+mod replication;
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub(crate) use self::replication::Override;
+use self::replication::Versions;
+use super::startup_gate::StartupGate;
+use crate::clock::EpochMs;
+
+/// All operator overrides, by topic or broker name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Overrides)]
+pub(crate) struct Steering {
+    #[serde(default)]
+    pub(crate) paused: BTreeMap<String, Pause>,
+    /// Messages a second, by topic.
+    #[serde(default)]
+    pub(crate) rates: BTreeMap<String, u32>,
+    /// From which broker to which.
+    #[serde(default)]
+    pub(crate) redirects: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(crate) versions: Versions,
+    /// For each paused topic, a time after which this proxy has started no delivery. Not replicated.
+    #[serde(default)]
+    pub(crate) stopped_ms: BTreeMap<String, i64>,
+}
+
+/// A topic that waits.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Pause {
+    pub(crate) since_ms: i64,
+    pub(crate) until_ms: i64,
+    pub(crate) reason: String,
+    pub(crate) by: String,
+}
+
+impl Steering {
+    /// Without pauses that are over.
+    #[must_use]
+    pub(crate) fn at(mut self, now_ms: EpochMs) -> Self {
+        self.paused.retain(|_, pause| pause.until_ms > now_ms);
+        self.stopped_ms.retain(|topic, _| self.paused.contains_key(topic));
+        self.forget_old_removals(now_ms);
+        self
+    }
+}
+
+/// Whether messages of a topic may leave.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gate {
+    /// As fast as they can.
+    Open,
+    /// So many of them now.
+    Few(usize),
+    /// None before that long.
+    Shut(Duration),
+}
+
+/// Longest time between two looks at a pause: the wall clock may be set.
+const LOOK: Duration = Duration::from_secs(1);
+const STARTUP_POLL: Duration = Duration::from_millis(20);
+/// A topic that goes slowly may catch up by so much of a second.
+const BURST: f64 = 0.05;
+
+/// Lets messages of each topic go as operators want it.
+#[derive(Debug, Default)]
+pub(super) struct Gates {
+    pub(super) steering: Steering,
+    pub(super) startup: StartupGate,
+    left: HashMap<Bytes, Left>,
+}
+
+/// Messages of a topic that may go at a time.
+#[derive(Debug)]
+struct Left {
+    count: f64,
+    at: Duration,
+}
+
+impl Gates {
+    pub(super) fn new(steering: Steering) -> Self {
+        Self { steering, ..Self::default() }
+    }
+
+    pub(super) fn look(&mut self, topic: &Bytes, now: Duration, wall: EpochMs) -> Gate {
+        if self.startup.is_closed() {
+            return Gate::Shut(STARTUP_POLL);
+        }
+        let Steering { paused, rates, .. } = &self.steering;
+        if paused.is_empty() && rates.is_empty() {
+            return Gate::Open;
+        }
+        let Ok(name) = std::str::from_utf8(topic) else { return Gate::Open };
+        let left_ms = paused.get(name).map_or(0, |pause| pause.until_ms.saturating_sub(wall));
+        if let Ok(left_ms @ 1..) = u64::try_from(left_ms) {
+            return Gate::Shut(Duration::from_millis(left_ms).min(LOOK));
+        }
+        let Some(rate) = rates.get(name).map(|rate| f64::from(*rate)) else { return Gate::Open };
+        let left = self.left.entry(topic.clone()).or_insert(Left { count: 1.0, at: now });
+        let most = (rate * BURST).max(1.0);
+        let passed = now.saturating_sub(left.at).as_secs_f64();
+        (left.count, left.at) = ((left.count + passed * rate).min(most), now);
+        match left.count {
+            count if count >= 1.0 => Gate::Few(count as usize),
+            count => Gate::Shut(Duration::from_secs_f64((1.0 - count) / rate)),
+        }
+    }
+
+    /// So many have left.
+    pub(super) fn passed(&mut self, topic: &Bytes, count: usize) {
+        if let Some(left) = self.left.get_mut(topic) {
+            left.count -= count as f64;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const S: Duration = Duration::from_secs(1);
+
+    fn gates() -> Gates {
+        let pause = Pause {
+            since_ms: 0,
+            until_ms: 10_500,
+            reason: "stock-taking".to_owned(),
+            by: "ann".to_owned(),
+        };
+        Gates::new(Steering {
+            paused: BTreeMap::from([("waits".to_owned(), pause)]),
+            rates: BTreeMap::from([("slow".to_owned(), 100), ("crawls".to_owned(), 2)]),
+            ..Steering::default()
+        })
+    }
+
+    #[test]
+    fn a_paused_topic_waits_until_its_time() {
+        let mut gates = gates();
+        let topic = Bytes::from_static(b"waits");
+        assert_eq!(gates.look(&topic, S, 0), Gate::Shut(LOOK));
+        assert_eq!(gates.look(&topic, S, 10_499), Gate::Shut(Duration::from_millis(1)));
+        assert_eq!(gates.look(&topic, S, 10_500), Gate::Open);
+        assert_eq!(gates.look(&Bytes::from_static(b"other"), S, 0), Gate::Open);
+        assert_eq!(gates.steering.clone().at(10_500).paused.len(), 0);
+        assert_eq!(gates.steering.clone().at(10_499), gates.steering);
+    }
+
+    /// However often it is looked at.
+    #[test]
+    fn a_slow_topic_gets_what_its_rate_allows() {
+        for (name, rate) in [("slow", 100), ("crawls", 2)] {
+            let mut gates = gates();
+            let topic = Bytes::copy_from_slice(name.as_bytes());
+            let (mut now, mut sent) = (S, 0);
+            while now < 61 * S {
+                now += match gates.look(&topic, now, 0) {
+                    Gate::Few(count) => {
+                        sent += count;
+                        gates.passed(&topic, count);
+                        Duration::from_millis(3)
+                    }
+                    Gate::Shut(wait) => wait + Duration::from_micros(1),
+                    Gate::Open => panic!("it has a rate"),
+                };
+            }
+            assert!((60 * rate - 2..=60 * rate + 6).contains(&sent), "{name}: {sent} in a minute");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! A transactional message with a delay. Its broker has it as a half until its producer commits it; what is
+//! committed before its time is held from then on.
+//!
+//! Pure. The half that is forwarded says when it is due, so that whoever is told of the commit can read it there:
+//! another proxy, or this one after a restart. Called by [`crate::session`] for halves, and by
+//! [`crate::session::local_requests`] for commits.
+
+use bytes::Bytes;
+
+use super::delay::{Ask, Kind};
+use crate::clock::EpochMs;
+use crate::config::Policy;
+use crate::remoting::broker_message::BrokerMessage;
+use crate::remoting::code::request::SEND_MESSAGE_V2;
+use crate::remoting::command::Command;
+use crate::remoting::properties::{Properties, name};
+use crate::remoting::send::{Send, SendField};
+
+/// What a broker adds to a half, and what makes it one.
+const OF_HALVES: [&str; 6] = [
+    name::TRAN_MSG,
+    name::REAL_TOPIC,
+    name::REAL_QID,
+    name::CLUSTER,
+    name::TRANSACTION_CHECK_TIMES,
+    name::TRAN_PREPARED_QUEUE_OFFSET,
+];
+
+/// Begins a word among the keys of a held message that no producer wrote.
+pub(crate) const MARK: char = '\u{1}';
+
+/// The half message to store at the broker; `None` if it can go unchanged.
+///
+/// It carries exactly one delay property, an absolute time that the broker ignores. A 5.x broker
+/// would move a half message with `TIMER_DELIVER_MS` into its own timer, and lose it there.
+pub(crate) fn forwarded(
+    send: &Command,
+    kind: &str,
+    due_ms: EpochMs,
+    is_4: bool,
+) -> Option<Command> {
+    let original = Send::of(&send.header)?.properties();
+    let is_kept = kind == name::START_DELIVER_TIME || (kind == name::TIMER_DELIVER_MS && is_4);
+    let all = Kind::ALL.map(Kind::property).into_iter().chain([name::DUE_TIMESTAMP]);
+    let removed: Vec<_> = all.filter(|name| !is_kept || *name != kind).collect();
+    let mut properties = original.without(&removed);
+    if !is_kept {
+        let due = due_ms.to_string();
+        let added = [(name::START_DELIVER_TIME, &*due), (name::DUE_TIMESTAMP, &*due)];
+        properties = Properties::new(&properties).with(&added);
+    } else if properties == original.bytes() {
+        return None;
+    }
+    let mut forwarded = send.clone();
+    let key = SendField::Properties.key(send.header.code).as_bytes();
+    forwarded.header.ext.set(Bytes::from_static(key), properties.into());
+    Some(forwarded)
+}
+
+/// A half that is committed before its time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Committed {
+    /// The message that it becomes.
+    pub(crate) send: Command,
+    /// When it may leave.
+    pub(crate) due_ms: EpochMs,
+    /// The property that asked for it.
+    pub(crate) kind: &'static str,
+}
+
+/// Whether a half names a time. If it has been held, that goes for it even when its time has come.
+pub(crate) fn names_a_time(half: &BrokerMessage, now_ms: EpochMs, policy: &Policy) -> bool {
+    Ask::of(half.properties(), now_ms, policy) != Ask::Nothing
+}
+
+/// What a half is to be that is committed now. `None`: its time has come, or it has none, and the broker commits it.
+pub(crate) fn committed(
+    half: &BrokerMessage,
+    now_ms: EpochMs,
+    policy: &Policy,
+) -> Option<Committed> {
+    let properties = half.properties();
+    // It was accepted, whatever has become of the limit since.
+    let policy = Policy { max_delay_ms: i64::MAX, ..policy.clone() };
+    let due = properties.get(name::DUE_TIMESTAMP);
+    // Consumers are not to find what a proxy has added.
+    let is_ours = due.is_some() && due == properties.get(name::START_DELIVER_TIME);
+    let (due_ms, kind) = match Ask::of(properties, now_ms, &policy) {
+        Ask::Later { kind, due_ms, .. } => (due_ms, kind),
+        Ask::Past(kind) if is_ours => (now_ms, kind),
+        _ => return None,
+    };
+    let mut gone = OF_HALVES.to_vec();
+    gone.extend(is_ours.then_some(name::START_DELIVER_TIME));
+    let left = properties.without(&gone);
+    let text = |name| properties.get(name).and_then(|value| std::str::from_utf8(value).ok());
+    let (born, flag) = (half.born_ms.to_string(), half.flag.to_string());
+    let (sys_flag, reconsumed) = (half.sys_flag.to_string(), half.reconsumed.to_string());
+    let fields = [
+        (SendField::ProducerGroup, text(name::PGROUP)?),
+        (SendField::Topic, text(name::REAL_TOPIC)?),
+        // That of a stock client: the topic was there when the half came.
+        (SendField::DefaultTopic, "TBW102"),
+        (SendField::DefaultTopicQueueNums, "4"),
+        (SendField::QueueId, text(name::REAL_QID)?),
+        (SendField::SysFlag, &sys_flag),
+        (SendField::BornTimestamp, &born),
+        (SendField::Flag, &flag),
+        (SendField::Properties, ""),
+        (SendField::ReconsumeTimes, &reconsumed),
+        (SendField::UnitMode, "false"),
+        (SendField::Batch, "false"),
+    ];
+    let fields = fields.map(|(field, value)| (field.key(SEND_MESSAGE_V2), value));
+    let mut send = Command::request(SEND_MESSAGE_V2, &fields, half.body.clone());
+    // It may hold what is no text.
+    let key = SendField::Properties.key(SEND_MESSAGE_V2).as_bytes();
+    send.header.ext.set(Bytes::from_static(key), left.into());
+    Some(Committed { send, due_ms, kind: kind.property() })
+}
+
+/// The keys that a producer gave a held message.
+pub(crate) fn keys_of_producer(keys: &[u8]) -> &[u8] {
+    let end = keys.iter().position(|byte| char::from(*byte) == MARK).unwrap_or(keys.len());
+    let (own, marks) = keys.split_at(end);
+    // The blank before them is not its own.
+    if marks.is_empty() { own } else { own.strip_suffix(b" ").unwrap_or(own) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remoting::broker_message::tests::sample;
+
+    const NOW: EpochMs = 1_766_000_000_000;
+
+    fn half(properties: &str) -> BrokerMessage {
+        let added = "TRAN_MSG\u{1}true\u{2}REAL_TOPIC\u{1}Orders\u{2}REAL_QID\u{1}2\u{2}PGROUP\u{1}shop\u{2}";
+        let topic = Bytes::from_static(b"RMQ_SYS_TRANS_HALF_TOPIC");
+        BrokerMessage { topic, properties: format!("{added}{properties}").into(), ..sample() }
+    }
+
+    fn properties(send: &Command) -> String {
+        let properties = Send::of(&send.header).unwrap().properties();
+        String::from_utf8(properties.bytes().to_vec()).unwrap()
+    }
+
+    #[test]
+    fn a_half_goes_to_the_broker_with_an_absolute_time() {
+        for (code, key) in [(10, "properties"), (310, "i")] {
+            let text = "TIMER_DELAY_SEC\u{1}5\u{2}KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}TRAN_MSG\u{1}true";
+            let send = Command::request(code, &[(key, text)], Bytes::from_static(b"body"));
+            let sent = forwarded(&send, "DELAY", NOW + 5, true).unwrap();
+            let due = NOW + 5;
+            let wanted = format!(
+                "KEYS\u{1}k\u{2}TRAN_MSG\u{1}true\u{2}__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}"
+            );
+            assert_eq!(properties(&sent), wanted);
+            assert_eq!((sent.header.code, sent.body), (code, send.body.clone()));
+        }
+    }
+
+    #[test]
+    fn a_half_keeps_only_a_time_that_its_broker_ignores() {
+        let (start, timer) = ("__STARTDELIVERTIME\u{1}9\u{2}", "TIMER_DELIVER_MS\u{1}9\u{2}");
+        let sent = |text: &str, is_4| {
+            let send = Command::request(310, &[("i", text)], Bytes::new());
+            let kind = text.split('\u{1}').next().unwrap();
+            forwarded(&send, kind, 9, is_4).map(|send| properties(&send))
+        };
+        assert_eq!((sent(start, false), sent(timer, true)), (None, None), "byte for byte");
+        assert_eq!(sent(timer, false), Some(format!("{start}DUE_TIMESTAMP\u{1}9\u{2}")));
+        let second_delay = format!("{start}TIMER_DELAY_SEC\u{1}5\u{2}");
+        assert_eq!(sent(&second_delay, true).as_deref(), Some(start));
+    }
+
+    #[test]
+    fn what_is_committed_is_an_ordinary_message_with_what_its_producer_wrote() {
+        let own = format!("KEYS\u{1}k\u{2}__STARTDELIVERTIME\u{1}{}\u{2}UNIQ_KEY\u{1}A1", NOW + 7);
+        let added = format!("{own}\u{2}CLUSTER\u{1}c\u{2}TRANSACTION_CHECK_TIMES\u{1}1");
+        let Committed { send, due_ms, kind } =
+            committed(&half(&added), NOW, &Policy::default()).unwrap();
+        assert_eq!((due_ms, kind), (NOW + 7, "__STARTDELIVERTIME"));
+        assert_eq!(properties(&send), format!("PGROUP\u{1}shop\u{2}{own}"));
+        let view = Send::of(&send.header).unwrap();
+        assert_eq!((view.topic(), view.queue_id(), view.is_batch()), (&b"Orders"[..], 2, false));
+        assert_eq!(send.header.ext.get("g").unwrap(), &sample().born_ms.to_string());
+        assert_eq!(send.body, sample().body);
+        for at_once in ["", "__STARTDELIVERTIME\u{1}5", "DELAY\u{1}x"] {
+            assert_eq!(committed(&half(at_once), NOW, &Policy::default()), None, "{at_once}");
+        }
+    }
+
+    #[test]
+    fn the_time_that_a_proxy_gave_is_taken_out_even_when_it_has_come() {
+        for (due, due_ms) in [(NOW + 7, NOW + 7), (NOW - 7, NOW)] {
+            let text = format!("__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
+            let policy = Policy { max_delay_ms: 1, ..Policy::default() };
+            let held = committed(&half(&text), NOW, &policy).unwrap();
+            assert_eq!(held.due_ms, due_ms);
+            let left = format!("PGROUP\u{1}shop\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
+            assert_eq!(properties(&held.send), left);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The table of ports on disk.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::disk::json_file;
+use crate::remoting::route::BrokerId;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Saved {
+    endpoints: Vec<SavedEndpoint>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SavedEndpoint {
+    cluster: String,
+    name: String,
+    id: i64,
+    port: u16,
+}
+
+impl Saved {
+    pub(super) fn of(ports: &BTreeMap<BrokerId, u16>) -> Self {
+        let endpoints = ports.iter().map(|(broker, &port)| SavedEndpoint {
+            cluster: broker.cluster.clone(),
+            name: broker.name.clone(),
+            id: broker.id,
+            port,
+        });
+        Self { endpoints: endpoints.collect() }
+    }
+}
+
+/// An empty table where there is none that can be read. Ports are then chosen by the same hash again, so that
+/// little changes.
+pub(super) fn read(file: &Path) -> BTreeMap<BrokerId, u16> {
+    let saved = json_file::read::<Saved>(file).unwrap_or_default();
+    let endpoints = saved.endpoints.into_iter().map(|endpoint| {
+        let (cluster, name, id) = (endpoint.cluster, endpoint.name, endpoint.id);
+        (BrokerId { cluster, name, id }, endpoint.port)
+    });
+    endpoints.collect()
+}

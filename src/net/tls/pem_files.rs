@@ -1,0 +1,189 @@
+//! Certificates and keys as PEM files have them.
+
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::certificate::Validity;
+use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
+
+use crate::clock::EpochMs;
+use crate::config::Invalid;
+use crate::config::tls::Identity;
+use crate::util::reload::look_at_mode;
+
+/// Bytes of a file: the authorities of a whole system have a fifth of that.
+const MOST: u64 = 1 << 20;
+
+fn at(path: &Path, why: impl fmt::Display) -> Invalid {
+    Invalid(format!("{}: {why}", path.display()))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MOST + 1).read_to_end(&mut bytes));
+    match read {
+        Err(err) => Err(at(path, err)),
+        Ok(len) if len as u64 > MOST => Err(at(path, format_args!("{} KiB at most", MOST >> 10))),
+        Ok(_) => Ok(bytes.strip_prefix(b"\xef\xbb\xbf").map(<[u8]>::to_vec).unwrap_or(bytes)),
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invalid> {
+    let bytes = read(path)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    match found {
+        Ok(found) if found.is_empty() => {
+            Err(at(path, "has no certificate: PEM is wanted, -----BEGIN CERTIFICATE-----"))
+        }
+        Ok(found) => Ok(found),
+        Err(err) => Err(at(path, err)),
+    }
+}
+
+/// When a certificate expires.
+pub(super) fn expiry(path: &Path) -> Option<ASN1Time> {
+    validity(path).map(|valid| valid.not_after)
+}
+
+fn validity(path: &Path) -> Option<Validity> {
+    let own = certificates(path).ok()?.into_iter().next()?;
+    let (_, own) = parse_x509_certificate(&own).ok()?;
+    Some(own.validity().clone())
+}
+
+/// What is wrong with the age of a certificate, or will be within two weeks.
+pub(super) fn worry(path: &Path, now_ms: EpochMs) -> Option<String> {
+    const SOON_S: i64 = 14 * 86_400;
+    let Validity { not_before: from, not_after: until } = validity(path)?;
+    let left_s = until.timestamp() - now_ms / 1_000;
+    let path = path.display();
+    match left_s {
+        _ if from.timestamp() > now_ms / 1_000 => {
+            Some(format!("{path} counts from {from} on only: is this machine's clock right?"))
+        }
+        ..0 => Some(format!("{path} has expired ({until}): whoever checks it connects no more")),
+        0..SOON_S => Some(format!("{path} expires in {} days ({until})", left_s / 86_400)),
+        _ => None,
+    }
+}
+
+/// A certificate with those that it rests on, and its key.
+pub(super) fn identity(
+    own: &Identity,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Invalid> {
+    let bytes = read(&own.key)?;
+    let key = PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
+        let text = String::from_utf8_lossy(&bytes);
+        let is_locked = text.contains("ENCRYPTED");
+        at(
+            &own.key,
+            if is_locked {
+                "the key has a password: take it off with openssl pkey -in KEY -out NEW"
+            } else {
+                "has no key: PEM is wanted, -----BEGIN PRIVATE KEY-----; are key and certificate swapped?"
+            },
+        )
+    })?;
+    look_at_mode(&own.key);
+    Ok((certificates(&own.cert)?, key))
+}
+
+/// Authorities whose certificates count.
+pub(super) fn authorities(path: &Path) -> Result<RootCertStore, Invalid> {
+    let mut roots = RootCertStore::empty();
+    for authority in certificates(path)? {
+        roots.add(authority).map_err(|err| at(path, err))?;
+    }
+    Ok(roots)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        CertificateParams, CertifiedKey, KeyPair, date_time_ymd, generate_simple_self_signed,
+    };
+
+    use super::*;
+
+    /// A certificate and its key, as text.
+    fn pair() -> [String; 2] {
+        let CertifiedKey { cert, key_pair } =
+            generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+        [cert.pem(), key_pair.serialize_pem()]
+    }
+
+    fn write(dir: &Path, [cert, key]: [&str; 2]) -> Identity {
+        let own = Identity { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
+        std::fs::write(&own.cert, cert).unwrap();
+        std::fs::write(&own.key, key).unwrap();
+        own
+    }
+
+    #[test]
+    fn files_are_read_as_people_save_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let [cert, key] = &pair();
+        let as_saved = |change: &dyn Fn(&str) -> String| [change(cert), change(key)];
+        for texts in [
+            as_saved(&str::to_owned),
+            as_saved(&|text| format!("\u{feff}{text}")),
+            as_saved(&|text| text.replace('\n', "\r\n")),
+            as_saved(&|text| format!("Bag Attributes\n    friendlyName: x\n{text}\n\n")),
+            as_saved(&|text| text.trim_end().to_owned()),
+        ] {
+            let own = write(dir.path(), texts.each_ref().map(String::as_str));
+            let (chain, _) = identity(&own).unwrap_or_else(|why| panic!("{why}: {texts:?}"));
+            assert_eq!(chain.len(), 1);
+            assert_eq!(authorities(&own.cert).unwrap().len(), 1);
+        }
+    }
+
+    #[test]
+    fn a_certificate_that_gets_old_is_a_worry() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        params.not_before = date_time_ymd(2026, 1, 1);
+        params.not_after = date_time_ymd(2030, 1, 31);
+        let cert = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let own = write(dir.path(), [&cert.pem(), ""]);
+        let end = 21_945;
+        for (days, words) in [
+            (end - 2_000, Some("counts from")),
+            (end - 15, None),
+            (end - 10, Some("10 days")),
+            (end + 1, Some("has expired")),
+        ] {
+            let worry = worry(&own.cert, days * 86_400_000);
+            assert_eq!(worry.is_some(), words.is_some(), "{worry:?}");
+            assert!(worry.unwrap_or_default().contains(words.unwrap_or_default()), "{days}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_with_a_file_is_said_with_the_remedy() {
+        let dir = tempfile::tempdir().unwrap();
+        let [cert, key] = &pair();
+        let locked = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+        for (texts, file, words) in [
+            ([cert, ""], "key.pem", "has no key"),
+            ([cert, &locked], "key.pem", "openssl pkey"),
+            (["", key], "cert.pem", "has no certificate"),
+            ([key, cert], "key.pem", "has no key"),
+        ] {
+            let why = identity(&write(dir.path(), texts)).unwrap_err().to_string();
+            assert!(why.contains(file) && why.contains(words), "{why}");
+            assert!(!why.contains(&key[60..100]), "{why}");
+        }
+        let missing = Identity { cert: "no/cert".into(), key: "no/key".into() };
+        assert!(identity(&missing).unwrap_err().to_string().starts_with("no/key: "));
+        let large = dir.path().join("large");
+        std::fs::write(&large, vec![b'-'; MOST as usize + 1]).unwrap();
+        assert!(authorities(&large).unwrap_err().to_string().ends_with("1024 KiB at most"));
+    }
+}

@@ -1,0 +1,130 @@
+//! JSON headers as Java's clients write them: no blanks, text in double quotes, each member once, the few escapes that
+//! properties need. Nearly all headers of sends are so, and are read here in a fraction of the time that
+//! [`super::json`] takes, which reads all others.
+
+use bytes::Bytes;
+
+use super::{ExtCollector, ExtFields, Header, Member, letter};
+use crate::remoting::byte_search::first_of;
+
+/// The header, as [`super::json`] would read it; `None` where anything in it is written in another way.
+pub(super) fn decode(bytes: &Bytes) -> Option<Header> {
+    let mut reader = Reader { text: bytes, at: 0 };
+    let mut header = Header::default();
+    let mut seen = 0;
+    reader.eat(b'{')?;
+    loop {
+        let member = Member::of(reader.key()?)?;
+        if seen & member as u8 != 0 {
+            return None;
+        }
+        seen |= member as u8;
+        match member {
+            Member::Code => header.code = reader.integer()?,
+            Member::Language => header.language = reader.text()?,
+            Member::Version => header.version = reader.integer()?,
+            Member::Opaque => header.opaque = reader.integer()?,
+            Member::Flag => header.flag = reader.integer()?,
+            Member::Remark => header.remark = Some(reader.text()?),
+            Member::ExtFields => header.ext = reader.ext()?,
+            Member::Form => drop(reader.text()?),
+        }
+        if reader.is_last()? {
+            return (reader.at == bytes.len()).then_some(header);
+        }
+    }
+}
+
+struct Reader<'a> {
+    text: &'a Bytes,
+    at: usize,
+}
+
+impl<'a> Reader<'a> {
+    fn rest(&self) -> &'a [u8] {
+        self.text.get(self.at..).unwrap_or_default()
+    }
+
+    fn eat(&mut self, byte: u8) -> Option<()> {
+        let is_next = self.text.get(self.at) == Some(&byte);
+        self.at += 1;
+        is_next.then_some(())
+    }
+
+    /// Whether an object ends here, or goes on.
+    fn is_last(&mut self) -> Option<bool> {
+        let next = self.text.get(self.at)?;
+        self.at += 1;
+        matches!(next, b'}' | b',').then_some(*next == b'}')
+    }
+
+    fn key(&mut self) -> Option<&'a [u8]> {
+        self.eat(b'"')?;
+        let rest = self.rest();
+        let (key, behind) = rest.split_at_checked(first_of(b'"', b'\\', rest)?)?;
+        self.at += key.len() + 2;
+        behind.starts_with(b"\":").then_some(key)
+    }
+
+    fn integer(&mut self) -> Option<i32> {
+        let number = self.rest();
+        let number = number.get(..number.iter().position(|byte| matches!(byte, b',' | b'}'))?)?;
+        self.at += number.len();
+        std::str::from_utf8(number).ok()?.parse().ok()
+    }
+
+    fn text(&mut self) -> Option<Bytes> {
+        self.eat(b'"')?;
+        let start = self.at;
+        self.at += first_of(b'"', b'\\', self.rest())?;
+        if self.rest().first() != Some(&b'"') {
+            return self.unescaped(start);
+        }
+        self.at += 1;
+        Some(self.text.slice(start..self.at - 1))
+    }
+
+    /// The text since `start`, where an escape has been reached.
+    fn unescaped(&mut self, start: usize) -> Option<Bytes> {
+        let mut out = Vec::with_capacity(256);
+        out.extend_from_slice(self.text.get(start..self.at)?);
+        loop {
+            match *self.rest() {
+                [b'"', ..] => {
+                    self.at += 1;
+                    return Some(out.into());
+                }
+                [b'\\', b'u', b'0', b'0', b'0', digit @ b'0'..=b'9', ..] => {
+                    out.push(digit - b'0');
+                    self.at += 6;
+                }
+                [b'\\', same @ (b'"' | b'\\' | b'/'), ..] => {
+                    out.push(same);
+                    self.at += 2;
+                }
+                _ => return None,
+            }
+            let rest = self.rest();
+            let plain = rest.get(..first_of(b'"', b'\\', rest)?)?;
+            out.extend_from_slice(plain);
+            self.at += plain.len();
+        }
+    }
+
+    fn ext(&mut self) -> Option<ExtFields> {
+        let mut ext = ExtCollector::default();
+        self.eat(b'{')?;
+        loop {
+            let start = self.at + 1;
+            let key = match self.key()? {
+                // Not what they seem: see `super::json`.
+                [] | [b'@' | b'$', ..] => return None,
+                key => letter(key).unwrap_or_else(|| self.text.slice(start..start + key.len())),
+            };
+            ext.set(key, self.text()?);
+            if self.is_last()? {
+                return Some(ext.finish());
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Requests of clients that are no sends and concern held messages: these get their answers here.
+//!
+//! ```text
+//!  37 END_TRANSACTION, a commit ─► commit: what is committed before its time is held
+//! 370 RECALL_MESSAGE            ─► recall: held messages are taken back
+//!  12 QUERY_MESSAGE, 33 VIEW_MESSAGE_BY_ID ─► look: what is held is shown beside what brokers have
+//! ```
+//!
+//! Whatever else these codes ask for is the broker's. Called by [`crate::session`], which goes on relaying
+//! meanwhile.
+
+mod commit;
+mod query;
+pub(crate) mod recall;
+pub(crate) mod relayed_half_cache;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use self::commit::Commits;
+use self::relayed_half_cache::PlainHalves;
+use crate::acl::Grant;
+use crate::admission::{Admission, Admitted};
+use crate::clock::{Clock, EpochMs};
+use crate::config::Policy;
+use crate::metrics::Metrics;
+use crate::peers::Peers;
+use crate::remoting::code::request;
+use crate::remoting::command::Command;
+use crate::remoting::message_id::TIMER_BIT;
+use crate::remoting::route::BrokerId;
+use crate::shutdown::Stopping;
+use crate::store::Store;
+use crate::timers::TimerService;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::cluster_binding::Bound;
+use crate::upstream::order::OrderTopics;
+use crate::upstream::pool::Pool;
+use crate::util::budget::Budget;
+use crate::util::log_limit::Quiet;
+
+/// For a broker's answer: less than a client waits for ours.
+const ANSWER_WITHIN: Duration = Duration::from_millis(2_500);
+/// Look-ups at the same time, until their answers are written.
+const LOOK_UPS: usize = 32;
+/// A broker that searches its index may take longer, and so do clients.
+const SEARCHED_WITHIN: Duration = Duration::from_secs(15);
+
+/// Codes of requests that may concern held messages.
+pub(crate) const CODES: [i32; 4] = [
+    request::END_TRANSACTION,
+    request::RECALL_MESSAGE,
+    request::QUERY_MESSAGE,
+    request::VIEW_MESSAGE_BY_ID,
+];
+
+/// Whether a request changes nothing.
+pub(crate) fn only_looks(code: i32) -> bool {
+    matches!(code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID)
+}
+
+/// Whether a request is a lookup that may find held messages. `may_hold` tells whether there can be
+/// any in the request's topic.
+pub(crate) fn looks_at_held(
+    request: &Command,
+    broker: &BrokerId,
+    may_hold: impl Fn() -> bool,
+) -> bool {
+    match request.header.code {
+        request::QUERY_MESSAGE => broker.id == 0 && !text(request, "key").is_empty() && may_hold(),
+        request::VIEW_MESSAGE_BY_ID => {
+            number(request, "offset").is_some_and(|offset| offset & TIMER_BIT != 0)
+        }
+        _ => false,
+    }
+}
+
+/// Answers them.
+pub(crate) struct Requests {
+    parts: Parts,
+    pub(crate) plain_halves: PlainHalves,
+    commits: Commits,
+    /// Answers to look-ups may be large.
+    look_ups: Arc<Semaphore>,
+    log: Quiet,
+}
+
+/// What [`Requests`] is made of.
+pub(crate) struct Parts {
+    pub(crate) store: Store,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) policy: Policy,
+    pub(crate) ordered: watch::Receiver<Arc<OrderTopics>>,
+    pub(crate) bound: watch::Receiver<Bound>,
+    pub(crate) cluster: Cluster,
+    pub(crate) pool: Pool,
+    pub(crate) budget: Budget,
+    pub(crate) metrics: Metrics,
+    pub(crate) stopping: Stopping,
+    pub(crate) timers: Arc<TimerService>,
+    pub(crate) peers: Arc<Peers>,
+}
+
+/// Where a request came in.
+pub(crate) struct Origin {
+    pub(crate) admission: Arc<Admission>,
+    /// The broker's address.
+    pub(crate) address: String,
+    /// What is in the ids of messages that are held for this broker.
+    pub(crate) host: IpAddr,
+    pub(crate) port: u16,
+}
+
+// === impl Requests ===
+
+impl Requests {
+    pub(crate) fn new(parts: Parts) -> Self {
+        Self {
+            plain_halves: PlainHalves::default(),
+            commits: Commits::new(&parts.metrics),
+            parts,
+            look_ups: Arc::new(Semaphore::new(LOOK_UPS)),
+            log: Quiet::default(),
+        }
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.parts.store
+    }
+
+    /// The response to a query or a view, and a permit to keep until it is written.
+    pub(crate) async fn read(
+        &self,
+        request: &Command,
+        origin: &Origin,
+        admitted: &Admitted,
+    ) -> (Command, Option<OwnedSemaphorePermit>) {
+        // The semaphore is never closed.
+        let permit = Arc::clone(&self.look_ups).acquire_owned().await.ok();
+        let response = match request.header.code {
+            request::QUERY_MESSAGE => self.query(request, origin, admitted).await,
+            _ => self.view(request, origin, admitted.signer.grant()).await,
+        };
+        (response, permit)
+    }
+
+    /// Sends a client's request to its broker. If the broker does not respond, neither does the
+    /// proxy: an error would claim that the request had no effect.
+    pub(crate) async fn forward(&self, request: Command, origin: &Origin) -> Option<Command> {
+        self.ask(&origin.address, request, None, SEARCHED_WITHIN).await
+    }
+
+    /// Asks a broker in the client's place; `None`: there is no answer.
+    async fn ask(
+        &self,
+        broker: &str,
+        request: Command,
+        grant: Option<Grant>,
+        within: Duration,
+    ) -> Option<Command> {
+        let asked = async {
+            let client = match request.header.code {
+                // An answer that is too large ends its connection.
+                request::QUERY_MESSAGE => self.parts.pool.own(broker).await?,
+                _ => self.parts.pool.client(broker).await?,
+            };
+            client.call(client.signed(request, grant), within).await
+        };
+        match asked.await {
+            Ok(answer) => Some(answer),
+            Err(err) => {
+                if let Some(unlogged) = self.log.may_log("ask", self.parts.clock.monotonic()) {
+                    tracing::warn!(broker, %err, unlogged, "a client's request has no answer");
+                }
+                None
+            }
+        }
+    }
+
+    fn now_ms(&self) -> EpochMs {
+        self.parts.clock.wall_ms()
+    }
+}
+
+// === impl Origin ===
+
+impl Origin {
+    fn door(&self) -> SocketAddr {
+        SocketAddr::new(self.host, self.port)
+    }
+}
+
+/// A number among the ext fields, as wide as an offset.
+fn number(request: &Command, key: &str) -> Option<u64> {
+    let text = std::str::from_utf8(request.header.ext.get(key)?).ok()?;
+    text.parse::<i64>().ok()?.try_into().ok()
+}
+
+/// A text among the ext fields; empty when absent.
+fn text<'a>(request: &'a Command, key: &str) -> &'a [u8] {
+    request.header.ext.get(key).map_or(&[], |text| text)
+}
+
+/// An answer with ext fields.
+fn reply(request: &Command, code: i32, ext: &[(&'static str, &str)]) -> Command {
+    let mut answer = request.reply(code, None);
+    for (key, value) in ext {
+        let value = Bytes::copy_from_slice(value.as_bytes());
+        answer.header.ext.set(Bytes::from_static(key.as_bytes()), value);
+    }
+    answer
+}

@@ -1,0 +1,405 @@
+//! Commits of transactions. A half message with a delay is held when it is committed, and then rolled
+//! back at its broker; the broker commits all others.
+//!
+//! ```text
+//! commit ─► fetch the half ─┬─ no delay, or out of scope ─► forward the commit
+//!                           ├─ held before ───────────────► roll back
+//!                           └─ admit ─► hold ─► on disk ──► roll back
+//! ```
+//!
+//! A commit is never forwarded on a guess. If a step fails, the commit stays open and is retried
+//! here, because brokers stop checking back after about 15 minutes.
+
+mod fetch_half;
+mod locks;
+mod pending_retries;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dashmap::DashSet;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
+
+use self::fetch_half::{broker_would_commit, fetch_half};
+use self::locks::Locks;
+use self::pending_retries::{OpenCommit, OpenCommits};
+use super::{ANSWER_WITHIN, Origin, Requests, number, text};
+use crate::acl::{Grant, Signer, is_denial};
+use crate::admission::{Action, Admission, Scope};
+use crate::clock::EpochMs;
+use crate::intercept::half_message::{Committed, committed, names_a_time};
+use crate::intercept::hold::signed_record;
+use crate::intercept::order::is_ordered;
+use crate::intercept::transaction_marks::Marks;
+use crate::metrics::{Metrics, Why};
+use crate::remoting::broker_message::BrokerMessage;
+use crate::remoting::code::response::{
+    SERVICE_NOT_AVAILABLE, SLAVE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY,
+};
+use crate::remoting::command::Command;
+use crate::remoting::properties::name;
+use crate::remoting::send::Send;
+use crate::remoting::stored;
+use crate::shutdown::Stage;
+use crate::store::{LookupError, Outcome, WantedEnds};
+use crate::timers::PendingCommit;
+use crate::upstream::client::Client;
+use crate::util::backoff::Backoff;
+
+/// Values of `commitOrRollback`.
+const COMMIT: u64 = 8;
+const ROLLBACK: u64 = 12;
+/// How long an attempt waits for the store to recover and open its key index.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_IN_FLIGHT: usize = 20_000;
+/// A larger request is not kept for retries. Clients send about 300 bytes.
+const MAX_RETRIED_BYTES: usize = 4_096;
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+/// The response timeout of a retry, which no client waits for.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default `fileReservedTime`, after which a broker has deleted the half message.
+const RETRY_PERIOD: Duration = Duration::from_secs(72 * 3_600);
+
+/// A broker's name and the `msgId` of a transaction.
+type TransactionKey = (String, Bytes);
+
+/// The state of all commits.
+pub(super) struct Commits {
+    locks: Locks,
+    open: Arc<OpenCommits>,
+    /// Marks of records that were written but whose sync is not confirmed.
+    unconfirmed: DashSet<String>,
+    in_flight: Semaphore,
+}
+
+impl Commits {
+    pub(super) fn new(metrics: &Metrics) -> Self {
+        Self {
+            locks: Locks::default(),
+            open: Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone())),
+            unconfirmed: DashSet::new(),
+            in_flight: Semaphore::new(MAX_IN_FLIGHT),
+        }
+    }
+}
+
+/// Why an attempt did not complete.
+enum CommitError {
+    /// Retrying is pointless or unsafe. The client gets this response.
+    Final {
+        code: i32,
+        remark: String,
+    },
+    Retry(String),
+}
+
+impl CommitError {
+    fn retry(cause: impl ToString) -> Self {
+        Self::Retry(cause.to_string())
+    }
+}
+
+/// One END_TRANSACTION request and its progress.
+struct Commit {
+    request: Command,
+    admission: Arc<Admission>,
+    key: TransactionKey,
+    /// The message is on disk; only the rollback remains.
+    is_held: bool,
+}
+
+impl Requests {
+    /// Whether an END_TRANSACTION request has to be handled here rather than relayed. This applies
+    /// to a slave's port too, since that broker may just have been promoted.
+    pub(crate) fn must_inspect(&self, request: &Command, broker: &str) -> bool {
+        let offset = number(request, "commitLogOffset");
+        match number(request, "commitOrRollback") {
+            Some(COMMIT) => {
+                !offset.is_some_and(|at| self.plain_halves.take(broker, at, text(request, "msgId")))
+            }
+            Some(ROLLBACK) => self.commits.open.contains(&key_of(request, broker)),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn note_delayed_half(&self, send: &Command) {
+        let Some(send) = Send::of(&send.header) else { return };
+        let [unique_key, keys] = send.properties().find([name::UNIQ_KEY, name::KEYS]);
+        self.parts
+            .timers
+            .commits
+            .note_half(unique_key.unwrap_or_default(), keys.unwrap_or_default());
+    }
+
+    /// Call it before the connection's next request is read, which may be a cancel.
+    pub(crate) fn announce_commit(&self, request: &Command) -> PendingCommit {
+        self.parts.timers.commits.begin(text(request, "msgId"))
+    }
+
+    pub(crate) async fn end_transaction(
+        self: &Arc<Self>,
+        request: &Command,
+        origin: &Origin,
+        pending: PendingCommit,
+    ) -> Command {
+        let Ok(_permit) = self.commits.in_flight.try_acquire() else {
+            return request.reply(SYSTEM_BUSY, Some("too many commits are in flight"));
+        };
+        let admission = Arc::clone(&origin.admission);
+        let key = key_of(request, &admission.broker.name);
+        let _lock = self.commits.locks.acquire(key.clone()).await;
+        let mut commit = Commit { request: request.clone(), admission, key, is_held: false };
+        match self.attempt(&mut commit, &origin.address, ANSWER_WITHIN).await {
+            Ok(()) => request.reply(SUCCESS, None),
+            Err(CommitError::Final { code, remark }) => {
+                // Clients send commits one-way, so only the log shows this.
+                self.log_open(&commit, &remark);
+                request.reply(code, Some(&remark))
+            }
+            Err(CommitError::Retry(cause)) => {
+                self.log_open(&commit, &cause);
+                let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
+                let pending = (!commit.is_held).then_some(pending);
+                self.retry_in_background(commit, pending);
+                request.reply(
+                    code,
+                    Some(&format!("the transaction is still open at the broker: {cause}")),
+                )
+            }
+        }
+    }
+
+    /// Beyond the limits, the commit is left to the broker's check-back.
+    fn retry_in_background(self: &Arc<Self>, mut commit: Commit, pending: Option<PendingCommit>) {
+        // Copies, so that the frame's memory is released.
+        let (header, body) = (stored::encode(&commit.request.header), &commit.request.body);
+        if header.len() + body.len() <= MAX_RETRIED_BYTES
+            && let Ok(header) = stored::decode(&header)
+            && let Some(open) = self.commits.open.insert(&commit.key, &commit.request, pending)
+        {
+            commit.request = Command { header, body: body.to_vec().into(), ..commit.request };
+            let (requests, mut stopping) = (Arc::clone(self), self.parts.stopping.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = requests.retry(commit, open) => {}
+                    () = stopping.reached(Stage::Draining) => {}
+                }
+            });
+        }
+    }
+
+    async fn retry(&self, mut commit: Commit, open: OpenCommit) {
+        let (mut backoff, started) = (RETRY_BACKOFF, Instant::now());
+        let cause = loop {
+            sleep(backoff.next()).await;
+            let _lock = self.commits.locks.acquire(commit.key.clone()).await;
+            if open.is_resolved() {
+                return;
+            }
+            let result = match self.parts.cluster.master(&commit.key.0) {
+                Some(address) => self.attempt(&mut commit, &address, RETRY_TIMEOUT).await,
+                None => Err(CommitError::retry("the broker has no master")),
+            };
+            match result {
+                Ok(()) => return,
+                Err(CommitError::Retry(cause)) if started.elapsed() < RETRY_PERIOD => {
+                    if commit.is_held {
+                        open.mark_held();
+                    }
+                    self.log_open(&commit, &cause)
+                }
+                Err(CommitError::Retry(cause) | CommitError::Final { remark: cause, .. }) => {
+                    break cause;
+                }
+            }
+        };
+        if !commit.is_held {
+            let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
+            tracing::error!(broker, %msg_id, cause, "stopped retrying a commit; it now depends on the broker's check-back");
+        }
+    }
+
+    fn log_open(&self, commit: &Commit, cause: &str) {
+        if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
+            let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
+            let (client, is_held) = (&commit.admission.client, commit.is_held);
+            tracing::warn!(client, broker, %msg_id, is_held, cause, unlogged, "a commit has not completed");
+        }
+    }
+
+    /// Uses one connection throughout: on another, the offset could belong to a different message.
+    async fn attempt(
+        &self,
+        commit: &mut Commit,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<(), CommitError> {
+        let Commit { request, admission, key, is_held } = commit;
+        let client = self.parts.pool.client(address).await.map_err(CommitError::retry)?;
+        let grant = admission.read_grant(request);
+        let half = fetch_half(&client, request, grant, timeout).await?;
+        let is_delayed = broker_would_commit(&half, request)
+            && admission.scope(real_topic(&half)) == Scope::Held
+            && names_a_time(&half, self.now_ms(), &self.parts.policy);
+        if is_delayed && !*is_held && number(request, "commitOrRollback") == Some(COMMIT) {
+            *is_held = self.hold_once(&half, request, admission).await?;
+        }
+        if *is_held {
+            roll_back(&client, request, grant, timeout).await?;
+        } else {
+            forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;
+        }
+        self.commits.open.resolve(key, request);
+        Ok(())
+    }
+
+    /// Whether the message is or was held. `false`: it is due, and the broker can commit it.
+    async fn hold_once(
+        &self,
+        half: &BrokerMessage,
+        request: &Command,
+        admission: &Admission,
+    ) -> Result<bool, CommitError> {
+        let admitted = match admission.admit(request, Action::Commit).await {
+            Err(rejection) if rejection.is_denial() => {
+                return Err(CommitError::Final { code: rejection.code, remark: rejection.remark });
+            }
+            other => other,
+        };
+        if let Some(cause) = self.parts.store.poisoned() {
+            // What a lookup finds now may be gone after a restart.
+            return Err(CommitError::Retry(cause));
+        }
+        let marks = Marks::of(half, &admission.broker.name, is_check_back(request));
+        let unconfirmed = &self.commits.unconfirmed;
+        if self.was_held(real_topic(half), &marks).await.map_err(CommitError::retry)? {
+            marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
+            return Ok(true);
+        }
+        if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {
+            return Err(CommitError::retry("the disk has not confirmed the write yet"));
+        }
+        let now_ms = self.now_ms();
+        let Some(message) = committed(half, now_ms, &self.parts.policy) else { return Ok(false) };
+        match admitted {
+            Ok(it) => self.hold(&message, marks, it.signer, now_ms, admission).await.map(|()| true),
+            Err(_) if message.due_ms <= now_ms => Ok(false),
+            Err(rejection) => Err(CommitError::Retry(rejection.remark)),
+        }
+    }
+
+    async fn was_held(&self, topic: &[u8], marks: &Marks) -> Result<bool, LookupError> {
+        let (store, started) = (&self.parts.store, Instant::now());
+        let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
+        loop {
+            match store.find_all(Some(topic), &names, &[], names.len()).await {
+                Ok(held) if held.is_empty() => break,
+                Ok(_) | Err(LookupError::TooMany) => return Ok(true),
+                Err(_) if started.elapsed() < LOOKUP_TIMEOUT && !store.key_index_failed() => {
+                    sleep(LOOKUP_INTERVAL).await
+                }
+                Err(err) => return Err(err),
+            }
+        }
+        let wanted =
+            names.iter().fold(WantedEnds::default(), |all, name| all.or_key(Some(topic), name));
+        Ok(!store.lives(wanted, 1).await?.is_empty())
+    }
+
+    async fn hold(
+        &self,
+        message: &Committed,
+        marks: Marks,
+        signer: Signer,
+        now_ms: EpochMs,
+        admission: &Admission,
+    ) -> Result<(), CommitError> {
+        let Committed { send, due_ms, kind } = message;
+        let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
+        if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
+            return Err(CommitError::Retry(cause));
+        }
+        let _budget = parts.budget.take(send.body.len()).await;
+        let ordered = is_ordered(send, &parts.policy.ordered_topics, &parts.ordered.borrow());
+        let mut hold =
+            signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
+        hold.keys = marks.append_to(&hold.keys);
+        let (sender, outcome) = oneshot::channel();
+        parts.store.submit(hold, Box::new(move |outcome| drop(sender.send(outcome))));
+        match outcome.await {
+            Ok(Outcome::Held(_)) => {
+                parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
+                Ok(())
+            }
+            Ok(Outcome::Unconfirmed { why, .. }) => {
+                for mark in marks.written {
+                    self.commits.unconfirmed.insert(mark);
+                }
+                Err(CommitError::retry(why))
+            }
+            Ok(Outcome::Refused(why)) => Err(CommitError::retry(why)),
+            Err(_) => Err(CommitError::retry("shutting down")),
+        }
+    }
+}
+
+/// Removes the half message of a held transaction from the broker.
+async fn roll_back(
+    client: &Client,
+    commit: &Command,
+    grant: Option<Grant>,
+    timeout: Duration,
+) -> Result<(), CommitError> {
+    let mut rollback = commit.clone();
+    rollback.header.ext.set("commitOrRollback".into(), ROLLBACK.to_string().into());
+    let response =
+        client.call(client.signed(rollback, grant), timeout).await.map_err(CommitError::retry)?;
+    match response.header.code {
+        SUCCESS => Ok(()),
+        code => Err(CommitError::Retry(format!(
+            "cannot remove the half message: code {code}: {}",
+            response.remark()
+        ))),
+    }
+}
+
+/// Sends the client's request to the broker. The grant is for clients that are authorized by their
+/// address, which the broker does not see.
+async fn forward(
+    client: &Client,
+    request: &Command,
+    grant: Option<Grant>,
+    timeout: Duration,
+) -> Result<(), CommitError> {
+    if !client.is_open() {
+        return Err(CommitError::retry("the connection to the broker has closed"));
+    }
+    let mut result = client.call(request.clone(), timeout).await;
+    if grant.is_some() && result.as_ref().is_ok_and(|it| is_denial(it.header.code, &it.remark())) {
+        result = client.call(client.signed(request.clone(), grant), timeout).await;
+    }
+    match result.map(|response| (response.header.code, response.remark())) {
+        Ok((SUCCESS, _)) => Ok(()),
+        Ok((code @ (SYSTEM_BUSY | SLAVE_NOT_AVAILABLE | SERVICE_NOT_AVAILABLE), remark)) => {
+            Err(CommitError::Retry(format!("code {code}: {remark}")))
+        }
+        Ok((code, remark)) => Err(CommitError::Final { code, remark }),
+        // It may have been executed, and a broker delivers once per commit.
+        Err(err) => Err(CommitError::Final { code: SYSTEM_BUSY, remark: err.to_string() }),
+    }
+}
+
+fn key_of(request: &Command, broker: &str) -> TransactionKey {
+    (broker.to_owned(), Bytes::copy_from_slice(text(request, "msgId")))
+}
+
+fn is_check_back(request: &Command) -> bool {
+    text(request, "fromTransactionCheck").eq_ignore_ascii_case(b"true")
+}
+
+fn real_topic(half: &BrokerMessage) -> &[u8] {
+    half.properties().get(name::REAL_TOPIC).unwrap_or_default()
+}

@@ -1,0 +1,95 @@
+//! Fetches the half message that a commit refers to, and verifies that it is the right one.
+
+use std::cmp::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::CommitError;
+use crate::acl::{Grant, is_denial};
+use crate::remoting::broker_message::BrokerMessage;
+use crate::remoting::code::request::VIEW_MESSAGE_BY_ID;
+use crate::remoting::code::response::{SUCCESS, SYSTEM_ERROR};
+use crate::remoting::command::Command;
+use crate::remoting::message_id;
+use crate::remoting::properties::name;
+use crate::remoting::send::SIGNATURE;
+use crate::session::local_requests::{number, text};
+use crate::upstream::client::Client;
+
+const HALF_TOPIC: &[u8] = b"RMQ_SYS_TRANS_HALF_TOPIC";
+const OFFSET_FIELD: &str = "commitLogOffset";
+/// How a broker's remark begins when its commit log has no such offset.
+const NOT_FOUND: &str = "can not find message";
+
+pub(super) async fn fetch_half(
+    client: &Client,
+    commit: &Command,
+    grant: Option<Grant>,
+    timeout: Duration,
+) -> Result<BrokerMessage, CommitError> {
+    let missing = || CommitError::Final {
+        code: SYSTEM_ERROR,
+        remark:
+            "the broker has no half message of this transaction at commitLogOffset; it may have \
+                 been replaced or lost data"
+                .to_owned(),
+    };
+    let offset = number(commit, OFFSET_FIELD).ok_or_else(missing)?.to_string();
+    let view = Command::request(VIEW_MESSAGE_BY_ID, &[("offset", &offset)], Bytes::new());
+    let mut response =
+        client.call(client.signed(view, grant), timeout).await.map_err(CommitError::retry)?;
+    if is_denial(response.header.code, &response.remark()) && !text(commit, SIGNATURE).is_empty() {
+        response =
+            client.call(view_as_committer(commit), timeout).await.map_err(CommitError::retry)?;
+    }
+    match (response.header.code, response.remark()) {
+        (SUCCESS, _) => BrokerMessage::read(&response.body)
+            .filter(|half| is_same_transaction(half, commit))
+            .ok_or_else(missing),
+        (_, remark) if remark.starts_with(NOT_FOUND) => Err(missing()),
+        // The broker would deny the commit in the same way.
+        (code, remark) if grant.is_none() && is_denial(code, &remark) => {
+            Err(CommitError::Final { code, remark })
+        }
+        (code, remark) => {
+            Err(CommitError::Retry(format!("cannot fetch the half message: code {code}: {remark}")))
+        }
+    }
+}
+
+/// A view request under the commit's own signature, for a proxy without a working account.
+///
+/// A signature covers the field values in the order of their names, not the names, so renaming that
+/// keeps the order keeps it valid. Brokers require the same permission for both requests.
+fn view_as_committer(commit: &Command) -> Command {
+    let rename = |name: &Bytes| match name[..].cmp(OFFSET_FIELD.as_bytes()) {
+        Ordering::Less => name.clone(),
+        Ordering::Equal => "offset".into(),
+        Ordering::Greater => [b"offset_", &name[..]].concat().into(),
+    };
+    let mut view = commit.clone();
+    view.header.code = VIEW_MESSAGE_BY_ID;
+    view.header.ext =
+        commit.header.ext.iter().map(|(name, value)| (rename(name), value.clone())).collect();
+    view
+}
+
+/// Brokers go by the offset alone, which names another message once a broker has been replaced.
+fn is_same_transaction(half: &BrokerMessage, commit: &Command) -> bool {
+    let Some(key) = half.properties().get(name::UNIQ_KEY) else { return true };
+    let id = text(commit, "msgId");
+    // A client may quote the broker's id for the half message instead of its unique key.
+    let is_offset_id =
+        std::str::from_utf8(id).ok().and_then(message_id::offset) == number(commit, OFFSET_FIELD);
+    key == id || key == text(commit, "transactionId") || is_offset_id
+}
+
+/// Whether the request passes the checks that a broker makes before it commits a half message.
+pub(super) fn broker_would_commit(half: &BrokerMessage, commit: &Command) -> bool {
+    let is = |offset: i64, field| number(commit, field).map(i64::try_from) == Some(Ok(offset));
+    half.topic == HALF_TOPIC
+        && is(half.log_offset, OFFSET_FIELD)
+        && is(half.queue_offset, "tranStateTableOffset")
+        && half.properties().get(name::PGROUP) == Some(text(commit, "producerGroup"))
+}

@@ -1,0 +1,211 @@
+//! What is no frame ends the connection at once, and nobody else's.
+
+use super::*;
+use crate::metrics::count;
+use crate::net::reset::Client;
+use crate::session::broker_port::Port;
+use crate::session::listener;
+
+#[tokio::test]
+async fn foreign_bytes_end_their_connection_only() {
+    let rig = Rig::new().await;
+    let (mut good, mut goods_broker) = rig.pair().await;
+    let proxy_v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x7f\0\0\x01\x7f\0\0\x01\xc0\0\x27\x0f";
+    let cases: [(&[u8], &str); 10] = [
+        (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "an HTTP/1 request"),
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "an HTTP/2 preface (a gRPC client?)"),
+        (b"\x16\x03\x01\x02\0\x01\0\x01\xfc\x03\x03", "a TLS handshake"),
+        (b"PROXY TCP4 127.0.0.1 127.0.0.1 1 2\r\n", "a PROXY protocol header"),
+        (proxy_v2, "a PROXY protocol header"),
+        (&[0; 4], "frame too short"),
+        (&[0x7f, 0xff, 0xff, 0xff], "frame too long"),
+        (&[0xff; 64], "frame too long"),
+        (&[0, 0, 0, 20, 0, 0, 0, 17], "header longer than its frame"),
+        (&[0, 0, 0, 20, 9, 0, 0, 16], "unknown serialize type"),
+    ];
+    for (bytes, guess) in cases {
+        let before = count(&rig.metrics.session_rejected, guess);
+        let (mut client, mut broker) = rig.pair().await;
+        client.write_all(bytes).await.unwrap();
+        expect_closed(&mut broker).await;
+        expect_reset(&mut client).await;
+        let after = count(&rig.metrics.session_rejected, guess);
+        assert_eq!(after, before + 1, "{guess}");
+    }
+    good.write_all(&plain(1, b"x")).await.unwrap();
+    expect(&mut goods_broker, &plain(1, b"x")).await;
+    assert_eq!(rig.budget.used(), 0);
+}
+
+#[tokio::test]
+async fn garbage_after_good_frames_lets_the_good_ones_through() {
+    let rig = Rig::new().await;
+    let (mut client, mut broker) = rig.pair().await;
+    let mut bytes = plain(1, b"x").to_vec();
+    bytes.extend(b"GET / HTTP/1.1\r\n");
+    client.write_all(&bytes).await.unwrap();
+    expect(&mut broker, &plain(1, b"x")).await;
+    expect_closed(&mut broker).await;
+    expect_reset(&mut client).await;
+    let rejected = &rig.metrics.session_rejected;
+    assert_eq!(count(rejected, "frame too long"), 1);
+}
+
+#[tokio::test]
+async fn random_bytes_never_stop_the_listener() {
+    let rig = Rig::new().await;
+    let mut dice = Dice::new();
+    for _ in 0..200 {
+        let (mut client, _broker) = rig.pair().await;
+        let len = 1 + dice.below(5_000);
+        let bytes = dice.bytes(len);
+        // The session may have closed before all of it was written.
+        drop(client.write_all(&bytes).await);
+    }
+    let (mut client, mut broker) = rig.pair().await;
+    client.write_all(&plain(1, b"x")).await.unwrap();
+    expect(&mut broker, &plain(1, b"x")).await;
+}
+
+#[tokio::test]
+async fn announced_bytes_are_not_taken_before_they_come() {
+    let rig = Rig::new().await;
+    let mut open = vec![];
+    for _ in 0..50 {
+        let (mut client, broker) = rig.pair().await;
+        // A header of 16 MiB, of which nothing follows yet: paid for, not allocated.
+        client.write_all(&[0, 0xff, 0xff, 0xf0, 0, 0xff, 0xff, 0]).await.unwrap();
+        open.push((client, broker));
+    }
+    let (mut client, mut broker) = rig.pair().await;
+    client.write_all(&plain(1, b"x")).await.unwrap();
+    expect(&mut broker, &plain(1, b"x")).await;
+}
+
+#[tokio::test]
+async fn silent_connections_are_no_trouble() {
+    let rig = Rig::new().await;
+    let mut silent = vec![];
+    for _ in 0..200 {
+        silent.push(rig.pair().await);
+    }
+    let (mut client, mut broker) = rig.pair().await;
+    client.write_all(&plain(1, b"x")).await.unwrap();
+    expect(&mut broker, &plain(1, b"x")).await;
+    assert_eq!(rig.metrics.session_open.get(), 201);
+    drop(silent);
+}
+
+#[tokio::test]
+async fn connections_beyond_the_cap_are_closed() {
+    let one = Setup { connections: 1, ..Setup::default() };
+    let rig = Rig::with(one).await;
+    let (mut first, mut broker) = rig.pair().await;
+    expect_refusal(rig.address).await;
+    first.write_all(&plain(1, b"x")).await.unwrap();
+    expect(&mut broker, &plain(1, b"x")).await;
+}
+
+#[tokio::test]
+async fn an_idle_session_is_small() {
+    let rig = Rig::new().await;
+    let (client, _broker) = rig.pair().await;
+    let peer = client.peer_addr().unwrap();
+    let door = Arc::new(Port::new(rig.door.clone()));
+    let session = listener::serve_one(Client::new(client), peer, door, Arc::clone(&rig.shared));
+    let size = size_of_val(&session);
+    assert!(size <= 4096, "{size} bytes for each idle client");
+}
+
+/// Headers that name a delay, which a broker may read in another way.
+fn ambiguous() -> Vec<String> {
+    let ext = r#"{"a":"g","b":"T","e":"0","f":"0","g":"1","h":"0","i":"DELAY\u00012\u0002"}"#;
+    let mut headers: Vec<String> = ["Code", "CODE", "_code", "co-de"]
+        .map(|code| format!(r#"{{"{code}":310,"extFields":{ext}}}"#))
+        .into();
+    headers.extend(
+        ["ext_fields", "EXTFIELDS", "ext-fields", "extField\u{17f}"]
+            .map(|fields| format!(r#"{{"code":310,"{fields}":{ext}}}"#)),
+    );
+    headers.extend(
+        ["3.1e2", "\"310.0\"", "\"3,10\"", "4294967606", "310L"]
+            .map(|code| format!(r#"{{"code":{code},"extFields":{ext}}}"#)),
+    );
+    headers.extend(["@type", "@x", "$ref", "$x", ""].map(|key| {
+        let ext = ext.replacen('{', &format!(r#"{{"{key}":"java.util.HashMap","#), 1);
+        format!(r#"{{"code":310,"extFields":{ext}}}"#)
+    }));
+    headers.push(format!(r#"{{"@type":"x","code":310,"extFields":{ext}}}"#));
+    headers.extend(
+        ["\"code\":5", "\"extFields\":null", "\"extFields\":{}"]
+            .map(|again| format!(r#"{{"code":310,"extFields":{ext},{again}}}"#)),
+    );
+    headers.push(
+        r#"{"remark":"DELAY\u00012\u0002","code":310,"extFields":{"i":{"$ref":"$.remark"}}}"#
+            .into(),
+    );
+    headers
+}
+
+/// Each would be relayed, and delivered at once, or held as something else than the broker reads.
+#[tokio::test]
+async fn a_header_that_names_a_delay_is_understood_exactly_or_refused() {
+    let mut rig = Rig::new().await;
+    let refused = rig.metrics.intercept_refused.clone();
+    for (n, header) in (1..).zip(ambiguous()) {
+        let (client, mut broker) = rig.pair().await;
+        let mut client = Commands::of(client);
+        // Whom to answer is clear.
+        let names_code = header.to_ascii_lowercase().contains("\"code\":3");
+        let number = if names_code { "" } else { "\"code\":310," };
+        let header = header.replacen('{', &format!(r#"{{"opaque":{n},"flag":0,{number}"#), 1);
+        let mut bytes = raw(0, header.as_bytes(), b"early");
+        bytes.extend(plain(1, b"after"));
+        client.stream.write_all(&bytes).await.unwrap();
+        let answer = soon(&header, client.next()).await;
+        assert_eq!((answer.header.code, answer.header.opaque), (13, n), "{header}");
+        let remark = answer.header.remark.unwrap();
+        assert!(remark.starts_with(b"unreadable JSON header: expected"), "{remark:?}");
+        soon(&header, expect(&mut broker, &plain(1, b"after"))).await;
+        assert_eq!(count(&refused, "unreadable"), u64::try_from(n).unwrap(), "{header}");
+    }
+    assert!(rig.holds.try_recv().is_err());
+    assert_eq!(rig.budget.used(), 0);
+}
+
+#[tokio::test]
+async fn where_nobody_can_be_answered_it_ends_the_connection() {
+    let mut rig = Rig::new().await;
+    for (n, header) in (1..).zip(ambiguous()) {
+        let (mut client, mut broker) = rig.pair().await;
+        let mut bytes = plain(1, b"before").to_vec();
+        bytes.extend(raw(0, header.as_bytes(), b"early"));
+        client.write_all(&bytes).await.unwrap();
+        expect(&mut broker, &plain(1, b"before")).await;
+        soon(&header, expect_closed(&mut broker)).await;
+        soon(&header, expect_reset(&mut client)).await;
+        let rejected = &rig.metrics.session_rejected;
+        assert_eq!(count(rejected, "unreadable delayed send"), n, "{header}");
+    }
+    assert!(rig.holds.try_recv().is_err());
+    assert_eq!(rig.budget.used(), 0);
+}
+
+/// As every release of a stock broker reads them.
+#[tokio::test]
+async fn odd_headers_with_one_meaning_are_held() {
+    let ext = r#"{"a":"g","b":"T","e":"0","f":"0","g":"1","h":"0","i":"DELAY\u00012\u0002"}"#;
+    let mut rig = Rig::new().await;
+    let (mut client, _broker) = rig.pair().await;
+    for odd in [
+        r#""opaque":7.0"#,
+        r#""opaque":7,"opaque":7"#,
+        r#""opaque":7,"code":310,"flag":0,"flag":null"#,
+        r#""opaque":7,"größe":{"a":1}"#,
+    ] {
+        let header = format!(r#"{{"code":310,"flag":0,{odd},"extFields":{ext}}}"#);
+        client.write_all(&raw(0, header.as_bytes(), b"later")).await.unwrap();
+        let (hold, _) = soon(odd, rig.hold()).await;
+        assert_eq!((hold.body.as_ref(), hold.due_ms), (&b"later"[..], NOW + 5_000), "{odd}");
+    }
+}

@@ -1,0 +1,65 @@
+//! Durable holding of messages: bytes, a due time and an id. Knows nothing of the wire protocol.
+//!
+//! ```text
+//! hold ─► queues::to_writer ─► writer ─► log (write, sync) ─► receipt
+//!                              ├─► queues::to_wheel ─► near ─► due channel ─► dispatch
+//!                              └─► queues::to_far ─► far ─► near
+//! dispatch ─► complete ─► queues::to_writer ─► COMPLETE record with the next commit
+//! ```
+//!
+//! [`Store`] is the only type others talk to. Each room imports only those below it, in this order:
+//! `message` and its like, `log`, `near`, `mail`, `far`, `find`, `writer`, `check`, `open`.
+
+mod cancel_reschedule;
+mod check;
+mod completion_waiters;
+mod corruption;
+mod counts;
+mod encoding;
+mod error;
+mod far;
+mod free_space;
+mod handle;
+mod hold_outcome;
+mod key_marks;
+mod level;
+mod log;
+mod message;
+mod near;
+mod open;
+mod options;
+mod query;
+mod queues;
+mod reader;
+mod recovery;
+mod thread;
+mod topic_counts;
+mod transfer;
+mod withdrawn;
+mod writer;
+
+pub use self::cancel_reschedule::{ChangeError, Changed};
+pub use self::check::inspect::{Damaged, Depth, SegmentReport, SlotReport, Survey, survey};
+pub(crate) use self::completion_waiters::Completion;
+pub use self::error::{HoldError, OpenError, ReadError};
+pub use self::handle::{Opening, Store};
+pub use self::hold_outcome::{Outcome, Tell};
+pub use self::level::Level;
+pub use self::message::{
+    Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
+};
+pub use self::near::order_gate::{Notice, Shed, Stops, Withdrawal, Withdrawn};
+pub use self::options::{NEAR_BYTES, Options};
+pub use self::query::Found;
+pub(crate) use self::query::LookupError;
+pub use self::query::history::{End, Ending, Identity};
+pub(crate) use self::query::history::{Last as LastEnds, Life, Story, Wanted as WantedEnds};
+pub use self::query::key_index::NotReady;
+pub use self::query::list::Filter;
+pub(crate) use self::query::list::with_bodies::Whole;
+pub use self::recovery::Recovery;
+pub(crate) use self::topic_counts::TopicCount;
+pub(crate) use self::transfer::Taken;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,97 @@
+//! The entries of several closed files that wait to be taken in, one after the other in order of
+//! (due, LSN).
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use super::catalog::Catalog;
+use super::index_entry::{Entry, Numbered};
+use crate::clock::EpochMs;
+use crate::store::message::{Lsn, Place};
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Merge {
+    cursors: HashMap<u32, Cursor>,
+    /// What each file has next, or before which it has nothing: a file is looked into when its turn
+    /// comes.
+    order: BTreeSet<(Place, u32)>,
+}
+
+/// A place in one file.
+#[derive(Debug)]
+struct Cursor {
+    from: Place,
+    /// Entries read and not taken yet.
+    buffer: VecDeque<(u64, Entry)>,
+    next_chunk: Option<u64>,
+}
+
+// === impl Merge ===
+
+impl Merge {
+    /// Adds a file, from `from` on. It has nothing before `start_ms`.
+    pub(super) fn add(&mut self, number: u32, from: Place, start_ms: EpochMs) {
+        let cursor = Cursor { from, buffer: VecDeque::new(), next_chunk: None };
+        self.cursors.insert(number, cursor);
+        self.order.insert((from.max((start_ms, Lsn(0))), number));
+    }
+
+    /// What is next.
+    pub(super) fn first(&mut self, catalog: &mut Catalog) -> Option<Place> {
+        loop {
+            let (key, number) = self.order.first().copied()?;
+            let next = self.cursors.get_mut(&number).and_then(|c| c.peek(catalog, number));
+            if next == Some(key) {
+                return next;
+            }
+            self.order.pop_first();
+            match next {
+                Some(next) => drop(self.order.insert((next, number))),
+                None => drop(self.cursors.remove(&number)),
+            }
+        }
+    }
+
+    /// Takes from the file that is next what comes before any other's and before `end`, about `count`
+    /// at most and at least one.
+    pub(super) fn take(
+        &mut self,
+        catalog: &mut Catalog,
+        end: Place,
+        count: usize,
+    ) -> Option<(u32, Numbered)> {
+        self.first(catalog).filter(|first| *first < end)?;
+        let (_, number) = self.order.pop_first()?;
+        let end = self.order.first().map_or(end, |(other, _)| end.min(*other));
+        let cursor = self.cursors.get_mut(&number)?;
+        let mut taken = Vec::new();
+        // Of the same message in two files the other one would be first for ever.
+        let mut next = cursor.peek(catalog, number);
+        while next.is_some_and(|next| next < end || taken.is_empty()) && taken.len() < count {
+            let fitting = cursor.buffer.iter().take_while(|(_, entry)| entry.key() < end).count();
+            taken.extend(cursor.buffer.drain(..fitting.max(1)));
+            next = cursor.peek(catalog, number);
+        }
+        match next {
+            Some(next) => drop(self.order.insert((next, number))),
+            None => drop(self.cursors.remove(&number)),
+        }
+        Some((number, taken))
+    }
+}
+
+impl Cursor {
+    /// The next entry that waits.
+    fn peek(&mut self, catalog: &mut Catalog, number: u32) -> Option<Place> {
+        while self.buffer.is_empty() {
+            let chunk = match self.next_chunk {
+                Some(chunk) => chunk,
+                None => catalog.chunk_of(number, self.from)?,
+            };
+            let waiting = catalog.waiting_in(number, chunk)?.into_iter();
+            self.next_chunk = Some(chunk + 1);
+            self.buffer.extend(waiting.filter(|(_, entry)| entry.key() >= self.from));
+        }
+        self.buffer.front().map(|(_, entry)| entry.key())
+    }
+}

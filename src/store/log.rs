@@ -1,0 +1,14 @@
+//! The log on disk: segments of records, the index of each, and what a scan of one says.
+
+pub(super) mod completions;
+pub(super) mod key_hash;
+pub(super) mod lane_encoding;
+pub(super) mod lock_and_format;
+pub(super) mod positions;
+pub(super) mod record;
+pub(super) mod scan;
+pub(super) mod segment;
+pub(super) mod segment_allocator;
+pub(super) mod segment_index;
+pub(super) mod segments;
+pub(super) mod timerlog;

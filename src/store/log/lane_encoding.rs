@@ -1,0 +1,42 @@
+//! A lane's name in files: `i32 queue │ u16 broker bytes │ u16 topic bytes │ u16 flags │ broker │ topic`.
+
+use bytes::Bytes;
+
+use super::super::encoding::{u16_at, u32_at};
+use super::super::message::LaneKey;
+
+/// Flag of a HOLD: its lane is ordered. Records of before there were flags have none.
+pub(crate) const ORDERED: u16 = 1;
+
+/// Appends a lane's name.
+pub(crate) fn encode_lane(lane: &LaneKey, out: &mut Vec<u8>) {
+    out.extend_from_slice(&lane.queue.to_le_bytes());
+    for len in [lane.broker.len(), lane.topic.len()] {
+        out.extend_from_slice(&u16::try_from(len).unwrap_or(u16::MAX).to_le_bytes());
+    }
+    let flags = if lane.ordered { ORDERED } else { 0 };
+    out.extend_from_slice(&flags.to_le_bytes());
+    out.extend_from_slice(lane.broker.as_bytes());
+    out.extend_from_slice(&lane.topic);
+}
+
+/// Takes a lane's name off the front of `rest`.
+pub(crate) fn decode_lane(rest: &mut &[u8]) -> Option<LaneKey> {
+    let fixed = take(rest, 10)?;
+    let flags = u16_at(fixed, 8)?;
+    let broker = take(rest, usize::from(u16_at(fixed, 4)?))?;
+    let topic = take(rest, usize::from(u16_at(fixed, 6)?))?;
+    Some(LaneKey {
+        broker: String::from_utf8(broker.to_vec()).ok()?,
+        topic: Bytes::copy_from_slice(topic),
+        queue: u32_at(fixed, 0)?.cast_signed(),
+        ordered: flags & ORDERED != 0,
+    })
+}
+
+/// Takes `len` bytes off the front of `rest`.
+pub(crate) fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
+    let (taken, left) = rest.split_at_checked(len)?;
+    *rest = left;
+    Some(taken)
+}

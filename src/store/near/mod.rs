@@ -1,6 +1,0 @@
-//! What is due within minutes, in memory, and which of it has to wait for others.
-
-pub(super) mod lanes;
-pub(super) mod order_gate;
-pub(super) mod relocated;
-pub(super) mod wheel;

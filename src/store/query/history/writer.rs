@@ -1,0 +1,193 @@
+//! The thread that writes what became of messages, and lets go of what is too old.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus_client::metrics::gauge::Gauge;
+
+use super::bloom::Filter;
+use super::{BLOCK_HEADER_LEN, Batch, HEADER_LEN, History, KIND, Names, names_shown, record};
+use crate::clock::EpochMs;
+use crate::disk::Disk;
+use crate::store::encoding::{Put, i64_at, u32_of};
+
+/// Bytes of all files: three days at 1,000 messages a second take 11.6 GiB.
+const ALL_BYTES: u64 = 12 << 30;
+/// Bytes of a file: as much goes at once.
+const FILE_BYTES: u64 = 32 << 20;
+const FILE_MS: i64 = 3_600_000;
+
+pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:012}.hist"))
+}
+
+/// See [`super::bloom`].
+pub(super) fn names_of(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:012}.names"))
+}
+
+/// The files by number, with their lengths.
+pub(super) fn files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
+    let entries = match std::fs::read_dir(dir) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
+        entries => entries?,
+    };
+    let mut found = BTreeMap::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        let number = name.to_str().and_then(|name| name.strip_suffix(".hist")?.parse().ok());
+        // One that has just been let go has no length.
+        if let (Some(number), Ok(meta)) = (number, entry.metadata()) {
+            found.insert(number, meta.len());
+        }
+    }
+    Ok(found)
+}
+
+/// What the thread works with.
+pub(crate) struct Chronicler {
+    pub(crate) history: Arc<History>,
+    pub(crate) disk: Disk,
+    /// How long the end of a message is remembered.
+    pub(crate) keep: Duration,
+    /// Bytes that are to stay free.
+    pub(crate) min_free: u64,
+    pub(crate) gauge: Gauge,
+}
+
+/// The file that grows.
+struct Growing {
+    file: File,
+    path: PathBuf,
+    len: u64,
+    begun_ms: EpochMs,
+}
+
+// === impl Chronicler ===
+
+impl Chronicler {
+    /// The thread's loop.
+    pub(crate) fn run(self) {
+        // What the last run left.
+        self.name_full();
+        let mut growing = None;
+        let mut fails = false;
+        while let Some(batch) = self.history.next() {
+            match self.write(&batch, &mut growing) {
+                Ok(()) => fails = false,
+                // What comes next is written over what there is of this.
+                Err(err) if !std::mem::replace(&mut fails, true) => {
+                    let dir = self.history.dir.display();
+                    tracing::warn!(%dir, %err, "cannot note what became of messages");
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn write(&self, batch: &Batch, growing: &mut Option<Growing>) -> io::Result<()> {
+        std::fs::create_dir_all(&self.history.dir)?;
+        if self.disk.free(&self.history.dir)? < self.min_free {
+            return self.let_first_go();
+        }
+        let now_ms = self.history.clock.wall_ms();
+        let full = |file: &Growing| {
+            file.len >= FILE_BYTES || !(0..FILE_MS).contains(&(now_ms - file.begun_ms))
+        };
+        if growing.as_ref().is_none_or(full) {
+            *growing = None;
+            self.let_go(now_ms)?;
+            self.name_full();
+            *growing = Some(self.begin(now_ms)?);
+        }
+        let Some(file) = growing else { return Ok(()) };
+        let messages = batch.block.bytes();
+        // Before it leaves the memory of those who look for it.
+        let (_, names) =
+            names_shown(|note| record::read(&messages, batch.begun_ms, note, &mut |_| {}));
+        self.history.names().add(&names, self.history.store_id);
+        let mut block = Vec::with_capacity(HEADER_LEN + BLOCK_HEADER_LEN + messages.len());
+        if file.len == 0 {
+            block.extend(KIND.begin(self.history.store_id));
+            block.put_i64(file.begun_ms);
+        }
+        block.put_u32s([u32_of(messages.len()), crc32fast::hash(&messages)]);
+        block.put_i64(batch.begun_ms);
+        block.extend(messages);
+        self.disk.write_at(&file.file, &file.path, &block, file.len)?;
+        file.len += block.len() as u64;
+        Ok(())
+    }
+
+    fn begin(&self, now_ms: EpochMs) -> io::Result<Growing> {
+        let dir = &self.history.dir;
+        let last = files(dir)?.last_key_value().map_or(0, |(number, _)| *number);
+        let path = path_of(dir, last + 1);
+        *self.history.names() = Names { number: last + 1, filter: None };
+        Ok(Growing { file: self.disk.create(&path)?, path, len: 0, begun_ms: now_ms })
+    }
+
+    /// Files that nothing is written to any more get their filter.
+    fn name_full(&self) {
+        let dir = &self.history.dir;
+        let name = |number| {
+            let (file, path) = (path_of(dir, number), names_of(dir, number));
+            if path.exists() {
+                return Ok(());
+            }
+            let (read, names) = names_shown(|note| self.history.read(&file, note, &mut |_| {}));
+            read?;
+            let mut filter = Filter::new(names.len(), self.history.store_id);
+            filter.add(&names);
+            self.disk.replace(&path, &filter.bytes)
+        };
+        if let Err(err) = files(dir).and_then(|files| files.into_keys().try_for_each(name)) {
+            tracing::warn!(%err, "looking for ended messages takes longer: no filter for a file");
+        }
+    }
+
+    /// Removes files that are too old, and the oldest while all are too large.
+    fn let_go(&self, now_ms: EpochMs) -> io::Result<()> {
+        let files = files(&self.history.dir)?;
+        let mut bytes: u64 = files.values().sum();
+        let keep_ms = i64::try_from(self.keep.as_millis()).unwrap_or(i64::MAX);
+        let mut numbers: VecDeque<_> = files.into_iter().collect();
+        while let Some((number, len)) = numbers.pop_front() {
+            // The next one begins where this one ends.
+            let ended = numbers.front().and_then(|(next, _)| self.begun(*next));
+            let is_old = ended.is_some_and(|ended| ended < now_ms.saturating_sub(keep_ms));
+            if !is_old && bytes <= ALL_BYTES - FILE_BYTES {
+                break;
+            }
+            self.remove(number)?;
+            bytes -= len;
+        }
+        self.gauge.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        Ok(())
+    }
+
+    fn remove(&self, number: u64) -> io::Result<()> {
+        self.disk.unlink(&path_of(&self.history.dir, number))?;
+        self.disk.unlink(&names_of(&self.history.dir, number))
+    }
+
+    fn begun(&self, number: u64) -> Option<EpochMs> {
+        let mut header = [0; HEADER_LEN];
+        File::open(path_of(&self.history.dir, number)).ok()?.read_exact(&mut header).ok()?;
+        i64_at(&header, 24)
+    }
+
+    /// Makes room for those who need it more. The file that grows stays.
+    fn let_first_go(&self) -> io::Result<()> {
+        let files = files(&self.history.dir)?;
+        match files.first_key_value().filter(|_| files.len() > 1) {
+            Some((number, _)) => self.remove(*number),
+            None => Ok(()),
+        }
+    }
+}

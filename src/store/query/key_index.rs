@@ -1,0 +1,318 @@
+//! Where far messages are, by id and by key: an index on disk of what is in the slot files.
+//!
+//! ```text
+//! far levels ─ each checkpoint ─► follower ─ what is new in the files it names ─► table (RocksDB)
+//!                                                                                   └─► lookups
+//! ```
+//!
+//! It follows the files, and so needs nothing of the timerlog: where it is missing, damaged or behind,
+//! it reads on from where it was. Nobody waits for it but those who look for a message.
+
+mod database;
+mod directory;
+mod entries;
+mod indexer;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::key_index::database::KeyTable;
+pub(crate) use super::key_index::entries::Place;
+pub(crate) use super::key_index::indexer::Follower;
+use crate::disk::side_by_side;
+use crate::store::far::Checkpoint;
+use crate::store::message::{Lsn, TimerId};
+
+/// Threads that look for thousands of names, and so few that one does it alone.
+const LOOKERS: usize = 4;
+const FEW: usize = 4_096;
+/// How long a lookup waits for what has just left the timerlog, or for the writer.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+/// A start has better things to do than to open the table, unless somebody asks for it.
+const SETTLED: Duration = Duration::from_secs(1);
+/// Under load one checkpoint follows the other. What is new in several of them is taken in at once, unless somebody
+/// looks for a message: so many messages, or what there is after this time. Few large tables are merged less often.
+const MANY: u64 = 1 << 17;
+const GATHER: Duration = Duration::from_secs(3);
+
+/// Where the index of a data directory lives. It may be removed while no process runs.
+pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
+    data_dir.join("keys")
+}
+
+/// Far messages cannot be looked for now: their index is being built, or rebuilt after a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("not ready: the index of messages that are due later is being built")]
+pub struct NotReady;
+
+/// What the far levels, the follower and lookups share.
+pub(crate) struct Keys {
+    news: Mutex<News>,
+    bell: Condvar,
+    progress: watch::Sender<Progress>,
+    /// There once it has all that the files had at the start.
+    table: RwLock<Option<Arc<KeyTable>>>,
+}
+
+#[derive(Default)]
+struct News {
+    /// The last checkpoint.
+    latest: Option<Arc<Checkpoint>>,
+    /// The generation that a lookup waits for.
+    wanted: u64,
+    stopped: bool,
+    /// Somebody has looked for a message.
+    asked: bool,
+    /// The follower may have the table open.
+    at_work: bool,
+    /// What a lookup found wrong with the table.
+    broken: Option<io::Error>,
+}
+
+/// How far the follower has come.
+#[derive(Debug, Clone, Copy, Default)]
+struct Progress {
+    /// Of the checkpoint whose files the table has.
+    generation: u64,
+    failed: bool,
+}
+
+impl Default for Keys {
+    fn default() -> Self {
+        Self {
+            news: Mutex::default(),
+            bell: Condvar::new(),
+            progress: watch::Sender::new(Progress::default()),
+            table: RwLock::default(),
+        }
+    }
+}
+
+impl Keys {
+    // === the far levels' side ===
+
+    /// These are the slot files from now on. Before anything that they have leaves the timerlog.
+    pub(crate) fn follow(&self, checkpoint: &Checkpoint) {
+        self.lock().latest = Some(Arc::new(checkpoint.clone()));
+        self.bell.notify_all();
+    }
+
+    /// Ends the follower, and returns when the table is closed: RocksDB aborts a process that exits
+    /// while it works.
+    pub(crate) fn stop(&self) {
+        let mut news = self.lock();
+        news.stopped = true;
+        self.bell.notify_all();
+        while news.at_work {
+            news = self.bell.wait(news).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    // === the follower's side ===
+
+    /// The first checkpoint; [`Keys::rest`] must follow.
+    fn begin(&self) -> Option<Arc<Checkpoint>> {
+        let idle = |news: &mut News| !news.asked && !news.stopped;
+        drop(self.bell.wait_timeout_while(self.lock(), SETTLED, idle));
+        let first = self.next(0, 0).ok()??;
+        let mut news = self.lock();
+        news.at_work = !news.stopped;
+        news.at_work.then_some(first)
+    }
+
+    /// The table is closed.
+    fn rest(&self) {
+        self.lock().at_work = false;
+        self.bell.notify_all();
+    }
+
+    /// Waits for a checkpoint later than `generation`, whose files had so many messages, and for what is worth taking in;
+    /// `None` once stopped.
+    fn next(&self, generation: u64, messages: u64) -> io::Result<Option<Arc<Checkpoint>>> {
+        let latest =
+            |news: &News| news.latest.as_ref().map_or((0, 0), |it| (it.generation, it.messages()));
+        let ends = |news: &News| news.stopped || news.broken.is_some();
+        let old = |news: &mut News| !ends(news) && latest(news).0 <= generation;
+        let few = |news: &mut News| {
+            let is_wanted = generation == 0 || news.wanted > self.progress.borrow().generation;
+            !ends(news) && !is_wanted && latest(news).1 < messages + MANY
+        };
+        let news = self.bell.wait_while(self.lock(), old).unwrap_or_else(PoisonError::into_inner);
+        let gathered = self.bell.wait_timeout_while(news, GATHER, few);
+        let mut news = gathered.unwrap_or_else(PoisonError::into_inner).0;
+        match news.broken.take() {
+            Some(err) => Err(err),
+            None => Ok(news.latest.clone().filter(|_| !news.stopped)),
+        }
+    }
+
+    /// Waits out a backoff and returns the checkpoint to rebuild from; `None` once stopped. The
+    /// failed table must have been withdrawn, so that no lookup reports its errors any more.
+    fn wait_to_rebuild(&self, backoff: Duration) -> Option<Arc<Checkpoint>> {
+        let waited = self.bell.wait_timeout_while(self.lock(), backoff, |news| !news.stopped);
+        let mut news = waited.unwrap_or_else(PoisonError::into_inner).0;
+        news.broken = None;
+        news.latest.clone().filter(|_| !news.stopped)
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.lock().stopped
+    }
+
+    /// The table has what is in the files of that checkpoint.
+    fn caught_up_with(&self, generation: u64, table: &Arc<KeyTable>) {
+        *self.table.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(table));
+        let news = self.lock();
+        self.progress.send_replace(Progress { generation, failed: news.broken.is_some() });
+    }
+
+    /// Returns when no lookup has the table any more.
+    fn withdraw(&self, failed: bool) {
+        *self.table.write().unwrap_or_else(PoisonError::into_inner) = None;
+        self.progress.send_modify(|progress| progress.failed |= failed);
+    }
+
+    // === lookups ===
+
+    /// The last checkpoint, once the far levels run.
+    pub(crate) fn latest(&self) -> Result<Arc<Checkpoint>, NotReady> {
+        self.lock().latest.clone().ok_or(NotReady)
+    }
+
+    /// Returns when the table has everything that has left the timerlog by now: of messages that only the files
+    /// of the last checkpoint have, the log still has the segments.
+    pub(crate) async fn caught_up(&self) -> Result<(), NotReady> {
+        // At least the first one, so that a lookup waits while the table is opened.
+        let wanted = self.latest()?.generation.saturating_sub(1).max(1);
+        self.ask_for(wanted);
+        let mut progress = self.progress.subscribe();
+        let done = progress.wait_for(|has| has.failed || has.generation >= wanted);
+        match tokio::time::timeout(PATIENCE, done).await {
+            Ok(Ok(progress)) if !progress.failed => Ok(()),
+            _ => Err(NotReady),
+        }
+    }
+
+    /// As [`Keys::caught_up`], without waiting for it.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        let progress = *self.progress.borrow();
+        let wanted = self.latest().map(|latest| latest.generation.saturating_sub(1));
+        !progress.failed
+            && wanted.is_ok_and(|wanted| progress.generation >= wanted)
+            && self.table.read().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// True from a failure of the index until the rebuilt index serves lookups.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.progress.borrow().failed
+    }
+
+    fn ask_for(&self, generation: u64) {
+        let mut news = self.lock();
+        if !news.asked || news.wanted < generation {
+            (news.asked, news.wanted) = (true, news.wanted.max(generation));
+            self.bell.notify_all();
+        }
+    }
+
+    /// Up to `limit` places behind `after` that a name stands for, in order of LSN.
+    pub(crate) fn places(
+        &self,
+        name: u64,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Result<Vec<Place>, NotReady> {
+        self.ask(|table| {
+            let mut places = Vec::new();
+            table.lookup().places(name, after, limit, &mut places).map(|()| places)
+        })
+    }
+
+    /// Up to `limit` places that these names stand for, and those of the messages with these ids.
+    pub(crate) fn places_of_all(
+        &self,
+        names: &BTreeSet<u64>,
+        ids: &BTreeSet<TimerId>,
+        limit: usize,
+    ) -> Result<Vec<Place>, NotReady> {
+        let names: Vec<_> = names.iter().copied().collect();
+        let ids: Vec<_> = ids.iter().copied().collect();
+        let each = (names.len() + ids.len()).div_ceil(LOOKERS).max(FEW);
+        self.ask(|table| {
+            let look = |names: &[u64], ids: &[TimerId]| -> io::Result<_> {
+                let (mut lookup, mut places) = (table.lookup(), Vec::new());
+                for name in names {
+                    lookup.places(*name, None, limit - places.len(), &mut places)?;
+                }
+                for id in ids {
+                    lookup.place_of(Lsn(id.0), &mut places)?;
+                }
+                Ok(places)
+            };
+            let parts = names.chunks(each).map(|names| (names, &ids[..0]));
+            let parts = parts.chain(ids.chunks(each).map(|ids| (&names[..0], ids)));
+            let found = side_by_side(parts.map(|(names, ids)| move || look(names, ids)))?;
+            Ok(found.into_iter().flatten().take(limit).collect())
+        })
+    }
+
+    /// Topics of far messages.
+    pub(crate) fn topics(&self) -> Result<Vec<Vec<u8>>, NotReady> {
+        self.ask(KeyTable::topics)
+    }
+
+    fn ask<T>(&self, question: impl FnOnce(&KeyTable) -> io::Result<T>) -> Result<T, NotReady> {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let answer = question(table.as_ref().ok_or(NotReady)?);
+        answer.map_err(|err| {
+            let mut news = self.lock();
+            news.broken = Some(err);
+            self.progress.send_modify(|progress| progress.failed = true);
+            self.bell.notify_all();
+            NotReady
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, News> {
+        self.news.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::{Clock, SystemClock};
+    use crate::store::far::FileState;
+    use crate::store::level::{Level, Slot};
+
+    fn checkpoint(generation: u64, messages: u64) -> Checkpoint {
+        let slot = Slot { level: Level::Day, start_ms: 0 };
+        let file = FileState { number: 1, slot, len: 64, messages, split: 0, closed: false };
+        Checkpoint { generation, files: vec![file], ..Checkpoint::default() }
+    }
+
+    #[test]
+    fn only_what_nobody_looks_for_waits_for_more() {
+        let keys = Keys::default();
+        let next = |after, messages| {
+            let clock = SystemClock::new();
+            let next = keys.next(after, messages).unwrap().unwrap();
+            (next.generation, clock.monotonic() >= GATHER)
+        };
+        keys.follow(&checkpoint(1, 5));
+        assert_eq!(next(0, 0), (1, false), "a start");
+        keys.follow(&checkpoint(2, 5 + MANY));
+        assert_eq!(next(1, 5), (2, false), "many");
+        keys.follow(&checkpoint(3, 5 + MANY));
+        keys.ask_for(2);
+        assert_eq!(next(2, 5 + MANY), (3, false), "wanted");
+        keys.progress.send_modify(|progress| progress.generation = 3);
+        keys.follow(&checkpoint(4, 6 + MANY));
+        assert_eq!(next(3, 5 + MANY), (4, true), "few");
+    }
+}

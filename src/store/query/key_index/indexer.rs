@@ -1,0 +1,315 @@
+//! Reads what is new in the slot files and writes it into the table. Nothing waits for it.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use super::database::{KeyTable, Live};
+use super::entries::{Applied, Batch};
+use super::{Keys, directory};
+use crate::clock::{Clock, SystemClock};
+use crate::metrics::Metrics;
+use crate::store::far::{Checkpoint, FileState, SlotFile};
+use crate::store::level::Level;
+use crate::store::log::lock_and_format::Format;
+use crate::store::log::record::Codec;
+use crate::store::message::Lsn;
+use crate::store::thread::spawn;
+use crate::util::background::step_back;
+use crate::util::backoff::Backoff;
+
+/// The table is swept when more messages have gone than there are, and at least so many.
+const SWEEP: u64 = 100_000;
+/// So many starts without an end in order are no accident: the table may be the cause.
+const STARTS: u64 = 3;
+const REBUILD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+/// A failure after this long without one starts the backoff over.
+const BACKOFF_RESET: Duration = Duration::from_secs(600);
+/// Minimum time between two log lines about failures.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// See the module.
+pub(crate) struct Follower {
+    /// Of the table.
+    pub(crate) dir: PathBuf,
+    pub(crate) far_dir: PathBuf,
+    pub(crate) format: Format,
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) metrics: Metrics,
+}
+
+impl Follower {
+    /// The thread's loop. After a failure it rebuilds the index; only lookups are affected.
+    pub(crate) fn run(self) {
+        step_back();
+        let (clock, mut backoff) = (SystemClock::new(), REBUILD_BACKOFF);
+        let mut next_log = Duration::ZERO;
+        let mut log_recovery = false;
+        let mut next = self.keys.begin();
+        while let Some(first) = next {
+            let started = clock.monotonic();
+            let outcome = self.follow(first, &mut log_recovery);
+            self.metrics.store_keys_ready.set(0);
+            let Err(err) = outcome else { break };
+            self.keys.withdraw(true);
+            spoil(&self.dir);
+            let failures = self.metrics.store_keys_failed.inc() + 1;
+            let now = clock.monotonic();
+            if now >= started + BACKOFF_RESET {
+                backoff.reset();
+            }
+            if now >= next_log {
+                (next_log, log_recovery) = (now + LOG_INTERVAL, true);
+                tracing::error!(
+                    %err,
+                    dir = %self.dir.display(),
+                    failures,
+                    "the key index failed: lookups, cancellations and delayed transactions are \
+                     unavailable until it is rebuilt, which is retried automatically; held \
+                     messages are still delivered. If this repeats, check the data directory's \
+                     free space, permissions and disk, and the open file limit"
+                );
+            }
+            next = self.keys.wait_to_rebuild(backoff.next());
+        }
+        self.keys.rest();
+    }
+
+    fn follow(&self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
+        let live = Arc::new(Live::default());
+        live.set(&first.files);
+        let (table, applied) = self.open(&live, &first)?;
+        let table = Arc::new(table);
+        let topics = table.topics()?.into_iter().collect();
+        let mut reading = Reading { follower: self, live, table, applied, topics, sweep: None };
+        let outcome = reading.run(first, log_recovery);
+        // Lookups let go of it first.
+        self.keys.withdraw(outcome.is_err());
+        let closed = reading.table.close().and_then(|()| std::fs::remove_file(starts(&self.dir)));
+        if let Some((sweep, _)) = reading.sweep {
+            // A panic in it has ended the process.
+            drop(sweep.join());
+        }
+        outcome.and(closed)
+    }
+
+    /// The table, if it is of these files and no newer than they are; else an empty one.
+    fn open(&self, live: &Arc<Live>, files: &Checkpoint) -> io::Result<(KeyTable, Applied)> {
+        let open = || {
+            note_start(&self.dir)?;
+            KeyTable::open(&self.dir, live)
+        };
+        let is_rebuild = self.keys.has_failed();
+        let found = if is_rebuild || is_spoilt(&self.dir) {
+            Ok(None)
+        } else {
+            open().and_then(|table| Ok(table.applied()?.zip(Some(table))))
+        };
+        let why = match found {
+            Ok(Some((applied, table))) if self.is_of(&applied, files) => {
+                return Ok((table, applied));
+            }
+            Ok(Some((_, table))) => {
+                // It has the directory's lock.
+                drop(table);
+                "it is of other files".to_owned()
+            }
+            Ok(None) => "there is none".to_owned(),
+            Err(err) => err.to_string(),
+        };
+        if !files.files.is_empty() && !is_rebuild {
+            tracing::info!(%why, "building the index of far messages: until then they cannot be found");
+        }
+        spoil(&self.dir);
+        directory::reset(&self.dir)?;
+        Ok((open()?, Applied { store_id: self.format.store_id, ..Applied::default() }))
+    }
+
+    fn is_of(&self, applied: &Applied, files: &Checkpoint) -> bool {
+        let lens: HashMap<_, _> = files.files.iter().map(|it| (it.number, it.len)).collect();
+        let grew = |(number, len, _): &(u32, u64, u64)| lens.get(number).is_none_or(|l| l >= len);
+        applied.store_id == self.format.store_id
+            && applied.generation <= files.generation
+            && applied.position <= files.position
+            && applied.files.iter().all(grew)
+    }
+}
+
+/// RocksDB's own mark of a table that is there.
+fn mark(dir: &Path) -> PathBuf {
+    dir.join("CURRENT")
+}
+
+/// Has a byte for each start since the table was last closed in order.
+fn starts(dir: &Path) -> PathBuf {
+    dir.join("starts")
+}
+
+fn note_start(dir: &Path) -> io::Result<()> {
+    std::fs::OpenOptions::new().create(true).append(true).open(starts(dir))?.write_all(b".")
+}
+
+/// What failed once must not be used again, even if it opens.
+fn spoil(dir: &Path) {
+    // Where that fails, the next start finds out by itself.
+    drop(std::fs::remove_file(mark(dir)));
+}
+
+/// Debian's RocksDB aborts the process where others tell of an error. Damage must not do that for ever.
+fn is_spoilt(dir: &Path) -> bool {
+    let unended = std::fs::metadata(starts(dir)).map_or(0, |file| file.len());
+    unended >= STARTS || !mark(dir).exists()
+}
+
+/// What of a checkpoint's files was read.
+enum Read {
+    All,
+    /// A day was split meanwhile: lookups wait for the checkpoint that names its hours.
+    AllButDays,
+    Stopped,
+}
+
+/// The follower at work.
+struct Reading<'a> {
+    follower: &'a Follower,
+    live: Arc<Live>,
+    table: Arc<KeyTable>,
+    applied: Applied,
+    topics: BTreeSet<Vec<u8>>,
+    /// The sweep under way, and how many messages had gone before it.
+    sweep: Option<(JoinHandle<()>, u64)>,
+}
+
+impl Reading<'_> {
+    fn run(&mut self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
+        let keys = &self.follower.keys;
+        // Then the log says that it is being built.
+        let mut is_new =
+            self.applied.generation == 0 && !first.files.is_empty() && !keys.has_failed();
+        let mut next = Some(first);
+        while let Some(checkpoint) = next {
+            match self.read(&checkpoint)? {
+                Read::All => {
+                    keys.caught_up_with(checkpoint.generation, &self.table);
+                    self.follower.metrics.store_keys_ready.set(1);
+                    if std::mem::take(&mut is_new) | std::mem::take(log_recovery) {
+                        let messages = checkpoint.messages();
+                        tracing::info!(
+                            messages,
+                            "the index of far messages is built: they can be found"
+                        );
+                    }
+                    self.sweep(&checkpoint);
+                }
+                Read::AllButDays => {}
+                Read::Stopped => return Ok(()),
+            }
+            next = keys.next(checkpoint.generation, checkpoint.messages())?;
+        }
+        Ok(())
+    }
+
+    /// Takes in what is new in the files.
+    fn read(&mut self, checkpoint: &Checkpoint) -> io::Result<Read> {
+        // Before their entries are there: a sweep may be under way.
+        self.live.set(&checkpoint.files);
+        let known: HashMap<_, _> =
+            self.applied.files.iter().map(|(number, len, _)| (*number, *len)).collect();
+        let topics = self.topics.len();
+        let mut batch = Batch::new(checkpoint.generation);
+        let (mut position, mut read) = (checkpoint.position, Read::All);
+        for state in &checkpoint.files {
+            let from = known.get(&state.number).copied().unwrap_or_default();
+            match SlotFile::open_to_read(&self.follower.far_dir, state.number) {
+                _ if from >= state.len => {}
+                Ok(file) if !self.read_file(&file, state, from, &mut batch)? => {
+                    return Ok(Read::Stopped);
+                }
+                Ok(_) => {}
+                Err(err) if err.kind() != io::ErrorKind::NotFound => {
+                    let (number, dir) = (state.number, self.follower.far_dir.display());
+                    let why = format!("cannot open slot file {number} in {dir}: {err}");
+                    return Err(io::Error::new(err.kind(), why));
+                }
+                // Split since: hours have its messages, and a later checkpoint says so.
+                Err(_) if state.slot.level == Level::Day => {
+                    (position, read) = (self.applied.position, Read::AllButDays);
+                }
+                // All of it has ended since.
+                Err(_) => {}
+            }
+        }
+        if self.topics.len() > topics {
+            batch.set_topics(self.topics.iter().map(Vec::as_slice));
+        }
+        self.note_applied(checkpoint, position);
+        batch.set_applied(&self.applied);
+        self.table.write(&mut batch)?;
+        Ok(read)
+    }
+
+    fn note_applied(&mut self, checkpoint: &Checkpoint, position: Lsn) {
+        let there: BTreeSet<_> = checkpoint.files.iter().map(|state| state.number).collect();
+        let gone = self.applied.files.iter().filter(|(number, ..)| !there.contains(number));
+        self.applied.gone += gone.map(|(_, _, messages)| messages).sum::<u64>();
+        self.applied.generation = checkpoint.generation;
+        self.applied.position = position.max(self.applied.position);
+        let files = checkpoint.files.iter();
+        self.applied.files = files.map(|state| (state.number, state.len, state.messages)).collect();
+    }
+
+    /// One file from an offset on, where a block begins.
+    fn read_file(
+        &mut self,
+        file: &SlotFile,
+        state: &FileState,
+        from: u64,
+        batch: &mut Batch,
+    ) -> io::Result<bool> {
+        let codec = Codec::new(self.follower.format.store_id);
+        // What came from days has its entries; what was moved out of old segments may be older than all.
+        let moved = state.slot.level == Level::Day && state.closed;
+        let position = self.applied.position;
+        let wanted = |lsn: Lsn| moved || lsn >= position;
+        let mut offset = from;
+        while offset < state.len {
+            if self.follower.keys.is_stopped() {
+                return Ok(false);
+            }
+            let head = file.read_head(offset, state.len, &codec)?;
+            for lane in head.lanes.lanes() {
+                if !self.topics.contains(&*lane.topic) {
+                    self.topics.insert(lane.topic.to_vec());
+                }
+            }
+            for (entry, names) in head.named().filter(|(entry, _)| wanted(entry.lsn)) {
+                batch.add(entry, names);
+                if batch.is_full() {
+                    self.table.write(batch)?;
+                }
+            }
+            offset = head.end;
+        }
+        Ok(true)
+    }
+
+    /// Lets go of entries of messages that have ended, once these are more than the others.
+    fn sweep(&mut self, checkpoint: &Checkpoint) {
+        if let Some((_, swept)) = self.sweep.take_if(|(sweep, _)| sweep.is_finished()) {
+            self.applied.gone -= swept;
+        }
+        let there = checkpoint.messages();
+        let enough = if there == 0 { 1 } else { there.max(SWEEP) };
+        if self.applied.gone < enough || self.sweep.is_some() {
+            return;
+        }
+        let table = Arc::clone(&self.table);
+        match spawn("store-sweep", move || table.sweep()) {
+            Ok(sweep) => self.sweep = Some((sweep, self.applied.gone)),
+            Err(err) => tracing::warn!(%err, "cannot sweep the index of far messages"),
+        }
+    }
+}

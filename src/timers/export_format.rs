@@ -1,0 +1,360 @@
+//! Held messages as lines of JSON, by which they move to another proxy, or wait in a file for one.
+//!
+//! ```text
+//! {"id": "…", "topic": "Orders", "dueMs": 1800000000000, "acceptedMs": …, "broker": "broker-a", "client": "10.0.0.9:4711",
+//!  "code": 310, "version": 407, "language": "JAVA", "fields": {"a": "group", "b": "Orders", …}, "body": "…"}
+//! ```
+//!
+//! `fields` are those of the send as it came. Whoever reads a file may change a time, a topic or a broker in it. A message
+//! that has moved is known again by a word among its keys, so that a line counts once however often it is read.
+//!
+//! A bulk-cancel backup has the same lines, always with `bodyBase64`, plus `queue` and
+//! `properties`. Like `topic`, these two take precedence over `fields`. Old backups have only
+//! `topic`, `queue`, `dueMs`, `properties` and `bodyBase64`.
+
+mod json;
+mod record;
+
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::json::{Line, TextMap};
+pub(crate) use self::record::{Entry, Record, TEMPLATE_TOPIC};
+use crate::acl::{Account, Signer, export_seal};
+use crate::clock::EpochMs;
+use crate::intercept::half_message::MARK;
+use crate::intercept::hold;
+use crate::intercept::signature_status::SignatureStatus;
+use crate::remoting::command::Command;
+use crate::remoting::header::ExtFields;
+use crate::remoting::message_id;
+use crate::remoting::send::Send;
+use crate::remoting::stored;
+use crate::store::{Held, Hold, TimerId};
+
+/// A body of up to this size fits the line limit even if every byte needs a six-byte escape.
+const MAX_ESCAPED_BODY_BYTES: usize = 1 << 20;
+
+/// A message that comes from elsewhere.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Arrival {
+    /// What it was called there.
+    pub(crate) id: String,
+    /// What it was at each proxy that has had it, the last one last.
+    pub(crate) origins: Vec<Origin>,
+    pub(crate) hold: Hold,
+}
+
+/// What a message was at a proxy that had it. As a word among its keys it says so from then on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) word: String,
+    pub(crate) id: TimerId,
+    pub(crate) accepted_ms: EpochMs,
+    /// Hash of its unique key: two proxies may have given out one id.
+    sender: u64,
+}
+
+impl Origin {
+    fn new(id: u64, accepted_ms: EpochMs, unique_key: &[u8]) -> Self {
+        let sender = xxh3_64(unique_key);
+        let word = format!("{MARK}m{id:x}.{accepted_ms:x}.{sender:x}");
+        Self { word, id: TimerId(id), accepted_ms, sender }
+    }
+
+    pub(crate) fn read(word: &str) -> Option<Self> {
+        let mut parts = word.strip_prefix(MARK)?.strip_prefix('m')?.split('.');
+        let mut next = || u64::from_str_radix(parts.next()?, 16).ok();
+        let (id, accepted_ms, sender) = (TimerId(next()?), next()?.cast_signed(), next()?);
+        Some(Self { word: word.to_owned(), id, accepted_ms, sender })
+    }
+
+    /// Whether it is that message itself.
+    pub(crate) fn is(&self, held: &Held) -> bool {
+        let Hold { accepted_ms, unique_key, .. } = &held.hold;
+        self.id == held.id && self.accepted_ms == *accepted_ms && self.sender == xxh3_64(unique_key)
+    }
+
+    /// Whether a message with these keys has come from it.
+    pub(crate) fn is_among(&self, keys: &[u8]) -> bool {
+        keys.split(|byte| *byte == b' ').any(|word| word == self.word.as_bytes())
+    }
+}
+
+/// Appends the export line of a message. `own` is the proxy's account.
+pub(crate) fn write(held: &Held, own: Option<&Account>, out: &mut Vec<u8>) -> Result<(), String> {
+    let (line, _) = to_line(held, own, body_text(&held.hold.body))?;
+    line.write(out)
+}
+
+/// Appends the backup line of a message. `own` is the proxy's account.
+pub(crate) fn write_backup(
+    held: &Held,
+    own: Option<&Account>,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
+    let (line, send) = to_line(held, own, None)?;
+    let send = Send::of(&send.header).ok_or("the record is not a send request")?;
+    let copy = Bytes::copy_from_slice;
+    // Of a repeated name this keeps the last value, as a broker does.
+    let properties: ExtFields =
+        send.properties().iter().map(|(name, value)| (copy(name), copy(value))).collect();
+    Line { queue: Some(held.hold.lane.queue), properties: Some(text_map(&properties)), ..line }
+        .write(out)
+}
+
+/// The fields that exports and backups share, and the request. Without `body`, uses Base64.
+fn to_line<'a>(
+    held: &Held,
+    own: Option<&Account>,
+    body: Option<&'a str>,
+) -> Result<(Line<'a>, Command), String> {
+    let hold = &held.hold;
+    let header = stored::decode(&hold.header).map_err(|err| err.to_string())?;
+    let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
+    let seal = own.and_then(|own| export_seal::apply(&mut send, own));
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let line = Line {
+        id: Some(message_id::short(held.id.0)),
+        topic: Some(text(&hold.lane.topic)),
+        due_ms: Some(hold.due_ms),
+        accepted_ms: Some(hold.accepted_ms),
+        broker: Some(hold.lane.broker.clone()),
+        ordered: hold.lane.ordered.then_some(true),
+        client: Some(hold.client.clone()),
+        code: Some(send.header.code),
+        version: Some(send.header.version),
+        language: Some(text(&send.header.language)),
+        fields: Some(text_map(&send.header.ext)),
+        body: body.map(Cow::Borrowed),
+        body_base64: body.is_none().then(|| STANDARD.encode(&hold.body)),
+        marks: Some(marks(&text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
+        seal,
+        ..Line::default()
+    };
+    Ok((line, send))
+}
+
+fn text_map(fields: &ExtFields) -> TextMap {
+    TextMap(fields.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
+}
+
+/// The body as text, unless it is binary, or large and JSON could more than double its size.
+fn body_text(body: &[u8]) -> Option<&str> {
+    let has_long_escape = |byte: &u8| *byte < b' ' && !matches!(byte, b'\n' | b'\r' | b'\t');
+    let text = std::str::from_utf8(body).ok()?;
+    (body.len() <= MAX_ESCAPED_BODY_BYTES || !body.iter().any(has_long_escape)).then_some(text)
+}
+
+/// Reads a line of an export or a backup for import. `own` is the proxy's account.
+pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Result<Arrival, String> {
+    let (Entry::Export(record) | Entry::Backup(record)) = Entry::parse(line, now_ms)? else {
+        return Err("this is the last line of an export, not a message".to_owned());
+    };
+    let Record { mut send, due_ms: Some(due_ms), source: Some(source) } = record else {
+        return Err("an old bulk-cancel backup has no `id`, `broker` or `fields` and cannot be \
+                    imported: restore it with send --from FILE"
+            .to_owned());
+    };
+    let id = message_id::decode(&source.id).ok_or("id is not that of a held message")?;
+    let signer = signer_of(&mut send, source.seal.as_deref(), own)?;
+    let accepted_ms = source.accepted_ms;
+    let mut hold = hold::signed_record(
+        &send,
+        signer,
+        &source.broker,
+        due_ms,
+        accepted_ms,
+        source.client,
+        source.ordered,
+    );
+    let last = Origin::new(id, accepted_ms, &hold.unique_key);
+    let marks = source.marks.split(' ').filter(|mark| mark.starts_with(MARK)).chain([&*last.word]);
+    let keys =
+        marks.fold(hold.keys.to_vec(), |keys, mark| [&keys, &b" "[..], mark.as_bytes()].concat());
+    hold.keys = keys.into();
+    let origins = source.marks.split(' ').filter_map(Origin::read).chain([last]);
+    Ok(Arrival { id: source.id, origins: origins.collect(), hold })
+}
+
+/// Who signs an imported send.
+fn signer_of(
+    send: &mut Command,
+    legacy_seal: Option<&str>,
+    own: Option<&Account>,
+) -> Result<Signer, &'static str> {
+    match export_seal::verify(send, legacy_seal, own) {
+        Some(signer) => Ok(signer),
+        // The broker verifies it, so this grants nothing.
+        None if SignatureStatus::of(send).is_valid_on_4() => Ok(Signer::Sender),
+        None => Err(
+            "the proxy signs this message for its sender: only its time and broker may be edited, and \
+                     the importing proxy needs the --access-key and secret of the exporting one",
+        ),
+    }
+}
+
+/// What no producer wrote among the keys.
+fn marks(keys: &str) -> &str {
+    keys.find(MARK).map_or("", |at| &keys[at..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::intercept::half_message::keys_of_producer;
+
+    const NOW: EpochMs = 1_800_000_000_000;
+
+    fn held(body: &'static [u8]) -> Held {
+        let number = |name: &'static str| (name, "3");
+        let ext =
+            [("a", "group"), ("b", "Orders"), ("i", "KEYS\u{1}k1 k2\u{2}UNIQ_KEY\u{1}A1\u{2}")];
+        let ext = ext.into_iter().chain(["d", "e", "f", "g", "h"].map(number));
+        let send = Command::request(310, &ext.collect::<Vec<_>>(), Bytes::from_static(body));
+        let hold = hold::record(&send, "broker-a", NOW + 9_000, 5, "1.2.3.4:5".to_owned(), false);
+        Held { id: TimerId(77), hold }
+    }
+
+    #[test]
+    fn a_message_is_the_same_elsewhere_but_for_its_id_and_known_again() {
+        for body in [&b"hello"[..], b"\xff\x00"] {
+            let held = held(body);
+            let mut line = Vec::new();
+            write(&held, None, &mut line).unwrap();
+            let there = read(&line, None, NOW).unwrap();
+            assert_eq!(there.id, message_id::short(77));
+            assert_eq!(keys_of_producer(&there.hold.keys), b"k1 k2");
+            let as_it_was = Hold { keys: held.hold.keys.clone(), ..there.hold.clone() };
+            assert_eq!(as_it_was, held.hold);
+
+            // And from there to a third one.
+            let mut further = Vec::new();
+            write(&Held { id: TimerId(3), hold: there.hold }, None, &mut further).unwrap();
+            let further = read(&further, None, NOW).unwrap();
+            let words: Vec<_> = further.hold.keys.split(|byte| *byte == b' ').collect();
+            assert!(there.origins[0].is(&held) && there.origins[0].is_among(&further.hold.keys));
+            assert_eq!((further.origins.len(), &further.origins[0]), (2, &there.origins[0]));
+            assert!(words.contains(&further.origins[1].word.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn what_the_proxy_signs_for_a_sender_is_that_senders_message_still() {
+        let dir = tempfile::tempdir().unwrap();
+        let account = |secret: &str| {
+            std::fs::write(dir.path().join("secret"), secret).unwrap();
+            Account::read("timer-proxy", &dir.path().join("secret")).unwrap()
+        };
+        let (own, other) = (account("12345678"), account("87654321"));
+        let mut held = held(b"x");
+        let header = stored::decode(&held.hold.header).unwrap();
+        held.hold.header = Signer::Proxy(crate::acl::Grant::for_operator()).encode(&header);
+        let (mut line, mut backup) = (Vec::new(), Vec::new());
+        write(&held, Some(&own), &mut line).unwrap();
+        write_backup(&held, Some(&own), &mut backup).unwrap();
+        assert_eq!(read(&backup, Some(&own), NOW), read(&line, Some(&own), NOW));
+        let backup = String::from_utf8(backup).unwrap();
+        let line = String::from_utf8(line).unwrap();
+        let read = |line: &str, own| read(line.as_bytes(), own, NOW).map(|one| one.hold.due_ms);
+        assert_eq!(read(&line, Some(&own)), Ok(NOW + 9_000));
+        assert_eq!(
+            read(&line.replace("1800000009000", "1800000009001"), Some(&own)),
+            Ok(NOW + 9_001)
+        );
+        for (line, own) in [
+            (line.replace("\"Orders\"", "\"Forbidden\""), Some(&own)),
+            (line.replace("\"body\":\"x\"", "\"body\":\"y\""), Some(&own)),
+            // The same concatenation of values, with another topic.
+            (
+                line.replace("\"group\"", "\"groupOr\"").replace("\"Orders\"", "\"ders\""),
+                Some(&own),
+            ),
+            (line.replace("\"code\":310", "\"code\":320"), Some(&own)),
+            (backup.replace("\"queue\":3", "\"queue\":2"), Some(&own)),
+            (backup.replace("\"k1 k2\"", "\"k3\""), Some(&own)),
+            (line.clone(), Some(&other)),
+            (line, None),
+        ] {
+            assert!(read(&line, own).unwrap_err().contains("--access-key"));
+        }
+    }
+
+    #[test]
+    fn what_people_change_in_a_line_counts_and_what_makes_no_sense_is_said() {
+        let mut line = Vec::new();
+        write(&held(b"x"), None, &mut line).unwrap();
+        let line = String::from_utf8(line).unwrap();
+        let changed = |from: &str, to: &str| read(line.replacen(from, to, 1).as_bytes(), None, NOW);
+        let moved = changed("\"topic\":\"Orders\"", "\"topic\":\"New\"").unwrap();
+        assert_eq!(moved.hold.lane.topic, "New");
+        assert_eq!(changed("9000", "9001").unwrap().hold.due_ms, NOW + 9_001);
+        for (from, to, why) in [
+            ("\"dueMs\"", "\"due\"", "unknown field `due`"),
+            ("1800000009000", "\"soon\"", "dueMs: invalid type"),
+            ("1800000009000", "1800000000", "a time in seconds"),
+            ("1800000009000", "1800000000000000", "3660 days"),
+            ("1800000009000", "3600000", "dueMs: 3600000 is before"),
+            ("1800000009000", "31536000000", "dueMs: 31536000000 is before"),
+            ("1800000009000", "-1", "dueMs: -1 is before"),
+            ("1800000009000", "null", "missing field `dueMs`"),
+            ("\"acceptedMs\"", "\"dueMs\"", "duplicate field `dueMs`"),
+            ("\"broker\":\"broker-a\",", "", "missing field `broker`"),
+            ("\"code\":310", "\"code\":11", "code: "),
+            ("\"body\"", "\"bodyBase64\"", "bodyBase64: "),
+            ("{", "[{", "a JSON array"),
+            ("{", r#"{"properties":{"KEYS":"a\u0002DELAY\u00013"},"#, "properties: \"KEYS\""),
+            ("Orders", &"é".repeat(1_000), "é..."),
+            ("\"body\":\"x\"", "\"body\":\"x\",\"bodyBase64\":\"eA==\"", "not both"),
+            ("\"e\":\"3\"", "\"e\":3", "fields: e: invalid type"),
+            ("\"e\":\"3\"", "\"e\":\"\"", "whole number"),
+            ("\"Orders\"", "\"bad topic!\"", "topic: "),
+            ("\"Orders\"", &format!("\"{}\"", "t".repeat(200)), "200 characters"),
+        ] {
+            let said = changed(from, to).unwrap_err();
+            assert!(said.contains(why), "{said}");
+        }
+        assert!(read(&line.as_bytes()[..line.len() / 2], None, NOW).is_err());
+    }
+
+    #[test]
+    fn export_lines_match_the_previous_release_byte_for_byte() {
+        let path = "/tests/suite/compat/89519ed/no-acl.export.jsonl";
+        let file = std::fs::read_to_string([env!("CARGO_MANIFEST_DIR"), path].concat()).unwrap();
+        for line in file.lines().take(15) {
+            let Arrival { mut hold, origins, .. } = read(line.as_bytes(), None, NOW).unwrap();
+            let origin = origins.last().unwrap();
+            hold.keys.truncate(hold.keys.len() - origin.word.len() - 1);
+            let mut written = Vec::new();
+            write(&Held { id: origin.id, hold }, None, &mut written).unwrap();
+            assert_eq!(String::from_utf8(written).unwrap().trim_end(), line);
+        }
+    }
+
+    #[test]
+    fn edits_to_the_queue_and_properties_of_a_backup_take_effect() {
+        let mut line = Vec::new();
+        write_backup(&held(b"x"), None, &mut line).unwrap();
+        let line = String::from_utf8(line).unwrap();
+        let line = line.replace("\"queue\":3", "\"queue\":1").replace("\"k1 k2\"", "\"k3\"");
+        let hold = read(line.as_bytes(), None, NOW).unwrap().hold;
+        assert_eq!((hold.lane.queue, keys_of_producer(&hold.keys)), (1, &b"k3"[..]));
+    }
+
+    #[test]
+    fn escaping_at_most_doubles_a_large_body() {
+        for byte in [0, b'"', b'\n', 0xff] {
+            let (mut held, mut line) = (held(b""), Vec::new());
+            held.hold.body = vec![byte; MAX_ESCAPED_BODY_BYTES + 1].into();
+            write(&held, None, &mut line).unwrap();
+            assert!(line.len() < 2 * held.hold.body.len() + 1_000, "{byte}: {}", line.len());
+            assert!(read(&line, None, NOW).unwrap().hold.body == held.hold.body, "{byte}");
+        }
+        let frame = crate::config::units::parse_size(crate::config::DEFAULT_MAX_FRAME).unwrap();
+        assert!(2 * frame < crate::util::line_reader::MAX_LINE_BYTES as u64);
+    }
+}

@@ -1,0 +1,162 @@
+//! Cancels a topic's messages by due time: previewed first, saved to a file, and then cancelled.
+
+use std::collections::VecDeque;
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::resolve::Operation;
+use super::timer::{State, Timer};
+use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
+use crate::acl::Account;
+use crate::api::changes::{CancelRangeQuery, Changed, Results};
+use crate::api::messages::MatchedBy;
+use crate::api::problem::Preview;
+use crate::config::times::stamp;
+use crate::disk::{Disk, temporary};
+use crate::store::{Filter, Held, LookupError, TimerId, WantedEnds};
+use crate::timers::export_format;
+
+const SAMPLES: usize = 10;
+const MAX_PREVIEWS: usize = 64;
+
+/// The latest previews. A range such as "the next hour" has other messages a moment later.
+#[derive(Default)]
+pub(super) struct Previews(Mutex<VecDeque<PreviewedSet>>);
+
+#[derive(Clone)]
+struct PreviewedSet {
+    token: String,
+    query: CancelRangeQuery,
+    ids: Vec<TimerId>,
+}
+
+impl PreviewedSet {
+    fn is_confirmed_by(&self, query: &CancelRangeQuery) -> bool {
+        let own = &self.query;
+        (&own.topic, &own.from, &own.to) == (&query.topic, &query.from, &query.to)
+            && query.confirm.iter().flat_map(|it| it.split(',')).any(|token| token == self.token)
+    }
+}
+
+impl Previews {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<PreviewedSet>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add(&self, set: PreviewedSet) {
+        let mut sets = self.lock();
+        sets.push_front(set);
+        sets.truncate(MAX_PREVIEWS);
+    }
+}
+
+impl TimerService {
+    /// `filter` is the query's range as of now.
+    pub(crate) async fn cancel_range(
+        &self,
+        query: &CancelRangeQuery,
+        filter: &Filter,
+    ) -> Result<Changed, TimerError> {
+        let previewed = self.previews.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
+        if let Some(set) = previewed {
+            return self.save_and_cancel(self.by_local_ids(&set.ids).await?, set.token).await;
+        }
+        let timers =
+            Timer::join(self.store.list_page(filter, None, MAX_MESSAGES).await?, Vec::new());
+        if timers.is_empty() {
+            return Ok(Changed::new(MatchedBy::Filter, Results::default()));
+        }
+        // A hash, so that the token survives a restart if the range still has the same messages.
+        let (ids, mut hash) =
+            (timers.iter().map(|it| it.local_id).collect::<Vec<_>>(), Xxh3::new());
+        ids.iter().for_each(|id| hash.update(&id.0.to_le_bytes()));
+        let set =
+            PreviewedSet { token: format!("{:016x}", hash.digest()), query: query.clone(), ids };
+        if set.is_confirmed_by(query) {
+            return self.save_and_cancel(timers, set.token).await;
+        }
+        let (count, confirm) = (timers.len(), set.token.clone());
+        self.previews.add(set);
+        let samples = timers.iter().take(SAMPLES).map(|it| it.describe(self.now_ms())).collect();
+        Err(TimerError::Unconfirmed(Preview {
+            count,
+            samples,
+            confirm,
+            more: count == MAX_MESSAGES,
+        }))
+    }
+
+    /// The messages with these ids in this store, by due time.
+    pub(crate) async fn by_local_ids(&self, ids: &[TimerId]) -> Result<Vec<Timer>, LookupError> {
+        let wanted: Vec<_> = ids.iter().copied().map(Some).collect();
+        let mut records = self.store.find_all(None, &[], &wanted, MAX_BULK_RECORDS).await?;
+        records.sort_by_key(|(_, it)| (it.held.hold.due_ms, it.lsn));
+        let history = self.store.lives(WantedEnds::ids(ids.iter().copied()), usize::MAX).await?;
+        let mut timers = Timer::join(records.into_iter().map(|(_, it)| it).collect(), history);
+        let wanted: std::collections::HashSet<_> = ids.iter().collect();
+        timers.retain(|it| wanted.contains(&it.local_id));
+        self.inspect(&mut timers).await;
+        Ok(timers)
+    }
+
+    async fn save_and_cancel(
+        &self,
+        timers: Vec<Timer>,
+        token: String,
+    ) -> Result<Changed, TimerError> {
+        // Only what is in the backup may be cancelled.
+        let is_held = |it: &Timer| it.state.may_be_held() && !matches!(it.state, State::InDoubt(_));
+        let (mut held, others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
+        let saved = if held.is_empty() { None } else { Some(self.save(&held, &token).await?) };
+        self.apply(&mut held, Operation::Cancel, Instant::now() + BULK_TIMEOUT).await;
+        let changed = Changed::new(MatchedBy::Filter, self.results(others.iter().chain(&held)));
+        Ok(Changed { saved, confirmed: vec![token], ..changed })
+    }
+
+    /// Reads one body at a time. Returns the file's path within the data directory.
+    async fn save(&self, timers: &[Timer], token: &str) -> io::Result<String> {
+        let name = format!("{}-{token}.jsonl", stamp(self.now_ms()).replace(':', "-"));
+        let (path, account) = (self.settings.backup_dir.join(&name), self.settings.account.clone());
+        let (store, runtime) = (self.store.clone(), Handle::current());
+        let ids: Vec<_> = timers.iter().map(|it| it.local_id).collect();
+        // If the request is abandoned, nothing is cancelled, and no backup must be left.
+        let request = Arc::new(());
+        let is_alive = Arc::downgrade(&request);
+        let messages = ids.into_iter().map(move |id| match is_alive.strong_count() {
+            0 => Err(io::Error::other("the request was abandoned")),
+            _ => runtime.block_on(store.whole(id)).map_err(io::Error::other),
+        });
+        tokio::task::spawn_blocking(move || write_backup(&path, account.as_deref(), messages))
+            .await??;
+        drop(request);
+        Ok(format!("cancelled/{name}"))
+    }
+}
+
+fn write_backup(
+    path: &Path,
+    account: Option<&Account>,
+    messages: impl Iterator<Item = io::Result<Option<Held>>>,
+) -> io::Result<()> {
+    let (disk, dir) = (Disk::default(), path.parent().unwrap_or(path));
+    std::fs::create_dir_all(dir)?;
+    disk.sync_dir(dir.parent().unwrap_or(dir))?;
+    let write = || {
+        let (mut file, mut line) = (BufWriter::new(disk.create(&temporary(path))?), Vec::new());
+        for held in messages {
+            // A message without a record has completed meanwhile.
+            let Some(mut held) = held? else { continue };
+            held.hold.set_original_id(None);
+            line.clear();
+            export_format::write_backup(&held, account, &mut line).map_err(io::Error::other)?;
+            file.write_all(&line)?;
+        }
+        disk.publish(&file.into_inner()?, path)
+    };
+    write().inspect_err(|_| drop(disk.unlink(&temporary(path))))
+}

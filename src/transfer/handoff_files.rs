@@ -1,0 +1,137 @@
+//! The durable state of handoffs, in `handoffs/` of the data directory.
+//!
+//! ```text
+//! outgoing.json       the last sequence number, and the intent of an unresolved handoff
+//! from-{store}.json   the receipt of the last handoff from that store
+//! activity.json       a time after the last transfer or import
+//! ```
+//!
+//! Each file is replaced atomically. A corrupt one is never treated as absent.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+
+use crate::api::transfer::ImportOutcome;
+use crate::clock::EpochMs;
+use crate::disk::{Disk, json_file};
+use crate::timers::TimerService;
+
+const OUTGOING: &str = "outgoing.json";
+const ACTIVITY: &str = "activity.json";
+/// `activity.json` is dated ahead, so that it is rewritten at most this often.
+const ACTIVITY_STEP_MS: i64 = 3_600_000;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Outgoing {
+    pub(super) sequence: i64,
+    pub(super) intent: Option<Intent>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Intent {
+    pub(super) target: String,
+    /// Unknown for a target of release 89519ed.
+    pub(super) target_store: Option<String>,
+    pub(super) started_ms: EpochMs,
+    pub(super) ids: Vec<u64>,
+    /// Lets recovery find the messages without the key index.
+    pub(super) due_ms: Range<EpochMs>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Receipt {
+    pub(super) sequence: i64,
+    /// By the source's id.
+    pub(super) outcomes: BTreeMap<String, ImportOutcome>,
+    /// Messages that were about to be written: the source's id, the topic and the origin mark.
+    pub(super) unsettled: Vec<[String; 3]>,
+    /// Their records, if any, have at least this log position.
+    pub(super) position: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Activity {
+    until_ms: EpochMs,
+}
+
+pub(crate) struct Files {
+    dir: PathBuf,
+    timers: Arc<TimerService>,
+    activity_writer: Semaphore,
+}
+
+impl Files {
+    pub(crate) fn open(data_dir: &Path, timers: Arc<TimerService>) -> Self {
+        let (dir, just_now) = (data_dir.join("handoffs"), Activity { until_ms: timers.now_ms() });
+        if let Some(Activity { until_ms }) =
+            json_file::try_read(&dir.join(ACTIVITY)).unwrap_or(Some(just_now))
+        {
+            timers.transfers_until_ms.store(until_ms, Ordering::Release);
+        }
+        Self { dir, timers, activity_writer: Semaphore::new(1) }
+    }
+
+    /// Call before messages change their owner.
+    pub(super) async fn note_activity(&self) -> io::Result<()> {
+        let (_permit, now_ms) = (self.activity_writer.acquire().await, self.timers.now_ms());
+        if self.timers.transfers_until_ms.load(Ordering::Acquire) < now_ms + ACTIVITY_STEP_MS {
+            let until_ms = now_ms + 2 * ACTIVITY_STEP_MS;
+            self.write(ACTIVITY, Activity { until_ms }).await?;
+            self.timers.transfers_until_ms.store(until_ms, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_outgoing(&self) -> io::Result<Outgoing> {
+        Ok(json_file::try_read(&self.dir.join(OUTGOING))?.unwrap_or_default())
+    }
+
+    pub(super) async fn write_outgoing(&self, outgoing: Outgoing) -> io::Result<()> {
+        self.write(OUTGOING, outgoing).await
+    }
+
+    pub(super) async fn read_receipt(&self, source: u64) -> io::Result<Receipt> {
+        let file = self.dir.join(receipt_name(source));
+        Ok(spawn_blocking(move || json_file::try_read(&file)).await??.unwrap_or_default())
+    }
+
+    pub(super) async fn write_receipt(&self, source: u64, receipt: Receipt) -> io::Result<()> {
+        self.write(&receipt_name(source), receipt).await
+    }
+
+    /// The stores that there is a receipt from.
+    pub(super) fn sources(&self) -> Vec<u64> {
+        let source = |entry: std::fs::DirEntry| {
+            u64::from_str_radix(
+                entry.file_name().to_str()?.strip_prefix("from-")?.strip_suffix(".json")?,
+                16,
+            )
+            .ok()
+        };
+        std::fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(source).collect()
+    }
+
+    async fn write(&self, name: &str, contents: impl Serialize + Send + 'static) -> io::Result<()> {
+        let dir = self.dir.clone();
+        let create = move || match std::fs::create_dir(&dir) {
+            Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            created => {
+                created.and_then(|()| Disk::default().sync_dir(dir.parent().unwrap_or(&dir)))
+            }
+        };
+        spawn_blocking(create).await??;
+        json_file::write(&self.dir.join(name), contents).await
+    }
+}
+
+fn receipt_name(source: u64) -> String {
+    format!("from-{source:x}.json")
+}

@@ -1,0 +1,112 @@
+//! What admission needs to know about each broker: its configuration, its topics, and the senders
+//! it has verified.
+//!
+//! The brokers that have ACL disabled are saved to disk, so that a proxy that restarts while one of
+//! them is slow keeps accepting holds for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::cluster::Cluster;
+use super::config_cache::ConfigCache;
+use super::config_poller::{ConfigPoller, PollSettings};
+use super::nameservers::NameServers;
+use super::pool::Pool;
+use super::signature_probe::SignatureProbe;
+use super::topic_probe::TopicsOf;
+use crate::disk::json_file;
+use crate::remoting::route::BrokerId;
+
+/// The state of all brokers.
+pub(crate) struct Brokers {
+    nameservers: NameServers,
+    cluster: Cluster,
+    pool: Pool,
+    by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerState>>>,
+    /// Cluster and name of each broker that was last seen with ACL disabled.
+    without_acl: watch::Sender<BTreeSet<(String, String)>>,
+    file: PathBuf,
+}
+
+/// The state of one master, which its slaves share.
+pub(crate) struct BrokerState {
+    pub(crate) config: Arc<ConfigCache>,
+    pub(crate) topics: Arc<TopicsOf>,
+    pub(crate) signatures: SignatureProbe,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Saved {
+    without_acl: BTreeSet<(String, String)>,
+}
+
+impl Brokers {
+    pub(crate) fn new(
+        nameservers: NameServers,
+        cluster: Cluster,
+        pool: Pool,
+        data_dir: &Path,
+    ) -> Self {
+        let file = data_dir.join("broker-acl.json");
+        let without_acl =
+            watch::Sender::new(json_file::read::<Saved>(&file).unwrap_or_default().without_acl);
+        Self { nameservers, cluster, pool, by_master: Mutex::default(), without_acl, file }
+    }
+
+    pub(crate) fn get(&self, broker: &BrokerId) -> Arc<BrokerState> {
+        let create = || {
+            let Self { nameservers, cluster, pool, .. } = self;
+            let key = (broker.cluster.clone(), broker.name.clone());
+            let last_known = self.without_acl.borrow().contains(&key).then(Arc::default);
+            Arc::new(BrokerState {
+                config: Arc::new(ConfigCache::new(last_known)),
+                topics: Arc::new(TopicsOf::new(&broker.name, nameservers, cluster, pool)),
+                signatures: SignatureProbe::new(&broker.name, cluster, pool),
+            })
+        };
+        let mut all = self.by_master.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(all.entry(BrokerId { id: 0, ..broker.clone() }).or_insert_with(create))
+    }
+
+    /// Keeps the configuration of every master up to date. Returns only if a poller panics.
+    pub(crate) async fn poll(self: Arc<Self>, settings: PollSettings) -> anyhow::Result<()> {
+        let (mut topology, mut without_acl) = (self.cluster.watch(), self.without_acl.subscribe());
+        let (mut polled, mut pollers) = (BTreeSet::new(), JoinSet::new());
+        loop {
+            let brokers: Vec<_> = topology.borrow_and_update().keys().cloned().collect();
+            for master in brokers.into_iter().filter(|it| it.id == 0 && polled.insert(it.clone())) {
+                let poller = ConfigPoller {
+                    cache: Arc::clone(&self.get(&master).config),
+                    master,
+                    cluster: self.cluster.clone(),
+                    pool: self.pool.clone(),
+                    settings: settings.clone(),
+                    without_acl: self.without_acl.clone(),
+                };
+                pollers.spawn(poller.run());
+            }
+            tokio::select! {
+                _ = topology.changed() => {}
+                _ = without_acl.changed() => self.save().await,
+                Some(ended) = pollers.join_next() => ended?,
+            }
+        }
+    }
+
+    async fn save(&self) {
+        let saved = Saved { without_acl: self.without_acl.borrow().clone() };
+        if let Err(err) = json_file::write(&self.file, saved).await {
+            let file = self.file.display();
+            tracing::error!(%file, %err, "cannot save which brokers have ACL disabled");
+            // An outdated file could name a broker that has enabled ACL since.
+            let file = self.file.clone();
+            drop(tokio::task::spawn_blocking(move || std::fs::remove_file(file)).await);
+        }
+    }
+}

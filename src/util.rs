@@ -1,0 +1,8 @@
+//! Small utilities with no knowledge of RocketMQ.
+
+pub(crate) mod background;
+pub(crate) mod backoff;
+pub mod budget;
+pub(crate) mod line_reader;
+pub mod log_limit;
+pub(crate) mod reload;

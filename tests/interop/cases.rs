@@ -1,0 +1,34 @@
+//! The cases, one file for each rule or group of rules.
+
+mod acl;
+mod batches;
+mod binary_headers;
+mod boundary_values;
+mod bursts;
+mod console;
+mod crash;
+mod delay_properties;
+mod deleted_topics;
+mod disconnects;
+mod every_version;
+mod failover;
+mod idle_connections;
+mod java_4_3_0;
+mod java_5_3_3;
+mod leftover_properties;
+mod levels;
+mod message_fidelity;
+mod monitoring;
+mod mqadmin;
+mod new_topics;
+mod observe_mode;
+mod order;
+mod packages;
+mod recall;
+mod rejections;
+mod relative_delay;
+mod request_reply;
+mod several_proxies;
+mod tls;
+mod transactions;
+mod without_proxy;

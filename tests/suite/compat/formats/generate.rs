@@ -1,0 +1,230 @@
+//! Makes the data directory that later releases have to open. For a new format, with the last commit that writes it:
+//!
+//! ```text
+//! cargo test --test suite formats::make -- --ignored
+//! ```
+//!
+//! That writes `tests/suite/compat/formats/N/` for format N: `data.tar.gz`, a data directory as kill -9 leaves it, and
+//! `messages.json`, what was held in it. In a commit without this file, put it into `tests/suite/whole`, and `mod make;`
+//! into `whole.rs` there.
+
+use std::path::{Path, PathBuf};
+use std::process::Command as Program;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rocketmq_timer_proxy::clock::ManualClock;
+use rocketmq_timer_proxy::config::Flush;
+use rocketmq_timer_proxy::metrics::Metrics;
+use rocketmq_timer_proxy::remoting::command::Command;
+use rocketmq_timer_proxy::store::{Changed, Notice, Options, Store, TimerId};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use crate::e2e::harness::{Proxy, START, TestClock, cluster_body, until};
+use crate::e2e::outage::route_body;
+use crate::support::bytes;
+use crate::support::client::{RawClient, send_v2};
+use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
+
+const MINUTE: i64 = 60_000;
+const HOUR: i64 = 60 * MINUTE;
+const DAY: i64 = 24 * HOUR;
+
+/// What `messages.json` says of the directory beside it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Contents {
+    /// When its proxy was killed.
+    pub(super) made_ms: i64,
+    pub(super) messages: Vec<Message>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Message {
+    pub(super) id: u64,
+    pub(super) due_ms: i64,
+    pub(super) topic: String,
+    pub(super) queue: i32,
+    pub(super) ordered: bool,
+    pub(super) unique_key: String,
+    pub(super) keys: String,
+    pub(super) body: String,
+    pub(super) fate: Fate,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Fate {
+    Pending,
+    Delivered,
+    Cancelled,
+}
+
+pub(super) fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat/formats")
+}
+
+/// Name, minutes until it is due, what becomes of it, and for when it is held at first if it gets another time.
+type Plan = (&'static str, i64, Fate, Option<i64>);
+
+const HELD_FIRST: [Plan; 17] = [
+    ("near, delivered", 1, Fate::Delivered, None),
+    ("near, delivered, too", 2, Fate::Delivered, None),
+    ("back from a file, delivered", 21, Fate::Delivered, None),
+    ("back from a file, cancelled", 28, Fate::Cancelled, None),
+    ("back from a file", 29, Fate::Pending, None),
+    ("of ten minutes", 51, Fate::Pending, None),
+    ("of ten minutes, cancelled", 52, Fate::Cancelled, None),
+    ("sooner than before", 53, Fate::Pending, Some(20 * DAY)),
+    ("ordered 1", 58, Fate::Pending, None),
+    ("ordered 2", 58, Fate::Pending, None),
+    ("ordered 3", 58, Fate::Pending, None),
+    ("of an hour", 30 * 60, Fate::Pending, None),
+    ("of an hour, cancelled", 31 * 60, Fate::Cancelled, None),
+    ("later than before", 50 * 60, Fate::Pending, Some(55 * MINUTE)),
+    ("of a day", 20 * 24 * 60, Fate::Pending, None),
+    ("of a day, cancelled", 21 * 24 * 60, Fate::Cancelled, None),
+    ("of next year", 300 * 24 * 60, Fate::Pending, None),
+];
+
+/// These are in no slot file yet when it all ends.
+const HELD_LAST: [Plan; 2] =
+    [("near, at the end", 32, Fate::Pending, None), ("far, at the end", 180, Fate::Pending, None)];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "writes into the source tree: see above"]
+async fn make() {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let data = dir.path().join("data");
+    let broker = ScriptedPeer::start(stores).await;
+    let names = name_server(&broker.address()).await;
+    let servers = vec![names.address()];
+    let clock = TestClock::new();
+    open(&data, START, &Metrics::new()).await.0.close().await;
+
+    let mut proxy = Proxy::start_in(Arc::clone(&dir), servers.clone(), clock.clone()).await;
+    proxy.ready().await;
+    let mut messages = hold(&proxy, &HELD_FIRST).await;
+    clock.advance(2 * MINUTE);
+    proxy.delivered(2).await;
+    // Now there are files, and then those of the next minutes are closed and read.
+    until("slot files", || proxy.metrics.store_near.get() == 0).await;
+    clock.advance(20 * MINUTE);
+    proxy.delivered(3).await;
+    proxy.pending(14).await;
+    // The next boundary brings a checkpoint, and with it what has ended.
+    clock.advance(4 * MINUTE);
+    let has_ended = |path: PathBuf| path.extension().is_some_and(|ext| ext == "done");
+    let far = || std::fs::read_dir(data.join("far")).unwrap().map(|entry| entry.unwrap().path());
+    until("a completed set", || far().any(has_ended)).await;
+    until("the index", || proxy.metrics.store_keys_ready.get() == 1).await;
+    let kept = ["brokers", "cluster", "endpoints", "order-topics", "routes"];
+    let route = Command::request(105, &[("topic", "Orders")], bytes(""));
+    assert_eq!(proxy.names_client().await.call(route, 1).await.header.code, 0);
+    until("the tables", || kept.iter().all(|name| data.join(format!("{name}.json")).exists()))
+        .await;
+    proxy.stop().await;
+
+    let (store, _due) = open(&data, clock.now(), &Metrics::new()).await;
+    for (message, (_, _, fate, first)) in messages.iter().zip(HELD_FIRST) {
+        let id = TimerId(message.id);
+        let changed = match (fate, first) {
+            (Fate::Cancelled, _) => store.cancel(id).await.unwrap(),
+            (_, Some(_)) => store.reschedule(id, message.due_ms).await.unwrap(),
+            _ => continue,
+        };
+        assert_eq!(changed, Changed::Done { maybe_sent: false }, "{message:?}");
+    }
+    store.close().await;
+
+    let mut proxy = Proxy::start_in(dir, servers, clock.clone()).await;
+    proxy.ready().await;
+    messages.extend(hold(&proxy, &HELD_LAST).await);
+    // Nothing moves any more until the clock does, so that the copy is one of a moment.
+    let format = std::fs::read(data.join("FORMAT")).unwrap();
+    let format: serde_json::Value = serde_json::from_slice(&format).unwrap();
+    let place = folder().join(format["format"].to_string());
+    std::fs::create_dir(&place).expect("a format is written once");
+    let mut tar = Program::new("tar");
+    tar.args([
+        "--sort=name",
+        "--owner=0",
+        "--group=0",
+        "--mtime=@0",
+        "--use-compress-program=gzip -9n",
+    ]);
+    tar.arg("-cf").arg(place.join("data.tar.gz")).arg("-C").arg(&data).arg(".");
+    assert!(tar.status().unwrap().success());
+    let contents = Contents { made_ms: clock.now(), messages };
+    let contents = serde_json::to_string_pretty(&contents).unwrap();
+    std::fs::write(place.join("messages.json"), contents + "\n").unwrap();
+    proxy.stop().await;
+}
+
+/// The store without a proxy around it, all of it sound. It lives as long as somebody has what falls due.
+pub(super) async fn open(
+    data: &Path,
+    now_ms: i64,
+    metrics: &Metrics,
+) -> (Store, UnboundedReceiver<Notice>) {
+    let mut options = Options::new(data.to_path_buf(), Flush::Sync, 1 << 20);
+    // Of a new directory: segments that a few messages fill.
+    options.segment_bytes = 8 << 10;
+    options.history = Duration::from_secs(3 * 86_400);
+    let opening = Store::open(options, Arc::new(ManualClock::new(now_ms)), metrics).unwrap();
+    let report = opening.recovered.await.unwrap().unwrap();
+    assert_eq!((report.damaged, report.torn_bytes), (0, 0));
+    (opening.store, opening.due)
+}
+
+/// Knows `broker-a` and a topic with an order configuration.
+async fn name_server(broker: &str) -> ScriptedPeer {
+    let cluster = cluster_body(&[("broker-a", 0, broker)], "");
+    let route = route_body(broker);
+    ScriptedPeer::start(move |seen| {
+        Act::Reply(match seen.code() {
+            105 => Reply::body(route.clone()),
+            106 => Reply::body(cluster.clone()),
+            219 => Reply::body(r#"{"table":{"Ledger":"broker-a:4"}}"#),
+            _ => Reply::code(0),
+        })
+    })
+    .await
+}
+
+/// Sends them through the proxy and notes what they were.
+async fn hold(proxy: &Proxy, held: &[Plan]) -> Vec<Message> {
+    let mut client: RawClient = proxy.client().await;
+    let mut messages = Vec::new();
+    for (opaque, (name, minutes, fate, first)) in (0..).zip(held) {
+        let ordered = name.starts_with("ordered");
+        let due_ms = START + minutes * MINUTE;
+        let message = Message {
+            id: 0,
+            due_ms,
+            topic: "Orders".to_owned(),
+            queue: if ordered { 2 } else { opaque % 2 },
+            ordered,
+            unique_key: format!("7F00000100010000000000000000{:02X}{opaque:02X}", held.len()),
+            keys: format!("order-{minutes} all"),
+            body: format!("{due_ms}:{name} {}", "-".repeat(400)),
+            fate: *fate,
+        };
+        let at_first = first.map_or(due_ms, |delay| START + delay);
+        let mut properties = format!(
+            "UNIQ_KEY\u{1}{}\u{2}KEYS\u{1}{}\u{2}TIMER_DELIVER_MS\u{1}{at_first}",
+            message.unique_key, message.keys
+        );
+        if ordered {
+            properties.push_str("\u{2}__SHARDINGKEY\u{1}42");
+        }
+        let send = send_v2(&message.topic, message.queue, &properties, message.body.clone());
+        let answer = client.call(send, opaque).await;
+        assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
+        // Bit 62 says that the proxy holds it; the others are the timer's id.
+        let id = answer.header.ext.get("msgId").unwrap();
+        let id = u64::from_str_radix(std::str::from_utf8(&id[16..]).unwrap(), 16).unwrap();
+        assert_eq!(id >> 62, 1, "relayed");
+        messages.push(Message { id: id ^ 1 << 62, ..message });
+    }
+    messages
+}

@@ -1,0 +1,163 @@
+//! The description of the API for programs, held against what the pages truly answer.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::e2e::harness::{Proxy, TestClock, hold_all, until};
+use crate::e2e::timer_api::order;
+use crate::support::peer::ScriptedPeer;
+
+/// Why a value is not as a schema has it; as much of JSON Schema as the document uses.
+fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String> {
+    if let Some(name) = schema["$ref"].as_str() {
+        let schema = &all["components"]["schemas"][name.rsplit('/').next().unwrap()];
+        assert!(schema.is_object(), "no {name}");
+        return wrong(value, schema, all, at);
+    }
+    if let Some(any) = schema["oneOf"].as_array() {
+        let wrongs: Vec<_> = any.iter().map(|one| wrong(value, one, all, at)).collect();
+        return wrongs.iter().all(Option::is_some).then(|| wrongs[0].clone()).flatten();
+    }
+    if let Some(parts) = schema["allOf"].as_array() {
+        return wrong(value, &joined(parts, all), all, at);
+    }
+    let kind = match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "number",
+        Value::Number(_) => "integer",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    };
+    let is = |wanted: &Value| wanted == kind || (wanted == "number" && kind == "integer");
+    let fits = match &schema["type"] {
+        Value::Array(kinds) => kinds.iter().any(is),
+        one => is(one),
+    };
+    if !fits || schema["enum"].as_array().is_some_and(|known| !known.contains(value)) {
+        return Some(format!("{at}: {value} is no {schema}"));
+    }
+    if let Value::Array(items) = value {
+        return items.iter().find_map(|item| wrong(item, &schema["items"], all, at));
+    }
+    let object = value.as_object()?;
+    let missing = schema["required"].as_array().into_iter().flatten();
+    let mut missing = missing.filter(|name| !object.contains_key(name.as_str().unwrap()));
+    missing.next().map(|name| format!("{at}: {name} is missing")).or_else(|| {
+        object.iter().find_map(|(name, value)| {
+            let at = format!("{at}.{name}");
+            match schema["properties"].get(name) {
+                Some(schema) => wrong(value, schema, all, &at),
+                None if schema["additionalProperties"].is_object() => {
+                    wrong(value, &schema["additionalProperties"], all, &at)
+                }
+                None => Some(format!("{at} is not described")),
+            }
+        })
+    })
+}
+
+/// One object schema with the properties of all parts.
+fn joined(parts: &[Value], all: &Value) -> Value {
+    let (mut properties, mut required) = (serde_json::Map::new(), Vec::new());
+    for part in parts {
+        let part = part["$ref"].as_str().map_or(part, |name| all.pointer(&name[1..]).expect(name));
+        let part = part["allOf"].as_array().map_or(part.clone(), |parts| joined(parts, all));
+        properties.extend(part["properties"].as_object().unwrap().clone());
+        required.extend(part["required"].as_array().cloned().unwrap_or_default());
+    }
+    json!({"type": "object", "properties": properties, "required": required})
+}
+
+/// Method, page, query and body.
+const QUESTIONS: &[(&str, &str, &str, &str)] = &[
+    ("get", "/api/v1/timers", "?topic=Orders", ""),
+    ("get", "/api/v1/timers", "?state=delivered", ""),
+    ("get", "/api/v1/timers/AC110001close", "?body=true", ""),
+    ("get", "/api/v1/timers/AC110000close", "", ""),
+    ("get", "/api/v1/timers/nobody", "", ""),
+    ("patch", "/api/v1/timers/AC110001close", "", r#"{"due": "5m"}"#),
+    ("delete", "/api/v1/timers/AC110000close", "", ""),
+    ("delete", "/api/v1/timers", "?topic=Orders&from=0&to=1h", ""),
+    ("delete", "/api/v1/timers", "?topic=Orders&key=order-3", ""),
+    ("patch", "/api/v1/timers", "?topic=Orders&key=order-2", r#"{"due": "5m"}"#),
+    ("get", "/api/v1/topics", "", ""),
+    ("get", "/api/v1/brokers", "", ""),
+    ("get", "/api/v1/forecast", "", ""),
+    ("get", "/api/v1/parked", "", ""),
+    ("post", "/api/v1/parked/redrive", "?topic=Orders", ""),
+    ("put", "/api/v1/pauses", "?topic=Orders", r#"{"for": "2h"}"#),
+    ("get", "/api/v1/topics", "", ""),
+    ("get", "/api/v1/status", "", ""),
+    ("delete", "/api/v1/pauses", "?topic=Orders", ""),
+    ("put", "/api/v1/rates", "?topic=Orders", r#"{"perSecond": 5}"#),
+    ("delete", "/api/v1/rates", "?topic=Orders", ""),
+    ("put", "/api/v1/redirects", "?from=a&to=broker-a", ""),
+    ("delete", "/api/v1/redirects", "?from=a", ""),
+    ("post", "/api/v1/recall", "", r#"{"topic": "Orders", "key": "x"}"#),
+    ("post", "/api/v1/evacuate", "?to=127.0.0.1:1", ""),
+    ("get", "/api/v1/observed", "", ""),
+    ("get", "/api/v1/changes", "", ""),
+    ("get", "/api/v1/handoff", "", ""),
+    ("get", "/api/v1/peers", "", ""),
+    ("get", "/api/v1/overrides", "", ""),
+    ("get", "/api/v1/config", "", ""),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_pages_answer_as_their_description_says() {
+    let broker = ScriptedPeer::broker().await;
+    let clock = TestClock::new();
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    hold_all(
+        &mut proxy.client().await,
+        (0..4).map(|n| order(n, "close", 1_000 + 60_000 * n)).collect(),
+    )
+    .await;
+    clock.advance(1_000);
+    until("a delivery", || proxy.metrics.dispatch_delivered.get() == 1).await;
+    let (_, all) = proxy.json("/api/v1/openapi.json").await;
+
+    // Each path of the list at `/`, and no other.
+    let (_, index) = proxy.get("/").await;
+    let listed = index.lines().filter_map(|line| line.split_whitespace().next());
+    let listed: BTreeSet<_> =
+        listed.filter(|path| path.starts_with("/api/v1/") && !path.ends_with("/stats")).collect();
+    let described: BTreeSet<_> =
+        all["paths"].as_object().unwrap().keys().map(String::as_str).collect();
+    assert_eq!(described, listed);
+    for rest in all.to_string().split("\"$ref\":\"#").skip(1) {
+        let pointer = rest.split('"').next().unwrap();
+        assert!(all.pointer(pointer).is_some(), "{pointer} is not defined");
+    }
+
+    for (method, path, query, body) in QUESTIONS {
+        let (status, answer) =
+            proxy.told(&method.to_uppercase(), &format!("{path}{query}"), body).await;
+        let known = if path.contains("AC11") || path.ends_with("nobody") {
+            "/api/v1/timers/{id}"
+        } else {
+            path
+        };
+        let responses = &all["paths"][known][method]["responses"];
+        let (of, kind) = if status == 200 {
+            ("200", "application/json")
+        } else {
+            ("default", "application/problem+json")
+        };
+        let schema = &responses[of]["content"][kind]["schema"];
+        assert!(schema.is_object(), "{method} {path}: {status} is not described: {answer}");
+        assert_eq!(
+            wrong(&answer, schema, &all, "answer"),
+            None,
+            "{method} {path}{query}: {answer}"
+        );
+    }
+    assert!(
+        wrong(&json!({"id": 5, "state": "pending"}), &json!({"$ref": "/Message"}), &all, "x")
+            .is_some()
+    );
+    proxy.stop().await;
+}

@@ -1,0 +1,168 @@
+//! Late messages leave in batches, and no message suffers from those that it leaves with.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rocketmq_timer_proxy::clock::{Clock, ManualClock, SystemClock};
+use rocketmq_timer_proxy::dispatch::lane::{Pace, Parked};
+use rocketmq_timer_proxy::remoting::batch::Entries;
+use rocketmq_timer_proxy::store::Due;
+
+use super::harness::{Rig, pace};
+use super::{bodies, past, send, until};
+use crate::support::client::send_v2;
+use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
+use crate::support::soon;
+
+/// As in service, but for shorter waits.
+fn with_batches() -> Pace {
+    Pace { batches_after: Some(Duration::from_secs(1)), ..pace() }
+}
+
+async fn rig_of(broker: &ScriptedPeer, clock: Arc<dyn Clock>, pace: Pace) -> Rig {
+    let name_server = ScriptedPeer::name_server("{}", "{}").await;
+    Rig::start_with(&[("a", broker.address())], &name_server, clock, pace)
+}
+
+async fn rig(broker: &ScriptedPeer) -> Rig {
+    rig_of(broker, Arc::new(SystemClock::new()), with_batches()).await
+}
+
+/// `count` messages over so many queues, late by ten seconds, in this order.
+fn late(rig: &Rig, queues: i32, count: usize) -> Vec<Due> {
+    let first = past() - 10_000;
+    (0..count)
+        .map(|number| {
+            let queue = i32::try_from(number).unwrap() % queues;
+            rig.shelf.hold(&send(queue, number), "a", first + i64::try_from(number / 10).unwrap())
+        })
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_messages_leave_in_few_requests_and_in_order() {
+    let broker = ScriptedPeer::broker().await;
+    let rig = rig(&broker).await;
+    rig.fall_due(late(&rig, 4, 2_000));
+    rig.shelf.until_completed(2_000).await;
+    let batches = broker.requests_of(320);
+    assert!(batches.len() < 60, "{}", batches.len());
+    assert!(bodies(&batches).len() > 1_700);
+    let mut queues = BTreeMap::<String, Vec<usize>>::new();
+    for seen in &batches {
+        let numbers =
+            bodies(std::slice::from_ref(seen)).into_iter().map(|b| b.parse::<usize>().unwrap());
+        queues.entry(seen.ext("e")).or_default().extend(numbers);
+        let entry = Entries::new(&seen.request.body).next().unwrap().unwrap();
+        assert_eq!(entry.properties.get("BORN_TIMESTAMP"), Some(&b"1700000000000"[..]));
+        assert_eq!(entry.properties.get("DELAY"), Some(&b"3"[..]));
+    }
+    assert!(queues.len() == 4 && queues.values().all(|numbers| numbers.is_sorted()));
+    assert_eq!(bodies(&broker.requests()).len(), 2_000, "each once");
+    rig.assert_idle(2_000);
+}
+
+/// A message that the broker refuses is judged alone, and its neighbours are stored.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_batch_is_broken_up() {
+    let broker = ScriptedPeer::start(|seen| match seen.bodies().iter().any(|b| b == "bad") {
+        true => Act::Reply(Reply::code(13).remark("the message is illegal")),
+        false => stores(seen),
+    })
+    .await;
+    let pace = Pace { park_after: Duration::from_millis(30), ..with_batches() };
+    let rig = rig_of(&broker, Arc::new(SystemClock::new()), pace).await;
+    let mut due = late(&rig, 1, 1_000);
+    let bad = rig.shelf.hold(&send_v2("Orders", 0, "", "bad"), "a", due[500].due_ms);
+    due.push(bad);
+    due.sort();
+    rig.fall_due(due);
+    rig.shelf.until_completed(1_000).await;
+    soon("parking", until(|| rig.metrics.dispatch_parked.get() == 1)).await;
+    let parked = rig.controls.parked().await;
+    assert_eq!((parked[0].due, parked[0].why), (bad, Parked::Refused(13)));
+    // Its neighbours went in batches of their own, and nothing but the bad one in a plain send.
+    let plain = bodies(&broker.requests_of(310));
+    assert!(plain.len() > 1 && plain.iter().all(|body| body == "bad"), "{plain:?}");
+    // The batch that it was in, once, and each time the one that it had for itself.
+    let batches = usize::try_from(rig.retries("batch")).unwrap() - plain.len();
+    assert!((2..=64).contains(&batches), "{batches}");
+}
+
+/// Whatever it is that lets single messages pass and no batch.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_takes_no_batches_gets_single_messages() {
+    for answer in [Act::Reply(Reply::code(3)), Act::Close, Act::Reply(Reply::code(1))] {
+        let broker = ScriptedPeer::start(move |seen| match seen.code() {
+            320 => answer.clone(),
+            _ => stores(seen),
+        })
+        .await;
+        let rig = rig(&broker).await;
+        rig.fall_due(late(&rig, 4, 2_000));
+        rig.shelf.until_completed(2_000).await;
+        assert!(!broker.requests_of(320).is_empty());
+        rig.assert_idle(2_000);
+    }
+}
+
+/// The clock is set back between the wheel and the socket: of a batch, nothing leaves early.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_set_back_before_a_batch_is_sent() {
+    let clock = ManualClock::new(1_000_000);
+    let broker = ScriptedPeer::broker().await;
+    let rig = rig_of(&broker, Arc::new(clock.clone()), with_batches()).await;
+    rig.fall_due(vec![rig.shelf.hold(&send(0, 0), "a", 900_000)]);
+    rig.shelf.until_completed(1).await;
+    let armed = Arc::new(AtomicBool::new(true));
+    rig.shelf.on_read({
+        let clock = clock.clone();
+        move || {
+            if armed.swap(false, Ordering::Relaxed) {
+                clock.set_wall(998_000);
+            }
+        }
+    });
+    let due = [(990_000, 1), (998_000, 2), (998_001, 3)]
+        .map(|(due_ms, number)| rig.shelf.hold(&send(0, number), "a", due_ms));
+    rig.fall_due(due.to_vec());
+    rig.shelf.until_completed(3).await;
+    assert_eq!(rig.retries("clock"), 3);
+    assert_eq!(bodies(&broker.requests()), ["0", "1", "2"]);
+    clock.advance(Duration::from_millis(1));
+    rig.shelf.until_completed(4).await;
+    assert_eq!(bodies(&broker.requests()), ["0", "1", "2", "3"]);
+}
+
+/// A busy broker gets smaller batches after a pause, and everything in the end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_broker_gets_smaller_batches() {
+    let broker = ScriptedPeer::start(|seen| match seen.bodies().len() {
+        ..=16 => stores(seen),
+        _ => Act::Reply(Reply::code(2).remark("[OVERLOAD]")),
+    })
+    .await;
+    let rig = rig(&broker).await;
+    rig.fall_due(late(&rig, 1, 1_000));
+    rig.shelf.until_completed(1_000).await;
+    let sizes = broker.requests_of(320).into_iter().map(|seen| seen.bodies().len());
+    assert!(sizes.filter(|size| (2..=16).contains(size)).count() > 5);
+    rig.assert_idle(1_000);
+}
+
+/// A storm in many lanes of a broker leaves another one its turn.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_is_on_time_does_not_wait_for_a_storm() {
+    let broker = ScriptedPeer::broker().await;
+    let rig = rig(&broker).await;
+    rig.fall_due(late(&rig, 40, 8_000));
+    rig.shelf.until_completed(500).await;
+    let seen = bodies(&broker.requests()).len();
+    rig.fall_due(vec![rig.shelf.hold(&send_v2("Punctual", 0, "", "now"), "a", past())]);
+    rig.shelf.until_completed(8_001).await;
+    let place = bodies(&broker.requests()).iter().position(|body| body == "now").unwrap();
+    // What was under way, and one turn of each lane.
+    assert!(place - seen < 5_000, "{place} - {seen}");
+}

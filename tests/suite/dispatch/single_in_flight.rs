@@ -1,0 +1,102 @@
+//! A queue has one request under way, so that its broker stores the messages in order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rocketmq_timer_proxy::clock::SystemClock;
+use rocketmq_timer_proxy::dispatch::lane::Pace;
+
+use super::harness::{Rig, pace};
+use super::{bodies, past, send};
+use crate::support::client::send_v2;
+use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
+
+async fn rig(broker: &ScriptedPeer, batches_after: Option<Duration>) -> Rig {
+    let name_server = ScriptedPeer::name_server("{}", "{}").await;
+    let pace = Pace { batches_after, ..pace() };
+    let brokers = [("a", broker.address())];
+    Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace)
+}
+
+/// A broker that stores nothing until the test says so.
+async fn slow_broker() -> ScriptedPeer {
+    ScriptedPeer::start(|seen| if seen.code() == 28 { stores(seen) } else { Act::Never }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_falls_due_meanwhile_waits_for_the_answer_and_goes_together() {
+    for batches_after in [Some(Duration::ZERO), None] {
+        let broker = slow_broker().await;
+        let rig = rig(&broker, batches_after).await;
+        let due_ms = past();
+        let hold = |queue, number| rig.shelf.hold(&send(queue, number), "a", due_ms);
+        rig.fall_due(vec![hold(0, 0)]);
+        rig.fall_due((1..=5).map(|number| hold(0, number)).collect());
+        // Another queue waits for nobody, and so shows that the first one does.
+        rig.fall_due(vec![hold(1, 9)]);
+        let is =
+            |count| move |log: &crate::support::peer::Log| bodies(&log.requests).len() == count;
+        let mut log = broker.until("one of each", is(2)).await;
+        log.requests.retain(|seen| !seen.bodies().is_empty());
+        assert_eq!(bodies(&log.requests), ["0", "9"]);
+        broker.answer(&log.requests[0], &Reply::stored(0, 0));
+        if batches_after.is_some() {
+            let log = broker.until("the others", is(7)).await;
+            assert_eq!(bodies(&log.requests[3..]), ["1", "2", "3", "4", "5"]);
+            assert_eq!(log.requests.len(), 4, "in one request");
+        } else {
+            let log = broker.until("the next", is(3)).await;
+            assert_eq!(bodies(&log.requests[2..]), ["1"]);
+        }
+    }
+}
+
+/// One whose slave hangs answers one at a time, after 5 s each: a line of hundreds is in everybody's way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_has_few_requests_until_it_answers() {
+    let broker = slow_broker().await;
+    let rig = rig(&broker, None).await;
+    let due_ms = past() - 5_000;
+    let hold = |number| rig.shelf.hold(&send(number % 4, number as usize), "a", due_ms);
+    rig.fall_due((0..400).map(hold).collect());
+    let is = |count| move |log: &crate::support::peer::Log| bodies(&log.requests).len() == count;
+    let mut log = broker.until("the first", is(16)).await;
+    log.requests.retain(|seen| !seen.bodies().is_empty());
+    broker.answer(&log.requests[0], &Reply::stored(0, 0));
+    broker.until("one in its place, and one more", is(18)).await;
+    assert_eq!(rig.metrics.dispatch_in_flight.get(), 17);
+}
+
+/// What does not fit into one batch goes in the next, and what is refused steps aside.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_of_several_producers_are_stored_in_order() {
+    let broker = ScriptedPeer::start(|seen| match seen.bodies().iter().any(|b| b == "bad") {
+        true => Act::Reply(Reply::code(13).remark("the message is illegal")),
+        // As if it had several threads, of which one is slower.
+        false if seen.ext("a") == "slow" => {
+            Act::Later(Duration::from_millis(2), Reply::stored(0, 0))
+        }
+        false => stores(seen),
+    })
+    .await;
+    let rig = rig(&broker, Some(Duration::ZERO)).await;
+    let due_ms = past() - 5_000;
+    let due: Vec<_> = (0..300)
+        .map(|number| {
+            let body = if number == 150 { "bad".to_owned() } else { number.to_string() };
+            let mut send = send_v2("Orders", 0, "DELAY\u{1}3", body);
+            let group = if number % 7 < 3 { "slow" } else { "fast" };
+            send.header.ext.set("a".into(), group.into());
+            rig.shelf.hold(&send, "a", due_ms)
+        })
+        .collect();
+    rig.fall_due(due);
+    rig.shelf.until_completed(299).await;
+    let stored = rig.shelf.completed().into_iter().map(|due| due.lsn).collect::<Vec<_>>();
+    // A request is written when the one before it has been answered.
+    assert!(stored.is_sorted(), "{stored:?}");
+    let mut sent = bodies(&broker.requests());
+    sent.retain(|body| body != "bad");
+    sent.dedup();
+    assert!(sent.len() < 299 + 64, "the batch with the bad one, twice");
+}

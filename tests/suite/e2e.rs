@@ -1,0 +1,34 @@
+//! The whole proxy in this process: clients on raw frames on one side, scripted name servers and
+//! brokers on the other, the clock in the test's hand.
+
+mod admission;
+mod backups;
+mod batches;
+mod broker_faults;
+mod bursts;
+mod chained;
+pub(crate) mod cluster_binding;
+mod failover;
+mod forwarded;
+mod full_disk;
+pub(crate) mod harness;
+mod header_encodings;
+mod health_metrics;
+mod listeners;
+mod malformed_input;
+mod ordered;
+pub(crate) mod outage;
+mod overrides;
+mod past_due_order;
+mod peers;
+mod recall;
+mod rejections;
+mod relayed;
+mod rollout;
+mod time;
+pub(crate) mod timer_api;
+mod tls;
+mod topics;
+mod transactions;
+mod transfer;
+mod validation;

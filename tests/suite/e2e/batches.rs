@@ -1,0 +1,107 @@
+//! Batches with delays in them: each message is held for its own time, all of them or none, and has an id that its
+//! sender can read.
+
+use rocketmq_timer_proxy::remoting::command::Command;
+
+use super::harness::{Proxy, START, TestClock, until};
+use crate::support::client::{batch, send_v2};
+use crate::support::peer::ScriptedPeer;
+
+fn as_batch(entries: &[(&str, &str)]) -> Command {
+    let mut send = send_v2("Orders", 2, "WAIT\u{1}true", batch(entries));
+    send.header.ext.set("m".into(), "true".into());
+    send.header.code = 320;
+    send
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_message_comes_at_its_own_time() {
+    let clock = TestClock::new();
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let at = |ms| format!("UNIQ_KEY\u{1}A{ms}\u{2}__STARTDELIVERTIME\u{1}{}", START + ms);
+    let entries = [(&*at(2_000), "third"), ("UNIQ_KEY\u{1}B", "first"), (&*at(1_000), "second")];
+
+    let answer = client.call(as_batch(&entries), 1).await;
+
+    let header = &answer.header;
+    assert_eq!((header.code, header.ext.get("queueId").unwrap()), (0, &"2".into()), "{answer:?}");
+    let ids = String::from_utf8(header.ext.get("msgId").unwrap().to_vec()).unwrap();
+    let ids: Vec<_> = ids.split(',').collect();
+    assert_eq!(ids.len(), 3);
+    for id in ids {
+        assert_eq!(
+            (id.len(), proxy.get(&format!("/api/v1/timers/{id}")).await.0),
+            (32, 200),
+            "{id}"
+        );
+    }
+    for (ms, bodies) in [(0, &["first"][..]), (999, &["first"]), (1_000, &["first", "second"])] {
+        clock.set(START + ms);
+        proxy.delivered(bodies.len()).await;
+        let seen: Vec<_> = broker.requests().iter().map(|seen| seen.request.body.clone()).collect();
+        assert_eq!(seen, bodies, "{ms}");
+    }
+    clock.set(START + 2_000);
+    proxy.delivered(3).await;
+    let last = broker.requests().pop().unwrap();
+    assert_eq!((last.code(), last.ext("m").as_str(), last.ext("e").as_str()), (310, "false", "2"));
+    assert_eq!(last.ext("i"), format!("{}\u{2}WAIT\u{1}true", at(2_000)));
+    drop(client);
+    proxy.stop().await;
+}
+
+/// Clients from 5.3 on make batches of what several threads send.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_takes_another_back_does_so_in_a_batch_too() {
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    for (number, others) in [(1, &[("UNIQ_KEY\u{1}B", "plain"), ("", "last")][..]), (5, &[])] {
+        let held =
+            client.call(send_v2("Orders", 2, "UNIQ_KEY\u{1}A\u{2}DELAY\u{1}5", "x"), number).await;
+        assert_eq!(held.header.code, 0);
+        let mut entries = others.to_vec();
+        entries.insert(others.len() / 2, ("TIMER_DEL_UNIQKEY\u{1}A\u{2}TIMER_DELAY_MS\u{1}9", "x"));
+        let answer = client.call(as_batch(&entries), number + 1).await;
+        assert_eq!(answer.header.code, 0, "{answer:?}");
+        let ids = String::from_utf8(answer.header.ext.get("msgId").unwrap().to_vec()).unwrap();
+        let ids: Vec<_> = ids.split(',').collect();
+        assert_eq!(ids.len(), entries.len());
+        proxy.pending(0).await;
+        if let [_, _, last] = ids[..] {
+            let (_, shown) = proxy.get(&format!("/api/v1/timers/{last}")).await;
+            assert!(shown.contains("delivered"), "{shown}");
+        }
+    }
+    let seen: Vec<_> = broker.requests().iter().map(|seen| seen.request.body.clone()).collect();
+    assert_eq!(seen, ["plain", "last"]);
+    drop(client);
+    proxy.stop().await;
+}
+
+/// Memory has room for some of them alone.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_of_them_are_held_or_none() {
+    let broker = ScriptedPeer::broker().await;
+    let cluster = super::harness::cluster_body(&[("broker-a", 0, &broker.address())], "");
+    let names = ScriptedPeer::name_server("{}", &cluster).await;
+    let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    // For 2,048 messages.
+    let small = |config: &mut rocketmq_timer_proxy::config::Config| config.near_memory = 64 << 10;
+    let mut proxy = Proxy::start_as(dir, vec![names.address()], TestClock::new(), small).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    let entries = vec![("TIMER_DELAY_MS\u{1}5000", "x"); 1_500];
+    let first = client.call(as_batch(&entries), 1).await;
+    assert_eq!(first.header.code, 0, "{first:?}");
+    let second = client.call(as_batch(&entries), 2).await;
+    assert_eq!(second.header.code, 2, "{second:?}");
+    let pending = &proxy.metrics.store_pending;
+    until("the second to be forgotten", || pending.get() == 1_500).await;
+    let third = client.call(as_batch(&entries[..500]), 3).await;
+    assert_eq!(third.header.code, 0, "{third:?}");
+    drop(client);
+    proxy.stop().await;
+}

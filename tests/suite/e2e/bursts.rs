@@ -1,0 +1,108 @@
+//! Much at once: everything due on the hour, and what has gathered while a broker was away.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::harness::{Proxy, START, TestClock, Witness, cluster_body, hold_all, until};
+use crate::support::client::send_v2;
+use crate::support::fault::{Fault, FaultRelay};
+use crate::support::peer::{Act, Reply, ScriptedPeer};
+
+const HOUR: i64 = 3_600_000;
+
+fn sends(
+    topics: usize,
+    each: usize,
+    due: impl Fn(usize) -> i64,
+) -> Vec<rocketmq_timer_proxy::remoting::command::Command> {
+    let send = |n: usize| {
+        let (topic, due) = (n % topics, due(n / topics));
+        let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
+        send_v2(&format!("T{topic}"), 0, &properties, format!("{due}:{topic}:{}", n / topics))
+    };
+    (0..topics * each).map(send).collect()
+}
+
+/// Topic and number of each message, in the order of arrival.
+fn arrivals(bodies: &[String]) -> Vec<(usize, usize)> {
+    let parse = |body: &String| {
+        let mut parts = body.split(':').skip(1).map(|part| part.parse().unwrap());
+        (parts.next().unwrap(), parts.next().unwrap())
+    };
+    bodies.iter().map(parse).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_among_thousands_that_are_due_with_it_waits_for_its_turn_only() {
+    const TOPICS: usize = 20;
+    const EACH: usize = 500;
+    let clock = TestClock::new();
+    let witness = Witness::start(&clock).await;
+    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let due = START + HOUR;
+    hold_all(&mut client, sends(TOPICS, EACH, |_| due)).await;
+    // Accepted last, and due with the last of them.
+    let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
+    let other = send_v2("other", 0, &properties, format!("{due}:{TOPICS}:0"));
+    hold_all(&mut client, vec![other]).await;
+    clock.set(due);
+    proxy.delivered(TOPICS * EACH + 1).await;
+    let arrived = arrivals(&witness.bodies());
+    assert_eq!(arrived.iter().collect::<BTreeSet<_>>().len(), TOPICS * EACH + 1);
+    let before = arrived.iter().position(|(topic, _)| *topic == TOPICS).unwrap();
+    // No lane starts more than its window before the others have had their turns.
+    assert!(before < TOPICS * 128, "{before} came first");
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_has_gathered_in_an_hour_leaves_with_what_falls_due_meanwhile() {
+    const TOPICS: usize = 10;
+    const EACH: usize = 200;
+    let clock = TestClock::new();
+    let broker = ScriptedPeer::start(|seen| {
+        Act::Reply(match seen.ext("b").as_str() {
+            "T3" => Reply::code(17).remark("topic[T3] not exist"),
+            _ => Reply::stored(0, 0),
+        })
+    })
+    .await;
+    let way = FaultRelay::start(broker.address()).await;
+    let cluster = cluster_body(&[("broker-a", 0, &way.address())], "");
+    let names = ScriptedPeer::name_server("{}", &cluster).await;
+    let mut proxy = Proxy::start(names.address(), clock.clone()).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    // All through the hour, and the last tenth a minute after it.
+    let step = HOUR / (EACH as i64 * 9 / 10);
+    let due = |n: usize| match n < EACH * 9 / 10 {
+        true => START + 60_000 + n as i64 * step,
+        false => START + HOUR + 120_000 + n as i64,
+    };
+    hold_all(&mut client, sends(TOPICS, EACH, due)).await;
+    way.set(Fault::Refuse).await;
+    for minute in 1..=61 {
+        clock.set(START + minute * 60_000);
+    }
+    let overdue = &proxy.metrics.dispatch_overdue;
+    until("the backlog", || overdue.get() == (TOPICS * EACH * 9 / 10) as i64).await;
+    way.set(Fault::Pass).await;
+    clock.set(START + HOUR + 180_000);
+    let taken = (TOPICS - 1) * EACH;
+    until("all but the refused", || proxy.metrics.dispatch_delivered.get() == taken as u64).await;
+    assert_eq!(overdue.get(), EACH as i64);
+    let mut by_topic: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    let bodies: Vec<_> = broker.requests().iter().flat_map(|seen| seen.bodies()).collect();
+    let bodies: Vec<_> =
+        bodies.iter().map(|body| String::from_utf8(body.to_vec()).unwrap()).collect();
+    for (topic, number) in arrivals(&bodies) {
+        by_topic.entry(topic).or_default().push(number);
+    }
+    for (topic, numbers) in by_topic.into_iter().filter(|(topic, _)| *topic != 3) {
+        assert_eq!(numbers.iter().collect::<BTreeSet<_>>().len(), EACH, "topic {topic}");
+        assert_eq!(numbers.len(), EACH, "topic {topic}: some came twice");
+    }
+    drop(client);
+    proxy.stop().await;
+}

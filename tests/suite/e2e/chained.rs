@@ -1,0 +1,33 @@
+//! A proxy behind another one: what the first has held until it was due, the second lets through, though
+//! its messages still name their delay.
+
+use std::sync::Arc;
+
+use rocketmq_timer_proxy::remoting::batch::Entries;
+
+use super::harness::{Proxy, START, TestClock, hold_all};
+use crate::support::client::send_v2;
+use crate::support::peer::ScriptedPeer;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_is_held_once() {
+    let broker = ScriptedPeer::broker().await;
+    // By the clock of the second one it is early.
+    let second = Proxy::before(&broker.address(), TestClock::new()).await;
+    let clock = TestClock::new();
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let names = vec![second.app.namesrv.to_string()];
+    let batches = |config: &mut rocketmq_timer_proxy::config::Config| config.storm_batches = true;
+    let mut first = Proxy::start_as(dir, names, clock.clone(), batches).await;
+    first.ready().await;
+    let properties = format!("DELAY\u{1}1\u{2}__STARTDELIVERTIME\u{1}{}", START + 1_000);
+    hold_all(&mut first.client().await, vec![send_v2("Orders", 0, &properties, "x")]).await;
+    clock.set(START + 1_000);
+    let seen = &broker.until_requests(320, 1).await[0];
+    let message = Entries::new(&seen.request.body).next().unwrap().unwrap();
+    assert_eq!((message.body, message.properties.get("DELAY")), (&b"x"[..], Some(&b"1"[..])));
+    first.delivered(1).await;
+    assert_eq!(second.metrics.store_accepted.get(), 0);
+    first.stop().await;
+    second.stop().await;
+}

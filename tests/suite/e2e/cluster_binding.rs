@@ -1,0 +1,249 @@
+//! A data directory belongs to the cluster that it was first used with: another one gets nothing of
+//! it, and puts nothing into it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::remoting::command::Command;
+use rocketmq_timer_proxy::remoting::route::broker_addresses;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::harness::{Proxy, START, TestClock, Witness, body_of, cluster_body, hold_all, until};
+use crate::support::client::{RawClient, send_v2};
+use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::{bytes, soon};
+
+const DUE: i64 = START + 5_000;
+
+/// What a name server says that knows `broker-a` of these clusters.
+fn answer(clusters: &[(&str, &str)]) -> String {
+    let one = |(cluster, broker): &(&str, &str)| {
+        let name = format!("broker-{cluster}");
+        cluster_body(&[(&name, 0, broker)], "").replace("DefaultCluster", cluster)
+    };
+    match clusters {
+        [] => r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#.to_owned(),
+        [cluster] => one(cluster),
+        // Of several only the first table counts, and it has the cluster of each broker.
+        [first, others @ ..] => others.iter().fold(one(first), |all, other| {
+            let other = one(other);
+            let entry = other.split_once("Table\":{").unwrap().1.split_once("},\"cluster").unwrap();
+            all.replacen("Table\":{", &format!("Table\":{{{},", entry.0), 1)
+        }),
+    }
+}
+
+async fn names_of(clusters: &[(&str, &str)]) -> ScriptedPeer {
+    ScriptedPeer::name_server("{}", &answer(clusters)).await
+}
+
+fn delayed(body: &str) -> Command {
+    send_v2("Orders", 0, &format!("TIMER_DELIVER_MS\u{1}{DUE}"), format!("{DUE}:{body}"))
+}
+
+/// Waits until the page names this as missing.
+pub(crate) async fn ready_says(proxy: &Proxy, missing: &[&str]) {
+    let wanted = json!({"ready": missing.is_empty(), "missing": missing});
+    soon(&format!("{wanted}"), async {
+        while proxy.json("/ready").await.1 != wanted {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await;
+}
+
+/// A directory with one message for `broker-old` of the cluster `old`.
+async fn used_by_old(old: &Witness, clock: &TestClock) -> Arc<TempDir> {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    // Small segments: each start reads one.
+    let data = dir.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":262144}"#;
+    std::fs::write(data.join("FORMAT"), format).unwrap();
+    let names = names_of(&[("old", &old.peer.address())]).await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    proxy.ready().await;
+    let mut client = RawClient::connect(proxy.port_of("broker-old", 0)).await;
+    hold_all(&mut client, vec![delayed("for old")]).await;
+    drop(client);
+    proxy.stop().await;
+    dir
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_clusters_name_servers_get_nothing_and_bring_nothing() {
+    let clock = TestClock::new();
+    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
+    let dir = used_by_old(&old, &clock).await;
+    let names = names_of(&[("new", &new.peer.address())]).await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    proxy.ready().await;
+    let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
+    let refused = client.call(delayed("refused"), 1).await;
+    assert_eq!(refused.header.code, 2);
+    assert_eq!(
+        refused.header.remark.unwrap(),
+        "the messages held here are for cluster old, and not for new: correct --namesrv or \
+         --data-dir, or start once with --adopt-store to give them to new"
+    );
+    let plain = format!("{START}:plain");
+    assert_eq!(client.call(send_v2("Orders", 0, "", plain.clone()), 2).await.header.code, 0);
+    ready_says(&proxy, &["ownCluster"]).await;
+    clock.set(DUE);
+    until("two tries", || proxy.retries("no_master") >= 2).await;
+    assert_eq!((old.count(), new.bodies()), (0, vec![plain]));
+    drop(client);
+    proxy.stop().await;
+
+    // Back where it belongs.
+    let names = names_of(&[("old", &old.peer.address())]).await;
+    let proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+    proxy.delivered(1).await;
+    assert_eq!((old.bodies(), new.count()), (vec![format!("{DUE}:for old")], 1));
+    proxy.stop().await;
+}
+
+/// All that it held has been delivered: nobody can get what is not his.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_directory_is_for_whichever_cluster_there_is() {
+    let clock = TestClock::new();
+    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
+    let dir = used_by_old(&old, &clock).await;
+    clock.set(DUE);
+    let names = names_of(&[("old", &old.peer.address())]).await;
+    let proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    proxy.delivered(1).await;
+    proxy.pending(0).await;
+    proxy.stop().await;
+
+    let names = names_of(&[("new", &new.peer.address())]).await;
+    let mut proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+    proxy.ready().await;
+    ready_says(&proxy, &[]).await;
+    let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
+    hold_all(&mut client, vec![send_v2("Orders", 0, "DELAY\u{1}1", format!("{DUE}:more"))]).await;
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_adopted_directory_is_the_other_clusters_from_then_on() {
+    let clock = TestClock::new();
+    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
+    let dir = used_by_old(&old, &clock).await;
+    clock.set(DUE);
+    // The same broker name in another cluster.
+    let body = answer(&[("new", &new.peer.address())]).replace("broker-new", "broker-old");
+    let names = ScriptedPeer::name_server("{}", &body).await;
+    let servers = vec![names.address()];
+    let adopt = |config: &mut Config| config.adopt_store = true;
+    let proxy = Proxy::start_as(dir.clone(), servers.clone(), clock.clone(), adopt).await;
+    proxy.delivered(1).await;
+    proxy.pending(0).await;
+    assert_eq!((old.count(), new.bodies()), (0, vec![format!("{DUE}:for old")]));
+    proxy.stop().await;
+
+    let mut proxy = Proxy::start_in(dir, servers, clock.clone()).await;
+    proxy.ready().await;
+    let mut client = RawClient::connect(proxy.port_of("broker-old", 0)).await;
+    hold_all(&mut client, vec![send_v2("Orders", 0, "DELAY\u{1}1", format!("{START}:more"))]).await;
+    ready_says(&proxy, &[]).await;
+    drop(client);
+    proxy.stop().await;
+}
+
+/// Two default installations: the names say nothing, but the addresses do.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_the_same_name_elsewhere_is_another_one() {
+    let clock = TestClock::new();
+    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
+    let dir = used_by_old(&old, &clock).await;
+    clock.set(DUE);
+    let body = |at: &Witness| answer(&[("old", &at.peer.address())]);
+    let names = ScriptedPeer::name_server("{}", &body(&new)).await;
+    let servers = vec![names.address()];
+    let mut proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
+    proxy.ready().await;
+    ready_says(&proxy, &["ownCluster"]).await;
+    until("two tries", || proxy.retries("no_master") >= 2).await;
+    proxy.stop().await;
+    assert_eq!((old.count(), new.count()), (0, 0));
+
+    // The name server has moved, and the broker has not; then the broker does.
+    let first = body(&old);
+    names.script(move |_| Act::Reply(Reply::body(first.clone())));
+    let proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
+    proxy.delivered(1).await;
+    proxy.stop().await;
+    let second = body(&new);
+    names.script(move |_| Act::Reply(Reply::body(second.clone())));
+    let mut proxy = Proxy::start_in(dir, servers, clock.clone()).await;
+    proxy.ready().await;
+    ready_says(&proxy, &[]).await;
+    proxy.stop().await;
+    assert_eq!((old.count(), new.count()), (1, 0));
+}
+
+/// A start on each answer in turn: none, of a name server that was just restarted; one more cluster;
+/// and then that one alone.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ignorance_and_further_clusters_are_no_other_cluster() {
+    let clock = TestClock::new();
+    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
+    let dir = used_by_old(&old, &clock).await;
+    clock.set(DUE);
+    let (at_old, at_new) = (old.peer.address(), new.peer.address());
+    let names = names_of(&[]).await;
+    let servers = vec![names.address()];
+    let proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
+    proxy.delivered(1).await;
+    assert_eq!(old.count(), 1);
+    proxy.stop().await;
+    for clusters in [&[("old", &*at_old), ("new", &*at_new)][..], &[("new", &*at_new)]] {
+        let body = answer(clusters);
+        names.script(move |_| Act::Reply(Reply::body(body.clone())));
+        let mut proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
+        proxy.ready().await;
+        ready_says(&proxy, &[]).await;
+        let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
+        let due = clock.now() + 1_000;
+        let send = send_v2("Orders", 0, "DELAY\u{1}1", format!("{due}:for new"));
+        hold_all(&mut client, vec![send]).await;
+        clock.set(due);
+        proxy.delivered(1).await;
+        drop(client);
+        proxy.stop().await;
+    }
+    assert_eq!((old.count(), new.count()), (1, 2));
+}
+
+/// A route is all it takes to reach a broker: nothing is held for it before it is clear whose it is.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_producer_that_is_faster_than_the_first_answer_is_refused_too() {
+    let clock = TestClock::new();
+    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
+    let dir = used_by_old(&old, &clock).await;
+    let route = format!(
+        r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{}"}},"brokerName":"broker-new","cluster":"new"}}],"queueDatas":[]}}"#,
+        new.peer.address()
+    );
+    let names = ScriptedPeer::start(move |seen| match seen.code() {
+        105 => Act::Reply(Reply::body(route.clone())),
+        _ => Act::Never,
+    })
+    .await;
+    let mut proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+    proxy.app.ready().await.unwrap();
+    let ask = Command::request(105, &[("topic", "Orders")], bytes(""));
+    let answer = proxy.names_client().await.call(ask, 1).await;
+    let brokers = broker_addresses(&answer.body).unwrap();
+    let port = brokers.into_values().next().unwrap();
+    let mut client = RawClient::connect(port).await;
+    assert_eq!(client.call(delayed("refused"), 1).await.header.code, 2);
+    client.call(send_v2("Orders", 0, "", format!("{START}:plain")), 2).await;
+    assert_eq!(body_of(&new.peer.requests_of(310)[0]), format!("{START}:plain"));
+    drop(client);
+    proxy.stop().await;
+}

@@ -1,0 +1,182 @@
+//! A file system that is really full: nothing accepted is lost, what is due goes on leaving and makes
+//! room, and nobody has to restart anything.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command as Process;
+use std::sync::{Arc, Mutex};
+
+use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::store::{Depth, survey};
+
+use super::cluster_binding::ready_says;
+use super::harness::{Proxy, START, TestClock, cluster_body, until};
+use crate::support::client::{RawClient, send_v2};
+use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::soon;
+
+const MINUTE: i64 = 60_000;
+const DAY: i64 = 24 * 60 * MINUTE;
+/// When messages are due, in turn: some in memory, some in files of each level.
+const DELAYS: [i64; 4] = [2 * MINUTE, 30 * MINUTE, 2 * DAY, 20 * DAY];
+const BODY: usize = 64 << 10;
+
+/// A file system in memory for as long as the value lives.
+struct Tmpfs(PathBuf);
+
+impl Tmpfs {
+    fn mount(at: &Path, mib: usize) -> Self {
+        let size = format!("size={mib}m");
+        let mount =
+            Process::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at).output();
+        let mount = mount.unwrap();
+        assert!(
+            mount.status.success(),
+            "this test fills a file system of its own, which only root may mount: {}",
+            String::from_utf8_lossy(&mount.stderr)
+        );
+        Self(at.to_path_buf())
+    }
+}
+
+impl Drop for Tmpfs {
+    fn drop(&mut self) {
+        // Lazily: a test that fails leaves files open.
+        let umount = Process::new("umount").arg("-l").arg(&self.0).status();
+        assert!(umount.unwrap().success() || std::thread::panicking());
+    }
+}
+
+/// How often each held message came, by its number.
+type Came = Arc<Mutex<BTreeMap<usize, usize>>>;
+
+async fn broker(clock: &TestClock, came: &Came) -> ScriptedPeer {
+    let (clock, came) = (clock.clone(), Arc::clone(came));
+    ScriptedPeer::start(move |seen| {
+        let text = std::str::from_utf8(&seen.request.body).unwrap().trim_end_matches('.');
+        if let Some((due, number)) = text.split_once(':') {
+            assert!(due.parse::<i64>().unwrap() <= clock.now(), "{text} is early");
+            *came.lock().unwrap().entry(number.parse().unwrap()).or_default() += 1;
+        }
+        Act::Reply(Reply::stored(0, 0))
+    })
+    .await
+}
+
+/// Numbers of messages that were accepted.
+struct Producer {
+    client: RawClient,
+    sent: usize,
+    accepted: Vec<usize>,
+}
+
+impl Producer {
+    /// Why it was not accepted, if that is so.
+    async fn hold(&mut self, now: i64) -> Option<String> {
+        let number = self.sent;
+        self.sent += 1;
+        let due = now + DELAYS[number % DELAYS.len()];
+        let mut body = format!("{due}:{number}");
+        body.extend(std::iter::repeat_n('.', BODY - body.len()));
+        let send = send_v2("Orders", 0, &format!("TIMER_DELIVER_MS\u{1}{due}"), body);
+        let answer = self.client.call(send, 1).await.header;
+        match answer.code {
+            0 => self.accepted.push(number),
+            code => assert_eq!(code, 2),
+        }
+        answer.remark.map(|remark| String::from_utf8(remark.to_vec()).unwrap())
+    }
+
+    async fn relay(&mut self) {
+        assert_eq!(self.client.call(send_v2("Orders", 0, "", "plain"), 1).await.header.code, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let data = dir.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    let _tmpfs = Tmpfs::mount(&data, 200);
+    let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":8388608}"#;
+    std::fs::write(data.join("FORMAT"), format).unwrap();
+    let (clock, came) = (TestClock::new(), Came::default());
+    let broker = broker(&clock, &came).await;
+    let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
+    let names = ScriptedPeer::name_server("{}", &cluster).await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    proxy.ready().await;
+    let client = proxy.client().await;
+    let mut producer = Producer { client, sent: 0, accepted: Vec::new() };
+
+    let refusal = loop {
+        if let Some(refusal) = producer.hold(START).await {
+            break refusal;
+        }
+    };
+    assert!(refusal.starts_with("disk full: "), "{refusal}");
+    // Whatever the files take or give back meanwhile, everything else goes on.
+    for _ in 0..200 {
+        producer.hold(START).await;
+        producer.relay().await;
+    }
+    broker.forget();
+
+    // A start has no room either.
+    drop(producer.client);
+    proxy.stop().await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    proxy.ready().await;
+    producer.client = proxy.client().await;
+    producer.relay().await;
+
+    // What was in memory leaves, and makes room.
+    clock.set(START + DELAYS[0]);
+    let near = producer.accepted.iter().filter(|number| *number % DELAYS.len() == 0).count();
+    proxy.delivered(near).await;
+    soon("room", async {
+        while producer.hold(clock.now()).await.is_some() {
+            // The far levels try again every 15 s.
+            clock.advance(1_000);
+        }
+    })
+    .await;
+    for delay in DELAYS {
+        clock.set(clock.now().max(START + delay + DAY));
+        producer.relay().await;
+    }
+    clock.set(START + 100 * DAY);
+    proxy.delivered(producer.accepted.len()).await;
+    proxy.pending(0).await;
+    let counts = std::mem::take(&mut *came.lock().unwrap());
+    assert!(counts.keys().eq(&producer.accepted), "lost or made up");
+    assert!(counts.values().all(|times| *times == 1), "more than once");
+    until("free space", || {
+        // Segments go with the checkpoint after next, 15 s apart.
+        clock.advance(1_000);
+        proxy.metrics.store_segments.get() <= 3
+    })
+    .await;
+    drop(producer);
+    proxy.stop().await;
+    let found = survey(&data, Depth::Records, &mut |_, _| {}).unwrap();
+    assert!(found.damaged.is_empty() && found.pending.is_empty(), "{found:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_below_the_watermark_at_the_start_is_not_ready() {
+    let broker = ScriptedPeer::broker().await;
+    let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
+    let names = ScriptedPeer::name_server("{}", &cluster).await;
+    let (dir, servers) = (Arc::new(tempfile::tempdir().unwrap()), vec![names.address()]);
+    let low = |config: &mut Config| config.min_free = u64::MAX / 2;
+    let mut proxy = Proxy::start_as(dir, servers, TestClock::new(), low).await;
+    proxy.ready().await;
+    ready_says(&proxy, &["storeHealthy"]).await;
+    let mut client = proxy.client().await;
+    let refused = client.call(send_v2("Orders", 0, "DELAY\u{1}1", "x"), 1).await;
+    assert_eq!(refused.header.code, 2);
+    assert_eq!(client.call(send_v2("Orders", 0, "", "plain"), 2).await.header.code, 0);
+    drop(client);
+    proxy.stop().await;
+}

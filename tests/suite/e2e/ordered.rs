@@ -1,0 +1,81 @@
+//! Ordered topics: order survives a broker that is busy, and a restart.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use super::harness::{Proxy, START, TestClock, body_of, cluster_body, hold_all, until};
+use crate::support::client::send_v2;
+use crate::support::peer::{Act, Reply, ScriptedPeer};
+
+/// A broker that answers the first message with this code when it comes first, and what it has stored
+/// in which order.
+async fn not_at_first(code: i32, remark: &'static str) -> (ScriptedPeer, Arc<Mutex<Vec<String>>>) {
+    let stored: Arc<Mutex<Vec<String>>> = Arc::default();
+    let (log, first) = (Arc::clone(&stored), AtomicBool::new(true));
+    let broker = ScriptedPeer::start(move |seen| {
+        if seen.code() != 310 {
+            return Act::Reply(Reply::code(0));
+        }
+        let body = body_of(seen);
+        if body == "first" && first.swap(false, Ordering::SeqCst) {
+            return Act::Reply(Reply::code(code).remark(remark));
+        }
+        log.lock().unwrap().push(body);
+        Act::Reply(Reply::stored(1, 0))
+    });
+    (broker.await, stored)
+}
+
+/// The topic has an order configuration, known from a file: no name server says so in this test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_of_a_configured_topic_are_stored_in_order_after_a_restart() {
+    let (broker, stored) = not_at_first(2, "[OVERLOAD]system busy").await;
+    let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
+    let names = ScriptedPeer::start(move |seen| match seen.code() {
+        219 => Act::Reply(Reply::code(3).remark("not now")),
+        _ => Act::Reply(Reply::body(cluster.clone())),
+    })
+    .await;
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let data = dir.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    let kept = r#"{"format":1,"topics":["ledger"]}"#;
+    std::fs::write(data.join("order-topics.json"), kept).unwrap();
+    let clock = TestClock::new();
+    let servers = vec![names.address()];
+    let mut proxy = Proxy::start_in(Arc::clone(&dir), servers.clone(), clock.clone()).await;
+    proxy.ready().await;
+    let due = START + 60_000;
+    let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
+    let sends = ["first", "second", "third"];
+    let sends = sends.map(|body| send_v2("ledger", 1, &properties, body));
+    hold_all(&mut proxy.client().await, sends.to_vec()).await;
+    proxy.stop().await;
+    clock.set(due);
+    let mut proxy = Proxy::start_in(dir, servers, clock).await;
+    proxy.ready().await;
+    until("three stored", || stored.lock().unwrap().len() == 3).await;
+    assert_eq!(*stored.lock().unwrap(), ["first", "second", "third"]);
+    proxy.delivered(3).await;
+    assert_eq!(proxy.retries("busy"), 1);
+    proxy.stop().await;
+}
+
+/// The same messages of a topic that says nothing of an order: only what is wrong with one of them lets
+/// the others pass.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_an_order_the_others_pass_a_message_that_is_refused() {
+    let (broker, stored) = not_at_first(13, "the message is illegal").await;
+    let clock = TestClock::new();
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let due = START + 60_000;
+    let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
+    let sends = ["first", "second", "third"];
+    let sends = sends.map(|body| send_v2("ledger", 1, &properties, body));
+    hold_all(&mut proxy.client().await, sends.to_vec()).await;
+    clock.set(due);
+    until("three stored", || stored.lock().unwrap().len() == 3).await;
+    assert_eq!(*stored.lock().unwrap(), ["second", "third", "first"]);
+    proxy.delivered(3).await;
+    proxy.stop().await;
+}

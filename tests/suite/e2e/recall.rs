@@ -1,0 +1,207 @@
+//! What clients can ask of held messages over the ports of brokers: to take them back, and to see them.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rocketmq_timer_proxy::remoting::command::Command;
+
+use super::harness::{Proxy, START, TestClock, until};
+use super::validation::{NO_KEY, checking};
+use crate::support::client::{RawClient, send_v2};
+use crate::support::peer::{Act, Reply, ScriptedPeer};
+
+fn text(answer: &Command, key: &str) -> String {
+    let value = answer.header.ext.get(key).unwrap_or_else(|| panic!("no {key}: {answer:?}"));
+    String::from_utf8(value.to_vec()).unwrap()
+}
+
+fn held(key: &str, delay_ms: i64) -> Command {
+    let properties =
+        format!("UNIQ_KEY\u{1}{key}\u{2}KEYS\u{1}order-1\u{2}TIMER_DELAY_MS\u{1}{delay_ms}");
+    send_v2("Orders", 0, &properties, "hello")
+}
+
+async fn recall(client: &mut RawClient, topic: &str, handle: &str) -> Command {
+    let ext = [("topic", topic), ("recallHandle", handle)];
+    client.call(Command::request(370, &ext, bytes::Bytes::new()), 5).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handle_takes_back_what_has_not_gone_and_says_so_truthfully() {
+    let clock = TestClock::new();
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let first = text(&client.call(held("A1", 5_000), 1).await, "recallHandle");
+    let second = text(&client.call(held("A2", 5_000), 2).await, "recallHandle");
+    let words = String::from_utf8(STANDARD.decode(&first).unwrap()).unwrap();
+    for (word, other) in [("broker-a", "broker-b"), ("5001 ", "5002 "), ("5001 ", "9001 ")] {
+        assert!(words.contains(word), "{words}");
+        let altered = STANDARD.encode(words.replacen(word, other, 1));
+        let refused = recall(&mut client, "Orders", &altered).await;
+        let remark = String::from_utf8(refused.header.remark.clone().unwrap().to_vec()).unwrap();
+        assert!(remark.contains("has another time or broker"), "{word} {other}: {remark}");
+    }
+    proxy.pending(2).await;
+    for _ in 0..2 {
+        let recalled = recall(&mut client, "Orders", &first).await;
+        assert_eq!((recalled.header.code, text(&recalled, "msgId").as_str()), (0, "A1"));
+    }
+    clock.advance(5_000);
+    proxy.delivered(1).await;
+    for (topic, handle, words) in [
+        ("Orders", &*second, "too late: it was delivered at 2027-01-15T08:00:05.000Z"),
+        ("Orders", &second[..20], "a damaged one"),
+        ("Orders", "", "no handle"),
+        ("Others", &second, "a message for \"Orders\""),
+        ("Orders", "djEgT3JkZXJzIGIgMSBBMw==", "no such message"),
+    ] {
+        let refused = recall(&mut client, topic, handle).await;
+        let remark = String::from_utf8(refused.header.remark.clone().unwrap().to_vec()).unwrap();
+        assert!(refused.header.code == 604 && remark.contains(words), "{remark}");
+    }
+    assert_eq!(broker.requests().len(), 1, "none of it is for the broker");
+    drop(client);
+    proxy.stop().await;
+}
+
+/// A client that tries again sends its key again, and so does whoever sends on what he has received.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_messages_with_one_key_a_handle_takes_back_its_own() {
+    let clock = TestClock::new();
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let mut handles = Vec::new();
+    for (number, delay_ms) in (1..).zip([300, 15_000, 15_000, 20_000]) {
+        handles.push(text(&client.call(held("A1", delay_ms), number).await, "recallHandle"));
+        clock.advance(300);
+        proxy.delivered(1).await;
+    }
+    for _ in 0..2 {
+        let recalled = recall(&mut client, "Orders", &handles[2]).await;
+        assert_eq!(recalled.header.code, 0, "{recalled:?}");
+        proxy.pending(1).await;
+    }
+    let late = recall(&mut client, "Orders", &handles[0]).await;
+    assert_eq!(late.header.code, 604, "{late:?}");
+    proxy.pending(1).await;
+    assert_eq!(recall(&mut client, "Orders", &handles[3]).await.header.code, 0);
+    proxy.pending(0).await;
+    // With the delay of the first, and much later.
+    clock.advance(600_000);
+    let last = text(&client.call(held("A1", 300), 9).await, "recallHandle");
+    assert_eq!(recall(&mut client, "Orders", &last).await.header.code, 0);
+    proxy.pending(0).await;
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_names_another_takes_it_back_and_is_none() {
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    client.call(held("A1", 5_000), 1).await;
+    client.call(held("A2", 5_000), 2).await;
+    for (number, named) in (3..).zip(["A1", "Orders+A2"]) {
+        let delete =
+            format!("TIMER_DELIVER_MS\u{1}{}\u{2}TIMER_DEL_UNIQKEY\u{1}{named}", START + 5_000);
+        let answer = client.call(send_v2("Orders", 0, &delete, "x"), number).await;
+        assert_eq!((answer.header.code, text(&answer, "queueId").as_str()), (0, "0"), "{answer:?}");
+    }
+    proxy.pending(0).await;
+    let unknown = send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A3", "x");
+    assert_eq!(client.call(unknown, 9).await.header.code, 604);
+    assert_eq!(broker.requests().len(), 0);
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_messages_are_shown_beside_the_brokers_own() {
+    let clock = TestClock::new();
+    let broker = ScriptedPeer::start(|seen| {
+        Act::Reply(match (seen.code(), seen.ext("key").as_str()) {
+            (12, "order-1") => Reply::body("broker's").with("indexLastUpdateTimestamp", "1"),
+            (12, _) => Reply::code(22),
+            (11, _) => Reply::body([&[0, 0, 0, 9][..], b"storedmore"].concat()),
+            _ => Reply::stored(3, 44),
+        })
+    })
+    .await;
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let id = text(&client.call(held("A1", 5_000), 1).await, "msgId");
+    let offset = u64::from_str_radix(&id[16..], 16).unwrap().to_string();
+    let view = || Command::request(33, &[("offset", &offset)], bytes::Bytes::new());
+    let query = |key: &str, is_unique: &str| {
+        let ext =
+            [("topic", "Orders"), ("key", key), ("maxNum", "32"), ("_UNIQUE_KEY_QUERY", is_unique)];
+        Command::request(12, &ext, bytes::Bytes::new())
+    };
+
+    let shown = client.call(view(), 2).await;
+    let body = String::from_utf8_lossy(&shown.body).into_owned();
+    assert_eq!(shown.header.code, 0);
+    assert!(
+        body.contains("hello") && body.contains("HELD_UNTIL\u{1}2027-01-15T08:00:05.000Z"),
+        "{body}"
+    );
+    let by_word = client.call(query("order-1", "false"), 3).await;
+    assert!(by_word.body.starts_with(b"broker's") && by_word.body.ends_with(&shown.body));
+    let by_key = client.call(query("A1", "true"), 4).await;
+    assert_eq!((by_key.header.code, &by_key.body), (0, &shown.body));
+    assert!(by_key.header.ext.get("indexLastUpdatePhyoffset").is_some(), "clients need it");
+    assert_eq!(client.call(query("A1", "false"), 5).await.header.code, 22);
+
+    clock.advance(5_000);
+    proxy.delivered(1).await;
+    until("the delivery to be known", || broker.requests_of(310).len() == 1).await;
+    let delivered = client.call(view(), 6).await;
+    assert_eq!(
+        (delivered.header.code, delivered.body.as_ref()),
+        (0, &[&[0, 0, 0, 9][..], b"store"].concat()[..])
+    );
+    let pull = broker.requests_of(11).pop().unwrap();
+    assert_eq!((pull.ext("queueId").as_str(), pull.ext("queueOffset").as_str()), ("3", "44"));
+    assert_eq!(client.call(query("A1", "true"), 7).await.header.code, 22);
+    drop(client);
+    proxy.stop().await;
+}
+
+/// Where brokers check signatures, they show messages to nobody without one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn strangers_neither_see_nor_take_back_what_is_held() {
+    let (clock, broker) = (TestClock::new(), checking(false).await);
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let signed = |mut command: Command| {
+        command.header.ext.set("Signature".into(), "s".into());
+        command
+    };
+    let due = START + 5_000;
+    let properties = format!("UNIQ_KEY\u{1}A1\u{2}__STARTDELIVERTIME\u{1}{due}");
+    let held = client.call(signed(send_v2("Orders", 0, &properties, "secret")), 1).await;
+    let (handle, id) = (text(&held, "recallHandle"), text(&held, "msgId"));
+    let offset = u64::from_str_radix(&id[16..], 16).unwrap().to_string();
+    let command = |code, ext: &[(&str, &str)]| Command::request(code, ext, bytes::Bytes::new());
+    let questions = [
+        command(33, &[("offset", &offset)]),
+        command(12, &[("topic", "Orders"), ("key", "A1"), ("_UNIQUE_KEY_QUERY", "true")]),
+        command(370, &[("topic", "Orders"), ("recallHandle", &handle)]),
+        send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A1", "x"),
+    ];
+    for question in questions.clone() {
+        let refused = client.call(question, 2).await;
+        let remark = refused.header.remark.as_deref().unwrap_or_default();
+        assert_eq!((refused.header.code, remark), (1, NO_KEY.as_bytes()));
+        assert!(refused.body.is_empty());
+    }
+    proxy.pending(1).await;
+    for question in questions.into_iter().take(3) {
+        assert_eq!(client.call(signed(question), 3).await.header.code, 0);
+    }
+    proxy.pending(0).await;
+    drop(client);
+    proxy.stop().await;
+}

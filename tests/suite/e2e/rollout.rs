@@ -1,0 +1,80 @@
+//! A first look that changes nothing, and topics that are left alone.
+
+use std::sync::Arc;
+
+use rocketmq_timer_proxy::config::adoption::{Adoption, Mode};
+
+use super::harness::{Proxy, START, TestClock, cluster_body, is_ours, until};
+use super::transactions::{COMMIT, broker, committed, ends, half};
+use crate::support::client::send_v2;
+use crate::support::peer::ScriptedPeer;
+
+async fn with(broker: &ScriptedPeer, change: impl FnOnce(&mut Adoption)) -> (Proxy, ScriptedPeer) {
+    let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
+    let names = ScriptedPeer::name_server("{}", &cluster).await;
+    let (dir, clock) = (Arc::new(tempfile::tempdir().unwrap()), TestClock::new());
+    let change = |settings: &mut rocketmq_timer_proxy::config::Settings| {
+        change(&mut settings.adoption);
+    };
+    let mut proxy = Proxy::start_set(dir, vec![names.address()], clock, change).await;
+    proxy.ready().await;
+    (proxy, names)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_look_changes_nothing_and_tells_what_would_become_of_each() {
+    let (broker, _halves) = broker().await;
+    let (proxy, _names) = with(&broker, |adoption| adoption.mode = Mode::Observe).await;
+    let mut client = proxy.client().await;
+    let at = format!("__STARTDELIVERTIME\u{1}{}\u{2}", START + 60_000);
+    let sends =
+        ["DELAY\u{1}3\u{2}", &at, "TIMER_DELAY_MS\u{1}soon\u{2}", "TIMER_DEL_UNIQKEY\u{1}A\u{2}"];
+    for properties in sends {
+        let answer = client.call(send_v2("Orders", 0, properties, "x"), 1).await;
+        assert!(answer.header.code == 0 && !is_ours(&answer), "{answer:?}");
+        assert_eq!(broker.requests_of(310).pop().unwrap().ext("i"), properties);
+    }
+    // The broker commits it, as without the proxy.
+    let delayed = half("TIMER_DELAY_SEC\u{1}5\u{2}", "x");
+    assert_eq!(client.call(delayed.clone(), 2).await.header.code, 0);
+    assert_eq!(broker.requests_of(310).pop().unwrap().request.header.ext, delayed.header.ext);
+    assert_eq!(committed(&mut client, 0, false).await.header.code, 0);
+    assert_eq!(ends(&broker), [COMMIT]);
+
+    let (_, told) = proxy.json("/api/v1/observed").await;
+    let rows = told["observed"].as_array().unwrap();
+    let rows: Vec<_> = rows
+        .iter()
+        .map(|row| [&row["would"], &row["by"], &row["longestDelay"]].map(|it| it.as_str().unwrap()))
+        .collect();
+    assert_eq!(
+        rows,
+        [
+            ["change", "TIMER_DELAY_SEC", "5s"],
+            ["hold", "DELAY", "10s"],
+            ["hold", "__STARTDELIVERTIME", "1m"],
+            ["refuse", "unreadable", "0s"],
+        ]
+    );
+    assert_eq!(proxy.metrics.store_pending.get(), 0);
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn topics_that_are_left_alone_are_the_brokers() {
+    let broker = ScriptedPeer::broker().await;
+    let (proxy, _names) = with(&broker, |adoption| {
+        adoption.topics = "Orders*".parse().unwrap();
+        adoption.skipped = "Orders-old".parse().unwrap();
+    })
+    .await;
+    let mut client = proxy.client().await;
+    for (topic, is_held) in [("Orders", true), ("Orders-old", false), ("Mail", false)] {
+        let answer = client.call(send_v2(topic, 0, "DELAY\u{1}3\u{2}", "x"), 1).await;
+        assert_eq!(is_ours(&answer), is_held, "{topic}");
+    }
+    until("a count", || proxy.metrics.store_pending.get() == 1).await;
+    drop(client);
+    proxy.stop().await;
+}

@@ -1,0 +1,258 @@
+//! Transactions with a delay: the broker has the half until its producer commits it, then the proxy has the message until
+//! its time. Whatever fails between leaves a half that the broker asks for again.
+
+use std::sync::{Arc, Mutex};
+
+use rocketmq_timer_proxy::remoting::command::Command;
+
+use super::harness::{Proxy, START, TestClock, names_of};
+use crate::support::client::{RawClient, send_v2};
+use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
+
+/// Halves as a stock broker has them: the properties and the body of each, by its place.
+pub(super) type Halves = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
+
+pub(super) const COMMIT: &str = "8";
+const ROLLBACK: &str = "12";
+
+fn place(number: usize) -> u64 {
+    5_000 + 1_000 * number as u64
+}
+
+/// A half in the form in which brokers show messages.
+fn shown(number: usize, (properties, body): &(String, Vec<u8>)) -> Vec<u8> {
+    let topic = b"RMQ_SYS_TRANS_HALF_TOPIC";
+    let host = [&[127, 0, 0, 1][..], &10_911_u32.to_be_bytes()].concat();
+    let int = |number: i32| number.to_be_bytes().to_vec();
+    let long = |number: u64| number.to_be_bytes().to_vec();
+    let own = format!("REAL_TOPIC\u{1}Orders\u{2}REAL_QID\u{1}0\u{2}{properties}");
+    let parts = [
+        int(0xDAA3_20A7_u32.cast_signed()),
+        int(0),
+        int(0),
+        int(0),
+        long(number as u64),
+        long(place(number)),
+        int(0),
+        long(1_700_000_000_000),
+        host.clone(),
+        long(1_700_000_000_001),
+        host,
+        int(0),
+        long(0),
+        int(i32::try_from(body.len()).unwrap()),
+        body.clone(),
+        vec![u8::try_from(topic.len()).unwrap()],
+        topic.to_vec(),
+        i16::try_from(own.len()).unwrap().to_be_bytes().to_vec(),
+        own.into_bytes(),
+    ];
+    let rest = parts.concat();
+    [int(i32::try_from(4 + rest.len()).unwrap()), rest].concat()
+}
+
+fn number_at(seen: &Seen, key: &str) -> usize {
+    (seen.ext(key).parse::<usize>().unwrap() - 5_000) / 1_000
+}
+
+pub(super) async fn broker() -> (ScriptedPeer, Halves) {
+    let halves = Halves::default();
+    let kept = Arc::clone(&halves);
+    let peer = ScriptedPeer::start(move |seen| {
+        let mut halves = kept.lock().unwrap();
+        Act::Reply(match seen.code() {
+            310 if seen.ext("i").contains("TRAN_MSG") => {
+                halves.push((seen.ext("i"), seen.request.body.to_vec()));
+                let number = halves.len() - 1;
+                let id = format!("7F00000100002A9F{:016X}", place(number));
+                Reply::code(0)
+                    .with("msgId", &id)
+                    .with("queueId", "0")
+                    .with("queueOffset", &number.to_string())
+            }
+            33 => {
+                let number = number_at(seen, "offset");
+                Reply::body(shown(number, &halves[number]))
+            }
+            _ => Reply::stored(0, 0),
+        })
+    })
+    .await;
+    (peer, halves)
+}
+
+pub(super) fn half(delay: &str, body: &'static str) -> Command {
+    let properties =
+        format!("TRAN_MSG\u{1}true\u{2}UNIQ_KEY\u{1}A1\u{2}PGROUP\u{1}group\u{2}{delay}");
+    send_v2("Orders", 0, &properties, body)
+}
+
+/// What a producer says of the half with this number.
+fn end(number: usize, how: &str, is_answer: bool) -> Command {
+    let (place, number) = (place(number).to_string(), number.to_string());
+    let ext = [
+        ("producerGroup", "group"),
+        ("tranStateTableOffset", &number),
+        ("commitLogOffset", &place),
+        ("commitOrRollback", how),
+        ("fromTransactionCheck", if is_answer { "true" } else { "false" }),
+        ("msgId", "A1"),
+    ];
+    Command::request(37, &ext, bytes::Bytes::new())
+}
+
+pub(super) async fn committed(client: &mut RawClient, number: usize, is_answer: bool) -> Command {
+    client.call(end(number, COMMIT, is_answer), 7).await
+}
+
+/// How the broker has been told that halves ended.
+pub(super) fn ends(broker: &ScriptedPeer) -> Vec<String> {
+    broker.requests_of(37).iter().map(|seen| seen.ext("commitOrRollback")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_before_its_time_is_held_once_however_often_it_comes() {
+    let clock = TestClock::new();
+    let (broker, halves) = broker().await;
+    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let answer = client.call(half("TIMER_DELAY_SEC\u{1}5", "order"), 1).await;
+    assert_eq!(answer.header.code, 0);
+    let due = START + 5_000;
+    let as_sent = format!("__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
+    assert!(halves.lock().unwrap()[0].0.ends_with(&as_sent), "whoever fetches it knows when");
+
+    for _ in 0..2 {
+        assert_eq!(committed(&mut client, 0, false).await.header.code, 0);
+    }
+    // The broker has asked meanwhile, and has it at another place.
+    let again = halves.lock().unwrap()[0].clone();
+    halves.lock().unwrap().push(again);
+    assert_eq!(committed(&mut client, 1, true).await.header.code, 0);
+    assert_eq!(ends(&broker), [ROLLBACK; 3]);
+    proxy.pending(1).await;
+
+    clock.set(due - 1);
+    clock.set(due);
+    proxy.delivered(1).await;
+    let sent = broker.requests().pop().unwrap();
+    assert_eq!((sent.request.body.as_ref(), sent.ext("b").as_str()), (&b"order"[..], "Orders"));
+    let left = format!("UNIQ_KEY\u{1}A1\u{2}PGROUP\u{1}group\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
+    assert_eq!(sent.ext("i"), left);
+    // It is known even now.
+    assert_eq!(committed(&mut client, 1, true).await.header.code, 0);
+    assert_eq!(
+        (ends(&broker), proxy.metrics.store_accepted.get()),
+        (vec![ROLLBACK.to_owned(); 4], 1)
+    );
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn halves_without_a_delay_are_the_brokers_and_cost_no_question() {
+    let (broker, _halves) = broker().await;
+    let names = names_of(&[("broker-a", 0, &broker.address())]).await;
+    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    client.call(half("KEYS\u{1}k", "one"), 1).await;
+    client.call(half("KEYS\u{1}k", "two"), 2).await;
+    client.call(half("KEYS\u{1}k", "three"), 3).await;
+    committed(&mut client, 0, false).await;
+    client.call(end(1, ROLLBACK, false), 4).await;
+    assert_eq!(
+        (ends(&broker), broker.requests_of(33).len()),
+        (vec![COMMIT.into(), ROLLBACK.into()], 0)
+    );
+    drop(client);
+
+    // Another proxy, or this one after a restart, has to look once.
+    let dir = proxy.dir();
+    proxy.stop().await;
+    let mut proxy = Proxy::start_in(dir, vec![names.address()], TestClock::new()).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    committed(&mut client, 2, false).await;
+    assert_eq!((ends(&broker).pop().unwrap(), broker.requests_of(33).len()), (COMMIT.into(), 1));
+    assert_eq!(proxy.metrics.store_accepted.get(), 0);
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_fails_before_the_message_is_on_disk_leaves_the_half() {
+    let (broker, halves) = broker().await;
+    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    client.call(half("TIMER_DELAY_SEC\u{1}5", "order"), 1).await;
+    broker.script(|seen| match seen.code() {
+        33 => Act::Reply(Reply::code(2).remark("[TIMEOUT_CLEAN_QUEUE]")),
+        _ => Act::Reply(Reply::code(0)),
+    });
+    let answer = committed(&mut client, 0, false).await;
+    assert_eq!((answer.header.code, ends(&broker).len()), (2, 0), "{answer:?}");
+    // One of another group would be refused by the broker, and is its to refuse.
+    let shown = shown(0, &halves.lock().unwrap()[0]);
+    broker.script(move |seen| match seen.code() {
+        33 => Act::Reply(Reply::body(shown.clone())),
+        _ => Act::Reply(Reply::code(1).remark("the producer group id not matched")),
+    });
+    let mut wrong = end(0, COMMIT, false);
+    wrong.header.ext.set("producerGroup".into(), "other".into());
+    let answer = client.call(wrong, 8).await;
+    assert_eq!((answer.header.code, ends(&broker)), (1, vec![COMMIT.to_owned()]));
+    assert_eq!(proxy.metrics.store_accepted.get(), 0);
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_right_after_a_start_waits_for_the_log() {
+    let (broker, _halves) = broker().await;
+    let names = names_of(&[("broker-a", 0, &broker.address())]).await;
+    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    client.call(half("TIMER_DELAY_SEC\u{1}5", "order"), 1).await;
+    drop(client);
+    let dir = proxy.dir();
+    proxy.stop().await;
+    let mut proxy = Proxy::start_in(dir, vec![names.address()], TestClock::new()).await;
+    proxy.learn_ports().await;
+    let mut client = proxy.client().await;
+    let response = committed(&mut client, 0, false).await;
+    // On a busy machine the key index opens late, and the commit completes in the background.
+    assert!([0, 2].contains(&response.header.code), "{response:?}");
+    broker.until_requests(37, 1).await;
+    assert_eq!((ends(&broker), proxy.metrics.store_accepted.get()), (vec![ROLLBACK.into()], 1));
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancel_does_not_overtake_a_commit() {
+    let (broker, halves) = broker().await;
+    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    client.call(half("KEYS\u{1}order-1\u{2}TIMER_DELAY_SEC\u{1}60", "x"), 1).await;
+    broker.script(|seen| Act::Reply(Reply::code(if seen.code() == 33 { 2 } else { 0 })));
+    assert_eq!(committed(&mut client, 0, false).await.header.code, 2);
+
+    let cancel = send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A1", "x");
+    assert_eq!(client.call(cancel.clone(), 2).await.header.code, 2);
+    assert_eq!(proxy.told("DELETE", "/api/v1/timers?topic=Orders&key=order-1", "").await.0, 503);
+    let (_, lines) = proxy.ask("POST", "/api/v1/timers/cancel", "A1\nA2").await;
+    assert_eq!(lines, "undecided A1\nunknown A2\n");
+
+    broker.script(move |seen| match seen.code() {
+        33 => Act::Reply(Reply::body(shown(0, &halves.lock().unwrap()[0]))),
+        _ => Act::Reply(Reply::code(0)),
+    });
+    // A check-back completes it, whatever the retry of the first commit is waiting for.
+    assert_eq!(committed(&mut client, 0, true).await.header.code, 0);
+    assert_eq!(client.call(cancel, 3).await.header.code, 0);
+    proxy.pending(0).await;
+    drop(client);
+    proxy.stop().await;
+}

@@ -1,0 +1,167 @@
+//! The rooms of the sources: no two files import each other, by whatever way round, and within the store
+//! each room knows only those below it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::lint::sources::{Source, assert_none, sources};
+
+/// From the ground up; each may import what stands before it.
+const STORE: [&str; 27] = [
+    "error",
+    "message",
+    "key_marks",
+    "encoding",
+    "corruption",
+    "thread",
+    "level",
+    "hold_outcome",
+    "topic_counts",
+    "counts",
+    "log",
+    "options",
+    "free_space",
+    "near",
+    "queues",
+    "far",
+    "reader",
+    "query",
+    "writer",
+    "recovery",
+    "check",
+    "completion_waiters",
+    "withdrawn",
+    "handle",
+    "cancel_reschedule",
+    "transfer",
+    "open",
+];
+
+/// A path, or a module: its parts.
+type Path = Vec<String>;
+
+fn path(text: &str) -> Path {
+    text.split("::").map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect()
+}
+
+fn module(source: &Source) -> Path {
+    let name = source.name.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::");
+    if name == "lib" { Path::new() } else { path(&name) }
+}
+
+/// The paths in `a::{b, c::{d, e}}`.
+fn leaves(tree: &str, before: &Path, found: &mut Vec<Path>) {
+    let Some((prefix, inner)) = tree.split_once('{') else {
+        return found.push([before.clone(), path(tree)].concat());
+    };
+    let before = [before.clone(), path(prefix)].concat();
+    let inner = inner.trim_end().strip_suffix('}').expect("braces in pairs");
+    let (mut depth, mut start) = (0, 0);
+    for (at, byte) in inner.bytes().chain([b',']).enumerate() {
+        match byte {
+            b'{' => depth += 1,
+            b'}' => depth -= 1,
+            b',' if depth == 0 => {
+                let part = inner[start..at].trim();
+                if !part.is_empty() {
+                    leaves(part, &before, found);
+                }
+                start = at + 1;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// What a file imports, as paths from the root of the crate.
+fn imports(source: &Source, own: &Path) -> Vec<Path> {
+    let code: Vec<_> = source.statements().collect();
+    let mut found = Vec::new();
+    for statement in code.join("\n").split(';') {
+        let last = statement.rsplit("\n\n").next().unwrap_or_default().trim();
+        let uses =
+            last.split_once("use ").filter(|(vis, _)| vis.is_empty() || vis.starts_with("pub"));
+        if let Some((_, tree)) = uses {
+            leaves(tree, &Path::new(), &mut found);
+        }
+    }
+    let absolute = |path: Path| {
+        let ups = path.iter().take_while(|part| *part == "super").count();
+        match path.first()?.as_str() {
+            "crate" => Some(path[1..].to_vec()),
+            "self" => Some([own.clone(), path[1..].to_vec()].concat()),
+            "super" => Some([&own[..own.len().checked_sub(ups)?], &path[ups..]].concat()),
+            _ => None,
+        }
+    };
+    found.into_iter().filter_map(absolute).collect()
+}
+
+/// Which modules each module imports. One that goes on with its parent's type is part of the parent.
+fn graph() -> BTreeMap<Path, BTreeSet<Path>> {
+    let files: Vec<_> = sources("src").into_iter().filter(|source| !source.is_test()).collect();
+    let modules: BTreeSet<Path> = files.iter().map(module).collect();
+    let target = |path: &Path| {
+        (0..=path.len()).rev().map(|len| path[..len].to_vec()).find(|part| modules.contains(part))
+    };
+    let edges = files.iter().map(|source| {
+        let own = module(source);
+        let targets = imports(source, &own).iter().filter_map(target).collect::<BTreeSet<_>>();
+        let others = targets.into_iter().filter(|target| !own.starts_with(target)).collect();
+        (own, others)
+    });
+    edges.collect()
+}
+
+/// A way from `at` back to the first module of `way`.
+fn circle(
+    graph: &BTreeMap<Path, BTreeSet<Path>>,
+    way: &mut Vec<Path>,
+    seen: &mut BTreeSet<Path>,
+) -> bool {
+    for next in &graph[way.last().expect("a beginning")] {
+        if *next == way[0] {
+            return true;
+        }
+        if seen.insert(next.clone()) {
+            way.push(next.clone());
+            if circle(graph, way, seen) {
+                return true;
+            }
+            way.pop();
+        }
+    }
+    false
+}
+
+#[test]
+fn no_imports_go_in_circles() {
+    let graph = graph();
+    assert!(graph.len() > 100 && graph.values().flatten().count() > 400, "imports are not seen");
+    let circles = graph.keys().filter_map(|from| {
+        let mut way = vec![from.clone()];
+        circle(&graph, &mut way, &mut BTreeSet::new())
+            .then(|| way.iter().map(|part| part.join("::")).collect::<Vec<_>>().join(" -> "))
+    });
+    assert_none(&circles.collect::<Vec<_>>());
+}
+
+#[test]
+fn each_room_of_the_store_knows_those_below_it() {
+    let room = |module: &Path| {
+        let inner = module.strip_prefix(&["store".to_owned()]).and_then(|rest| rest.first());
+        inner.map(|room| (STORE.iter().position(|known| known == room), room.clone()))
+    };
+    let mut complaints = Vec::new();
+    for (module, others) in graph() {
+        let Some((rank, name)) = room(&module) else { continue };
+        if rank.is_none() {
+            complaints.push(format!("store::{name}: a room without a rank"));
+        }
+        for (other, its_name) in others.iter().filter_map(room) {
+            if other > rank {
+                complaints.push(format!("{}: {name} may not import {its_name}", module.join("::")));
+            }
+        }
+    }
+    assert_none(&complaints);
+}

@@ -1,0 +1,260 @@
+//! The form of the sources: who imports whom, sizes, headers, words. Behaviour is tested by behaviour, not
+//! here.
+
+use std::fs;
+use std::path::Path;
+
+/// Lines a file may have before its tests.
+const FILE_LINES: usize = 500;
+
+/// Modules and what they may import. Each row may name only modules of the rows above it.
+const MAY_IMPORT: &[(&str, &[&str])] = &[
+    ("clock disk metrics shutdown", &[]),
+    ("config", &["clock"]),
+    ("util", &["config"]),
+    ("net", &["clock", "config", "metrics", "util"]),
+    ("api", &["config", "net"]),
+    ("remoting", &[]),
+    ("acl", &["config", "remoting", "util"]),
+    ("store", &[]),
+    ("upstream", &["remoting"]),
+    ("intercept", &["remoting", "store"]),
+    ("namesrv", &["remoting", "upstream"]),
+    ("dispatch", &["remoting", "store", "upstream"]),
+    ("admission", &["remoting", "intercept", "upstream"]),
+    ("peers", &["dispatch"]),
+    ("timers", &["remoting", "store", "intercept"]),
+    ("transfer", &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"]),
+    (
+        "session",
+        &["admission", "remoting", "store", "intercept", "namesrv", "peers", "timers", "upstream"],
+    ),
+    (
+        "admin",
+        &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers", "transfer"],
+    ),
+    (
+        "app",
+        &[
+            "remoting",
+            "store",
+            "upstream",
+            "intercept",
+            "namesrv",
+            "dispatch",
+            "session",
+            "admin",
+            "peers",
+            "timers",
+            "transfer",
+        ],
+    ),
+    ("bench", &["remoting", "store", "app"]),
+    ("cli", &["remoting", "store", "upstream", "intercept", "timers", "app", "bench"]),
+];
+
+/// Other modules may import these without listing them. These list all their own imports.
+const SHARED: &str = "acl api clock config disk metrics net shutdown util";
+
+/// The wire has no clock: whoever decodes is told the time.
+const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];
+
+pub(crate) struct Source {
+    /// Path below `src`, with slashes.
+    pub(crate) name: String,
+    pub(crate) text: String,
+}
+
+impl Source {
+    /// Everything before the tests.
+    fn code(&self) -> &str {
+        let end = self.text.find("\n#[cfg(test)]").unwrap_or(self.text.len());
+        &self.text[..end]
+    }
+
+    /// The code without comments and the documentation.
+    pub(crate) fn statements(&self) -> impl Iterator<Item = &str> {
+        self.code().lines().filter(|line| !line.trim_start().starts_with("//"))
+    }
+
+    /// First part of the path: the module.
+    fn module(&self) -> &str {
+        let first = self.name.split('/').next().unwrap_or_default();
+        first.strip_suffix(".rs").unwrap_or(first)
+    }
+
+    pub(crate) fn is_test(&self) -> bool {
+        self.name.ends_with("tests.rs") || self.name.contains("/tests/")
+    }
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+pub(crate) fn read(name: &str) -> String {
+    fs::read_to_string(root().join(name)).unwrap_or_else(|err| panic!("{name}: {err}"))
+}
+
+/// All Rust files below a directory of the project.
+pub(crate) fn sources(dir: &str) -> Vec<Source> {
+    let top = root().join(dir);
+    let mut found = Vec::new();
+    let mut dirs = vec![top.clone()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                dirs.push(path);
+            } else if path.extension().is_some_and(|ext| ext == "rs") {
+                let name = path.strip_prefix(&top).unwrap().to_string_lossy().replace('\\', "/");
+                let text = fs::read_to_string(&path).unwrap();
+                found.push(Source { name, text });
+            }
+        }
+    }
+    found
+}
+
+/// The pages that people read, but for measured figures.
+pub(crate) fn documents() -> Vec<(String, String)> {
+    let docs = fs::read_dir(root().join("docs")).unwrap();
+    let docs = docs.map(|entry| format!("docs/{}", entry.unwrap().file_name().display()));
+    let is_text = |name: &String| name.ends_with(".md") && !name.ends_with("BENCHMARKS.md");
+    let mut names: Vec<_> = docs.filter(is_text).collect();
+    names.extend(["README.md", "CHANGELOG.md"].map(str::to_owned));
+    names.into_iter().map(|name| (name.clone(), read(&name))).collect()
+}
+
+/// Fails with all complaints at once.
+pub(crate) fn assert_none(complaints: &[String]) {
+    assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
+}
+
+/// Names behind `crate::` in a line, those in braces too.
+fn imports(line: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for (at, prefix) in line.match_indices("crate::") {
+        let rest = &line[at + prefix.len()..];
+        let list =
+            rest.strip_prefix('{').map_or(rest, |list| list.split('}').next().unwrap_or(list));
+        let parts = if rest.starts_with('{') { list.split(',') } else { rest.split('\0') };
+        for part in parts {
+            let part = part.trim();
+            let end = part.find(|c: char| !c.is_ascii_lowercase() && c != '_');
+            names.push(&part[..end.unwrap_or(part.len())]);
+        }
+    }
+    names
+}
+
+fn rank(module: &str) -> Option<usize> {
+    MAY_IMPORT.iter().position(|(names, _)| names.split(' ').any(|name| name == module))
+}
+
+#[test]
+fn imports_point_down() {
+    let mut complaints = Vec::new();
+    for source in sources("src") {
+        let module = source.module();
+        if source.is_test() || module == "lib" || module == "main" {
+            continue;
+        }
+        let Some(own_rank) = rank(module) else {
+            complaints.push(format!("{}: module without a rank", source.name));
+            continue;
+        };
+        let shared = |name: &str| SHARED.split(' ').any(|n| n == name);
+        for name in source.statements().flat_map(imports).filter(|name| !name.is_empty()) {
+            let is_implied = shared(name) && !shared(module) && !EXCEPT.contains(&(module, name));
+            let is_allowed = is_implied || MAY_IMPORT[own_rank].1.contains(&name);
+            let is_lower = rank(name).is_some_and(|rank| rank < own_rank);
+            if name != module && !(is_allowed && is_lower) {
+                complaints.push(format!("{}: {module} may not import {name}", source.name));
+            }
+        }
+        if module == "remoting" && source.code().contains("tokio::net") {
+            complaints.push(format!("{}: the wire does no I/O", source.name));
+        }
+    }
+    assert_none(&complaints);
+}
+
+#[test]
+fn files_are_introduced_and_short() {
+    let mut complaints = Vec::new();
+    for dir in ["src", "tests"] {
+        for source in sources(dir) {
+            let name = &source.name;
+            let unit_tests = dir == "src" && source.is_test();
+            if !unit_tests && !source.text.starts_with("//! ") {
+                complaints.push(format!("{dir}/{name}: the first line is no `//!`"));
+            }
+            let lines = source.code().lines().count();
+            if dir == "src" && !source.is_test() && lines > FILE_LINES {
+                complaints.push(format!("{dir}/{name}: {lines} lines, {FILE_LINES} at most"));
+            }
+        }
+    }
+    assert_none(&complaints);
+}
+
+#[test]
+fn every_file_is_a_module_of_its_parent() {
+    let mut complaints = Vec::new();
+    for source in sources("src") {
+        let module = source.name.trim_end_matches(".rs").trim_end_matches("/mod");
+        let (dir, module) = module.rsplit_once('/').unwrap_or(("", module));
+        let parents = [format!("{dir}/mod.rs"), format!("{dir}.rs"), "lib.rs".to_owned()];
+        let declared = parents.iter().any(|parent| {
+            let text = fs::read_to_string(root().join("src").join(parent.trim_start_matches('/')));
+            text.is_ok_and(|text| text.contains(&format!("mod {module};")))
+        });
+        if !declared && module != "lib" && module != "main" {
+            complaints.push(format!("{}: no parent declares it", source.name));
+        }
+    }
+    assert_none(&complaints);
+}
+
+#[test]
+fn nothing_is_left_to_do() {
+    let left = "dbg|!(, to|do!(, unimpl|emented!(, (to be |written)".replace('|', "");
+    let mut complaints = Vec::new();
+    for source in sources("src").iter().chain(&sources("tests")) {
+        for word in left.split(", ") {
+            if source.text.contains(word) {
+                complaints.push(format!("{}: {word}", source.name));
+            }
+        }
+    }
+    assert_none(&complaints);
+}
+
+#[test]
+fn texts_stand_on_their_own() {
+    // Words of how the work was done, which mean nothing to whoever reads the result. Each with a bar
+    // in it, so that this file does not contain them.
+    let words = " as dis|cussed, as req|uested, this ses|sion, no longer nee|ded,cla|ude,chat|gpt,\
+                 fix|me,/wo|rk/,/ro|ot/, see iss|ue,issu|es/";
+    let words = words.replace('|', "");
+    let mut texts: Vec<_> = sources("src")
+        .into_iter()
+        .chain(sources("tests"))
+        .map(|source| (source.name, source.text))
+        .collect();
+    texts.extend(documents());
+    let mut complaints = Vec::new();
+    for (name, text) in &texts {
+        let lower = text.to_lowercase();
+        for word in words.split(',').filter(|word| lower.contains(word)) {
+            complaints.push(format!("{name}: {word:?}"));
+        }
+        let ticket = text.lines().find(|line| {
+            line.match_indices(" #")
+                .any(|(at, mark)| line[at + mark.len()..].starts_with(|c: char| c.is_ascii_digit()))
+        });
+        complaints.extend(ticket.map(|line| format!("{name}: a ticket number: {line}")));
+    }
+    assert_none(&complaints);
+}
