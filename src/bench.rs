@@ -76,7 +76,7 @@ fn measure(options: Options, scratch: Arc<Scratch>) -> anyhow::Result<ExitCode> 
         scratch,
         stub: Stub::start()?,
         binary: std::env::current_exe()?,
-        topics: Mutex::default(),
+        topics: parking_lot::Mutex::default(),
     };
     let outcome = run_parts(&bench, &machine, &notes);
     bench.delete_topics();

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Condvar, Mutex};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
@@ -192,7 +192,7 @@ impl ManualClock {
     /// The wall clock is set, forward or back; the monotonic clock does not notice.
     pub fn set_wall(&self, wall_ms: EpochMs) {
         self.shared.wall_ms.store(wall_ms, Ordering::SeqCst);
-        for alarm in self.shared.alarms.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for alarm in self.shared.alarms.lock().iter() {
             alarm.ring();
         }
     }
@@ -213,7 +213,7 @@ impl Clock for ManualClock {
             rung: Mutex::new(false),
             bell: Condvar::new(),
         });
-        self.shared.alarms.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&alarm));
+        self.shared.alarms.lock().push(Arc::clone(&alarm));
         Ok(alarm)
     }
 }
@@ -230,15 +230,15 @@ impl Alarm for ManualAlarm {
             let now = self.time.upgrade().map(|time| time.wall_ms.load(Ordering::SeqCst));
             matches!((now, until), (Some(now), Some(until)) if until <= now)
         };
-        let mut rung = self.rung.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rung = self.rung.lock();
         while !*rung && !reached() {
-            rung = self.bell.wait(rung).unwrap_or_else(PoisonError::into_inner);
+            self.bell.wait(&mut rung);
         }
         *rung = false;
     }
 
     fn ring(&self) {
-        *self.rung.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.rung.lock() = true;
         self.bell.notify_all();
     }
 }

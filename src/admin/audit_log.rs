@@ -4,9 +4,10 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use crate::api::status::AuditEntry as Entry;
@@ -108,7 +109,7 @@ impl Files {
 }
 
 fn lock<T>(inside: &Mutex<T>) -> MutexGuard<'_, T> {
-    inside.lock().unwrap_or_else(PoisonError::into_inner)
+    inside.lock()
 }
 
 fn older(path: &Path) -> PathBuf {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
 
 use crate::config::units::Bytes;
@@ -60,7 +60,7 @@ impl Scratch {
         &self,
         command: &mut Command,
     ) -> anyhow::Result<(u32, Option<std::process::ChildStdout>)> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         let running = running.as_mut().context("interrupted")?;
         let mut child = command.spawn().with_context(|| {
             format!("cannot start {}", Path::new(command.get_program()).display())
@@ -72,7 +72,7 @@ impl Scratch {
 
     /// As `kill -9`; returns when it is gone.
     pub(super) fn kill(&self, id: u32) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if let Some(mut child) = running.as_mut().and_then(|running| running.remove(&id)) {
             end(&mut child);
         }
@@ -80,7 +80,7 @@ impl Scratch {
 
     /// Ends all processes, lets nobody start another, and removes the directory.
     pub(super) fn clear(&self) {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let running = self.running.lock().take();
         running.into_iter().flatten().for_each(|(_, mut child)| end(&mut child));
         if self.root.exists()
             && let Err(error) = fs::remove_dir_all(&self.root)

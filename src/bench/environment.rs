@@ -2,10 +2,12 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::cleanup::Scratch;
 use super::cluster::{self, Topic};
@@ -105,15 +107,14 @@ impl Bench {
     /// A new topic, deleted at the end of the run.
     pub(super) fn topic(&self, target: &Target) -> anyhow::Result<Topic> {
         let topic = Topic::create(target, topic_name())?;
-        let mut topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut topics = self.topics.lock();
         topics.push((target.name.clone(), topic.clone()));
         Ok(topic)
     }
 
     /// Leaves targets as they were, but for what is in their files.
     pub(super) fn delete_topics(&self) {
-        let topics =
-            std::mem::take(&mut *self.topics.lock().unwrap_or_else(PoisonError::into_inner));
+        let topics = std::mem::take(&mut *self.topics.lock());
         for target in &self.options.targets {
             let made = topics.iter().filter(|(name, _)| *name == target.name);
             let made: Vec<_> = made.map(|(_, topic)| topic.clone()).collect();

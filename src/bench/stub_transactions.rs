@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::{request, response};
@@ -23,7 +24,7 @@ impl Halves {
     /// Answers what has to do with transactions.
     pub(super) fn answer(&self, asked: &Command) -> Option<Command> {
         let place = |key| std::str::from_utf8(asked.header.ext.get(key)?).ok()?.parse::<u64>().ok();
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         let mut answer = asked.reply(response::SUCCESS, None);
         match asked.header.code {
             request::VIEW_MESSAGE_BY_ID => {

@@ -3,7 +3,9 @@
 //! Filled by sessions, shown by the admin pages.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::decide::Decision;
 use crate::api::status::Would;
@@ -67,7 +69,7 @@ impl Observed {
         };
         let client = client.rsplit_once(':').map_or(client, |(host, _)| host).to_owned();
         let sort = Sort { client, topic: text(topic), would, by };
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         if !table.sorts.contains_key(&sort) {
             if table.sorts.len() >= MOST {
                 table.others += 1;
@@ -85,7 +87,7 @@ impl Observed {
 
     /// All there is, and how many messages there was no room for.
     pub(crate) fn all(&self) -> (Vec<(Sort, Seen)>, u64) {
-        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0.lock();
         let sorts = table.sorts.iter().map(|(sort, seen)| (sort.clone(), seen.clone()));
         (sorts.collect(), table.others)
     }

@@ -5,7 +5,8 @@
 //! comes and lose nothing.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::remoting::code::request;
 use crate::remoting::header_peek::Numbers;
@@ -71,7 +72,7 @@ impl Awaited {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Request>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

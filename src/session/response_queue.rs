@@ -3,10 +3,11 @@
 //! Bounded by permits: a frame that may need an answer takes one before it is judged and gives it
 //! back when the answer is written. An idle session's outbox owns no memory beyond itself.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::intercept::hold::Pending;
@@ -77,7 +78,7 @@ impl Outbox {
     /// Adds an answer, from any thread.
     pub(super) fn push(&self, answer: Answer, permit: Permit) {
         let owed = Owed { answer, _permit: permit };
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         answers.push(owed);
         let first = answers.len() == 1;
         drop(answers);
@@ -126,7 +127,7 @@ impl Outbox {
     /// Takes all answers.
     pub(super) fn take(&self) -> Vec<Owed> {
         self.any.store(false, Ordering::Release);
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         std::mem::take(&mut *answers)
     }
 
@@ -176,7 +177,7 @@ struct Joint {
 
 impl Joint {
     fn note(&self, at: usize, outcome: Outcome) {
-        let mut outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outcomes = self.outcomes.lock();
         if let Some(place) = outcomes.get_mut(at) {
             *place = outcome;
         }
@@ -185,7 +186,7 @@ impl Joint {
 
 impl Drop for Joint {
     fn drop(&mut self) {
-        let outcomes = self.outcomes.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let outcomes = self.outcomes.get_mut();
         let outcomes = std::mem::take(outcomes);
         if let Some((pending, permit)) = self.owed.take() {
             self.outbox.push(Answer::AllHeld { pending, outcomes }, permit);

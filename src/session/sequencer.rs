@@ -2,9 +2,9 @@
 //! admission. Other topics and relayed traffic are not delayed.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
@@ -45,7 +45,7 @@ impl Sequencer {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, Receiver<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -59,9 +59,9 @@ mod tests {
         let [a1, a2, b] = [b"a", b"a", b"b"].map(|topic| sequencer.enqueue(topic));
         assert!(!sequencer.is_idle(&"a".into()));
         let log = &log;
-        let run = |position, name| sequencer.run(position, move || log.lock().unwrap().push(name));
+        let run = |position, name| sequencer.run(position, move || log.lock().push(name));
         tokio::join!(run(a2, "a2"), run(b, "b"), run(a1, "a1"));
-        assert_eq!(*log.lock().unwrap(), ["b", "a1", "a2"]);
+        assert_eq!(*log.lock(), ["b", "a1", "a2"]);
         assert!(sequencer.is_idle(&"a".into()));
     }
 }

@@ -1,9 +1,10 @@
 //! Lets a caller wait until a broker has stored a particular message.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::message::Lsn;
@@ -40,7 +41,7 @@ impl Completions {
     }
 
     fn update(&self, change: impl FnOnce(&mut Waiters)) {
-        let mut waiters = self.waiters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiters = self.waiters.lock();
         change(&mut waiters);
         self.count.store(waiters.len(), Ordering::Release);
     }

@@ -7,10 +7,11 @@ use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::oneshot;
@@ -52,7 +53,7 @@ pub(super) struct Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.jobs.waiting.lock().unwrap_or_else(PoisonError::into_inner).ended = true;
+        self.jobs.waiting.lock().ended = true;
         self.jobs.bell.notify_all();
     }
 }
@@ -73,13 +74,13 @@ struct Queue {
 
 impl Jobs {
     fn push(&self, job: Job) {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).jobs.push_back(job);
+        self.waiting.lock().jobs.push_back(job);
         self.bell.notify_one();
     }
 
     /// The next job; `None` once nobody can ask any more.
     fn pop(&self) -> Option<Job> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         loop {
             if let Some(job) = waiting.jobs.pop_front() {
                 return Some(job);
@@ -87,7 +88,7 @@ impl Jobs {
             if waiting.ended {
                 return None;
             }
-            waiting = self.bell.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            self.bell.wait(&mut waiting);
         }
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
@@ -45,7 +46,7 @@ impl PreviewedSet {
 
 impl Previews {
     fn lock(&self) -> MutexGuard<'_, VecDeque<PreviewedSet>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn add(&self, set: PreviewedSet) {

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -70,7 +71,7 @@ impl Brokers {
                 signatures: SignatureProbe::new(&broker.name, cluster, pool),
             })
         };
-        let mut all = self.by_master.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.by_master.lock();
         Arc::clone(all.entry(BrokerId { id: 0, ..broker.clone() }).or_insert_with(create))
     }
 

@@ -1,10 +1,10 @@
 //! Keeps what peers can cause at will from filling the log.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Lines of one kind come at least so far apart.
 const APART: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ impl Quiet {
     /// Whether to log now (by the monotonic clock): `Some` with the number of lines of this kind
     /// that were left out since the last one.
     pub fn may_log(&self, kind: &'static str, now: Duration) -> Option<u64> {
-        let mut kinds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kinds = self.0.lock();
         let Some(known) = kinds.get_mut(kind) else {
             let fresh = Kind { logged: now, unlogged: 0 };
             kinds.insert(kind, fresh);
@@ -49,7 +49,7 @@ pub(crate) struct QuietTopics(Mutex<HashMap<Bytes, Duration>>);
 impl QuietTopics {
     /// Whether to log now (by the monotonic clock).
     pub(crate) fn may_log(&self, topic: &[u8], now: Duration) -> bool {
-        let mut topics = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut topics = self.0.lock();
         let is_recent = |logged: Duration| now.saturating_sub(logged) < TOPIC_APART;
         if topics.get(topic).is_some_and(|logged| is_recent(*logged)) {
             return false;

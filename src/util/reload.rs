@@ -6,10 +6,11 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Invalid;
@@ -99,7 +100,7 @@ impl<T> Followed<T> {
     /// change one after the other: until they belong together, what was read before counts.
     pub(crate) fn look(&self) -> bool {
         let now = Seen::of(&(self.paths)());
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let changed = seen.files != now.files;
         if !changed && !seen.failed {
             return false;
@@ -183,7 +184,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let paths = vec![file.path().to_owned()];
         let results = Mutex::new([Ok(1), Err(Invalid("busy".to_owned())), Ok(2)].into_iter());
-        let load = move || results.lock().unwrap().next().unwrap().map(Arc::new);
+        let load = move || results.lock().next().unwrap().map(Arc::new);
         let followed = Followed::read("--flag", move || paths.clone(), load).unwrap();
         std::fs::write(&file, "changed").unwrap();
         assert_eq!([followed.look(), followed.look(), followed.look()], [false, true, false]);

@@ -6,7 +6,9 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Entries in each of the two generations. Most commits follow within milliseconds.
 const GENERATION_SIZE: usize = 100_000;
@@ -48,7 +50,7 @@ impl PlainHalves {
     }
 
     fn lock(&self) -> MutexGuard<'_, [HashMap<u64, Weak<()>>; 2]> {
-        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.generations.lock()
     }
 }
 

@@ -7,10 +7,11 @@ use std::cell::Cell;
 use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 
 use crate::clock::Clock;
 use crate::metrics::Metrics;
@@ -40,15 +41,14 @@ pub(crate) struct Stop {
 
 impl Stop {
     pub(crate) fn stop(&self) {
-        *self.stopped.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.stopped.lock() = true;
         self.bell.notify_all();
     }
 
     /// Waits; `Err` when it is time to end.
     fn rest(&self, time: Duration) -> Result<(), Stopped> {
-        let stopped = self.stopped.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.bell.wait_timeout_while(stopped, time, |stopped| !*stopped);
-        let (stopped, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut stopped = self.stopped.lock();
+        self.bell.wait_while_for(&mut stopped, |stopped| !*stopped, time);
         if *stopped { Err(Stopped) } else { Ok(()) }
     }
 }

@@ -1,7 +1,9 @@
 //! The segment files of the log, and what the one that grows holds: for all threads that read.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
 
 use super::segment::{Segment, SegmentSeq};
 use super::segment_index::{Contents, Cut};
@@ -17,26 +19,26 @@ pub(crate) struct Segments {
 
 impl Segments {
     pub(crate) fn get(&self, seq: SegmentSeq) -> Option<Arc<Segment>> {
-        self.files.read().unwrap_or_else(PoisonError::into_inner).get(&seq).map(Arc::clone)
+        self.files.read().get(&seq).map(Arc::clone)
     }
 
     pub(crate) fn insert(&self, segment: Arc<Segment>) {
-        self.files.write().unwrap_or_else(PoisonError::into_inner).insert(segment.seq, segment);
+        self.files.write().insert(segment.seq, segment);
     }
 
     /// Hands over all of them.
     pub(crate) fn move_into(&self, other: &Self) {
-        let mine = std::mem::take(&mut *self.files.write().unwrap_or_else(PoisonError::into_inner));
-        other.files.write().unwrap_or_else(PoisonError::into_inner).extend(mine);
+        let mine = std::mem::take(&mut *self.files.write());
+        other.files.write().extend(mine);
     }
 
     pub(crate) fn remove(&self, seq: SegmentSeq) -> Option<Arc<Segment>> {
-        self.files.write().unwrap_or_else(PoisonError::into_inner).remove(&seq)
+        self.files.write().remove(&seq)
     }
 
     /// What the segment that grows holds. The writer waits for whoever looks at it.
     pub(crate) fn with_open<T>(&self, look: impl FnOnce(SegmentSeq, &mut Contents) -> T) -> T {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         let (seq, contents) = &mut *open;
         look(*seq, contents)
     }
@@ -71,16 +73,16 @@ impl Segments {
 
     /// Another one grows from now on; returns what the one before it holds.
     pub(crate) fn open_next(&self, seq: SegmentSeq, contents: Contents) -> Contents {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         std::mem::replace(&mut *open, (seq, contents)).1
     }
 
     /// Oldest first.
     pub(crate) fn numbers(&self) -> Vec<SegmentSeq> {
-        self.files.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.files.read().keys().copied().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.files.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.files.read().len()
     }
 }

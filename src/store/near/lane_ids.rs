@@ -4,7 +4,9 @@
 //! dispatcher looks up.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use crate::store::message::{LaneId, LaneKey};
 
@@ -34,7 +36,7 @@ struct Lane {
 impl Lanes {
     /// The lane's name, for `count` more pending messages.
     pub(crate) fn take(&self, key: &LaneKey, count: u64) -> LaneId {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         let id = match table.ids.get(key) {
             Some(id) => *id,
             None => table.add(key),
@@ -54,14 +56,14 @@ impl Lanes {
 
     /// How many messages from files the lane has.
     pub(crate) fn fed(&self, key: &LaneKey) -> u64 {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.read();
         let lane = table.ids.get(key).and_then(|id| table.lanes.get(id.0 as usize)?.as_ref());
         lane.map_or(0, |lane| lane.fed)
     }
 
     /// Whether messages of the lane are leaving; `None`: none is pending.
     pub(crate) fn is_leaving(&self, key: &LaneKey) -> Option<bool> {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.read();
         let id = table.ids.get(key)?;
         table.lanes.get(id.0 as usize)?.as_ref().map(|lane| lane.leaving)
     }
@@ -77,7 +79,7 @@ impl Lanes {
     }
 
     fn with(&self, id: LaneId, change: impl FnOnce(&mut Lane)) {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         if let Some(Some(lane)) = table.lanes.get_mut(id.0 as usize) {
             change(lane);
         }
@@ -85,7 +87,7 @@ impl Lanes {
 
     /// `count` messages of the lane are no longer pending.
     pub(crate) fn give_back(&self, id: LaneId, count: u64) {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         let Some(slot) = table.lanes.get_mut(id.0 as usize) else {
             return;
         };
@@ -102,14 +104,14 @@ impl Lanes {
 
     /// What `id` stands for.
     pub(crate) fn get(&self, id: LaneId) -> Option<Arc<LaneKey>> {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.read();
         let lane = table.lanes.get(id.0 as usize)?.as_ref()?;
         Some(Arc::clone(&lane.key))
     }
 
     /// Lanes with pending messages.
     pub(crate) fn len(&self) -> usize {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).ids.len()
+        self.table.read().ids.len()
     }
 }
 

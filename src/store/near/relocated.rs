@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::store::message::{Due, Home, Lsn};
 
@@ -56,6 +57,6 @@ impl Moved {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Lsn, Home>> {
-        self.homes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.homes.lock()
     }
 }

@@ -21,10 +21,11 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::bloom::Filter;
 use self::record::{Block, IsWanted, read_v1};
@@ -286,11 +287,11 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, Unwritten> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     fn names(&self) -> MutexGuard<'_, Names> {
-        self.growing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.growing.lock()
     }
 
     pub(crate) fn start(&self) {
@@ -330,7 +331,7 @@ impl History {
         self.bell.notify_one();
         let is_unwritten =
             |it: &mut Unwritten| it.batch.is_awaited || !it.under_way.block.is_empty();
-        drop(self.written.wait_timeout_while(waiting, GATHER, is_unwritten));
+        self.written.wait_while_for(&mut waiting, is_unwritten, GATHER);
     }
 
     /// What is to be written next, once there is enough or it has waited long enough; `None` at the end.
@@ -342,13 +343,12 @@ impl History {
             if !waiting.kept {
                 return None;
             }
-            waiting = self.bell.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            self.bell.wait(&mut waiting);
         }
         let few = |waiting: &mut Unwritten| {
             waiting.kept && !waiting.batch.is_awaited && waiting.batch.block.len() < BLOCK
         };
-        let gathered = self.bell.wait_timeout_while(waiting, GATHER, few);
-        let mut waiting = gathered.unwrap_or_else(PoisonError::into_inner).0;
+        self.bell.wait_while_for(&mut waiting, few, GATHER);
         waiting.under_way = Arc::new(std::mem::take(&mut waiting.batch));
         Some(Arc::clone(&waiting.under_way))
     }

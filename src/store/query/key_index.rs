@@ -16,9 +16,10 @@ mod indexer;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use tokio::sync::watch;
 
 use super::key_index::database::KeyTable;
@@ -109,7 +110,7 @@ impl Keys {
         news.stopped = true;
         self.bell.notify_all();
         while news.at_work {
-            news = self.bell.wait(news).unwrap_or_else(PoisonError::into_inner);
+            self.bell.wait(&mut news);
         }
     }
 
@@ -118,7 +119,7 @@ impl Keys {
     /// The first checkpoint; [`Keys::rest`] must follow.
     fn begin(&self) -> Option<Arc<Checkpoint>> {
         let idle = |news: &mut News| !news.asked && !news.stopped;
-        drop(self.bell.wait_timeout_while(self.lock(), SETTLED, idle));
+        self.bell.wait_while_for(&mut self.lock(), idle, SETTLED);
         let first = self.next(0, 0).ok()??;
         let mut news = self.lock();
         news.at_work = !news.stopped;
@@ -142,9 +143,9 @@ impl Keys {
             let is_wanted = generation == 0 || news.wanted > self.progress.borrow().generation;
             !ends(news) && !is_wanted && latest(news).1 < messages + MANY
         };
-        let news = self.bell.wait_while(self.lock(), old).unwrap_or_else(PoisonError::into_inner);
-        let gathered = self.bell.wait_timeout_while(news, GATHER, few);
-        let mut news = gathered.unwrap_or_else(PoisonError::into_inner).0;
+        let mut news = self.lock();
+        self.bell.wait_while(&mut news, old);
+        self.bell.wait_while_for(&mut news, few, GATHER);
         match news.broken.take() {
             Some(err) => Err(err),
             None => Ok(news.latest.clone().filter(|_| !news.stopped)),
@@ -154,8 +155,8 @@ impl Keys {
     /// Waits out a backoff and returns the checkpoint to rebuild from; `None` once stopped. The
     /// failed table must have been withdrawn, so that no lookup reports its errors any more.
     fn wait_to_rebuild(&self, backoff: Duration) -> Option<Arc<Checkpoint>> {
-        let waited = self.bell.wait_timeout_while(self.lock(), backoff, |news| !news.stopped);
-        let mut news = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let mut news = self.lock();
+        self.bell.wait_while_for(&mut news, |news| !news.stopped, backoff);
         news.broken = None;
         news.latest.clone().filter(|_| !news.stopped)
     }
@@ -166,14 +167,14 @@ impl Keys {
 
     /// The table has what is in the files of that checkpoint.
     fn caught_up_with(&self, generation: u64, table: &Arc<KeyTable>) {
-        *self.table.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(table));
+        *self.table.write() = Some(Arc::clone(table));
         let news = self.lock();
         self.progress.send_replace(Progress { generation, failed: news.broken.is_some() });
     }
 
     /// Returns when no lookup has the table any more.
     fn withdraw(&self, failed: bool) {
-        *self.table.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.table.write() = None;
         self.progress.send_modify(|progress| progress.failed |= failed);
     }
 
@@ -204,7 +205,7 @@ impl Keys {
         let wanted = self.latest().map(|latest| latest.generation.saturating_sub(1));
         !progress.failed
             && wanted.is_ok_and(|wanted| progress.generation >= wanted)
-            && self.table.read().unwrap_or_else(PoisonError::into_inner).is_some()
+            && self.table.read().is_some()
     }
 
     /// True from a failure of the index until the rebuilt index serves lookups.
@@ -267,7 +268,7 @@ impl Keys {
     }
 
     fn ask<T>(&self, question: impl FnOnce(&KeyTable) -> io::Result<T>) -> Result<T, NotReady> {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.read();
         let answer = question(table.as_ref().ok_or(NotReady)?);
         answer.map_err(|err| {
             let mut news = self.lock();
@@ -279,7 +280,7 @@ impl Keys {
     }
 
     fn lock(&self) -> MutexGuard<'_, News> {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner)
+        self.news.lock()
     }
 }
 

@@ -2,9 +2,10 @@
 //! directories are ever asked.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segment_index::Contents;
@@ -58,7 +59,7 @@ pub(crate) struct Full(Mutex<HashMap<SegmentSeq, Arc<Names>>>);
 
 impl Full {
     pub(crate) fn get(&self, seq: SegmentSeq) -> Option<Arc<Names>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&seq).cloned()
+        self.0.lock().get(&seq).cloned()
     }
 
     /// Keeps the names of a segment for as long as it `is_there`.
@@ -69,7 +70,7 @@ impl Full {
         is_there: impl Fn(SegmentSeq) -> bool,
     ) -> Arc<Names> {
         let names = Arc::new(names);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.retain(|seq, _| is_there(*seq));
         known.insert(seq, Arc::clone(&names));
         names
@@ -105,7 +106,7 @@ impl Growing {
         segments: &Segments,
         hashes: impl Fn(&[Bytes]) -> Vec<u64>,
     ) -> (SegmentSeq, Vec<u32>) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         while segments.with_open(|seq, contents| known.follow(seq, contents)) {}
         let hashes = hashes(&known.topics).into_iter().map(short);
         let places = hashes.filter_map(|hash| known.places.get(&hash));

@@ -1,6 +1,8 @@
 //! A box that one thread empties. Others put something in, and wake the thread if that is worth it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock::{Alarm, EpochMs};
 
@@ -17,7 +19,7 @@ impl<T> Mailbox<T> {
 
     /// What is in it, for a look or to be taken out.
     pub(super) fn lock(&self) -> MutexGuard<'_, T> {
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inside.lock()
     }
 
     /// Puts something in; `put` says whether the thread has to know at once.

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::holds::{Holds, News, Offered, QueuedHold, Waiter};
@@ -173,7 +174,7 @@ impl CommitQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Wakes the writer if it sleeps, with the lock given back: it wants it at once.
@@ -387,12 +388,10 @@ impl CommitQueue {
                 is_short: limit.is_some_and(|limit| limit <= COMPLETE_WITHIN),
             });
             let Some(limit) = limit else {
-                state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.work.wait(&mut state);
                 continue;
             };
-            let (guard, timeout) =
-                self.work.wait_timeout(state, limit).unwrap_or_else(PoisonError::into_inner);
-            state = guard;
+            let timeout = self.work.wait_for(&mut state, limit);
             state.writer_sleeps = None;
             if timeout.timed_out() {
                 if naps && state.completes.is_empty() {
@@ -449,7 +448,7 @@ impl CommitQueue {
         while state.phase != Phase::Closing {
             let Some(oldest) = state.holds.oldest() else {
                 state.watch_sleeps = true;
-                state = self.patience.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.patience.wait(&mut state);
                 continue;
             };
             let now = self.clock.monotonic();
@@ -461,8 +460,7 @@ impl CommitQueue {
                 state = self.lock();
                 continue;
             }
-            state =
-                self.patience.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.patience.wait_for(&mut state, left);
         }
     }
 }

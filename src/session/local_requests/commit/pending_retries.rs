@@ -2,8 +2,9 @@
 //! stop: a broker delivers a message once for every commit that it gets.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -78,7 +79,7 @@ impl OpenCommits {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<TransactionKey, Vec<Retry>>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 
