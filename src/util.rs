@@ -6,3 +6,4 @@ pub mod budget;
 pub(crate) mod line_reader;
 pub mod log_limit;
 pub(crate) mod reload;
+pub(crate) mod text;
