@@ -1,13 +1,13 @@
-//! Due records leave: lane by lane, pipelined, retried until a broker has stored them.
+//! Delivers due messages through per-queue lanes, retrying until a broker has stored them.
 //!
 //! ```text
-//! store ─ due ─► dispatcher ─ lanes ─ jobs ─► courier (one per broker) ─► broker
+//! store ─ due ─► dispatcher ─ lanes ─ jobs ─► worker (one per broker) ─► broker
 //!                    ▲                           │ reads bodies, checks the clock, sends
-//! store ◄─ complete ─┴──────── reports ──────────┘
+//! store ◄─ complete ─┴──────── results ──────────┘
 //! ```
 //!
-//! The dispatcher owns every lane and never waits for a disk or a network; a courier waits for
-//! those of its own broker alone. Fed by the store's wheel; never decides what is due.
+//! The dispatcher owns all lanes and never waits for I/O. A broker worker waits only for the I/O of
+//! its own broker's messages. The store's timer wheel decides which messages are due.
 
 pub(crate) mod admin_handle;
 mod batch_support;
@@ -33,5 +33,5 @@ pub mod source;
 pub(crate) mod startup_gate;
 mod unconfirmed_sends;
 
-// The released path.
+// Keeps the released module path working.
 pub use self::classify as answer;

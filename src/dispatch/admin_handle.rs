@@ -1,6 +1,6 @@
-//! Operators' hand on a running dispatcher: what is on its way and what holds it up, and having it go otherwise.
+//! The admin interface of a running dispatcher: backlog queries, redrive and overrides.
 //!
-//! Called by [`crate::admin`]; answered by [`super::dispatcher`].
+//! [`crate::admin`] sends the commands and [`super::dispatcher`] handles them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,107 +14,105 @@ use super::overrides::Steering;
 use crate::clock::EpochMs;
 use crate::store::{Due, LaneKey, Lsn};
 
-/// A message that is tried no more.
+/// A message that is kept but not retried until the next redrive.
 #[derive(Debug, Clone)]
 pub struct ParkedMessage {
     /// The message.
     pub due: Due,
-    /// Where it should go.
+    /// Its destination.
     pub lane: Arc<LaneKey>,
-    /// Why it does not.
+    /// The reason it is parked.
     pub why: Parked,
 }
 
-/// What a broker said when it refused a message.
+/// A broker's rejection of a message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Refusal {
     pub(crate) words: String,
-    /// Its name, if it is another one than the message is for.
+    /// The name of the rejecting broker, if it is not the message's home broker.
     pub(crate) by: Option<String>,
 }
 
-/// What dispatch has of one topic for one broker.
+/// The undelivered due messages of one topic and broker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Backlog {
-    /// Messages that are due and not delivered.
+    /// Number of undelivered due messages, excluding parked ones.
     pub(crate) overdue: u64,
-    /// Due time of the first of those that are still tried.
+    /// Earliest due time among the messages waiting for an attempt.
     pub(crate) oldest_ms: Option<EpochMs>,
-    /// Messages that are tried no more.
     pub(crate) parked: u64,
-    /// Messages that a broker refuses, parked ones too.
+    /// Number of rejected messages, including parked ones.
     pub(crate) refused: u64,
-    /// The last time that one was refused.
+    /// The most recent rejection.
     pub(crate) refusal: Option<Refusal>,
-    /// Nobody may take them: their broker has no write permission.
+    /// The broker has no write permission, and failover is not possible.
     pub(crate) unwritable: bool,
-    /// The broker that has them in place of their own.
+    /// The broker that receives the messages instead of their home broker.
     pub(crate) away: Option<String>,
 }
 
-/// What holds up all messages for a broker.
+/// An ongoing failure that blocks deliveries to a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Trouble {
     pub(crate) lasts: Duration,
-    /// Why the last try failed, in the broker's words if it answered.
+    /// The last attempt's error, including the broker's remark if it responded.
     pub(crate) words: String,
 }
 
-/// All that dispatch has.
+/// A snapshot of the dispatcher's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Overview {
-    /// By topic and the broker that it is for.
+    /// Keyed by topic and home broker.
     pub(crate) backlogs: BTreeMap<(Bytes, String), Backlog>,
-    /// By name, of brokers that had messages.
+    /// Every broker that has had due messages, by name.
     pub(crate) brokers: BTreeMap<String, Option<Trouble>>,
-    /// Messages delivered since the start, by topic; of some topics only if there are very many.
+    /// Deliveries since startup, by topic. Only a limited number of topics is tracked.
     pub(crate) delivered: BTreeMap<Bytes, u64>,
 }
 
-/// Operators' hand on a running dispatcher; clones reach the same.
+/// A cloneable handle that sends admin commands to a running dispatcher.
 #[derive(Debug, Clone)]
 pub struct Controls(mpsc::Sender<Ask>);
 
-/// A pair: what operators hold, and where their wishes come out.
+/// Creates a handle and the receiver for its commands.
 pub(super) fn controls() -> (Controls, mpsc::Receiver<Ask>) {
     let (asks, incoming) = mpsc::channel(8);
     (Controls(asks), incoming)
 }
 
 impl Controls {
-    /// What is parked; empty once dispatch has ended.
+    /// Returns all parked messages, or none if the dispatcher has stopped.
     pub async fn parked(&self) -> Vec<ParkedMessage> {
         self.ask(Ask::Parked).await.unwrap_or_default()
     }
 
-    /// Tries everything parked again, and answers how many that are.
+    /// Retries all parked messages and returns their number.
     pub async fn redrive(&self) -> usize {
         self.redrive_some(None).await
     }
 
-    /// As [`Controls::redrive`], of one topic if one is given.
+    /// Like [`Controls::redrive`], optionally limited to one topic.
     pub(crate) async fn redrive_some(&self, topic: Option<Bytes>) -> usize {
         self.ask(|reply| Ask::Redrive(topic, reply)).await.unwrap_or_default()
     }
 
-    /// What is on its way, summed up.
     pub(crate) async fn overview(&self) -> Overview {
         self.ask(Ask::Overview).await.unwrap_or_default()
     }
 
-    /// What is known of these messages; those that are not here are left out.
+    /// Returns the status of these messages, omitting those that the dispatcher does not own.
     pub(crate) async fn underway(&self, messages: Vec<Lsn>) -> BTreeMap<Lsn, Underway> {
         self.ask(|reply| Ask::Underway(messages, reply)).await.unwrap_or_default()
     }
 
-    /// Messages that a broker has been sent and has not answered.
+    /// Returns the messages whose delivery attempt has not finished.
     pub(crate) async fn in_flight(&self) -> Vec<Due> {
         self.ask(Ask::InFlight).await.unwrap_or_default()
     }
 
-    /// From now on messages go as this says.
+    /// Replaces the active overrides.
     pub(crate) async fn steer(&self, steering: Steering) {
-        // Once dispatch has ended it heeds nothing.
+        // A stopped dispatcher needs no overrides.
         let _heeded: Option<()> = self.ask(|reply| Ask::Steer(steering, reply)).await;
     }
 
@@ -125,7 +123,7 @@ impl Controls {
     }
 }
 
-/// What operators want of the dispatcher, and where to answer.
+/// An admin command and its reply channel.
 #[derive(Debug)]
 pub(super) enum Ask {
     Parked(oneshot::Sender<Vec<ParkedMessage>>),

@@ -1,6 +1,6 @@
-//! What is known of a broker by which messages are put into requests for it.
+//! Tracks whether a broker accepts batch sends.
 //!
-//! Pure: times are arguments. Owned by the courier of that broker.
+//! Owned by the broker's worker. It reads no clock: times are passed in.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -8,29 +8,28 @@ use std::time::Duration;
 
 use crate::remoting::header::LAST_4;
 
-/// Releases whose brokers get batches: from 4.3.0 on.
+/// Version codes of the brokers that get batches: 4.x, from 4.3.0.
 const RELEASES: RangeInclusive<i32> = 273..=LAST_4;
-/// How long a broker that refused a batch, and then took its message alone, gets none.
+/// How long batching is disabled after a broker rejects a batch but accepts the plain send.
 const REFUSES_FOR: Duration = Duration::from_secs(600);
 
-/// A broker that takes batches.
+/// A broker that supports batch sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Taker {
-    /// As in the headers of its answers.
+    /// The version code from its response headers.
     pub(super) release: i32,
     /// The name of its cluster.
     pub(super) cluster: String,
-    /// It has taken one.
+    /// Whether it has accepted at least one batch.
     pub(super) proven: bool,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Acquaintance {
-    /// Whether anybody gets batches.
+    /// False with `--storm-batches off`.
     batches: bool,
     taker: Option<Arc<Taker>>,
-    /// It refuses them, being of that release, until then at least.
+    /// The broker version that rejected a batch, and the time until which it gets none.
     refuses: Option<(i32, Duration)>,
 }
 
@@ -39,12 +38,12 @@ impl Acquaintance {
         Self { batches, taker: None, refuses: None }
     }
 
-    /// Whether it matters for every message which release the broker is.
+    /// Whether batching is enabled. If so, the broker version is needed for every send.
     pub(super) fn is_wanted(&self) -> bool {
         self.batches
     }
 
-    /// The broker as it is now, if it takes batches.
+    /// Records the broker's current version, and returns the broker if it supports batches.
     pub(super) fn taker(
         &mut self,
         release: Option<i32>,
@@ -58,7 +57,7 @@ impl Acquaintance {
         self.last(now)
     }
 
-    /// The broker as it was when it was last looked at, if it takes batches.
+    /// Returns the broker as of the last update, if it supports batches.
     pub(super) fn last(&self, now: Duration) -> Option<Arc<Taker>> {
         let refuses = |taker: &&Arc<Taker>| {
             self.refuses.is_some_and(|(release, until)| release == taker.release && now < until)
@@ -66,15 +65,15 @@ impl Acquaintance {
         self.taker.as_ref().filter(|taker| !refuses(taker)).cloned()
     }
 
-    /// It has taken a batch: one that it refuses may be too large for it.
+    /// Records an accepted batch. A later rejection may then only mean that a batch was too large.
     pub(super) fn took_a_batch(&mut self) {
         if let Some(taker) = self.taker.as_mut().filter(|taker| !taker.proven) {
             Arc::make_mut(taker).proven = true;
         }
     }
 
-    /// It refused a message in a batch and took the same one alone. DLedger brokers up to 4.7 do so with
-    /// every message.
+    /// Records that the broker rejected a message in a batch but accepted it in a plain send.
+    /// DLedger brokers up to 4.7 do this for every message.
     pub(super) fn refused_a_batch(&mut self, taker: &Taker, now: Duration) {
         self.refuses = Some((taker.release, now.saturating_add(REFUSES_FOR)));
     }

@@ -1,11 +1,11 @@
-//! Due messages go to their broker in batches, of one if need be: which may go together, and the send
-//! that they become.
+//! Packs due messages into batch requests. Even a single message is sent as a batch if possible.
 //!
-//! A broker obeys `DELAY` in the properties of a request and not in those of a batch's members, so that
-//! in a batch a message arrives with it, as from a broker's own timer. Nothing else may differ for a
-//! consumer from a message that came alone, but for the born time, of which a batch has one.
+//! A broker applies `DELAY` from the properties of a request, but not from those of batch entries.
+//! A batched message can therefore keep the property, as it would with the broker's own timer. To a
+//! consumer it must otherwise look like a message sent singly, except that a batch shares one born
+//! timestamp.
 //!
-//! Pure, and the whole rule in one place (`docs/DISPATCH.md`). Called by [`super::broker_worker`].
+//! Pure functions, used by [`super::broker_worker`]. See `docs/design/dispatch.md`.
 
 use std::collections::VecDeque;
 use std::ops::RangeFrom;
@@ -23,43 +23,43 @@ use crate::remoting::header::{ExtFields, Header};
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
 use crate::remoting::send::{HELD_UNTIL_DUE, Send, SendField};
 
-/// From 4.6.0 on brokers give `CLUSTER` to single messages, but not all of them to those of a batch.
+/// Since 4.6.0, brokers add `CLUSTER` to single messages, but not always to batch entries.
 const GIVE_CLUSTER: RangeFrom<i32> = 333..;
-/// From 4.9.1 on brokers take `WAIT` from single messages, but not from those of a batch.
+/// Since 4.9.1, brokers remove `WAIT` from single messages, but not from batch entries.
 const TAKE_WAIT: RangeFrom<i32> = 395..;
-/// Properties of more bytes go in a plain send. Brokers add some to those of a batch, and do not look
-/// whether their length still fits into 16 bits.
+/// Larger properties require a plain send. Brokers append properties to batch entries without
+/// checking that the length still fits in 16 bits.
 const LONG: usize = 16 * 1024;
 /// The transaction bits of sysFlag.
 const TRANSACTION: i32 = 4 | 8;
-/// What brokers heed in plain sends only.
+/// Properties that brokers honor only in plain sends.
 const HEEDED_ALONE: [&str; 2] = [name::TRAN_MSG, name::INNER_MULTI_DISPATCH];
-/// What each message of a batch has for itself.
+/// Header fields that may differ between the messages of a batch.
 const OWN: [SendField; 3] = [SendField::BornTimestamp, SendField::Flag, SendField::Properties];
 
-/// One request, and the messages in it.
+/// The messages that share one request.
 #[derive(Debug)]
 pub(super) struct Parcel {
     pub(super) jobs: Vec<Job>,
-    /// What each would be alone, with its `DELAY`.
+    /// The single send request of each message, still including `DELAY`.
     sends: Vec<Command>,
-    /// What each has for itself in a batch; nothing for a plain send.
+    /// One per message in a batch; empty for a plain send.
     own: Vec<Own>,
-    /// Whether it was refused as a batch of one.
+    /// Whether this plain send replaces a rejected batch.
     pub(super) was_refused: bool,
 }
 
-/// What is read from a message that may go in a batch.
+/// The per-message fields of a batch entry.
 #[derive(Debug, Clone, Copy)]
 struct Own {
     born_ms: i64,
     flag: i32,
-    /// Whether others may be in that batch.
+    /// Whether the batch may contain other messages.
     shares: bool,
 }
 
-/// Puts neighbours together that may go together, and leaves all in their order. No `taker`: the broker
-/// takes no batches.
+/// Groups adjacent compatible messages, preserving their order. `target` is `None` if the broker
+/// does not support batches.
 pub(super) fn pack(messages: Vec<(Job, Command)>, taker: Option<&Taker>) -> VecDeque<Parcel> {
     let mut parcels: VecDeque<Parcel> = VecDeque::new();
     for (job, send) in messages {
@@ -84,7 +84,7 @@ pub(super) fn pack(messages: Vec<(Job, Command)>, taker: Option<&Taker>) -> VecD
     parcels
 }
 
-/// What a message has for itself in a batch; `None`: it goes in a plain send.
+/// Reads the batch entry fields. Returns `None` if the message requires a plain send.
 fn own(header: &Header) -> Option<Own> {
     let send = Send::of(header)?;
     let number = |field| std::str::from_utf8(send.field(field)?).ok()?.parse::<i64>().ok();
@@ -93,22 +93,22 @@ fn own(header: &Header) -> Option<Own> {
     let properties = send.field(SendField::Properties).map_or(&[][..], |text| text);
     let plain = send.is_batch()
         || flags & TRANSACTION != 0
-        // %RETRY% and %DLQ%, should one ever be held.
+        // %RETRY% and %DLQ% topics, in case such a message is ever held.
         || send.topic().starts_with(b"%")
-        // A signature, for one, that a batch would have to bear out.
+        // An unknown field, such as a signature, which batching could invalidate.
         || known < send.ext().len()
         || properties.len() > LONG
         || HEEDED_ALONE.iter().any(|name| Properties::new(properties).get(name).is_some());
     let own = Own {
         born_ms: number(SendField::BornTimestamp)?,
         flag: i32::try_from(number(SendField::Flag)?).ok()?,
-        // One that came in a batch before, and is sent on: it keeps the time that it has.
+        // A message that was received from a batch and sent again keeps its existing timestamp.
         shares: Properties::new(properties).get(name::BORN_TIMESTAMP).is_none(),
     };
     (!plain).then_some(own)
 }
 
-/// Whether two sends differ in nothing of which a batch has only one.
+/// Whether two sends agree on all fields that a batch shares.
 fn alike(a: &Header, b: &Header) -> bool {
     let is_own = |key: &Bytes| OWN.iter().any(|field| key == field.key(a.code));
     let same = |((key, value), (other_key, other_value)): ((&Bytes, &Bytes), (&Bytes, &Bytes))| {
@@ -138,23 +138,24 @@ impl Parcel {
         true
     }
 
-    /// Whether another message could be in the same request.
+    /// Whether the request could contain more than one message.
     pub(super) fn shares(&self) -> bool {
         self.own.iter().any(|own| own.shares)
     }
 
-    /// Whether it is a batch, of one or more.
+    /// Whether this is a batch request, possibly with a single message.
     pub(super) fn is_batch(&self) -> bool {
         !self.own.is_empty()
     }
 
-    /// What it becomes when a broker refuses it as a batch: batches of one, and of one a plain send.
+    /// Splits a rejected batch into single-message batches. A single-message batch becomes a plain
+    /// send.
     pub(super) fn apart(self) -> impl Iterator<Item = Self> {
         let several = self.jobs.len() > 1;
         self.split(several)
     }
 
-    /// What it becomes for a broker that takes no batches.
+    /// Splits the group into plain sends, for a broker without batch support.
     pub(super) fn plain(self) -> impl Iterator<Item = Self> {
         self.split(false)
     }
@@ -170,7 +171,7 @@ impl Parcel {
         })
     }
 
-    /// The send. `None` where a batch cannot have what is in it.
+    /// Builds the request. Returns `None` if a message cannot be encoded as a batch entry.
     pub(super) fn request(&self, taker: Option<&Taker>) -> Option<Command> {
         match taker.filter(|_| self.is_batch()) {
             Some(taker) => self.batch(taker),
@@ -208,9 +209,9 @@ impl Parcel {
     }
 }
 
-/// The properties of a message in a batch: what the broker makes of those of a single one, and its
-/// born time where the batch has that of another. Brokers may add more behind them, before 4.9.3
-/// without a separator, so they end with one.
+/// Builds the properties of a batch entry. Applies the changes that the broker would make to a
+/// single message, and adds the entry's own born timestamp if given. The result ends with a
+/// separator, because brokers before 4.9.3 append properties without one.
 fn properties(header: &Header, born_ms: Option<i64>, taker: &Taker) -> Vec<u8> {
     let sent = header.ext.get(SendField::Properties.key(header.code)).map_or(&[][..], |text| text);
     let taken = if TAKE_WAIT.contains(&taker.release) { &[name::WAIT][..] } else { &[] };

@@ -1,12 +1,12 @@
-//! How many bytes of bodies may be in memory for brokers that have not answered yet.
+//! Limits the memory used by the bodies of in-flight messages.
 //!
-//! A broker that does not answer keeps its share until its tries time out, so no broker gets so
-//! much that another would have to wait for it. Called by couriers before they read from disk.
+//! An unresponsive broker keeps its share until its attempts time out, so each share is capped to
+//! avoid starving other brokers. Workers reserve memory before they read from disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What each broker may always have, over the budget if need be: enough to keep a connection busy.
+/// Each broker may use this much even beyond the budget, to keep its connection busy.
 const FLOOR: usize = 1 << 20;
 
 /// The budget of all brokers; clones share it.
@@ -17,7 +17,7 @@ pub(super) struct Bodies(Arc<Inner>);
 struct Inner {
     limit: usize,
     used: AtomicUsize,
-    /// Brokers that use some of it.
+    /// Number of brokers with a reservation.
     active: AtomicUsize,
 }
 
@@ -26,13 +26,13 @@ impl Bodies {
         Self(Arc::new(Inner { limit, used: AtomicUsize::new(0), active: AtomicUsize::new(0) }))
     }
 
-    /// The account of one more broker.
+    /// Creates an empty share for a broker.
     pub(super) fn share(&self) -> Share {
         Share { bodies: self.clone(), used: 0 }
     }
 }
 
-/// One broker's account.
+/// One broker's part of the budget.
 #[derive(Debug)]
 pub(super) struct Share {
     bodies: Bodies,
@@ -40,12 +40,12 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// Takes `bytes` unless that is too much for now. A broker with nothing in memory always gets
-    /// one message; after a refusal it is its own answers that make room, so none sleeps for ever.
+    /// Reserves `bytes` if they fit. A broker without a reservation always gets one message, so
+    /// after a failure its own responses free the capacity and it cannot wait forever.
     pub(super) fn take(&mut self, bytes: usize) -> bool {
         let shared = &self.bodies.0;
         let mine = self.used.saturating_add(bytes);
-        // One share is left free, for a broker that comes next.
+        // Leave one share free for the next broker.
         let fair = shared.limit / (shared.active.load(Ordering::Relaxed) + 1);
         let all = shared.used.load(Ordering::Relaxed).saturating_add(bytes);
         let fits = self.used == 0 || mine <= FLOOR || (mine <= fair && all <= shared.limit);
@@ -59,7 +59,6 @@ impl Share {
         fits
     }
 
-    /// Gives back what was taken.
     pub(super) fn give_back(&mut self, bytes: usize) {
         let bytes = bytes.min(self.used);
         let shared = &self.bodies.0;
@@ -89,7 +88,7 @@ mod tests {
         let taken = |share: &mut Share| (0..100).take_while(|_| share.take(MIB)).count();
         assert_eq!(taken(&mut a), 6);
         assert_eq!(taken(&mut b), 4);
-        // The budget is nearly gone; the third still gets what keeps it going.
+        // The budget is nearly exhausted, but the third broker can still make progress.
         assert_eq!(taken(&mut c), 2);
         let mut d = bodies.share();
         assert_eq!(taken(&mut d), 1);

@@ -1,4 +1,4 @@
-//! What the dispatcher knows of one broker: whose turn it is, and whether it takes messages.
+//! The dispatcher's per-broker state: ready lanes, flow control and failures.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -11,36 +11,35 @@ use super::flow_control::Flow;
 use super::send_attempt::Job;
 use crate::store::{LaneId, LaneKey};
 
-/// Shortest time between two lines that say that a broker is in trouble, should it come and go.
+/// Minimum interval between failure warnings for a flapping broker.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// Lanes remembered that were empty while the broker failed.
+/// Maximum number of closed lanes whose failure time is remembered.
 const REMEMBERED: usize = 4_096;
 
-/// See the module.
 pub(super) struct Broker {
     pub(super) name: String,
     /// The master's address when the cluster last changed.
     pub(super) master: Option<String>,
     jobs: UnboundedSender<Vec<Job>>,
-    /// Jobs its courier has.
+    /// Number of jobs owned by the broker's worker.
     pub(super) under_way: usize,
-    /// Lanes that may have something to start, in turn.
+    /// Lanes that may be able to send, in round-robin order.
     pub(super) ready: VecDeque<LaneId>,
-    /// Lanes that it has failed.
+    /// Lanes that are backing off after a failure at this broker.
     pub(super) pausing: Pausing,
     pub(super) flow: Flow,
-    /// Whether it is being asked if it answers again.
+    /// Whether a health probe is running.
     pub(super) probing: bool,
-    /// How long the last such question waited.
+    /// The delay before the last health probe.
     pub(super) probe_wait: Option<Duration>,
-    /// Lanes of it that another broker had when they closed, and since when it failed them.
+    /// Lanes that closed while failed over, with the time of their first failure at this broker.
     pub(super) failing: HashMap<Arc<LaneKey>, Duration>,
     trouble: Option<Trouble>,
     logged: Option<Duration>,
 }
 
-/// Lanes in the order in which they failed, each once. Some may have gone on meanwhile.
+/// Lanes in order of failure, without duplicates. Some may have recovered since.
 #[derive(Debug, Default)]
 pub(super) struct Pausing {
     order: VecDeque<LaneId>,
@@ -63,10 +62,10 @@ impl Pausing {
 
 struct Trouble {
     since: Duration,
-    /// Why the last try failed.
+    /// The last attempt's error.
     words: String,
     tries: u64,
-    /// It did not answer, rather than say "not now".
+    /// The broker did not respond at all, as opposed to reporting that it is busy.
     gone: bool,
     logged: bool,
 }
@@ -89,27 +88,27 @@ impl Broker {
         }
     }
 
-    /// Hands over what a lane starts, all at once: a courier that saw half of a turn would send the rest
-    /// beside it.
+    /// Submits a lane's jobs as one unit. If the worker saw only part of a round, it would send the
+    /// rest concurrently.
     pub(super) fn start(&mut self, jobs: Vec<Job>) {
         if jobs.is_empty() {
             return;
         }
         self.under_way += jobs.len();
         jobs.iter().filter(|job| job.is_counted).for_each(|_| self.flow.started());
-        // A courier that is gone has ended with an error, which ends dispatch.
+        // The worker only exits early on an error, which also stops the dispatcher.
         drop(self.jobs.send(jobs));
     }
 
-    /// A lane closes that it has failed since then: should it open again, it need not find that out
-    /// anew.
+    /// Remembers when a closing lane began to fail, so that it need not wait for the failover delay
+    /// again if it reopens.
     pub(super) fn remember(&mut self, lane: &Arc<LaneKey>, since: Duration) {
         if self.failing.len() < REMEMBERED {
             self.failing.insert(Arc::clone(lane), since);
         }
     }
 
-    /// A try failed, and not for what was in it. The first one is logged.
+    /// Records a failure that the message did not cause. Logs the first failure of an outage.
     pub(super) fn failed(&mut self, gone: bool, words: &str, now: Duration) {
         let trouble = self.trouble.get_or_insert(Trouble {
             since: now,
@@ -127,20 +126,21 @@ impl Broker {
             self.logged = Some(now);
             tracing::warn!(
                 broker = self.name,
-                why = words,
-                "messages for a broker are not taken; trying again until they are"
+                reason = words,
+                "cannot deliver messages to the broker; retrying until it recovers"
             );
         }
     }
 
-    /// What holds it up, if anything does.
+    /// Returns the ongoing failure, if any.
     pub(super) fn trouble(&self, now: Duration) -> Option<admin_handle::Trouble> {
         let trouble = self.trouble.as_ref()?;
         let lasts = now.saturating_sub(trouble.since);
         Some(admin_handle::Trouble { lasts, words: trouble.words.clone() })
     }
 
-    /// It answered. True when it had been gone: there may be lanes that wait longer than need be.
+    /// Records a response. Returns true if the broker was unreachable before, in which case its
+    /// lanes can end their backoff early.
     pub(super) fn answered(&mut self, now: Duration) -> bool {
         let Some(trouble) = self.trouble.take() else {
             return false;
@@ -149,8 +149,8 @@ impl Broker {
             tracing::info!(
                 broker = self.name,
                 after = ?now.saturating_sub(trouble.since),
-                failed_tries = trouble.tries,
-                "a broker takes messages again"
+                failed_attempts = trouble.tries,
+                "broker recovered; deliveries resumed"
             );
         }
         trouble.gone
@@ -188,7 +188,7 @@ mod tests {
             broker.answered(Duration::from_secs(second));
         }
         assert_eq!(lines, [0, 10, 20]);
-        // One that lasts is logged even if it began while it was quiet.
+        // A lasting outage is logged even if it began while warnings were suppressed.
         for second in 25..40 {
             broker.failed(true, "refused", Duration::from_secs(second));
         }

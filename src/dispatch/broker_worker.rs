@@ -1,10 +1,9 @@
-//! One task per broker: connects, reads bodies, has them sent by [`super::send_attempt`], and reports.
+//! The per-broker task that connects, reads bodies, sends requests and reports the outcomes.
 //!
-//! Everything that takes time for one broker happens here, so that it delays no other. Jobs leave
-//! in the order they came: so many are read at a time, and their requests are written in order. Those
-//! that a lane started together are a turn: what does not fit into one request goes in the next, once
-//! the broker has answered. Suspects go beside them, each alone. Never decides what happens after a try;
-//! that is [`super::dispatcher`]'s.
+//! All I/O for a broker happens here, so a slow broker delays no other. Jobs are read in chunks and
+//! sent in arrival order. Jobs that a lane started together form a round. If a round needs several
+//! requests, each waits for the previous response. Poison message suspects are sent separately.
+//! [`super::dispatcher`] decides what happens after an attempt.
 
 use std::collections::VecDeque;
 use std::future::{Future, pending};
@@ -34,13 +33,12 @@ use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
 
-/// Messages read at once: few enough that the first does not wait for the last.
+/// Messages per disk read. Kept small because the first message waits for the whole read.
 const READ: usize = 64;
 /// How often the master is looked up again while attempts are in flight and none completes. A
 /// frozen leader causes no error before the request timeout, and may be replaced much sooner.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the module.
 pub(super) struct Courier<S> {
     pub(super) broker: String,
     pub(super) index: usize,
@@ -58,11 +56,11 @@ pub(super) struct Courier<S> {
 type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 type Load = Task<Result<Loaded, Fate>>;
 
-/// Jobs whose turn has not come.
+/// Jobs that have not been read from disk yet.
 #[derive(Default)]
 struct Waiting {
     pipelined: VecDeque<Job>,
-    /// Each goes over a connection of its own, one at a time, and holds nobody up.
+    /// Sent one at a time on dedicated connections, without blocking the pipeline.
     suspects: VecDeque<Job>,
 }
 
@@ -81,7 +79,7 @@ struct Loaded {
 }
 
 impl<S: Source> Courier<S> {
-    /// Serves until the dispatcher drops its end of `jobs`.
+    /// Runs until the dispatcher drops the sender of `jobs`.
     pub(super) async fn run(
         mut self,
         mut jobs: UnboundedReceiver<Vec<Job>>,
@@ -91,7 +89,8 @@ impl<S: Source> Courier<S> {
         let mut loading = Vec::new();
         let mut load: Option<Load> = None;
         let mut alone: Option<Task<Result<Tried, DispatchError>>> = None;
-        // Where all of them were polled, such a set wakes its task for nothing: one of these never ends.
+        // `FuturesUnordered` wakes its task needlessly after polling all of its futures. A future
+        // that stays pending prevents this.
         let mut under_way = FuturesUnordered::from_iter([Either::Left(pending())]);
         let mut stall_check = interval(STALL_CHECK_INTERVAL);
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -118,7 +117,7 @@ impl<S: Source> Courier<S> {
                 loaded = ready(&mut load), if load.is_some() => {
                     load = None;
                     if let Err(fate) = &loaded {
-                        // What came later does not overtake: it waits for the next connection too.
+                        // Fail the queued jobs too, so that they cannot overtake these.
                         self.tell_all(&mut waiting.pipelined, fate);
                     }
                     let turns = self.turns(std::mem::take(&mut loading), loaded)?;
@@ -152,7 +151,7 @@ impl<S: Source> Courier<S> {
         }
     }
 
-    /// The jobs to read next: as many as the budget has room for.
+    /// Dequeues the next jobs to read, within the memory budget.
     fn next_jobs(&mut self, queued: &mut VecDeque<Job>) -> Vec<Job> {
         if self.stopping.stage() >= Stage::Draining {
             self.tell_all(queued, &Fate::NotStarted);
@@ -166,7 +165,7 @@ impl<S: Source> Courier<S> {
         {
             jobs.push(job);
         }
-        // What the budget has cut off must not go beside the rest of its turn.
+        // If the budget split a round, return the remainder so that it is not sent concurrently.
         while same_turn(&jobs, queued)
             && let Some(job) = queued.pop_front()
         {
@@ -175,7 +174,7 @@ impl<S: Source> Courier<S> {
         jobs
     }
 
-    /// The next suspect, on its way.
+    /// Prepares the isolated send of the next suspect.
     fn next_alone(
         &mut self,
         suspects: &mut VecDeque<Job>,
@@ -196,13 +195,13 @@ impl<S: Source> Courier<S> {
         Some(Box::pin(alone.run(job)))
     }
 
-    /// The first of `queued`, if the budget has room for it.
+    /// Dequeues the first job if its memory can be reserved.
     fn next_within_budget(&mut self, queued: &mut VecDeque<Job>) -> Option<Job> {
         let bytes = queued.front()?.bytes();
         if self.share.take(bytes) { queued.pop_front() } else { None }
     }
 
-    /// A connection to the broker as it is now, and only then the bodies.
+    /// Connects to the current master, and reads the bodies only if that succeeds.
     fn load(&self, jobs: &[Job]) -> Load {
         let dues = jobs.iter().map(|job| job.tried.due).collect();
         let (source, pool) = (self.source.clone(), self.pool.clone());
@@ -225,7 +224,7 @@ impl<S: Source> Courier<S> {
         })
     }
 
-    /// Turns what was read into requests; what cannot be sent is reported at once.
+    /// Groups loaded messages into rounds. Jobs that cannot be sent are reported immediately.
     fn turns(
         &mut self,
         jobs: Vec<Job>,
@@ -245,7 +244,7 @@ impl<S: Source> Courier<S> {
         }
         let mut turns: Vec<Vec<(Job, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
-            debug_assert_eq!(job.tried.due, due, "answers come in the order asked");
+            debug_assert_eq!(job.tried.due, due, "read results must be in request order");
             let send = match member(&held, &mut job, client.release()) {
                 Ok(send) => send,
                 Err(fate) => {
@@ -266,26 +265,25 @@ impl<S: Source> Courier<S> {
         Ok(turns.into_iter().map(turn).collect())
     }
 
-    /// What is known of the broker behind a connection, if it takes batches.
+    /// Describes the connected broker, if it supports batches.
     fn taker(&mut self, client: &Client) -> Option<Arc<Taker>> {
         let (cluster, address) = (&self.cluster, self.cluster.master(&self.broker)?);
         let name = || Some(cluster.broker_at(&address)?.cluster);
         self.acquaintance.taker(client.release(), name, self.clock.monotonic())
     }
 
-    /// What a try has shown of the broker.
     fn learn(&mut self, refuses: Option<Arc<Taker>>) {
         if let Some(taker) = refuses {
             self.acquaintance.refused_a_batch(&taker, self.clock.monotonic());
         }
     }
 
-    /// Sends the next request of a turn.
+    /// Sends the next request of a round.
     fn carry(&self, turn: Turn) -> impl Future<Output = Carried> + use<S> {
         turn.carry(Arc::clone(&self.clock), self.retries.clone())
     }
 
-    /// Reports what has come to its end. Returns the turn if it goes on.
+    /// Reports the finished jobs. Returns the round if it has more to send.
     fn carried(&mut self, carried: Carried) -> Option<Turn> {
         let Carried { jobs, fate, rest, refuses, takes } = carried;
         self.learn(refuses);
@@ -301,7 +299,7 @@ impl<S: Source> Courier<S> {
         None
     }
 
-    /// The end of a job whose bytes were counted.
+    /// Releases the job's reserved memory and reports its outcome.
     fn report(&mut self, job: Job, fate: Fate) {
         self.share.give_back(job.bytes());
         self.tell(job, fate);
@@ -315,12 +313,12 @@ impl<S: Source> Courier<S> {
 
     fn tell(&self, job: Job, fate: Fate) {
         let broker = self.index;
-        // The dispatcher is gone only when the process ends.
+        // The dispatcher is only dropped at shutdown.
         drop(self.events.send(Event::Tried { broker, job, fate }));
     }
 }
 
-/// Whether two neighbours were started together.
+/// Whether two adjacent jobs were started together.
 fn same_turn((next, last): (&Job, &Job)) -> bool {
     next.tried.together && last.tried.together && next.tried.due.lane == last.tried.due.lane
 }

@@ -1,43 +1,43 @@
-//! What a broker's answer to a forwarded send, or the lack of one, means for the message.
+//! Classifies the broker's response to a delivery, or the lack of one.
 //!
-//! Pure, and the whole table in one place (`docs/DISPATCH.md`). Called for each try.
+//! Pure functions that implement the response table in `docs/design/dispatch.md`.
 
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::upstream::UpstreamError;
 
-/// What becomes of a message after a try.
+/// What to do with a message after a delivery attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Judgement {
-    /// A broker has it: complete.
+    /// The broker stored the message, so it is complete.
     Stored {
-        /// The code, where a flush or replica was not confirmed (10, 11, 12). Sending it again
-        /// would store it twice.
+        /// The response code (10, 11 or 12) if the flush or replication was not confirmed. A retry
+        /// would create a duplicate.
         lesser: Option<&'static str>,
     },
-    /// Nothing is wrong with the message: its lane waits a moment and sends it again, for ever.
+    /// The message did not cause the failure. Its lane backs off and retries indefinitely.
     RetryLane {
-        /// Metric label.
+        /// The reason, used as a metric label.
         why: &'static str,
-        /// Whether the broker said that it has too much to do.
+        /// Whether the broker reported that it is overloaded.
         busy: bool,
-        /// For the log.
+        /// The error message to log.
         words: String,
     },
     /// The topic has fewer queues than when the message was accepted.
     OtherQueue,
-    /// The broker refuses a batch: its messages go alone next, each to be judged for itself.
+    /// The broker rejected a batch. Its messages are retried and classified individually.
     Apart,
-    /// The broker refuses this message; others of its lane may pass.
+    /// The broker rejected this message. Other messages in the lane may still be accepted.
     RetrySlowly {
         /// Response code.
         code: i32,
-        /// The broker's words.
+        /// The broker's remark.
         words: String,
     },
 }
 
-/// Judges the outcome of one try.
+/// Classifies the outcome of a plain send.
 pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
     let answer = match outcome {
         Ok(answer) => answer,
@@ -80,8 +80,8 @@ pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
     }
 }
 
-/// Judges the outcome of one try of a batch. What is wrong with it may be one message's fault, or lie
-/// in its being a batch.
+/// Classifies the outcome of a batch send. A rejection may be caused by a single message or by
+/// batching itself.
 pub fn judge_batch(outcome: &Result<Command, UpstreamError>) -> Judgement {
     match judge(outcome) {
         Judgement::RetrySlowly { .. } | Judgement::RetryLane { why: "code", .. } => {
@@ -91,8 +91,8 @@ pub fn judge_batch(outcome: &Result<Command, UpstreamError>) -> Judgement {
     }
 }
 
-/// Judges the outcome of one try of a message in a batch of its own. What a broker says of its topic and
-/// its rights is the same in a plain send; all else may lie in its being a batch.
+/// Classifies the outcome of a single-message batch. Topic, group and permission errors would also
+/// occur in a plain send. Any other rejection may be caused by batching.
 pub(super) fn judge_batch_of_one(outcome: &Result<Command, UpstreamError>) -> Judgement {
     match judge(outcome) {
         judged @ Judgement::RetrySlowly {
@@ -106,15 +106,15 @@ pub(super) fn judge_batch_of_one(outcome: &Result<Command, UpstreamError>) -> Ju
     }
 }
 
-/// Whether a broker may have the message though the outcome does not say so. A DLedger leader that no
-/// quorum confirms in time, or that ends as leader, has it in its log.
+/// Whether the broker may have stored the message without confirming it. A DLedger leader already
+/// has the message in its log when it times out waiting for a quorum or loses leadership.
 pub(super) fn leaves_open(outcome: &Result<Command, UpstreamError>) -> bool {
     let answer = match outcome {
         Ok(answer) => answer,
         Err(err) => return !matches!(err, UpstreamError::Connect { .. }),
     };
     let remark = answer.header.remark.as_deref().unwrap_or_default();
-    // From 5.3.1 on the first of them comes with code 2.
+    // Since 5.3.1, `[PC_SYNCHRONIZED]` comes with code 2.
     matches!(answer.header.code, response::SYSTEM_ERROR | response::SYSTEM_BUSY)
         && (remark == b"UNKNOWN_ERROR"
             || [PC_SYNCHRONIZED, IN_SYNC].iter().any(|open| remark.starts_with(open.as_bytes())))
@@ -123,17 +123,17 @@ pub(super) fn leaves_open(outcome: &Result<Command, UpstreamError>) -> bool {
 const PC_SYNCHRONIZED: &str = "[PC_SYNCHRONIZED]";
 const IN_SYNC: &str = "in-sync replicas not enough";
 
-/// Code 1 is also how brokers say "not now". What they quote (topics, groups) stands behind these words,
-/// never before them, so nothing else of a remark is looked at.
+/// Whether the remark of a code 1 response reports a transient error. Only the prefix is checked,
+/// because the rest can contain arbitrary topic and group names.
 fn says_not_now(remark: &str) -> bool {
     const NOT_NOW: [&str; 9] = [
         PC_SYNCHRONIZED,
         IN_SYNC,
         "create mapped file failed, ",
         "broker unable to service, until ",
-        // 5.x, of a time that is ahead by its own clock.
+        // Sent by 5.x for a delivery time that is still in the future by the broker's clock.
         "timer message is under flow control, ",
-        // What stock brokers send with code 2.
+        // Stock brokers send these with code 2.
         "[REJECTREQUEST]",
         "[OVERLOAD]",
         "[TIMEOUT_CLEAN_QUEUE]",
@@ -142,7 +142,7 @@ fn says_not_now(remark: &str) -> bool {
     NOT_NOW.iter().any(|words| remark.starts_with(words))
 }
 
-/// `request queueId[9] is illegal, TopicConfig [...] Producer: ...`, which 4.0.0 spells "illagal".
+/// Matches `request queueId[9] is illegal, TopicConfig [...]`. 4.0.0 spells it "illagal".
 fn says_illegal_queue(remark: &str) -> bool {
     let behind = remark.strip_prefix("request queueId[").and_then(|rest| rest.split_once(']'));
     behind.is_some_and(|(queue, rest)| {
@@ -257,7 +257,6 @@ mod tests {
         assert_eq!(judge(&answer(1, old)), Judgement::OtherQueue);
     }
 
-    /// Whatever a topic, a group or a producer is called.
     #[test]
     fn what_a_remark_quotes_says_nothing() {
         for name in ["busy-t", "[OVERLOAD]", "broker unable to service", "[PC_SYNCHRONIZED]"] {

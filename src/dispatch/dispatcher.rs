@@ -1,8 +1,7 @@
-//! The owner of all lanes: gives due messages to couriers as their lanes allow, takes back what was
-//! not stored, and tells the store what was.
+//! Owns all lanes. Passes due messages to broker workers, requeues failed ones, and reports
+//! completions to the store.
 //!
-//! One task; it never waits for a disk, a connection or an answer, so that no lane waits for
-//! another. Started by [`crate::app`].
+//! Runs as one task, started by [`crate::app`]. It never waits for I/O, so no lane blocks another.
 
 mod admin_commands;
 mod lane_state;
@@ -51,65 +50,65 @@ use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::log_limit::Quiet;
 
-/// Bytes of messages in memory that no broker has confirmed.
+/// Memory budget for the bodies of in-flight messages.
 const BODIES: usize = 64 << 20;
-/// Messages one courier has at most.
+/// Maximum number of messages owned by one broker worker.
 const BROKER_WINDOW: usize = 1_024;
-/// Messages one lane starts before the next lane of its broker has its turn, unless they share a request.
+/// Unbatched messages that a lane may start before it yields to the broker's next lane.
 const TURN: usize = 16;
-/// How long parked messages wait before they try themselves again.
+/// How long parked messages wait for an automatic retry.
 const REDRIVE_AFTER: Duration = Duration::from_secs(3600);
-/// How long answers are waited for when the process stops.
+/// How long a graceful shutdown waits for outstanding responses.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// What dispatch works with.
+/// The dispatcher's dependencies and settings.
 pub struct Parts<S> {
-    /// Where messages are read and completed.
+    /// Reads messages and records their completion.
     pub source: S,
-    /// What falls due.
+    /// Due messages and other notices from the store.
     pub due: UnboundedReceiver<Notice>,
-    /// Where the brokers are.
+    /// Broker addresses.
     pub cluster: Cluster,
-    /// Connections to them.
+    /// Broker connections.
     pub pool: Pool,
-    /// Whom to ask for routes.
+    /// Name servers for route lookups.
     pub nameservers: NameServers,
     /// Wall and monotonic time.
     pub clock: Arc<dyn Clock>,
-    /// The `dispatch` families.
+    /// The dispatcher updates the `dispatch` metrics.
     pub metrics: Metrics,
-    /// When to stop.
+    /// The shutdown signal.
     pub stopping: Stopping,
-    /// How lanes go.
+    /// Lane window and retry settings.
     pub pace: Pace,
-    /// When they go elsewhere.
+    /// Failover settings.
     pub failover: Failover,
 }
 
-/// When messages go to another broker than the one chosen.
+/// Controls when messages fail over from their home broker, the one that the producer chose.
 #[derive(Debug, Clone)]
 pub struct Failover {
-    /// How long that one must have failed, by topic.
+    /// How long the home broker must have been failing, by topic.
     pub after: FailoverAfter,
-    /// How old a route may be.
+    /// Maximum age of a cached route.
     pub refresh: Duration,
 }
 
 impl Failover {
-    /// With routes as old as clients let theirs become.
+    /// Uses the route refresh interval of RocketMQ clients, 30 s.
     pub fn new(after: FailoverAfter) -> Self {
         Self { after, refresh: Duration::from_secs(30) }
     }
 }
 
-/// See the module.
+/// Schedules the delivery of due messages across all lanes and brokers.
 pub struct Dispatcher<S> {
     parts: Parts<S>,
     asks: mpsc::Receiver<Ask>,
     lanes: HashMap<LaneId, Slot>,
     brokers: Vec<Broker>,
     by_name: HashMap<String, usize>,
-    /// When to look at which lane again, by the monotonic clock.
+    /// Scheduled lane wakeups, in monotonic time.
     wakes: BTreeSet<(Duration, LaneId)>,
     events: UnboundedReceiver<Event>,
     events_in: UnboundedSender<Event>,
@@ -117,27 +116,27 @@ pub struct Dispatcher<S> {
     bodies: Bodies,
     suspects: Suspects,
     unanswered: Unanswered,
-    /// Messages that couriers have.
+    /// Messages owned by broker workers.
     under_way: HashMap<Lsn, Due>,
-    /// Those of them that are wanted back.
+    /// Withdrawals that wait for an in-flight attempt to finish.
     wanted: HashMap<Lsn, Withdrawal>,
     routes: Routes,
-    /// Brokers whose lanes have changed without anything from their courier.
+    /// Brokers to dispatch to because their lanes changed without a worker event.
     changed: BTreeSet<usize>,
-    /// Brokers that did not answer, while lanes waited for room there.
+    /// Brokers that failed to respond while lanes were waiting for capacity.
     mute: BTreeSet<usize>,
     stops: Stops,
-    /// Lanes that have come to a stop.
+    /// Lanes that wait for the store to load earlier messages from disk.
     stopped: BTreeSet<LaneId>,
     gates: Gates,
     delivered: Delivered,
-    /// Topics of which messages are parked, by the broker that refuses them all.
+    /// Topic and broker pairs with messages parked after a topic-level rejection.
     shut: HashSet<(Bytes, usize)>,
-    /// Until when name servers are asked often for brokers that are gone.
+    /// When the fast polling of name servers for new masters ends.
     looks_until: Duration,
-    /// Who is served first when all are.
+    /// Round-robin offset for `dispatch_all`.
     first_broker: usize,
-    /// When parked messages are tried again, by the monotonic clock.
+    /// The next automatic retry of parked messages, in monotonic time.
     redrive_at: Option<Duration>,
     log: Quiet,
     jitter: StdRng,
@@ -145,7 +144,7 @@ pub struct Dispatcher<S> {
 }
 
 impl<S: Source> Dispatcher<S> {
-    /// Nothing moves before [`Dispatcher::run`].
+    /// Creates the dispatcher and its admin handle. [`Dispatcher::run`] starts deliveries.
     pub fn new(parts: Parts<S>) -> (Self, Controls) {
         let (events_in, events) = mpsc::unbounded_channel();
         let (controls, asks) = controls();
@@ -182,8 +181,8 @@ impl<S: Source> Dispatcher<S> {
         (dispatcher, controls)
     }
 
-    /// Delivers until [`Stage::Draining`], then waits a moment for answers. A panic anywhere in
-    /// dispatch is an error here.
+    /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
+    /// any dispatch task is returned as an error.
     pub async fn run(self) -> Result<(), DispatchError> {
         match AbortOnDropHandle::new(tokio::spawn(self.work())).await {
             Ok(outcome) => outcome,
@@ -219,7 +218,7 @@ impl<S: Source> Dispatcher<S> {
         self.drain().await
     }
 
-    /// Starts nothing new; what brokers still answer is completed.
+    /// Stops starting deliveries and handles the outstanding responses.
     async fn drain(mut self) -> Result<(), DispatchError> {
         self.draining = true;
         let under_way = |brokers: &[Broker]| brokers.iter().map(|b| b.under_way).sum::<usize>();
@@ -228,7 +227,7 @@ impl<S: Source> Dispatcher<S> {
             let left = end.saturating_sub(self.parts.clock.monotonic());
             let Ok(event) = tokio::time::timeout(left, self.events.recv()).await else {
                 let unanswered = under_way(&self.brokers);
-                tracing::warn!(unanswered, "stopped with sends that no broker has answered");
+                tracing::warn!(unanswered, "stopped with unconfirmed sends; a restart retries them");
                 break;
             };
             if let Some(event) = event {
@@ -238,7 +237,7 @@ impl<S: Source> Dispatcher<S> {
         Ok(())
     }
 
-    // === In ===
+    // === Notices from the store ===
 
     fn told(&mut self, notice: Notice) {
         match notice {
@@ -275,10 +274,9 @@ impl<S: Source> Dispatcher<S> {
         self.pump_all();
     }
 
-    /// A slot for a lane that had none.
     fn open(&mut self, id: LaneId) -> bool {
         let Some(key) = self.parts.source.lane(id) else {
-            tracing::error!(lane = id.0, "the store does not know the lane of a due message");
+            tracing::error!(lane = id.0, "cannot deliver a due message: unknown lane");
             return false;
         };
         let broker = self.index_of(&key.broker);
@@ -299,7 +297,7 @@ impl<S: Source> Dispatcher<S> {
         true
     }
 
-    /// A courier for a broker that had none. They stay: there are as many as masters in the cluster.
+    /// Spawns a broker's worker. Workers are never removed; the cluster size bounds their number.
     fn meet(&mut self, name: &str) -> usize {
         let index = self.brokers.len();
         let (jobs, incoming) = mpsc::unbounded_channel();
@@ -324,13 +322,13 @@ impl<S: Source> Dispatcher<S> {
         index
     }
 
-    // === Out ===
+    // === Scheduling ===
 
-    /// Puts a lane among those that may have something to start.
+    /// Adds a lane to its broker's ready queue.
     fn list(&mut self, id: LaneId) {
         let Some(slot) = self.lanes.get_mut(&id) else { return };
         if slot.wake.is_none() {
-            // It may have to wait for room.
+            // Routing must be rechecked even while the lane waits for capacity.
             slot.wake_at(&mut self.wakes, id, slot.course.look);
         }
         if !slot.listed
@@ -342,7 +340,7 @@ impl<S: Source> Dispatcher<S> {
     }
 
     fn pump_all(&mut self) {
-        // Where an operator lets few messages go, the first would have them all.
+        // Rotate, or the first broker would use up a topic's whole rate limit.
         self.first_broker = self.first_broker.wrapping_add(1);
         let count = self.brokers.len();
         for broker in 0..count {
@@ -350,7 +348,7 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// Starts what a broker's lanes and window allow.
+    /// Starts as many deliveries as the broker's lanes and window allow.
     fn pump(&mut self, index: usize) {
         if self.draining {
             return;
@@ -369,7 +367,7 @@ impl<S: Source> Dispatcher<S> {
                 continue;
             };
             if slot.broker != index {
-                // It has gone to another one, and stands there.
+                // The lane was rerouted and is queued at its new broker.
                 continue;
             }
             slot.listed = false;
@@ -381,7 +379,7 @@ impl<S: Source> Dispatcher<S> {
                 Gate::Open => usize::MAX,
                 Gate::Few(count) => count,
                 Gate::Shut(wait) => {
-                    // Whose turn it is then is left to chance.
+                    // Jitter gives each lane a fair chance to go first.
                     let turn = Duration::from_nanos(self.jitter.random_range(0..10_000));
                     slot.wake_at(&mut self.wakes, id, Some(now + wait + turn));
                     continue;
@@ -391,7 +389,7 @@ impl<S: Source> Dispatcher<S> {
                 self.stopped.insert(id);
             }
             if slot.lane.is_under_way() && broker.flow.is_behind() {
-                // What comes back lists it again.
+                // The next result marks the lane ready again.
                 slot.wake_at(&mut self.wakes, id, slot.course.look);
                 continue;
             }
@@ -402,8 +400,8 @@ impl<S: Source> Dispatcher<S> {
             let jobs = tries.into_iter().map(|tried| {
                 let alone = self.suspects.include(tried.due.lsn);
                 self.under_way.insert(tried.due.lsn, tried.due);
-                // Those that go together have one request under way until the last of them is done, and
-                // suspects have a line of their own.
+                // A round counts as one request until its last message finishes. Suspects do not
+                // count, because they use a separate connection.
                 let is_counted = !alone && (!tried.together || last == Some(tried.due.lsn));
                 Job::new(tried, queue, alone, is_counted)
             });
@@ -428,7 +426,7 @@ impl<S: Source> Dispatcher<S> {
         let now = self.parts.clock.monotonic();
         if self.redrive_at.take_if(|at| *at <= now).is_some() {
             let messages = self.redrive(None);
-            tracing::info!(messages, "parked messages are tried again, as every hour");
+            tracing::info!(messages, "hourly retry of parked messages started");
         }
         while let Some((at, id)) = self.wakes.first().copied()
             && at <= now
@@ -447,10 +445,9 @@ impl<S: Source> Dispatcher<S> {
         self.pump_all();
     }
 
-    // === Back ===
+    // === Lane cleanup ===
 
-    /// After a change of what a lane has: tells the source whether any of it is leaving, and forgets a lane
-    /// that is empty.
+    /// Tells the source whether a changed lane is delivering, and closes the lane if it is empty.
     fn settle(&mut self, id: LaneId) {
         let Some(slot) = self.lanes.get_mut(&id) else { return };
         let leaving = slot.lane.is_leaving();
@@ -476,7 +473,7 @@ fn panicked(err: JoinError) -> DispatchError {
             .downcast_ref::<&str>()
             .map(|text| (*text).to_owned())
             .or_else(|| panic.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "without words".to_owned()),
+            .unwrap_or_else(|| "no panic message".to_owned()),
         Err(err) => err.to_string(),
     })
 }

@@ -1,29 +1,29 @@
-//! What the tasks of dispatch tell the dispatcher, and how dispatch may end.
+//! Events that background tasks send to the dispatcher, and fatal dispatch errors.
 
 use bytes::Bytes;
 
 use super::failover::Route;
 use super::send_attempt::{Fate, Job};
 
-/// Why dispatch ended before it was told to. The process must not live on: nothing is delivered.
+/// A fatal error. The process must exit, because it can no longer deliver messages.
 #[derive(Debug, thiserror::Error)]
 pub enum DispatchError {
     /// A task panicked.
     #[error("dispatch panicked: {0}")]
     Panicked(String),
-    /// The store's wheel or its reader threads have ended.
-    #[error("the store has ended")]
+    /// The store's timer wheel or reader threads have stopped.
+    #[error("the store stopped unexpectedly")]
     StoreGone,
 }
 
-/// What reaches the dispatcher from the tasks it started.
+/// A result from one of the dispatcher's tasks.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly every event is the large one")]
+#[expect(clippy::large_enum_variant, reason = "nearly all events use the large variant")]
 pub(super) enum Event {
-    /// A job came back.
+    /// A delivery attempt finished.
     Tried { broker: usize, job: Job, fate: Fate },
-    /// What a name server says of a topic.
+    /// A route lookup finished.
     Route { topic: Bytes, route: Result<Route, String> },
-    /// Whether a broker that failed answers again.
+    /// A health probe finished.
     Probed { broker: usize, up: bool },
 }

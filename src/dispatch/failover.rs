@@ -1,14 +1,14 @@
-//! Which broker takes the messages of a lane: its own, another, or none for now.
+//! Chooses the broker for a lane: its home broker, a failover target, or none.
 //!
-//! Pure, and the whole rule in one place (`docs/DISPATCH.md`). Asked by
-//! [`super::dispatcher`] whenever something it depends on has changed.
+//! Pure functions that [`super::dispatcher`] calls whenever an input changes. See
+//! `docs/design/dispatch.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::remoting::route::{BrokerId, QueueData, RouteError, broker_addresses, queues};
 
-/// What a name server says of a topic.
+/// A topic's route, as returned by a name server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Route {
     queues: Vec<QueueData>,
@@ -17,14 +17,14 @@ pub struct Route {
 }
 
 impl Route {
-    /// From the body of a 105.
+    /// Parses the response body of a route request (code 105).
     pub fn read(body: &[u8]) -> Result<Self, RouteError> {
         let addresses = broker_addresses(body)?.into_keys();
         let masters = addresses.filter(|broker| broker.id == 0).map(|BrokerId { name, .. }| name);
         Ok(Self { queues: queues(body)?, masters: masters.collect() })
     }
 
-    /// Queues for writing that the topic has on this broker.
+    /// The topic's number of write queues on this broker.
     pub fn write_queues(&self, broker: &str) -> Option<i32> {
         self.queues_of(broker).map(|queues| queues.write_queues)
     }
@@ -38,25 +38,24 @@ impl Route {
         self.queues_of(broker).is_some()
     }
 
-    /// Whether other brokers take messages of the topic, and this one has none of its queues.
+    /// Whether the topic has no queues on this broker but is writable on others.
     pub(super) fn is_elsewhere_than(&self, broker: &str) -> bool {
         !self.names(broker) && self.takers().next().is_some()
     }
 
-    /// Whether the name server says that nothing is to be written there. Of a broker that it does
-    /// not name it says nothing.
+    /// Whether the route lists the broker as not writable. False for an unlisted broker.
     fn forbids(&self, broker: &str) -> bool {
         self.queues_of(broker).is_some_and(|queues| !queues.takes_messages())
     }
 
-    /// Masters that take messages of the topic, by name.
+    /// The queues of the writable brokers that have a master.
     fn takers(&self) -> impl Iterator<Item = &QueueData> {
         let has_master = |queues: &&QueueData| self.masters.contains(&queues.broker);
         self.queues.iter().filter(|queues| queues.takes_messages()).filter(has_master)
     }
 }
 
-/// What the choice depends on.
+/// The inputs of a failover decision.
 #[derive(Debug, Clone, Copy)]
 pub struct Case<'a> {
     /// The broker that the producer chose.
@@ -67,34 +66,34 @@ pub struct Case<'a> {
     pub ordered: bool,
     /// `--failover-after` for the topic.
     pub after: Option<Duration>,
-    /// For how long the home broker has taken nothing of the lane.
+    /// How long the home broker has been failing for this lane.
     pub failing: Option<Duration>,
-    /// What is known of the topic.
+    /// The topic's cached route.
     pub route: Option<&'a Route>,
-    /// The other broker that has the lane now, unless it failed.
+    /// The current failover target, unless it has failed.
     pub current: Option<&'a str>,
-    /// How many others have failed.
+    /// Number of failover targets that have failed.
     pub round: u32,
 }
 
-/// Who takes the messages.
+/// The broker that receives a lane's messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Choice {
     /// The broker that the producer chose.
     Home,
-    /// Nobody: there must be nothing written to the one chosen, and no other may take its place.
+    /// No broker: the home broker is not writable, and failover is not possible.
     Nobody,
-    /// Another one.
+    /// A failover or redirect target.
     Other {
-        /// Its name.
+        /// The broker's name.
         broker: String,
-        /// The queue there; `None`: its own choice.
+        /// The queue on that broker; `None` lets the broker choose.
         queue: Option<i32>,
     },
 }
 
-/// The rule. Another broker takes a lane only if it is not ordered and its topic may fail over, and
-/// then if the home broker has failed for long enough or must not be written to.
+/// Chooses a lane's broker. Only unordered lanes of topics with failover enabled can fail over.
+/// They do so when the home broker has been failing long enough or is not writable.
 pub fn choose(case: &Case<'_>) -> Choice {
     let forbidden = case.route.is_some_and(|route| route.forbids(case.home));
     let allowed = case.after.filter(|_| !case.ordered);
@@ -107,16 +106,16 @@ pub fn choose(case: &Case<'_>) -> Choice {
     }
 }
 
-/// The rule for a home that does not have the topic any more. Nobody else could ever take the messages,
-/// and consumers look only where the route points: another one has the lane at once, whatever its topic is
-/// allowed. An ordered one goes, too, as when its queue is gone: all of it to one other queue, and there it
-/// stays, whatever fails, since who changes queues between two messages changes their order.
+/// Chooses a broker after the topic was removed from the home broker. The lane switches
+/// immediately, even with failover disabled: the home broker can never accept the messages, and
+/// consumers follow the route. An ordered lane also switches, to a single queue. The caller keeps
+/// it there despite failures, because changing queues would reorder messages.
 pub(super) fn choose_heir(case: &Case<'_>) -> Choice {
     another(case).unwrap_or(Choice::Home)
 }
 
-/// What operators want for the lanes of a broker: another one has them, unless nothing is to be written to it.
-/// With a broker its topics go from the routes, too: then the other one says whether it makes them.
+/// Applies an operator's redirect, unless the target is not writable. The target need not be in the
+/// route: a broker's topics disappear with it, and the target may create them automatically.
 pub(super) fn redirect(case: &Case<'_>, to: &str) -> Option<Choice> {
     let queues = case.route.and_then(|route| route.queues_of(to));
     if queues.is_some_and(|queues| !queues.takes_messages()) {
@@ -127,7 +126,7 @@ pub(super) fn redirect(case: &Case<'_>, to: &str) -> Option<Choice> {
     Some(Choice::Other { broker: to.to_owned(), queue })
 }
 
-/// The one that has the lane already, or the next in turn. Lanes of different queues begin at
+/// Keeps the current target, or picks the next in rotation. Lanes of different queues start at
 /// different brokers, and all messages of a lane go to one queue.
 fn another(case: &Case<'_>) -> Option<Choice> {
     let takers = case.route?.takers().filter(|queues| queues.broker != case.home);
@@ -195,32 +194,32 @@ mod tests {
         let (well, bad, worse) = (None, Some(59 * S), Some(60 * S));
         let b = || other("b", 6 % 4);
         let table: [(_, _, _, Option<&Route>, _); 26] = [
-            // Not ordered, off: whatever happens, home or nobody.
+            // Unordered with failover disabled: the home broker or none.
             (false, off, well, None, Choice::Home),
             (false, off, worse, Some(&two), Choice::Home),
             (false, off, worse, Some(&gone), Choice::Home),
             (false, off, well, Some(&shut), Choice::Nobody),
             (false, off, worse, Some(&shut), Choice::Nobody),
             (false, off, well, Some(&drained), Choice::Nobody),
-            // May fail over: only after its time.
+            // Failover enabled: only after the delay.
             (false, min, well, Some(&two), Choice::Home),
             (false, min, bad, Some(&two), Choice::Home),
             (false, min, worse, Some(&two), b()),
             (false, min, worse, Some(&gone), b()),
             (false, min, bad, Some(&gone), Choice::Home),
-            // And only to one that takes messages.
+            // The target must be writable and have a master.
             (false, min, worse, None, Choice::Home),
             (false, min, worse, Some(&alone), Choice::Home),
             (false, min, worse, Some(&no_master), Choice::Home),
             (false, min, worse, Some(&no_queues), Choice::Home),
-            // Without write permission: at once.
+            // An unwritable home broker causes immediate failover.
             (false, min, well, Some(&shut), b()),
             (false, min, bad, Some(&shut), b()),
             (false, min, well, Some(&drained), b()),
             (false, min, worse, Some(&shut), b()),
             (false, min, well, Some(&both_shut), Choice::Nobody),
             (false, min, worse, Some(&both_shut), Choice::Nobody),
-            // Ordered: never.
+            // Ordered lanes never fail over.
             (true, min, worse, Some(&two), Choice::Home),
             (true, min, worse, Some(&gone), Choice::Home),
             (true, min, well, Some(&shut), Choice::Nobody),
@@ -277,7 +276,7 @@ mod tests {
         );
         assert_eq!(case(0, Some("d"), 0), other("d", 0));
         assert_eq!(case(0, Some("gone"), 0), other("b", 0));
-        // Left to the broker, it is left to the other one.
+        // If the producer let the broker choose the queue, the target chooses it.
         assert_eq!(case(-1, None, 0), other("c", -1));
         assert_eq!(case(i32::MAX, None, u32::MAX), other("c", 3));
     }

@@ -1,27 +1,25 @@
-//! How many requests a broker has at one time: as many as it keeps up with.
+//! Adapts the number of in-flight requests to a broker's response times.
 //!
-//! A broker that has to wait for a slave that hangs answers one request at a time, after 5 s each. All
-//! that it is sent meanwhile stands in a line, and so do the sends of its other clients behind it.
+//! A broker that waits for a hung slave handles one request at a time, taking 5 s for each. Further
+//! requests queue up, and delay the sends of its other clients.
 //!
-//! Pure: times are arguments. Owned by [`super::broker_state`].
+//! Owned by [`super::broker_state`]. It reads no clock: times are passed in.
 
 use std::time::Duration;
 
-/// Requests that begin together at a broker of which nothing is known for now.
+/// In-flight request limit for a new or idle broker.
 const FIRST: usize = 16;
-/// Requests at most.
 const MOST: usize = 1_024;
-/// Stock brokers take less for one request: whatever took longer stood in a line.
+/// Stock brokers handle a single request faster than this, so a slower one was queued.
 const IN_LINE: Duration = Duration::from_secs(10);
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Flow {
     most: usize,
     under_way: usize,
-    /// There was no room for another one.
+    /// The last capacity check found the limit reached.
     is_short: bool,
-    /// The last answer stood in a line.
+    /// The last response took at least `CONGESTION_THRESHOLD`.
     is_behind: bool,
 }
 
@@ -38,28 +36,27 @@ impl Flow {
         !self.is_short
     }
 
-    /// Whether lanes wait for room.
+    /// Whether lanes are waiting for capacity.
     pub(super) fn is_short(&self) -> bool {
         self.is_short
     }
 
-    /// Whether the broker answers later than it should: then no lane has several requests under way.
+    /// Whether the broker responds slowly. Lanes then keep only one request in flight.
     pub(super) fn is_behind(&self) -> bool {
         self.is_behind
     }
 
-    /// For how many more there is room.
+    /// Number of additional requests that may start.
     pub(super) fn room(&self) -> usize {
         self.most.saturating_sub(self.under_way)
     }
 
-    /// A request is under way.
     pub(super) fn started(&mut self) {
         self.under_way += 1;
     }
 
-    /// It came back, after so long if it was sent. While answers come in time there may be twice as many
-    /// each time around, if so many wait.
+    /// Records a finished request; `latency` is `None` if it was not sent. While lanes are waiting
+    /// and responses are timely, the limit doubles with each round trip.
     pub(super) fn ended(&mut self, took: Option<Duration>) {
         self.under_way = self.under_way.saturating_sub(1);
         let Some(took) = took else { return };
@@ -71,7 +68,8 @@ impl Flow {
         }
     }
 
-    /// Nothing waits. What the broker could take says nothing of what it will when there is more.
+    /// Called when no lane is waiting. Once idle, the limit drops back, because past capacity does
+    /// not predict the capacity at the next burst.
     pub(super) fn rests(&mut self) {
         self.is_short = false;
         if self.under_way == 0 {
@@ -88,7 +86,7 @@ mod tests {
 
     const S: Duration = Duration::from_secs(1);
 
-    /// Starts what there is room for, of more lanes than there ever is.
+    /// Starts as many requests as the limit allows, simulating unlimited demand.
     fn start(flow: &mut Flow) -> usize {
         let before = flow.under_way;
         while flow.has_room() {
@@ -126,7 +124,7 @@ mod tests {
         }
         assert!(lengths[..20].iter().all(|length| *length <= FIRST + 2), "{lengths:?}");
         assert!(lengths[20..].iter().all(|length| *length <= 3), "{lengths:?}");
-        // It is well again.
+        // The broker recovers.
         for _ in 0..10 {
             start(&mut flow);
             (0..flow.under_way).for_each(|_| flow.ended(Some(S)));

@@ -1,9 +1,9 @@
-//! A held record becomes the send that delivers it: the counterpart of `intercept::hold`.
+//! Converts a held record into the send request that delivers it; the inverse of `intercept::hold`.
 //!
-//! Pure. What is removed is rule P10: the relative delays, and the delay level where a broker would
-//! obey it again, which it does in a plain send and not in a batch. In their place stands when the message
-//! was due, for consumers. Absolute times stay, unless a 5.x broker would wait for one. Called by the couriers of
-//! [`super::dispatcher`].
+//! These pure functions implement rule P10. Relative delays are removed. The delay level is removed
+//! from plain sends, where the broker would apply it again, but kept in batches. A due timestamp
+//! for consumers replaces the removed properties. Absolute times are kept, unless a 5.x broker
+//! would wait for them.
 
 use bytes::Bytes;
 
@@ -21,10 +21,10 @@ use crate::store::{Held, Hold};
 /// With longer properties, an added due time could exceed the broker's limit of 32,767 bytes.
 const MAX_STAMPED_BYTES: usize = 32_000;
 
-/// The send that delivers `held`, to `queue` in place of the one asked for when that is given.
+/// Builds the request that delivers `held`. If given, `queue` replaces the producer's queue.
 ///
-/// It always wants an answer, also where the producer did not, since a message is complete only
-/// when a broker says so. The opaque is the connection's to set.
+/// The request is never oneway, even if the original was, because a message completes only when the
+/// broker confirms it. The connection sets the opaque.
 pub fn command(held: &Held, queue: Option<i32>) -> Result<Command, StoredError> {
     member(held, queue, None).map(|(member, _)| plain(member, held.hold.due_ms))
 }
@@ -38,7 +38,7 @@ pub(super) struct Credentials {
     pub(super) fallback: Option<Box<Command>>,
 }
 
-/// As [`command`], with the delay level: for a batch alone. `release` is the broker's.
+/// Like [`command`], but keeps the delay level for use in a batch. `version` is the broker's.
 pub(super) fn member(
     held: &Held,
     queue: Option<i32>,
@@ -93,7 +93,7 @@ pub(super) fn depends_on_release(held: &Held) -> bool {
     member(held, None, Some(LAST_4)) != member(held, None, Some(LAST_4 + 1))
 }
 
-/// What [`member`] made, as a send of its own.
+/// Converts a result of [`batchable_send`] into a plain send by removing the delay level.
 pub(super) fn plain(mut member: Command, due_ms: EpochMs) -> Command {
     remove(&mut member.header, &[name::DELAY], due_ms, false);
     member
@@ -108,7 +108,7 @@ fn remove(header: &mut Header, names: &[&str], due_ms: EpochMs, always_stamp: bo
     let before = properties(header);
     let without = before.without(names);
     if without.len() != before.len() || (always_stamp && before.len() <= MAX_STAMPED_BYTES) {
-        // One that it has is of an earlier delivery.
+        // An existing due timestamp is from an earlier delivery.
         let without = Properties::new(&without).without(&[name::DUE_TIMESTAMP]);
         let with = Properties::new(&without).with(&[(name::DUE_TIMESTAMP, &due_ms.to_string())]);
         header.ext.set(SendField::Properties.key(header.code).into(), with.into());

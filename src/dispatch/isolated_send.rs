@@ -1,9 +1,9 @@
-//! A suspect goes over a connection of its own, so that an end of it blames exactly this message.
+//! Sends a poison message suspect on a dedicated connection, to see if it causes a disconnect.
 //!
-//! The broker first answers something harmless there. A broker that is down, or a balancer in front
-//! of it that accepts and closes, fails that and blames nobody. One that hangs up on it in a batch is sent
-//! it once more without: what is in its way may be the batch. Called by [`super::broker_worker`], for one
-//! suspect of its broker at a time.
+//! A ping goes first, so that a broker that is down, or a load balancer that accepts and then
+//! closes connections, is not blamed on the message. If the broker disconnects on a batch, the
+//! message is retried as a plain send, because batching may be the cause. [`super::broker_worker`]
+//! sends one suspect per broker at a time.
 
 use std::sync::Arc;
 
@@ -24,29 +24,28 @@ use crate::upstream::UpstreamError;
 use crate::upstream::client::Client;
 use crate::upstream::pool::Pool;
 
-/// What one suspect needs on its way.
+/// The dependencies for sending one suspect.
 pub(super) struct Alone<S> {
     pub(super) source: S,
     pub(super) pool: Pool,
-    /// The broker's master; `Err` is what to tell where it has none.
+    /// The broker's master, or the outcome to report if it has none.
     pub(super) master: Result<Master, Fate>,
-    /// The broker, if it takes batches.
+    /// Set if the broker supports batches.
     pub(super) taker: Option<Arc<Taker>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) retries: ByWhy,
     pub(super) stopping: Stopping,
 }
 
-/// What came of a suspect.
 pub(super) struct Tried {
     pub(super) job: Job,
     pub(super) fate: Fate,
-    /// The broker took the message, and not in a batch.
+    /// Set if the broker handled the message only as a plain send.
     pub(super) refuses: Option<Arc<Taker>>,
 }
 
 impl<S: Source> Alone<S> {
-    /// Tries it, and gives it back with what came of it.
+    /// Sends the suspect and returns the job with its outcome.
     pub(super) async fn run(mut self, mut job: Job) -> Result<Tried, DispatchError> {
         let mut held = self.source.read(vec![job.tried.due]).await;
         let (_, held) = held.pop().ok_or(DispatchError::StoreGone)?;
@@ -64,9 +63,9 @@ impl<S: Source> Alone<S> {
             let sending = turn.carry(Arc::clone(&self.clock), self.retries.clone());
             let carried = master.send(&client, sending).await;
             let (mut jobs, fate) = (carried.jobs, carried.fate);
-            job = jobs.pop().ok_or_else(|| DispatchError::Panicked("a lost suspect".to_owned()))?;
+            job = jobs.pop().ok_or_else(|| DispatchError::Panicked("isolated send lost its job".to_owned()))?;
             match fate {
-                // Not the message's fault. `job.open` records that the broker may have it.
+                // Not the message's fault. `job.maybe_stored` records that the broker may have it.
                 Fate::HungUp { .. } if master.is_replaced() => {
                     return Ok(Tried { job, fate: master.replaced_outcome(), refuses: None });
                 }
@@ -79,7 +78,6 @@ impl<S: Source> Alone<S> {
         }
     }
 
-    /// A connection on which the broker has answered.
     async fn connect(&mut self) -> Result<(Master, Client), Fate> {
         let master = self.master.clone()?;
         let answered = tokio::select! {
@@ -90,14 +88,14 @@ impl<S: Source> Alone<S> {
     }
 }
 
-/// A connection of its own on which a broker has answered a question without side effects.
+/// Opens a dedicated connection and checks that the broker responds on it.
 pub(super) async fn harmless(pool: &Pool, address: &str) -> Result<Client, UpstreamError> {
     let client = pool.own(address).await?;
     greet(&client).await?;
     Ok(client)
 }
 
-/// Asks a question without side effects. From its answer it is known which release the broker is.
+/// Sends a request without side effects. The response reveals the broker's version.
 pub(super) async fn greet(client: &Client) -> Result<(), UpstreamError> {
     let harmless = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
     client.request(harmless, ANSWER_WITHIN).await.map(drop)

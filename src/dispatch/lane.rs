@@ -1,14 +1,13 @@
-//! One lane: the due messages of one queue of one topic on one broker, and when each may be tried.
+//! A lane schedules the due messages of one queue of one topic on one broker.
 //!
-//! A state machine without I/O or clock: times are arguments, `now` monotonic, `wall` the wall
-//! clock. A message is always in exactly one place: waiting, under way (a [`Try`] that must be
-//! given back), slow (refused), or parked.
+//! It is a state machine without I/O or a clock: `now` is monotonic time and `wall` is wall-clock
+//! time. Each message is in exactly one state: waiting, in flight (an [`Attempt`] that must be
+//! returned), rejected, or parked.
 //!
-//! What is due starts together, and the next when all of it is back, so that the broker stores it in
-//! order; a refused message steps aside. Only a lane that is late, and whose messages cannot share a
-//! request, has several requests under way. An ordered lane has one message under way, the first of all
-//! it has: also while that one is refused, the later ones wait behind it. Driven by
-//! [`super::dispatcher`] alone.
+//! Due messages start together as a round, and the next round waits for it, so that the broker
+//! stores them in order. A rejected message does not block the others. Only a late lane that cannot
+//! batch pipelines several requests. An ordered lane sends only its earliest message, and later
+//! ones wait even while it is being rejected. Driven by [`super::dispatcher`].
 
 mod backoff;
 mod withdraw;
@@ -20,35 +19,34 @@ use self::backoff::Pause;
 use crate::clock::EpochMs;
 use crate::store::{Due, Lsn, Place};
 
-/// Longest time between two looks at a wall clock that was set back.
+/// Maximum interval between checks of a wall clock that was set back.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
-/// How late a message is when it no longer waits for the one before it, in a lane without batches.
+/// Without batching, a message this late no longer waits for the previous response.
 const WIDE_AFTER_MS: EpochMs = 1_000;
-/// Messages of a batch, at most.
 const BATCH: usize = 64;
-/// Bytes of them, at most, unless the first alone has more.
+/// A batch exceeds this only if its first message does.
 const BATCH_BYTES: usize = 1 << 20;
-/// How long a lane does without batches after one went unanswered: what is in the way of a large
-/// frame may let small ones pass.
+/// How long a lane stops batching after a batch got no response. A fault that blocks large frames
+/// may let small ones pass.
 const SINGLY: Duration = Duration::from_secs(10);
 
-/// The numbers by which lanes go.
+/// Window, backoff and batching settings of a lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pace {
-    /// Messages under way at first, and at most.
+    /// Initial and maximum number of messages in flight.
     pub window: (usize, usize),
-    /// Wait after a failure of the lane: first, and at most. Doubled from failure to failure.
+    /// Initial and maximum backoff after a lane failure. Doubles with each failure.
     pub pause: (Duration, Duration),
-    /// Wait after a refusal of a message: first, and at most. Doubled from refusal to refusal.
+    /// Initial and maximum retry delay of a rejected message. Doubles with each rejection.
     pub slow: (Duration, Duration),
-    /// How long a refused message is tried before it is parked.
+    /// How long a rejected message is retried before it is parked.
     pub park_after: Duration,
-    /// How late a lane is when it begins to send in batches; `None`: it never does.
+    /// How late a lane must be to send batches; `None` disables batching.
     pub batches_after: Option<Duration>,
 }
 
 impl Pace {
-    /// The usual numbers.
+    /// Returns the default settings with the given `park_after`.
     pub fn new(park_after: Duration) -> Self {
         Self {
             window: (64, 256),
@@ -60,10 +58,10 @@ impl Pace {
     }
 }
 
-/// A message under way. Not `Clone`: it goes back to its lane by exactly one of the methods that
-/// take it, so that it is neither lost nor sent twice at once.
+/// An in-flight message. Not `Clone`: exactly one [`Lane`] method must consume it, so that the
+/// message is neither lost nor sent twice concurrently.
 #[derive(Debug)]
-#[must_use = "a try that is not given back is a lost message"]
+#[must_use = "the message is lost unless the attempt is returned to its lane"]
 pub struct Try {
     /// The message.
     pub due: Due,
@@ -74,73 +72,70 @@ pub struct Try {
 }
 
 impl Try {
-    /// How often a broker has refused the message.
+    /// Number of times the message was rejected.
     pub(super) fn refusals(&self) -> u32 {
         self.refusals.map_or(0, |refusals| refusals.count)
     }
 }
 
-/// What is remembered of a refused message.
 #[derive(Debug, Clone, Copy)]
 struct Refusals {
     first: Duration,
     count: u32,
-    /// The last one.
+    /// The cause of the latest rejection.
     cause: Option<Parked>,
 }
 
-/// Why a message is tried no more, until [`Lane::redrive`] or a restart.
+/// The reason a message is not retried until [`Lane::redrive`] or a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parked {
-    /// A broker refused it for [`Pace::park_after`], last with this code.
+    /// A broker kept rejecting it for [`LaneConfig::park_after`], most recently with this code.
     Refused(i32),
-    /// A broker has hung up on it, and on nothing else, for [`Pace::park_after`].
+    /// It kept causing the broker to disconnect for [`LaneConfig::park_after`].
     HungUp,
     /// It cannot be read back from disk.
     Unreadable,
 }
 
-/// What is known of a message on its way.
+/// The state of a due message that has not been delivered yet.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Underway {
-    /// A broker has been sent it and has not answered.
     pub(crate) in_flight: bool,
     pub(crate) refusals: u32,
-    /// Why it was refused last.
+    /// The cause of the latest rejection.
     pub(crate) cause: Option<Parked>,
     pub(crate) is_parked: bool,
 }
 
-/// See the module.
+/// The due messages of one queue, with their retry state.
 #[derive(Debug)]
 pub struct Lane {
     /// Whether a later message must never be stored before an earlier one.
     ordered: bool,
-    /// By (due, LSN).
+    /// Sorted by (due time, LSN).
     waiting: VecDeque<Due>,
-    /// Nothing starts that stands there or behind.
+    /// Messages at or after this position must not start.
     stop: Place,
-    /// By the time of the next try.
+    /// Sorted by retry time.
     slow: BTreeMap<(Duration, Due), Refusals>,
     parked: Vec<(Due, Parked)>,
     under_way: usize,
     slow_under_way: usize,
     window: usize,
     pause: Option<Pause>,
-    /// Counts pauses. The failures of tries that started before the last pause belong to the event
-    /// that caused it: they neither double the wait nor halve the window again.
+    /// Incremented at each backoff. Failures of attempts from an older epoch belong to the same
+    /// incident, so they neither double the backoff nor halve the window again.
     era: u32,
-    /// Of `under_way`, those started in this era.
+    /// In-flight attempts started in the current epoch.
     of_this_era: usize,
-    /// [`Pace::batches_after`], ms.
     batches_after_ms: Option<EpochMs>,
     singly_until: Duration,
-    /// Whether the messages that went last could not share a request with any others.
+    /// Whether the most recently sent messages could not be batched with others.
     unshared: bool,
 }
 
 impl Lane {
-    /// An empty lane.
+    /// Creates an empty lane.
     pub fn new(pace: &Pace, ordered: bool) -> Self {
         let batches_after = pace.batches_after.filter(|_| !ordered);
         Self {
@@ -161,11 +156,11 @@ impl Lane {
         }
     }
 
-    // === In ===
+    // === Queueing ===
 
-    /// Takes a message that fell due.
+    /// Adds a due message.
     pub fn push(&mut self, due: Due) {
-        // Nearly always at an end: the latest so far, or back after a try.
+        // New messages nearly always go to the back, and retries to the front.
         if self.waiting.back().is_none_or(|last| *last < due) {
             self.waiting.push_back(due);
         } else {
@@ -174,7 +169,7 @@ impl Lane {
         }
     }
 
-    /// Gives back those behind the first `keep` that `may` go; they have not been tried.
+    /// Removes and returns the waiting messages after the first `keep` that `can_spill` accepts.
     pub fn shed(&mut self, keep: usize, may: &dyn Fn(&Due) -> bool) -> Vec<Due> {
         let behind = self.waiting.split_off(keep.min(self.waiting.len()));
         let (given, stay): (Vec<_>, Vec<_>) = behind.into_iter().partition(may);
@@ -182,15 +177,16 @@ impl Lane {
         given
     }
 
-    /// From there on messages wait for others that are to come before them. Whether any does.
+    /// Blocks messages from `stop` on until earlier ones arrive. Returns whether the next waiting
+    /// message is blocked.
     pub fn stop_at(&mut self, stop: Place) -> bool {
         self.stop = stop;
         !self.waiting.is_empty() && self.next_waiting().is_none()
     }
 
-    // === Out ===
+    // === Starting attempts ===
 
-    /// The next message to try, if one may start now. Never one that is not due by `wall`.
+    /// Starts the next unbatched attempt, if allowed. The message is always due by `wall`.
     pub fn start(&mut self, now: Duration, wall: EpochMs) -> Option<Try> {
         let refused = self.refused_at(now, wall).filter(|(at, _)| *at <= now);
         if let Some((_, key)) = refused {
@@ -203,13 +199,13 @@ impl Lane {
         Some(self.begun(due, None, false))
     }
 
-    /// The next messages to try together, in this order; none while others are under way, or where each
-    /// is to go alone. A busy broker gets fewer.
+    /// Starts the next batch, in send order. It is empty while a round is in flight or batching is
+    /// off, and smaller for a busy broker.
     pub fn start_batch(&mut self, now: Duration, wall: EpochMs) -> Vec<Try> {
         self.start_batch_of(BATCH, now, wall)
     }
 
-    /// As [`Lane::start_batch`], of so many at most.
+    /// Like [`Lane::start_batch`], with at most `limit` messages.
     pub(super) fn start_batch_of(&mut self, most: usize, now: Duration, wall: EpochMs) -> Vec<Try> {
         let mut batch = Vec::new();
         if self.fresh_at(now, wall) != Some(now) || !self.sends_batches(now, wall) {
@@ -235,21 +231,21 @@ impl Lane {
         Try { due, together, era: self.era, refusals }
     }
 
-    /// The monotonic time at which [`Lane::start`] may have more to give though nothing comes back;
-    /// `None` when only an event can change that.
+    /// The monotonic time at which [`Lane::start`] may next succeed, or `None` if the lane must
+    /// wait for an event.
     pub fn wake(&self, now: Duration, wall: EpochMs) -> Option<Duration> {
         let refused = self.refused_at(now, wall).map(|(at, _)| at);
         refused.into_iter().chain(self.fresh_at(now, wall)).min()
     }
 
-    /// Which refused message is next, and when.
+    /// Returns the start time and map key of the next rejected message.
     fn refused_at(&self, now: Duration, wall: EpochMs) -> Option<(Duration, (Duration, Due))> {
         let key = self.next_refused()?;
         let (at, due) = key;
         Some((self.free_at(now)?.max(at).max(reached(due.due_ms, now, wall)), key))
     }
 
-    /// When the next message may start that was not refused.
+    /// When the first waiting message may start.
     fn fresh_at(&self, now: Duration, wall: EpochMs) -> Option<Duration> {
         let first = self.next_waiting()?;
         if self.ordered && self.next_refused().is_some() {
@@ -263,42 +259,41 @@ impl Lane {
         Some(self.free_at(now)?.max(reached(from, now, wall)))
     }
 
-    /// When anything may start; `None` while too much is under way.
+    /// The earliest start time that the backoff allows, or `None` if the window is full.
     fn free_at(&self, now: Duration) -> Option<Duration> {
         let free = self.pause.filter(|pause| !pause.roused).map_or(now, |p| p.until.max(now));
         (self.room() > 0).then_some(free)
     }
 
-    /// Whether several requests are under way when one at a time was not enough: no message shares one.
+    /// Whether the lane may pipeline requests when it is late, because it cannot batch.
     fn goes_wide(&self) -> bool {
         !self.ordered && (self.unshared || self.batches_after_ms.is_none())
     }
 
-    /// Whether the next message shares its request with those behind it.
+    /// Whether the next message is batched with those that follow it.
     fn sends_batches(&self, now: Duration, wall: EpochMs) -> bool {
         let first = self.next_waiting().zip(self.batches_after_ms);
         let late = first.is_some_and(|(first, after)| first.due_ms.saturating_add(after) <= wall);
         late && !self.unshared && self.pause.is_none() && now >= self.singly_until
     }
 
-    /// The first that was not tried, unless it has to wait for others.
+    /// The first waiting message, unless `stop` blocks it.
     fn next_waiting(&self) -> Option<&Due> {
         self.waiting.front().filter(|first| (first.due_ms, first.lsn) < self.stop)
     }
 
-    /// The refused message that is next, and when. In an ordered lane none is while an earlier
-    /// message waits, and while one is, everything waits for it.
+    /// The next rejected message and its retry time. In an ordered lane, it waits for earlier
+    /// messages and blocks all later ones.
     fn next_refused(&self) -> Option<(Duration, Due)> {
         if !self.ordered {
             return self.slow.keys().next().filter(|_| self.slow_room() > 0).copied();
         }
-        // Seldom more than one: another is refused only if it is earlier and came later.
+        // There are several only if an earlier message arrived later and was also rejected.
         let first = self.slow.keys().min_by_key(|(_, due)| *due)?;
         self.waiting.front().is_none_or(|waiting| first.1 < *waiting).then_some(*first)
     }
 
-    /// Messages that may start beside those under way, as far as the broker is concerned. After a pause
-    /// one goes ahead of the others.
+    /// Number of additional messages that may start. After a backoff, one trial message goes first.
     fn room(&self) -> usize {
         match self.pause {
             Some(_) if !self.ordered => 1usize.saturating_sub(self.of_this_era),
@@ -307,14 +302,14 @@ impl Lane {
         }
     }
 
-    /// Refused messages take at most a quarter of the window, so that the others always pass.
+    /// Rejected messages use at most a quarter of the window, so that they cannot starve others.
     fn slow_room(&self) -> usize {
         (self.window / 4).max(1).saturating_sub(self.slow_under_way)
     }
 
-    // === Back ===
+    // === Attempt results ===
 
-    /// A broker has it.
+    /// Records that the broker stored the message.
     pub fn stored(&mut self, done: Try, pace: &Pace) {
         self.answered(&done);
         if self.pause.is_none() && !self.ordered {
@@ -322,7 +317,7 @@ impl Lane {
         }
     }
 
-    /// The lane failed: the message goes back to its place, and all wait. `jitter` is from 0 to 1.
+    /// Requeues the message and makes the whole lane back off. `jitter` is between 0 and 1.
     pub fn failed(&mut self, back: Try, busy: bool, now: Duration, pace: &Pace, jitter: f64) {
         let news = back.era == self.era;
         self.untried(back, now);
@@ -334,19 +329,18 @@ impl Lane {
         }
     }
 
-    /// The message goes back to its place, as if it had not been tried.
+    /// Requeues the message without counting the attempt.
     pub fn untried(&mut self, back: Try, now: Duration) {
         self.returned(&back);
         match back.refusals {
-            // It has waited for its turn before; only the lane's own state holds it up now.
+            // Its retry delay has already passed.
             Some(refusals) => drop(self.slow.insert((now, back.due), refusals)),
             None => self.push(back.due),
         }
     }
 
-    /// The broker refuses this message: it is tried again later, and parked when that has been
-    /// going on for long, for `cause`. Answers whether it is parked now. The others of the lane go
-    /// on, in an ordered lane once it is parked.
+    /// Records a rejection and schedules a retry. After `park_after`, parks the message instead and
+    /// returns true. An ordered lane is blocked until the message is stored or parked.
     pub fn refused(&mut self, back: Try, cause: Parked, now: Duration, pace: &Pace) -> bool {
         self.answered(&back);
         let refusals = match back.refusals {
@@ -365,19 +359,19 @@ impl Lane {
         false
     }
 
-    /// The broker refuses a batch with this message in it: it goes next, and alone.
+    /// Schedules an immediate unbatched retry of a message whose batch was rejected.
     pub fn apart(&mut self, back: Try, now: Duration) {
         self.answered(&back);
         self.slow.insert((now, back.due), Refusals { first: now, count: 0, cause: None });
     }
 
-    /// The message cannot be read back: it is parked at once.
+    /// Parks a message that cannot be read from disk.
     pub fn unreadable(&mut self, back: Try) {
         self.returned(&back);
         self.parked.push((back.due, Parked::Unreadable));
     }
 
-    /// A broker answered, whatever it said of the message: the lane is well.
+    /// Any verdict on a message shows that the broker works, and ends the backoff.
     fn answered(&mut self, done: &Try) {
         if done.era == self.era {
             self.pause = None;
@@ -395,19 +389,19 @@ impl Lane {
         }
     }
 
-    // === The lane as a whole ===
+    // === Lane state ===
 
-    /// Whether the messages that went last could have shared their request with others.
+    /// Records whether the most recently sent messages could be batched with others.
     pub(super) fn shared(&mut self, could: bool) {
         self.unshared = !could;
     }
 
-    /// A batch went unanswered: there are none for a while.
+    /// Suspends batching after a batch got no response.
     pub fn go_singly(&mut self, now: Duration) {
         self.singly_until = now.saturating_add(SINGLY);
     }
 
-    /// Parked messages are tried again, as if they had just fallen due. Answers how many.
+    /// Requeues all parked messages as newly due, and returns their number.
     pub fn redrive(&mut self) -> usize {
         let parked = std::mem::take(&mut self.parked);
         for (due, _) in &parked {
@@ -416,8 +410,8 @@ impl Lane {
         parked.len()
     }
 
-    /// What was last refused for such causes, parked or not, is tried again as if it had just fallen due.
-    /// Answers how many of it were parked.
+    /// Requeues the rejected and parked messages whose latest cause matches, as newly due. Returns
+    /// how many of them were parked.
     pub(super) fn forgive(&mut self, causes: impl Fn(Parked) -> bool) -> usize {
         let slow = self.slow.extract_if(.., |_, refusals| refusals.cause.is_some_and(&causes));
         let mut forgiven: Vec<Due> = slow.map(|((_, due), _)| due).collect();
@@ -427,18 +421,18 @@ impl Lane {
         forgiven.len() - slow
     }
 
-    /// What is parked, and why.
+    /// The parked messages and their reasons.
     pub fn parked(&self) -> &[(Due, Parked)] {
         &self.parked
     }
 
-    /// Due time of the first message that waits for another try.
+    /// Earliest due time among the waiting and rejected messages.
     pub(super) fn oldest_ms(&self) -> Option<EpochMs> {
         let slow = self.slow.keys().map(|(_, due)| due.due_ms);
         slow.chain(self.waiting.front().map(|due| due.due_ms)).min()
     }
 
-    /// Tells of every message that is not under way.
+    /// Visits every message that is not in flight.
     pub(super) fn tell(&self, each: &mut dyn FnMut(Lsn, Underway)) {
         self.waiting.iter().for_each(|due| each(due.lsn, Underway::default()));
         for ((_, due), Refusals { count, cause, .. }) in &self.slow {
@@ -451,35 +445,34 @@ impl Lane {
         }
     }
 
-    /// Whether a message that falls due now has to wait for others.
+    /// Whether a newly due message would have to wait for others.
     pub(super) fn is_leaving(&self) -> bool {
         let aside = if self.ordered { 0 } else { self.refused_now() };
         self.len() > self.parked.len() + aside
     }
 
-    /// Refused messages, waiting or under way.
+    /// Number of rejected messages that await a retry or are in flight.
     pub fn refused_now(&self) -> usize {
         self.slow.len() + self.slow_under_way
     }
 
-    /// Whether a broker has any of its messages.
     pub(super) fn is_under_way(&self) -> bool {
         self.under_way > 0
     }
 
-    /// Messages in the lane, wherever they are.
+    /// Number of messages in any state.
     pub fn len(&self) -> usize {
         self.waiting.len() + self.slow.len() + self.parked.len() + self.under_way
     }
 
-    /// Whether the lane can be forgotten.
+    /// Whether the lane has no messages and can be dropped.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// When to look whether the wall clock has reached `due_ms`. It was reached before, or the message
-/// would not be here, so the clock was set back, and may be set again without a notice.
+/// When to check whether the wall clock has reached `due_ms`. The message was already due, so a
+/// future time means that the clock was set back. It may change again without notice.
 fn reached(due_ms: EpochMs, now: Duration, wall: EpochMs) -> Duration {
     let left = u64::try_from(due_ms.saturating_sub(wall)).unwrap_or(0);
     now.saturating_add(Duration::from_millis(left).min(CLOCK_CHECK))

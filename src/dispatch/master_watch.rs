@@ -1,4 +1,4 @@
-//! The master that a delivery attempt is bound to, so that the attempt can end when it is replaced.
+//! Binds a delivery attempt to a master, so that the attempt can stop if the master is replaced.
 
 use super::send_attempt::Fate;
 use crate::upstream::UpstreamError;
@@ -18,7 +18,7 @@ impl Master {
     pub(super) fn lookup(cluster: &Cluster, broker: &str) -> Result<Self, Fate> {
         let address = cluster.master(broker).ok_or_else(|| Fate::Unreachable {
             why: "no_master",
-            words: format!("no master of broker {broker}"),
+            words: format!("broker {broker} has no master"),
         })?;
         Ok(Self { cluster: cluster.clone(), broker: broker.to_owned(), address })
     }

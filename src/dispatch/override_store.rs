@@ -1,4 +1,4 @@
-//! Where operators' wishes are kept and changed: in a file first, then in the dispatcher.
+//! Persists operator overrides. Each change is written to disk before the dispatcher applies it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,29 +12,29 @@ use super::overrides::Steering;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::json_file;
 
-/// Overrides, and removals that are remembered for peers.
+/// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;
 
 /// The persistent overrides.
 pub(crate) struct Helm {
     file: PathBuf,
     clock: Arc<dyn Clock>,
-    /// Those who heed them, once they do.
+    /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
     current: ArcSwap<Steering>,
-    /// One change at a time.
+    /// Serializes changes.
     turn: Semaphore,
 }
 
 impl Helm {
-    /// As it was when the process ended.
+    /// Loads the persisted overrides.
     pub(crate) fn read(data_dir: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let file = data_dir.join("steering.json");
         let current = ArcSwap::from_pointee(json_file::try_read(&file)?.unwrap_or_default());
         Ok(Self { file, clock, controls: Arc::default(), current, turn: Semaphore::new(1) })
     }
 
-    /// What counts now.
+    /// Returns the overrides currently in effect.
     pub(crate) fn steering(&self) -> Steering {
         Steering::clone(&self.current.load()).at(self.clock.wall_ms())
     }
@@ -70,7 +70,8 @@ impl Helm {
         let mut steering = steering.at(self.now_ms());
         if steering.entries() > MAX_ENTRIES {
             return Err(io::Error::other(format!(
-                "more than {MAX_ENTRIES} names had an override within 30 days"
+                "too many overrides: at most {MAX_ENTRIES} may be active or removed within 30 \
+                 days"
             )));
         }
         json_file::write(&self.file, steering.clone()).await?;

@@ -1,7 +1,6 @@
-//! What operators want of dispatch: topics that wait, topics that go slowly, and brokers whose messages others take.
+//! Operator overrides: topic pauses, topic rate limits and broker redirects.
 //!
-//! Kept in a small file, so that it outlives a restart. Changed by [`super::admin_handle`]; heeded by
-//! [`super::dispatcher`].
+//! Persisted by [`super::override_store`] and enforced by [`super::dispatcher`].
 
 mod replication;
 
@@ -23,20 +22,21 @@ use crate::clock::EpochMs;
 pub(crate) struct Steering {
     #[serde(default)]
     pub(crate) paused: BTreeMap<String, Pause>,
-    /// Messages a second, by topic.
+    /// Rate limits in messages per second, by topic.
     #[serde(default)]
     pub(crate) rates: BTreeMap<String, u32>,
-    /// From which broker to which.
+    /// Target broker by source broker.
     #[serde(default)]
     pub(crate) redirects: BTreeMap<String, String>,
     #[serde(default)]
     pub(crate) versions: Versions,
-    /// For each paused topic, a time after which this proxy has started no delivery. Not replicated.
+    /// For each paused topic, a time after which this proxy has started no delivery. Not
+    /// replicated.
     #[serde(default)]
     pub(crate) stopped_ms: BTreeMap<String, i64>,
 }
 
-/// A topic that waits.
+/// An operator's pause of a topic's deliveries.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Pause {
     pub(crate) since_ms: i64,
@@ -46,7 +46,7 @@ pub(crate) struct Pause {
 }
 
 impl Steering {
-    /// Without pauses that are over.
+    /// Drops expired pauses and old removal records.
     #[must_use]
     pub(crate) fn at(mut self, now_ms: EpochMs) -> Self {
         self.paused.retain(|_, pause| pause.until_ms > now_ms);
@@ -56,24 +56,24 @@ impl Steering {
     }
 }
 
-/// Whether messages of a topic may leave.
+/// Whether a topic's messages may be delivered now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// As fast as they can.
+    /// No limit applies.
     Open,
-    /// So many of them now.
+    /// At most this many may start.
     Few(usize),
-    /// None before that long.
+    /// None may start; check again after this delay.
     Shut(Duration),
 }
 
-/// Longest time between two looks at a pause: the wall clock may be set.
+/// Maximum interval between checks of a pause, because the wall clock may change.
 const LOOK: Duration = Duration::from_secs(1);
 const STARTUP_POLL: Duration = Duration::from_millis(20);
-/// A topic that goes slowly may catch up by so much of a second.
+/// Token bucket capacity, in seconds at the topic's rate.
 const BURST: f64 = 0.05;
 
-/// Lets messages of each topic go as operators want it.
+/// Enforces pauses, rate limits and the startup gate.
 #[derive(Debug, Default)]
 pub(super) struct Gates {
     pub(super) steering: Steering,
@@ -81,7 +81,7 @@ pub(super) struct Gates {
     left: HashMap<Bytes, Left>,
 }
 
-/// Messages of a topic that may go at a time.
+/// The rate limiter of one topic. Each message costs one token.
 #[derive(Debug)]
 struct Left {
     count: f64,
@@ -117,7 +117,7 @@ impl Gates {
         }
     }
 
-    /// So many have left.
+    /// Charges `count` started deliveries to the topic's rate limit.
     pub(super) fn passed(&mut self, topic: &Bytes, count: usize) {
         if let Some(left) = self.left.get_mut(topic) {
             left.count -= count as f64;
@@ -157,7 +157,6 @@ mod tests {
         assert_eq!(gates.steering.clone().at(10_499), gates.steering);
     }
 
-    /// However often it is looked at.
     #[test]
     fn a_slow_topic_gets_what_its_rate_allows() {
         for (name, rate) in [("slow", 100), ("crawls", 2)] {
@@ -172,7 +171,7 @@ mod tests {
                         Duration::from_millis(3)
                     }
                     Gate::Shut(wait) => wait + Duration::from_micros(1),
-                    Gate::Open => panic!("it has a rate"),
+                    Gate::Open => panic!("the topic must be rate limited"),
                 };
             }
             assert!((60 * rate - 2..=60 * rate + 6).contains(&sent), "{name}: {sent} in a minute");

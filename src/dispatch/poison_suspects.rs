@@ -1,26 +1,25 @@
-//! Messages that were in flight more than once when a connection to their broker ended.
+//! Tracks poison message suspects: messages that were in flight during repeated disconnects.
 //!
-//! A connection that ends takes everything in flight with it, and all of it is sent again. If one
-//! message is the cause (a header that the broker's reader throws on), that goes on for ever, and
-//! every round delivers its neighbours once more. So a message that saw two ends goes on alone
-//! ([`super::isolated_send`]). Most suspects are innocent: that costs them a connection and nothing else.
-//! Owned by [`super::dispatcher`].
+//! A disconnect fails all in-flight messages, and all are retried. If one of them is the cause (for
+//! example, a header that the broker cannot decode), this repeats forever and duplicates the others
+//! each time. After two disconnects, a message is therefore sent by [`super::isolated_send`]. Most
+//! suspects are harmless and only cost one extra connection. Owned by [`super::dispatcher`].
 
 use std::collections::HashMap;
 
 use crate::store::Lsn;
 
-/// So many ends make a message a suspect: one takes along whatever happens to be in flight.
+/// Disconnects that make a message a suspect. One is not enough, as it hits unrelated messages.
 const ENDS: u32 = 2;
-/// Messages remembered at most, about 2 MiB. When there are more, counting starts again.
+/// Limits memory to about 2 MiB. All counts are reset when it is exceeded.
 const REMEMBERED: usize = 1 << 16;
 
-/// See the module.
+/// Disconnect counts by message.
 #[derive(Debug, Default)]
 pub(super) struct Suspects(HashMap<Lsn, u32>);
 
 impl Suspects {
-    /// A connection ended while this message waited for its answer.
+    /// Records that the connection closed while this message was in flight.
     pub(super) fn ended(&mut self, lsn: Lsn) {
         if self.0.len() >= REMEMBERED && !self.0.contains_key(&lsn) {
             self.0.clear();
@@ -29,12 +28,12 @@ impl Suspects {
         *ends = ends.saturating_add(1);
     }
 
-    /// Whether the message is to be sent alone.
+    /// Whether the message must be sent in isolation.
     pub(super) fn include(&self, lsn: Lsn) -> bool {
         !self.0.is_empty() && self.0.get(&lsn).is_some_and(|ends| *ends >= ENDS)
     }
 
-    /// A broker answered the message: it is innocent.
+    /// Resets the count after the message got a response or was withdrawn.
     pub(super) fn acquit(&mut self, lsn: Lsn) {
         if !self.0.is_empty() {
             self.0.remove(&lsn);

@@ -1,7 +1,7 @@
-//! One try of a message: the request it becomes, its way over a connection, and what came of it.
+//! One delivery attempt: builds the request, sends it and returns the outcome.
 //!
-//! Looks at the clock once more before it sends. Called by [`super::broker_worker`] and [`super::isolated_send`];
-//! never decides what happens next; that is [`super::dispatcher`]'s.
+//! The due time is checked again right before sending. Used by [`super::broker_worker`] and
+//! [`super::isolated_send`]; [`super::dispatcher`] decides what happens next.
 
 use std::time::Duration;
 
@@ -16,34 +16,34 @@ use crate::store::{Held, Identity, ReadError};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Answer, Client, Request, Silence};
 
-/// How long a broker may be silent that owes an answer. Stock ones wait 5 s for their disk and 3 s for a
-/// slave, have the message then, and say so.
+/// How long a broker may be silent while a response is outstanding. Stock brokers wait up to 5 s
+/// for the disk and 3 s for a slave, and then report the message as stored.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// How long it may take with one answer while it gives others, unless those are to what it had before.
+/// Timeout for one response while others keep arriving. Responses to earlier requests extend it.
 const ANSWER_IN_TURN: Duration = Duration::from_secs(60);
 
 /// Queue and offset of a message on a broker.
 pub(super) type Place = (i32, u64);
 
-/// One message to try.
+/// A message assigned to a broker worker.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) tried: Try,
-    /// The queue to use in place of the one asked for.
+    /// Replaces the queue that the producer chose.
     pub(super) queue: Option<i32>,
-    /// Whether it goes over a connection of its own.
+    /// Whether it is sent on a dedicated connection.
     pub(super) alone: bool,
-    /// Known once it was read.
+    /// Set when the message is read.
     pub(super) identity: Option<Identity>,
-    /// Queue and offset that the broker has it at. Known once it has said so.
+    /// Set from the broker's response.
     pub(super) stored_at: Option<Place>,
-    /// Whether it, or another one of its turn, could share a request. Known once it was packed.
+    /// Whether any message of its round could share a request. Set when the round is packed.
     pub(super) shares: Option<bool>,
-    /// A broker may have it, from this try.
+    /// The broker may have stored the message during this attempt without confirming it.
     pub(super) open: bool,
-    /// Whether it stands for a request in the broker's [`super::flow_control`].
+    /// Whether it counts as a request in [`super::flow_control`].
     pub(super) is_counted: bool,
-    /// Known once it was read.
+    /// Set when the message is read.
     pub(super) credentials: Credentials,
 }
 
@@ -67,35 +67,35 @@ impl Job {
     }
 }
 
-/// What came of a job.
+/// The result of a job.
 #[derive(Debug, Clone)]
 pub(super) enum Fate {
-    /// It was sent, and this is what the outcome means.
+    /// The request was sent and its result classified.
     Judged {
         judgement: Judgement,
-        /// The broker may have it all the same.
+        /// The broker may have stored the message despite the failure.
         open: bool,
-        /// When it was handed to the socket, since the epoch.
+        /// When the request was written to the socket, since the Unix epoch.
         left: Duration,
-        /// How long that was ago when it came.
+        /// Time from the write to the result.
         took: Duration,
-        /// Where the broker has the first message of the request.
+        /// Where the broker stored the request's first message.
         place: Option<Place>,
     },
-    /// The broker answered on a connection, was sent this message alone on it, and closed it.
+    /// The broker closed a working connection that carried only this message.
     HungUp { words: String },
     /// The broker could not be reached; nothing was sent.
     Unreachable { why: &'static str, words: String },
-    /// By the wall clock it is not due any more; nothing was sent.
+    /// The wall clock was set back and the message is no longer due; nothing was sent.
     Early,
-    /// What the store has of it is not a message; nothing was sent.
+    /// The stored record cannot be read or decoded; nothing was sent.
     Unreadable { words: String },
-    /// The process is stopping; nothing was sent.
+    /// The process is shutting down or the round was cut short; nothing was sent.
     NotStarted,
 }
 
 impl Fate {
-    /// Whether the broker may have the message though it has not said so.
+    /// Whether the broker may have stored the message without confirming it.
     pub(super) fn leaves_open(&self) -> bool {
         matches!(self, Self::HungUp { .. } | Self::Judged { open: true, .. })
     }
@@ -106,19 +106,20 @@ impl Fate {
             if crate::acl::is_denial(*code, words))
     }
 
-    /// Whether the broker has judged the message, so that the next one of its lane may go.
+    /// Whether the broker stored or rejected the message, so that the lane can continue.
     pub(super) fn lets_others_go(&self) -> bool {
         use Judgement::{RetrySlowly, Stored};
         matches!(self, Self::Judged { judgement: Stored { .. } | RetrySlowly { .. }, .. })
     }
 }
 
-/// Whether a message leaves in another way where the broker is of 5.x.
+/// Whether the request for this message differs between 4.x and 5.x brokers.
 pub(super) fn heeds_release(held: &Result<Held, ReadError>) -> bool {
     held.as_ref().is_ok_and(forward::depends_on_release)
 }
 
-/// What to send for a message, as it was read, if it goes in a batch, to a broker of that release.
+/// Builds the batchable send for a broker of `version`, and sets the job's identity and
+/// credentials.
 pub(super) fn member(
     held: &Result<Held, ReadError>,
     job: &mut Job,
@@ -134,11 +135,11 @@ pub(super) fn member(
     Ok(send)
 }
 
-/// What the outcome of a request means.
+/// Classifies the result of a request.
 pub(super) type Judge = fn(&Result<Command, UpstreamError>) -> Judgement;
 
-/// Sends the request with these messages, and waits for the answer. The first poll hands it over, so
-/// tries are written in the order they are polled.
+/// Sends the request for `jobs` and waits for the response. The first poll enqueues the request, so
+/// requests are written in the order they are first polled.
 pub(super) async fn deliver(
     client: &Client,
     jobs: &[Job],
@@ -168,7 +169,7 @@ pub(super) async fn deliver(
     }
 }
 
-/// A wall time as a duration, so that it can be finer than a millisecond.
+/// Converts wall-clock time to a duration, which allows sub-millisecond precision.
 pub(super) fn since_epoch(wall_ms: EpochMs) -> Duration {
     Duration::from_millis(u64::try_from(wall_ms).unwrap_or(0))
 }

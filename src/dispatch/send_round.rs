@@ -1,8 +1,8 @@
-//! The messages that a lane started together, on their way: as few requests as may be, one after the
-//! other, so that the broker stores them in their order.
+//! Sends a round: the messages that a lane started together. They are packed into as few requests
+//! as possible, which are sent sequentially to preserve their order.
 //!
-//! What a broker refuses as a batch is broken up at once and sent again, so that nobody is blamed for it.
-//! Driven by [`super::broker_worker`].
+//! A rejected batch is split and retried immediately, without counting as a rejection of its
+//! messages. Driven by [`super::broker_worker`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,31 +17,29 @@ use crate::metrics::{ByWhy, Why};
 use crate::remoting::command::Command;
 use crate::upstream::client::Client;
 
-/// A message of fewer bytes is never too large for a batch of its own.
+/// A message below this size is never too large for a single-message batch.
 const SMALL: usize = 64 << 10;
 
-/// See the module.
 pub(super) struct Turn {
     client: Client,
-    /// The broker, if it takes batches.
+    /// Set if the broker supports batches.
     taker: Option<Arc<Taker>>,
     parcels: VecDeque<Parcel>,
 }
 
-/// A request that has come to its end.
+/// The result of one request in a round.
 pub(super) struct Carried {
     pub(super) jobs: Vec<Job>,
     pub(super) fate: Fate,
-    /// What is still to go.
+    /// The unsent remainder of the round.
     pub(super) rest: Turn,
-    /// The broker took a message that it had refused in a batch of one: it takes no batches.
+    /// Set if the broker accepted a plain send after rejecting the same message in a batch.
     pub(super) refuses: Option<Arc<Taker>>,
-    /// The broker took a batch.
     pub(super) takes: bool,
 }
 
 impl Turn {
-    /// With what each message would be alone.
+    /// `messages` pairs each job with its single send request.
     pub(super) fn new(
         messages: Vec<(Job, Command)>,
         client: Client,
@@ -59,12 +57,12 @@ impl Turn {
         self.parcels.is_empty()
     }
 
-    /// The messages that are not going to be sent.
+    /// Abandons the round and returns its unsent jobs.
     pub(super) fn into_jobs(self) -> impl Iterator<Item = Job> {
         self.parcels.into_iter().flat_map(|parcel| parcel.jobs)
     }
 
-    /// Sends the next request. The first poll hands it over.
+    /// Sends the next request, which is enqueued on the first poll.
     pub(super) async fn carry(mut self, clock: Arc<dyn Clock>, retries: ByWhy) -> Carried {
         let mut jobs = Vec::new();
         let mut fate = Fate::NotStarted;

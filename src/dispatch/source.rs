@@ -1,29 +1,30 @@
-//! What dispatch needs of a store, so that its tests can do without a disk.
+//! The store interface that dispatch uses, so that its tests need no disk.
 
 use std::future::Future;
 use std::sync::Arc;
 
 use crate::store::{Due, Held, Identity, LaneId, LaneKey, ReadError, Store};
 
-/// Where due messages are read and where their completion is recorded. Clones share it.
+/// Reads due messages and records their completion. Clones share the same state.
 pub trait Source: Clone + Send + Sync + 'static {
-    /// Reads records off the async workers; answers all of them in the order asked.
+    /// Reads records without blocking the async runtime. Returns one result each, in input order.
     fn read(
         &self,
         due: Vec<Due>,
     ) -> impl Future<Output = Vec<(Due, Result<Held, ReadError>)>> + Send;
 
-    /// A broker has it. Once per message.
+    /// Records that a broker stored the message. Called once per message.
     fn complete(&self, due: Due, identity: Option<&Identity>);
 
-    /// What a lane id of a pending message stands for.
+    /// Resolves the lane id of a pending message.
     fn lane(&self, id: LaneId) -> Option<Arc<LaneKey>>;
 
-    /// Told when due messages of a lane begin to leave, and when none is left that others would have to
-    /// go behind.
+    /// Called with `true` when a lane starts delivering due messages, and with `false` when it has
+    /// none left that new messages must wait for.
     fn leaving(&self, _lane: LaneId, _leaving: bool) {}
 
-    /// Told when all lanes of a [`Notice::Due`](crate::store::Notice::Due) are known to be leaving.
+    /// Acknowledges a [`Notice::Due`](crate::store::Notice::Due), after all its lanes have been
+    /// reported through [`Source::leaving`].
     fn heard(&self) {}
 }
 

@@ -1,4 +1,4 @@
-//! Holds back all deliveries after a start, until it is known which messages may be delivered.
+//! Blocks all deliveries at startup until it is known which messages may be delivered.
 
 use std::sync::{Arc, Weak};
 

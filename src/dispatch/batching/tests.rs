@@ -28,8 +28,8 @@ fn job(lsn: u64) -> Job {
     Job::new(tried, None, false, false)
 }
 
-/// A Java client's send, with these values by letter, or with more fields; an empty value takes a
-/// field away.
+/// Builds a Java client's send. `changes` overrides fields by their one-letter key or adds new
+/// fields. An empty value removes the field.
 fn send(code: i32, changes: &[(&str, &str)]) -> Command {
     let change = |letter: &str| changes.iter().find(|(changed, _)| *changed == letter);
     let fields = SendField::ALL.into_iter().filter_map(|field| {
@@ -50,13 +50,13 @@ fn packed(sends: Vec<Command>) -> VecDeque<Parcel> {
     pack((0..).map(job).zip(sends).collect(), Some(&taker(407)))
 }
 
-/// Which messages share a request.
+/// The LSNs in each request.
 fn shares(parcels: &VecDeque<Parcel>) -> Vec<Vec<u64>> {
     let lsns = |parcel: &Parcel| parcel.jobs.iter().map(|job| job.tried.due.lsn.0).collect();
     parcels.iter().map(lsns).collect()
 }
 
-/// The one request that they become at a broker of that release.
+/// Packs the sends into a single request for a broker of this version.
 fn request(sends: Vec<Command>, release: i32) -> Command {
     let taker = taker(release);
     let parcels = pack((0..).map(job).zip(sends).collect(), Some(&taker));
@@ -95,7 +95,7 @@ fn a_batch_has_all_that_its_messages_have() {
     }
 }
 
-/// Its born time is that of the batch.
+/// The batch header already carries the message's born timestamp.
 #[test]
 fn a_message_alone_in_a_batch_keeps_its_level_and_gets_nothing() {
     let batch = request(vec![send(310, &[])], 407);
@@ -103,7 +103,7 @@ fn a_message_alone_in_a_batch_keeps_its_level_and_gets_nothing() {
     assert_eq!(batch.body, entries(&[(7, "KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}CLUSTER\u{1}c\u{2}")]));
 }
 
-/// A broker would delay it again.
+/// Otherwise the broker would delay it again.
 #[test]
 fn a_plain_send_loses_its_level() {
     let parcels = pack(vec![(job(0), send(310, &[]))], None);
@@ -161,7 +161,7 @@ fn what_is_stored_otherwise_in_a_batch_goes_in_a_plain_send() {
     }
 }
 
-/// It came in a batch before, and is sent on as it is.
+/// This happens when a consumer resends a message that was delivered in a batch.
 #[test]
 fn a_message_that_has_a_born_time_shares_its_batch_with_nobody() {
     let sent_on = || send(310, &[("i", "BORN_TIMESTAMP\u{1}5")]);

@@ -1,4 +1,4 @@
-//! What operators ask of the dispatcher.
+//! Handles admin commands inside the dispatcher.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::dispatch::source::Source;
 use crate::dispatch::startup_gate::StartupGate;
 use crate::store::{LaneId, Lsn};
 
-/// Topics whose delivered messages are counted.
+/// Maximum number of topics with a delivery counter.
 const TOPICS: usize = 4_096;
 
-/// Messages delivered since the start, by topic.
+/// Deliveries since startup, by topic.
 #[derive(Debug, Default)]
 pub(super) struct Delivered(HashMap<Bytes, u64>);
 
@@ -33,7 +33,7 @@ impl Delivered {
 
 impl<S: Source> Dispatcher<S> {
     pub(super) fn asked(&mut self, ask: Ask) {
-        // Whoever asked may have given up.
+        // Send errors are ignored: the caller may have stopped waiting.
         match ask {
             Ask::Parked(reply) => {
                 let parked = self.lanes.values().flat_map(|slot| {
@@ -56,7 +56,7 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// Has parked messages tried again, of one topic or of all.
+    /// Retries the parked messages of one topic, or of all topics. Returns their number.
     pub(super) fn redrive(&mut self, topic: Option<&Bytes>) -> usize {
         let mut lanes = Vec::new();
         let mut count = 0;
@@ -81,7 +81,8 @@ impl<S: Source> Dispatcher<S> {
         count
     }
 
-    /// A broker has taken a message of the lane: what it refused for the topic's sake is tried again.
+    /// Called when a broker accepts a message. Retries the topic's messages that this broker
+    /// rejected with a topic-level error.
     pub(super) fn accepts_again(&mut self, id: LaneId, broker: usize) {
         let topic = self.lanes.get(&id).map(|slot| slot.key.topic.clone());
         let Some(topic) = topic.filter(|_| !self.shut.is_empty()) else { return };
@@ -142,7 +143,7 @@ impl<S: Source> Dispatcher<S> {
         found
     }
 
-    /// Before anything leaves: as operators wanted it when the process ended.
+    /// Installs the persisted overrides and the startup gate before deliveries begin.
     pub(crate) fn steered(mut self, steering: Steering, startup: StartupGate) -> Self {
         self.gates = Gates::new(steering);
         self.gates.startup = startup;

@@ -1,4 +1,4 @@
-//! A lane and what the dispatcher remembers of it.
+//! The dispatcher's scheduling and routing state for one lane.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,41 +9,40 @@ use crate::dispatch::lane::{Lane, Try};
 use crate::dispatch::poison_suspects::Suspects;
 use crate::store::{LaneId, LaneKey};
 
-/// See the module.
 pub(super) struct Slot {
     pub(super) key: Arc<LaneKey>,
-    /// The broker that takes its messages now.
+    /// Index of the broker that currently receives the lane's messages.
     pub(super) broker: usize,
     pub(super) lane: Lane,
-    /// Whether it stands among its broker's ready lanes.
+    /// Whether the lane is in its broker's ready queue.
     pub(super) listed: bool,
     pub(super) wake: Option<Duration>,
     pub(super) queue: Queue,
     pub(super) course: Course,
     pub(super) refusing: Option<Refusing>,
-    /// What the source was told last.
+    /// The value last reported to the source.
     pub(super) leaving: bool,
 }
 
-/// Which queue a lane sends to on its own broker.
+/// The queue that a lane sends to on its home broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Queue {
-    /// The one each message asks for.
+    /// The queue that the producer chose.
     AsAsked,
-    /// The broker says that there is none of that number; nothing starts until we know better.
+    /// The broker rejected the queue id. The lane waits for a route lookup.
     Asking,
-    /// The number asked for modulo the number there are now.
+    /// The original queue id modulo the current queue count.
     Other(i32),
 }
 
-/// Since when a broker has been refusing messages of a lane.
+/// An ongoing series of rejections in a lane.
 pub(super) struct Refusing {
     pub(super) since: Duration,
     pub(super) refusals: u64,
     pub(super) parked: bool,
-    /// What was said last.
+    /// The most recent remark.
     pub(super) words: String,
-    /// The broker that said it.
+    /// Index of the broker that sent the remark.
     pub(super) by: usize,
 }
 
@@ -53,44 +52,43 @@ impl Refusing {
     }
 }
 
-/// Which broker a lane goes to, and why.
+/// A lane's failover state.
 #[derive(Debug)]
 pub(super) struct Course {
     /// The broker that the producer chose.
     pub(super) home: usize,
-    /// `--failover-after` for the lane; `None`: never.
+    /// `--failover-after` for the lane; `None` disables failover.
     pub(super) after: Option<Duration>,
-    /// Since when home has taken nothing.
+    /// When the home broker began to fail.
     pub(super) failing_since: Option<Duration>,
-    /// Home answers again: it has the lane until it fails once more.
+    /// The home broker passed a health probe, and gets the lane back until the next failure.
     pub(super) on_trial: bool,
-    /// The broker that has the lane in place of home.
+    /// The broker that receives the messages instead of the home broker.
     pub(super) away: Option<Away>,
-    /// Home says that it does not have the topic.
+    /// The home broker reported that the topic does not exist.
     pub(super) denied: bool,
-    /// Nothing may be written to home, and nobody takes its place.
+    /// The home broker is not writable, and failover is not possible.
     pub(super) stopped: bool,
-    /// How many others have failed.
+    /// Number of failover targets that have failed.
     pub(super) round: u32,
-    /// When to choose again though nothing happens.
+    /// When to reevaluate the routing if no event occurs.
     pub(super) look: Option<Duration>,
-    /// When what is known of the topic is too old to go by.
+    /// When the cached route expires.
     pub(super) fresh_until: Duration,
 }
 
-/// Another broker than the one chosen.
 #[derive(Debug)]
 pub(super) struct Away {
     pub(super) broker: String,
-    /// The queue there; `None`: its own choice.
+    /// The queue on that broker; `None` lets the broker choose.
     pub(super) queue: Option<i32>,
-    /// It has failed since.
+    /// Whether the target has failed since it was chosen.
     pub(super) failed: bool,
 }
 
 impl Slot {
-    /// What starts now, `room` messages at most unless they share a request, and whether there may be more. Never
-    /// more than `most`.
+    /// Starts up to `limit` attempts, of which at most `slots` are unbatched. Also returns whether
+    /// the lane may have more to start.
     pub(super) fn start(
         &mut self,
         room: usize,
@@ -103,7 +101,7 @@ impl Slot {
         let mut tries: Vec<_> = singles.take(room.min(most)).collect();
         let may_have_more = tries.len() == room.min(most);
         let mut together = self.lane.start_batch_of(most - tries.len(), now, wall);
-        // A suspect goes alone, and those behind it wait for it.
+        // A poison message suspect is sent alone, and later messages wait for it.
         let suspect = together.iter().position(|tried| suspects.include(tried.due.lsn));
         let keep = suspect.map_or(together.len(), |at| at.max(1));
         for behind in together.split_off(keep) {
@@ -113,7 +111,7 @@ impl Slot {
         (tries, may_have_more)
     }
 
-    /// Changes when the lane is looked at again though nothing happens.
+    /// Replaces the lane's scheduled wakeup.
     pub(super) fn wake_at(
         &mut self,
         wakes: &mut BTreeSet<(Duration, LaneId)>,
@@ -131,7 +129,7 @@ impl Slot {
         }
     }
 
-    /// The queue to use in place of the one asked for; `Err` while nothing may start.
+    /// Returns the queue that replaces the producer's choice, if any, or `Err` while blocked.
     pub(super) fn queue(&self) -> Result<Option<i32>, Wait> {
         if self.course.stopped {
             return Err(Wait);
@@ -145,7 +143,7 @@ impl Slot {
     }
 }
 
-/// Nothing may start now.
+/// The lane cannot send now.
 pub(super) struct Wait;
 
 impl Course {
@@ -168,13 +166,13 @@ impl Course {
         }
     }
 
-    /// For how long home has taken nothing.
+    /// How long the home broker has been failing.
     pub(super) fn failing(&self, now: Duration) -> Option<Duration> {
         let since = self.failing_since.filter(|_| !self.on_trial)?;
         Some(now.saturating_sub(since))
     }
 
-    /// A try at this broker failed.
+    /// Records a failed attempt at `broker`. `current` is the lane's current broker.
     pub(super) fn failed(&mut self, broker: usize, of_lane: usize, now: Duration) {
         if broker == self.home {
             self.failing_since.get_or_insert(now);
@@ -187,7 +185,7 @@ impl Course {
         }
     }
 
-    /// This broker answered. Whether that is news.
+    /// Records a response from `broker`. Returns true if the home broker just recovered.
     pub(super) fn answered(&mut self, broker: usize) -> bool {
         let news = broker == self.home && self.failing_since.take().is_some();
         if news {
@@ -216,12 +214,12 @@ mod tests {
         course.failed(HOME, HOME, S);
         course.failed(HOME, HOME, 5 * S);
         assert_eq!(course.failing(9 * S), Some(8 * S));
-        // What another broker says is not home's answer.
+        // A response from another broker does not count.
         assert!(!course.answered(7));
         assert_eq!(course.failing(9 * S), Some(8 * S));
         assert!(course.answered(HOME));
         assert_eq!(course.failing(9 * S), None);
-        assert!(!course.answered(HOME), "no news");
+        assert!(!course.answered(HOME), "recovery is reported once");
     }
 
     #[test]
@@ -244,7 +242,7 @@ mod tests {
         course.failed(7, 7, 2 * S);
         assert!(course.away.as_ref().is_some_and(|away| away.failed));
         assert_eq!(course.round, 1);
-        // The lane has gone on to the next one; what comes back from the first says nothing of it.
+        // The lane has switched targets, so late failures from the old one do not count.
         course.away = away("c");
         course.failed(7, 8, 2 * S);
         assert!(course.away.as_ref().is_some_and(|away| !away.failed));

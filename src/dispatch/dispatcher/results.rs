@@ -1,5 +1,5 @@
-//! What comes back from couriers: each message goes where its fate says, and the logs and metrics
-//! learn of it.
+//! Handles results from broker workers: completes, requeues or parks each message, and updates logs
+//! and metrics.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,18 +16,18 @@ use crate::metrics::Why;
 use crate::remoting::code::response;
 use crate::store::LaneId;
 
-/// What a broker says of a topic, and not of a message.
+/// Rejections that apply to a whole topic rather than one message.
 pub(super) const TOPIC_REFUSED: [Parked; 3] = [
     Parked::Refused(response::NO_PERMISSION),
     Parked::Refused(response::TOPIC_NOT_EXIST),
     Parked::Refused(response::SUBSCRIPTION_GROUP_NOT_EXIST),
 ];
 
-/// Reports handled before the lanes they concern are looked at.
+/// Maximum number of events handled before the affected lanes are dispatched.
 const REPORTS: usize = 256;
 
 impl<S: Source> Dispatcher<S> {
-    /// Takes what has come from the tasks, and starts what may go because of it.
+    /// Handles queued task events, then starts the deliveries that they unblock.
     pub(super) fn reported(&mut self, event: Event) {
         let mut touched = BTreeSet::new();
         let mut next = Some(event);
@@ -93,9 +93,9 @@ impl<S: Source> Dispatcher<S> {
                 if let Some(unlogged) = self.log.may_log("unreadable", now) {
                     tracing::error!(
                         lsn = job.tried.due.lsn.0,
-                        why = words,
+                        reason = words,
                         unlogged,
-                        "a held message cannot be read; it is kept and not delivered"
+                        "cannot read a held message from disk; it is parked and not delivered"
                     );
                 }
                 self.parts.metrics.dispatch_parked.inc();
@@ -131,7 +131,7 @@ impl<S: Source> Dispatcher<S> {
                     self.suspects.ended(job.tried.due.lsn);
                 }
                 if matches!(why, "closed" | "timeout") {
-                    // A broker that ends, ends once.
+                    // A single disconnect may be a broker restart, so it does not disable batching.
                     let suspect = self.suspects.include(job.tried.due.lsn);
                     if job.tried.together && (why == "timeout" || suspect) {
                         self.with(id, |slot| slot.lane.go_singly(now));
@@ -143,7 +143,7 @@ impl<S: Source> Dispatcher<S> {
                 self.wrong_queue(broker, job, now);
                 self.broker_answered(broker, now);
             }
-            // A courier breaks it up itself.
+            // Normally the worker splits rejected batches itself.
             Judgement::Apart => {
                 self.with(id, |slot| slot.lane.apart(job.tried, now));
                 self.broker_answered(broker, now);
@@ -154,7 +154,7 @@ impl<S: Source> Dispatcher<S> {
                 }
                 let moved = self.lanes.get(&id).is_some_and(|slot| slot.broker != broker);
                 if moved && code == response::TOPIC_NOT_EXIST {
-                    // Whether there is the topic is for the new one to say.
+                    // The lane's new broker may have the topic.
                     self.retry_counted("refused");
                     self.with(id, |slot| slot.lane.untried(job.tried, now));
                 } else {
@@ -211,8 +211,8 @@ impl<S: Source> Dispatcher<S> {
                 topic = %slot.key.topic.escape_ascii(),
                 queue = slot.key.queue,
                 after = ?now.saturating_sub(refusing.since),
-                refusals = refusing.refusals,
-                "a broker has taken the messages that it refused"
+                rejections = refusing.refusals,
+                "broker accepted the previously rejected messages"
             );
         }
     }
@@ -239,7 +239,7 @@ impl<S: Source> Dispatcher<S> {
         }
         let jitter = self.jitter.random();
         if let Some(slot) = self.lanes.get_mut(&id) {
-            // A broker that is late with its answers has more than it can do.
+            // A timeout also indicates that the broker is overloaded.
             let busy = busy || why == "timeout";
             slot.lane.failed(back, busy, now, &self.parts.pace, jitter);
             slot.course.failed(index, slot.broker, now);
@@ -272,8 +272,8 @@ impl<S: Source> Dispatcher<S> {
                 ?cause,
                 remark = words,
                 park_after = ?self.parts.pace.park_after,
-                "a broker refuses messages; {}",
-                if parked { "they are parked" } else { "they are tried slowly" }
+                "broker is rejecting messages; {}",
+                if parked { "they are parked" } else { "retrying with backoff" }
             );
         }
         if parked {
@@ -288,7 +288,7 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// A broker says that it does not have the lane's topic. Others may have it in its place.
+    /// Handles a broker's report that the topic does not exist. Other brokers may have it.
     fn denied(&mut self, id: LaneId, broker: usize) {
         if let Some((slot, by)) = self.lanes.get(&id).zip(self.brokers.get(broker)) {
             self.routes.denied(&slot.key.topic, &by.name);
@@ -296,22 +296,22 @@ impl<S: Source> Dispatcher<S> {
         self.steer(id);
     }
 
-    /// The lane's queue is not there any more. Its first message to hear that asks how many there
-    /// are; where the queue we were told of is wrong too, the message waits like any refused one.
+    /// Handles a queue that no longer exists. The first such response triggers a route lookup. If
+    /// the remapped queue is also invalid, the message counts as rejected.
     fn wrong_queue(&mut self, broker: usize, job: Job, now: Duration) {
         let id = job.tried.due.lane;
         let Some(slot) = self.lanes.get_mut(&id) else {
             return;
         };
         if broker != slot.course.home {
-            // Another broker's queues are as the route has them, so the route is old.
+            // The failover queue came from the route, so the route is stale.
             let topic = slot.key.topic.clone();
             self.routes.want(&topic);
-            return self.failed(broker, job.tried, ("queue", false), "no such queue", now);
+            return self.failed(broker, job.tried, ("queue", false), "queue not found", now);
         }
         if job.queue.is_some() && slot.queue == job.queue.map_or(Queue::AsAsked, Queue::Other) {
             slot.queue = Queue::AsAsked;
-            let words = "no such queue, after a fresh route too";
+            let words = "queue not found, even after refreshing the route";
             let cause = Parked::Refused(response::SYSTEM_ERROR);
             return self.refused(broker, job.tried, cause, words, now);
         }

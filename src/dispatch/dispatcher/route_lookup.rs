@@ -1,7 +1,7 @@
-//! What the name servers say of the topics that have lanes: asked in the background, a few at a
-//! time, and remembered for a while.
+//! Caches the routes of topics that have lanes, and schedules their background lookups.
 //!
-//! No clock and no network of its own: the dispatcher asks for what [`Routes::next`] says.
+//! The cache has no clock and does no I/O. The dispatcher runs the lookups that
+//! [`RouteCache::next`] returns.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,21 +15,19 @@ use crate::remoting::code::response;
 use crate::store::LaneId;
 use crate::upstream::nameservers::NameServers;
 
-/// Questions at one time.
 const AT_ONCE: usize = 8;
-/// Topics remembered without a lane.
+/// Maximum number of cached topics without a lane.
 const REMEMBERED: usize = 1_024;
 
-/// See the module.
 pub(super) struct Routes {
     topics: HashMap<Bytes, Topic>,
-    /// To be asked, in turn.
+    /// Topics queued for a lookup.
     waiting: VecDeque<Bytes>,
     under_way: usize,
     refresh: Duration,
-    /// Topics without a lane.
+    /// Number of topics without a lane.
     idle: usize,
-    /// Questions so far.
+    /// Number of lookups started, used as their sequence number.
     asked: u64,
     denials: Denials,
 }
@@ -37,9 +35,9 @@ pub(super) struct Routes {
 #[derive(Default)]
 struct Topic {
     route: Option<Arc<Route>>,
-    /// Which question that answers.
+    /// Sequence number of the lookup that returned `route`.
     answers: u64,
-    /// Which question was the last.
+    /// Sequence number of the topic's latest lookup.
     question: u64,
     lanes: BTreeSet<LaneId>,
     fresh_until: Duration,
@@ -52,7 +50,7 @@ enum Asked {
     No,
     Waiting,
     Now,
-    /// Now, and once more after that.
+    /// A lookup is in flight, and another must follow it.
     Again,
 }
 
@@ -69,7 +67,6 @@ impl Routes {
         }
     }
 
-    /// A lane of this topic has opened.
     pub(super) fn enter(&mut self, topic: &Bytes, lane: LaneId) {
         match self.topics.get_mut(topic) {
             Some(topic) => {
@@ -83,7 +80,7 @@ impl Routes {
         }
     }
 
-    /// A lane of this topic has closed.
+    /// Unregisters a closed lane, and evicts idle topics if there are too many.
     pub(super) fn leave(&mut self, topic: &Bytes, lane: LaneId) {
         if let Some(topic) = self.topics.get_mut(topic) {
             let was_there = topic.lanes.remove(&lane);
@@ -98,7 +95,7 @@ impl Routes {
         }
     }
 
-    /// What is known of a topic, and until when that is good; it is asked if it is not any more.
+    /// Returns the cached route and its expiry time. Queues a lookup if it has expired.
     pub(super) fn look(&mut self, name: &Bytes, now: Duration) -> (Option<Arc<Route>>, Duration) {
         let refresh = self.refresh;
         let Some(topic) = self.topics.get_mut(name) else {
@@ -114,8 +111,7 @@ impl Routes {
         (topic.route.clone(), topic.fresh_until)
     }
 
-    /// What is known turned out to be wrong: it is asked as soon as may be. A question that is under
-    /// way will do.
+    /// Queues a priority lookup for a stale route, unless one is already queued or in flight.
     pub(super) fn want(&mut self, name: &Bytes) {
         let Some(topic) = self.topics.get_mut(name) else {
             return;
@@ -126,8 +122,8 @@ impl Routes {
         }
     }
 
-    /// A broker says that it does not have the topic: what a route says that is asked for from now on
-    /// decides whether others have it in its place.
+    /// Records that a broker reported the topic as missing. Only a lookup started after this can
+    /// confirm the report.
     pub(super) fn denied(&mut self, name: &Bytes, broker: &str) {
         if !self.denials.add(name, broker, self.asked) {
             return;
@@ -138,18 +134,17 @@ impl Routes {
         }
     }
 
-    /// A broker has stored a message of the topic.
+    /// Records that a broker stored a message of the topic.
     pub(super) fn stored(&mut self, name: &Bytes, broker: &str) {
         self.denials.remove(name, broker);
     }
 
-    /// Whether a broker says that it does not have the topic.
     pub(super) fn is_denied(&self, name: &Bytes, broker: &str) -> bool {
         self.denials.include(name, broker)
     }
 
-    /// Whether others have the topic in place of this broker: it says so itself, and so does a later
-    /// route.
+    /// Whether the topic now exists only on other brokers, according to both this broker and a
+    /// later route.
     pub(super) fn is_elsewhere(&self, name: &Bytes, broker: &str) -> bool {
         self.topics.get(name).is_some_and(|topic| {
             let known = topic.route.as_ref();
@@ -157,7 +152,7 @@ impl Routes {
         })
     }
 
-    /// The next topic to ask for.
+    /// Returns the next topic to look up, within the concurrency limit.
     pub(super) fn next(&mut self) -> Option<Bytes> {
         while self.under_way < AT_ONCE {
             let name = self.waiting.pop_front()?;
@@ -174,8 +169,8 @@ impl Routes {
         None
     }
 
-    /// Takes an answer; says which lanes it concerns. `None`: what was last known holds, and is asked
-    /// for a little earlier.
+    /// Stores a lookup result and returns the affected lanes. After a failure (`None`), the cached
+    /// route is kept and the next lookup comes sooner.
     pub(super) fn answered(
         &mut self,
         name: &Bytes,
@@ -203,11 +198,11 @@ impl Routes {
     }
 }
 
-/// Asks for the route of a topic.
+/// Fetches a topic's route from a name server.
 pub(super) async fn ask(nameservers: &NameServers, topic: &[u8]) -> Result<Route, String> {
     let answer = nameservers.route(topic).await.map_err(|err| err.to_string())?;
     if answer.header.code != response::SUCCESS {
-        return Err(format!("the name server answers code {}", answer.header.code));
+        return Err(format!("the name server returned code {}", answer.header.code));
     }
     Route::read(&answer.body).map_err(|err| err.to_string())
 }
@@ -235,7 +230,7 @@ mod tests {
         assert_eq!(routes.next(), None);
         routes.look(&topic(1), 32 * S);
         assert_eq!(routes.next(), Some(topic(1)));
-        // No answer: the last one holds.
+        // A failed lookup keeps the cached route.
         routes.answered(&topic(1), None, 33 * S);
         assert_eq!(routes.look(&topic(1), 34 * S), (Some(Arc::default()), 38 * S));
     }
@@ -277,20 +272,20 @@ mod tests {
         };
         routes.enter(&topic, LaneId(7));
         routes.look(&topic, S);
-        assert!(!ask(&mut routes, route(["b", "c"])), "it may be dead for a while");
+        assert!(!ask(&mut routes, route(["b", "c"])), "the broker may just be down");
         routes.look(&topic, 31 * S);
         assert_eq!(routes.next(), Some(topic.clone()));
         routes.denied(&topic, "a");
         routes.answered(&topic, route(["b", "c"]), 31 * S);
-        assert!(!routes.is_elsewhere(&topic, "a"), "asked before that");
+        assert!(!routes.is_elsewhere(&topic, "a"), "the lookup predates the report");
         assert!(!ask(&mut routes, None) && routes.is_denied(&topic, "a"));
         routes.want(&topic);
         assert!(ask(&mut routes, route(["b", "c"])));
-        // It has the topic again, and loses it, and the name servers are slow to notice.
+        // The topic is recreated and removed again, and the name servers lag behind.
         routes.want(&topic);
         assert!(!ask(&mut routes, route(["a", "b"])));
         routes.denied(&topic, "a");
-        assert_eq!(routes.next(), None, "not for each message");
+        assert_eq!(routes.next(), None, "repeated reports trigger no lookup");
         routes.want(&topic);
         assert!(ask(&mut routes, route(["b", "c"])));
         routes.stored(&topic, "a");
@@ -300,7 +295,7 @@ mod tests {
     #[test]
     fn questions_and_memory_are_bounded() {
         let mut routes = Routes::new(30 * S);
-        // Nobody answers, and topics come and go.
+        // Lanes open and close while no lookup finishes.
         for number in 0..10 * REMEMBERED {
             routes.enter(&topic(number), LaneId(0));
             routes.look(&topic(number), S);
@@ -313,7 +308,7 @@ mod tests {
         for number in 0..AT_ONCE {
             routes.answered(&topic(number), None, S);
         }
-        // What has lanes stays, however much it is.
+        // Topics with lanes are never evicted.
         for number in 0..4 * REMEMBERED {
             routes.enter(&topic(number), LaneId(0));
         }

@@ -1,8 +1,6 @@
-//! Which broker a lane goes to: the choice is made anew whenever something it depends on has
-//! changed, and carried out here.
+//! Chooses each lane's broker whenever an input changes, and applies the choice.
 //!
-//! What is known of routes, and whether a broker that failed answers again, is found out by tasks
-//! beside the dispatcher; it never waits for them.
+//! Route lookups and health probes run in background tasks. The dispatcher never waits for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,20 +17,20 @@ use crate::dispatch::source::Source;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::store::{LaneId, LaneKey};
 
-/// Between two looks for a broker's new master, and how many there are.
+/// Interval and number of name server polls while waiting for a new master.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOKS: u32 = 30;
 
 impl<S: Source> Dispatcher<S> {
-    /// The course of a lane that opens: as it was when it closed, if its broker has not answered
-    /// since.
+    /// Creates the routing state of a new lane. Restores the failure time saved when the lane last
+    /// closed, unless the broker has recovered since.
     pub(super) fn first_course(&mut self, key: &LaneKey, home: usize) -> Course {
         let after = self.parts.failover.after.of(&key.topic).filter(|_| !key.ordered);
         let failing = self.brokers.get_mut(home).and_then(|broker| broker.failing.remove(key));
         Course::new(home, after, failing.filter(|_| after.is_some()))
     }
 
-    /// Chooses where a lane goes, by all that is known now.
+    /// Reevaluates which broker receives the lane's messages.
     pub(super) fn steer(&mut self, id: LaneId) {
         let now = self.parts.clock.monotonic();
         let Some(slot) = self.lanes.get_mut(&id) else {
@@ -43,7 +41,7 @@ impl<S: Source> Dispatcher<S> {
         let is_elsewhere = self.routes.is_elsewhere(topic, home);
         slot.course.denied = self.routes.is_denied(topic, home);
         if is_elsewhere {
-            // Its answers are clear: nothing is to be found out by asking it.
+            // The broker is up but lacks the topic, so probing it is pointless.
             slot.course.failing_since = None;
         }
         let away = slot.course.away.as_ref().filter(|away| !away.failed);
@@ -72,7 +70,7 @@ impl<S: Source> Dispatcher<S> {
         self.ask_routes();
     }
 
-    /// `for_good`: home has the topic no more.
+    /// `permanent` means that the topic was removed from the home broker.
     fn go(&mut self, id: LaneId, choice: Choice, for_good: bool, now: Duration) {
         let other = match &choice {
             Choice::Other { broker, .. } => Some(self.index_of(broker)),
@@ -97,10 +95,10 @@ impl<S: Source> Dispatcher<S> {
         let probed = slot.course.away.is_some() && slot.course.failing_since.is_some();
         if moved {
             slot.listed = false;
-            // One message goes ahead of the others, at once.
+            // Send one trial message immediately, before the rest.
             slot.lane.stall(now, &self.parts.pace, jitter);
             slot.lane.hurry(now);
-            // Whether there is the topic is for this one to say, and whatever else if it has come to stay.
+            // The new broker may have the topic. After a permanent switch, retry all rejections.
             let parked = slot.lane.forgive(|cause| match cause {
                 Parked::Refused(TOPIC_NOT_EXIST) => true,
                 cause => for_good && cause != Parked::Unreadable,
@@ -127,7 +125,7 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// The alarm: messages that nobody may take.
+    /// Updates the gauge of lanes without a writable broker, and warns about new ones.
     fn stopped(&self, id: LaneId, stopped: bool, now: Duration) {
         if !stopped {
             self.parts.metrics.dispatch_unwritable.dec();
@@ -142,7 +140,8 @@ impl<S: Source> Dispatcher<S> {
                 topic = %slot.key.topic.escape_ascii(),
                 queue = slot.key.queue,
                 unlogged,
-                "messages wait: by the route nothing may be written to their broker"
+                "deliveries are blocked: the topic is not writable on this broker; check its \
+                 write permission and queue count"
             );
         }
     }
@@ -162,15 +161,15 @@ impl<S: Source> Dispatcher<S> {
                 topic = %slot.key.topic.escape_ascii(),
                 queue = slot.key.queue,
                 failing = ?slot.course.failing(now),
-                has_no_such_topic = slot.course.away.is_some() && slot.course.denied,
+                topic_missing = slot.course.away.is_some() && slot.course.denied,
                 unlogged,
-                "messages of one broker go to {}",
-                if slot.course.away.is_some() { "another" } else { "it again" }
+                "deliveries switched to {}",
+                if slot.course.away.is_some() { "another broker" } else { "the original broker" }
             );
         }
     }
 
-    /// What a lane that closes leaves behind.
+    /// Cleans up after a closed lane, and saves its failure time if it had failed over.
     pub(super) fn forget(&mut self, id: LaneId, slot: &Slot) {
         self.routes.leave(&slot.key.topic, id);
         if slot.course.stopped {
@@ -184,9 +183,9 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    // === What tries tell ===
+    // === Delivery results ===
 
-    /// This broker answered a message of the lane.
+    /// Records that `broker` responded to one of the lane's messages.
     pub(super) fn lane_answered(&mut self, id: LaneId, broker: usize) {
         let Some(slot) = self.lanes.get_mut(&id) else {
             return;
@@ -201,7 +200,7 @@ impl<S: Source> Dispatcher<S> {
 
     // === Routes ===
 
-    /// Asks what there is to ask, a few questions at a time.
+    /// Starts queued route lookups, up to the concurrency limit.
     pub(super) fn ask_routes(&mut self) {
         if self.draining {
             return;
@@ -210,14 +209,14 @@ impl<S: Source> Dispatcher<S> {
             let (nameservers, events) = (self.parts.nameservers.clone(), self.events_in.clone());
             self.tasks.spawn(async move {
                 let route = route_lookup::ask(&nameservers, &topic).await;
-                // The dispatcher is gone only when the process ends.
+                // The dispatcher is only dropped at shutdown.
                 drop(events.send(Event::Route { topic, route }));
                 Ok(())
             });
         }
     }
 
-    /// An answer to [`Dispatcher::ask_routes`].
+    /// Handles a result of [`Dispatcher::start_route_lookups`].
     pub(super) fn routed(&mut self, topic: &Bytes, route: Result<Route, String>) {
         let now = self.parts.clock.monotonic();
         let known = route.as_ref().ok().cloned();
@@ -230,7 +229,7 @@ impl<S: Source> Dispatcher<S> {
         self.ask_routes();
     }
 
-    /// Asks where brokers are every second for a while: another one may be their master soon.
+    /// Polls the name servers every second for a while, because a new master may be elected soon.
     pub(super) fn look_for_masters(&mut self, now: Duration) {
         if now < self.looks_until || self.draining {
             return;
@@ -248,8 +247,7 @@ impl<S: Source> Dispatcher<S> {
 
     // === Probes ===
 
-    /// Asks a broker that failed whether it answers again, after a wait that doubles from time to
-    /// time.
+    /// Schedules a health probe of a failed broker, with exponential backoff.
     fn probe(&mut self, index: usize) {
         let jitter: f64 = self.jitter.random();
         let (first, most) = self.parts.pace.pause;
@@ -279,14 +277,14 @@ impl<S: Source> Dispatcher<S> {
                 // A new master does not inherit the old one's backoff.
                 (wait, master) = (Duration::ZERO, cluster.master(&name));
             };
-            // The dispatcher is gone only when the process ends.
+            // The dispatcher is only dropped at shutdown.
             drop(events.send(Event::Probed { broker: index, up }));
             Ok(())
         });
     }
 
-    /// The outcome of [`Dispatcher::probe`]. Lanes go home on trial: what answers something
-    /// harmless may still take no messages.
+    /// Handles the result of [`Dispatcher::probe`]. Lanes return home only on trial, because a
+    /// broker that responds to probes may still fail sends.
     pub(super) fn probed(&mut self, index: usize, up: bool) {
         let Some(broker) = self.brokers.get_mut(index) else {
             return;
@@ -316,7 +314,7 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// The index of a broker, with a courier.
+    /// Returns a broker's index, spawning its worker on first use.
     pub(super) fn index_of(&mut self, name: &str) -> usize {
         match self.by_name.get(name) {
             Some(broker) => *broker,
@@ -324,7 +322,7 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// An answer to the question of [`Dispatcher::wrong_queue`].
+    /// Applies the route that [`Dispatcher::on_invalid_queue`] requested.
     fn queues_known(&mut self, id: LaneId, route: &Result<Route, String>, now: Duration) {
         let jitter = self.jitter.random();
         let Some(slot) = self.lanes.get_mut(&id) else {
@@ -341,13 +339,13 @@ impl<S: Source> Dispatcher<S> {
                 let queue = key.queue.rem_euclid(count);
                 tracing::info!(
                     broker = key.broker, %topic, from = key.queue, to = queue, count,
-                    "a topic has fewer queues than before; its messages go to another"
+                    "the topic's queue count shrank; delivering to another queue"
                 );
                 slot.queue = Queue::Other(queue);
             }
             other => {
-                let why = other.err().unwrap_or("none to write to");
-                tracing::debug!(broker = key.broker, %topic, why, "the topic's queues are unknown");
+                let why = other.err().unwrap_or("no write queues");
+                tracing::debug!(broker = key.broker, %topic, why, "cannot get the queue count");
                 slot.queue = Queue::AsAsked;
                 slot.lane.stall(now, &self.parts.pace, jitter);
             }
@@ -357,8 +355,8 @@ impl<S: Source> Dispatcher<S> {
     }
 }
 
-/// When to choose again though nothing happens: when home has failed for long enough, and when what
-/// is known of the route is too old.
+/// When to reevaluate routing if no event occurs: at the failover deadline or when the route
+/// expires, whichever is first.
 fn next_look(course: &Course, now: Duration) -> Option<Duration> {
     let waits = course.after.is_some() && course.failing_since.is_some();
     if !(waits || course.away.is_some() || course.stopped || course.denied) {
@@ -386,7 +384,7 @@ mod tests {
             (course(9, 0), None),
             (course(9, 5), Some(14 * S)),
             (course(60, 5), Some(40 * S)),
-            // It has failed for long enough, and nobody takes its place.
+            // The deadline has passed, but there is no failover target.
             (course(5, 5), Some(40 * S)),
             (Course { on_trial: true, ..course(9, 5) }, Some(40 * S)),
             (Course { stopped: true, ..course(0, 0) }, Some(40 * S)),

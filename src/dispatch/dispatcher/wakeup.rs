@@ -1,4 +1,4 @@
-//! Lanes that wait since a broker took nothing: which of them try again, and when, as it answers others.
+//! Ends lane backoff early when a broker recovers, and starts it when a broker stops responding.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use rand::Rng;
 use super::Dispatcher;
 use crate::dispatch::source::Source;
 
-/// Lanes that one answer rouses: more than one, so that soon all are.
+/// More than one, so that recovery spreads exponentially.
 const ROUSED: usize = 2;
 
 impl<S: Source> Dispatcher<S> {
-    /// Retries all paused lanes. Those with a new master may also send batches again: without
+    /// Retries all lanes in backoff. Those with a new master may also send batches again: without
     /// batches, the backlog from the election would be delivered out of order.
     pub(super) fn cluster_changed(&mut self) {
         for (index, broker) in self.brokers.iter_mut().enumerate() {
@@ -25,7 +25,7 @@ impl<S: Source> Dispatcher<S> {
         self.hurry(None);
     }
 
-    /// Lanes that pause, of one broker or of all, try again at once.
+    /// Immediately retries the lanes in backoff, for one broker or for all.
     pub(super) fn hurry(&mut self, broker: Option<usize>) {
         let now = self.parts.clock.monotonic();
         let mut paused = Vec::new();
@@ -41,9 +41,9 @@ impl<S: Source> Dispatcher<S> {
         self.pump_all();
     }
 
-    /// Lanes that the broker has failed need not wait longer than it is busy: each of its answers lets a
-    /// few of them try. When it is well, their answers do the same for others, until none waits; while it is
-    /// not, it gets no more of that than it takes.
+    /// Lets a few lanes in backoff retry early after each response from the broker. If it has
+    /// recovered, their responses wake more lanes until none is left. If it is still busy, the
+    /// extra load stays proportional to what it handles.
     pub(super) fn rouse(&mut self, index: usize, now: Duration) {
         let mut roused = 0;
         while roused < ROUSED
@@ -61,8 +61,8 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// A broker that does not answer those that it has answers none: lanes that wait for room there need
-    /// not find that out one after the other.
+    /// Fails the lanes that wait for capacity at an unresponsive broker, so that they need not time
+    /// out one after another.
     pub(super) fn fail_waiting(&mut self, index: usize) {
         let now = self.parts.clock.monotonic();
         let ready = self.brokers.get(index).map(|broker| broker.ready.clone());

@@ -1,11 +1,11 @@
-//! What the store takes back: messages for which memory is short, and those that are not to be sent.
+//! Returns messages to the store, either to spill them to disk or to prevent their delivery.
 
 use super::Dispatcher;
 use crate::dispatch::source::Source;
 use crate::store::{Lsn, Shed, Withdrawal, Withdrawn};
 
 impl<S: Source> Dispatcher<S> {
-    /// Memory is short: the store takes back what lanes have beyond their share.
+    /// Under memory pressure, returns each lane's excess messages to the store.
     pub(super) fn shed(&mut self, shed: Shed) {
         let mut given = Vec::new();
         for slot in self.lanes.values_mut() {
@@ -20,7 +20,8 @@ impl<S: Source> Dispatcher<S> {
         shed.give(given);
     }
 
-    /// Gives a message back unless it has ended. Of one that is under way its courier knows more soon.
+    /// Returns a message unless it has completed. If it is in flight, the reply is deferred until
+    /// the attempt finishes.
     pub(super) fn withdraw(&mut self, wanted: Withdrawal) {
         let lsn = wanted.place.1;
         if wanted.is_probe() {
@@ -44,13 +45,13 @@ impl<S: Source> Dispatcher<S> {
         self.suspects.acquit(lsn);
         let maybe_sent = self.unanswered.withdrawn(lsn);
         wanted.answer(Withdrawn::Here { due, maybe_sent });
-        // Others may have waited for it.
+        // The withdrawn message may have blocked others.
         self.list(id);
         self.settle(id);
         self.pump_all();
     }
 
-    /// A courier has given a message back, or has seen to its end.
+    /// Marks an attempt as finished and runs any deferred withdrawal.
     pub(super) fn landed(&mut self, lsn: Lsn) {
         self.under_way.remove(&lsn);
         if !self.wanted.is_empty()

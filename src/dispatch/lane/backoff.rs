@@ -1,22 +1,22 @@
-//! The pause of a lane whose broker took nothing: how long it is, and what ends it.
+//! A lane's exponential backoff after a broker failure, and the ways to end it early.
 
 use std::time::Duration;
 
 use super::{Lane, Pace};
 use crate::clock::EpochMs;
 
-/// The lane failed: nothing starts before `until`, then one message goes ahead of the others.
+/// No attempt starts before `until`. Then one trial message goes first.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pause {
     pub(super) until: Duration,
     wait: Duration,
-    /// One message may go before `until`.
+    /// Allows one trial message before `until`.
     pub(super) roused: bool,
 }
 
 impl Lane {
-    /// Nothing starts for a while: twice as long as the last time, unless a broker has answered
-    /// since. Whoever was roused in vain waits on as if he had not been.
+    /// Starts a backoff, twice as long as the previous one unless the broker has responded since.
+    /// If an early trial failed, the current backoff continues unchanged.
     pub fn stall(&mut self, now: Duration, pace: &Pace, jitter: f64) {
         self.era = self.era.wrapping_add(1);
         self.of_this_era = 0;
@@ -32,16 +32,16 @@ impl Lane {
         self.pause = Some(Pause { until: now.saturating_add(jittered), wait, roused: false });
     }
 
-    /// Ends the wait of a pause: there is reason to believe that its cause is gone. What fails all the
-    /// same, at a broker that is still warming up or a moment ago, waits as after a first failure.
+    /// Ends the backoff delay because the broker has probably recovered. If the next attempt still
+    /// fails, for example during broker startup, the backoff restarts at its initial value.
     pub fn hurry(&mut self, now: Duration) {
         if let Some(pause) = &mut self.pause {
             *pause = Pause { until: pause.until.min(now), wait: Duration::ZERO, roused: false };
         }
     }
 
-    /// The broker has taken something of another lane: one message may go before a pause is over. Whether
-    /// there is one that does.
+    /// Allows one early trial because the broker handled another lane's message. Returns whether a
+    /// message can start now.
     pub(in crate::dispatch) fn rouse(&mut self, now: Duration, wall: EpochMs) -> bool {
         let Some(pause) = self.pause.as_mut().filter(|pause| !pause.roused) else {
             return false;
@@ -59,7 +59,7 @@ impl Lane {
         self.singly_until = Duration::ZERO;
     }
 
-    /// Whether a pause is on.
+    /// Whether the lane is backing off. This is unrelated to an operator's topic pause.
     pub fn is_paused(&self) -> bool {
         self.pause.is_some()
     }

@@ -11,7 +11,7 @@ use crate::store::{Home, LaneId, Lsn};
 const MS: Duration = Duration::from_millis(1);
 const S: Duration = Duration::from_secs(1);
 
-/// Each message goes alone.
+/// Settings with batching disabled.
 fn pace() -> Pace {
     Pace { batches_after: None, ..Pace::new(15 * 60 * S) }
 }
@@ -28,10 +28,10 @@ fn lane_of(count: u64) -> Lane {
     lane
 }
 
-/// A wall clock by which everything is late, so that what goes alone need not wait for its turn.
+/// A wall-clock time at which all messages are late enough to be pipelined.
 const LATE: EpochMs = 1_000_000;
 
-/// Everything that may start at `now` when it is late.
+/// Starts every attempt that a late lane allows at `now`.
 fn start_all(lane: &mut Lane, now: Duration) -> Vec<Try> {
     std::iter::from_fn(|| lane.start(now, LATE)).collect()
 }
@@ -48,7 +48,7 @@ fn messages_start_by_due_time_then_by_acceptance() {
     }
     let mut started = start_all(&mut lane, S);
     assert_eq!(lsns(&started), [3, 9, 5, 0, 1]);
-    // What was not tried goes back to its place.
+    // Requeued messages keep their position.
     lane.untried(started.remove(3), S);
     lane.untried(started.remove(1), S);
     assert_eq!(lsns(&start_all(&mut lane, S)), [9, 0]);
@@ -64,7 +64,7 @@ fn nothing_starts_before_its_time_on_the_wall_clock() {
     assert_eq!(lane.wake(S, 0), Some(S + CLOCK_CHECK));
     let first = lane.start(S, 5_000).unwrap();
     assert!(lane.start(S, 5_000).is_none());
-    // Refused in the meantime, and the clock set back: it waits for the clock too.
+    // A rejected message also waits for a clock that was set back.
     assert!(!lane.refused(first, Parked::Refused(17), S, &pace()));
     assert!(lane.start(9 * S, 4_999).is_none());
     assert_eq!(lane.wake(9 * S, 4_999), Some(9 * S + MS));
@@ -85,7 +85,7 @@ fn the_window_grows_on_success_and_halves_once_per_busy_spell() {
         lane.failed(one, true, S, &pace(), 1.0);
     }
     assert!(start_all(&mut lane, S + 9 * MS).is_empty());
-    // One goes ahead; the others follow when it is through.
+    // One trial message goes first, and the rest follow once it is stored.
     let mut first = start_all(&mut lane, S + 10 * MS);
     assert_eq!(lsns(&first), [64]);
     lane.stored(first.remove(0), &pace());
@@ -114,7 +114,7 @@ fn the_pause_doubles_to_its_limit_and_starts_anew_after_an_answer() {
         now = until;
     }
     let one = lane.start(now, 100).unwrap();
-    // Refusing a message is an answer: the broker is well.
+    // A rejection is a response, so it resets the backoff.
     assert!(!lane.refused(one, Parked::Refused(13), now, &pace()));
     let one = lane.start(now, 100).unwrap();
     lane.failed(one, false, now, &pace(), 0.0);
@@ -128,7 +128,7 @@ fn a_success_from_before_the_pause_does_not_end_it() {
     lane.failed(started.remove(0), false, S, &pace(), 1.0);
     lane.stored(started.remove(0), &pace());
     assert!(start_all(&mut lane, S).is_empty());
-    // Late in the pause: a failure of the same spell does not make it longer.
+    // A late failure from the same incident does not extend the backoff.
     lane.failed(started.remove(0), false, S + 9 * MS, &pace(), 1.0);
     assert_eq!(lane.wake(S + 9 * MS, 100), Some(S + 10 * MS));
     lane.hurry(S + 9 * MS);
@@ -155,7 +155,7 @@ fn a_lane_that_is_roused_in_vain_waits_on_as_if_it_had_not_been() {
     let mut lane = lane_of(3);
     let fail = |lane: &mut Lane, now| {
         let one = lane.start(now, 100).unwrap();
-        assert!(lane.start(now, 100).is_none(), "one goes ahead of the others");
+        assert!(lane.start(now, 100).is_none(), "only one trial message may start");
         lane.failed(one, true, now, &pace(), 1.0);
         lane.wake(now, 100).unwrap() - now
     };
@@ -173,7 +173,7 @@ fn a_lane_that_is_roused_in_vain_waits_on_as_if_it_had_not_been() {
     }
     now += 320 * MS;
     assert_eq!(fail(&mut lane, now), 640 * MS);
-    // The broker is well: nothing is left of the wait.
+    // A successful trial ends the backoff.
     assert!(lane.rouse(now, 100));
     let one = lane.start(now, 100).unwrap();
     lane.stored(one, &pace());
@@ -210,7 +210,7 @@ fn what_was_refused_for_a_cause_that_is_gone_is_fresh_again() {
     }
     assert_eq!(lane.forgive(|why| why == cause), 1);
     assert!(lane.parked().is_empty());
-    assert_eq!(lane.refused_now(), 1, "for another cause");
+    assert_eq!(lane.refused_now(), 1, "the message with another cause stays rejected");
     assert_eq!(lsns(&start_all(&mut lane, 3 * S)), [3, 0, 1, 2, 4]);
 }
 
@@ -240,7 +240,7 @@ fn a_refused_message_waits_alone_and_is_parked_in_the_end() {
     assert_eq!(lane.parked(), [(due(10, 0), Parked::Refused(17))]);
     assert_eq!((lane.wake(now, 100), lane.len()), (None, 1));
     assert!(!lane.is_empty());
-    // Redriven, it has its time again.
+    // A redrive restarts the `park_after` period.
     assert_eq!(lane.redrive(), 1);
     let again = lane.start(now, 100).unwrap();
     assert_eq!(again.due, due(10, 0));
@@ -304,7 +304,7 @@ fn an_ordered_lane_has_one_message_under_way() {
     let mut stored = Vec::new();
     while let Some(one) = lane.start(S, 100) {
         assert!(lane.start(S, 100).is_none());
-        assert_eq!(lane.wake(S, 100), None, "only an answer helps");
+        assert_eq!(lane.wake(S, 100), None, "the lane waits for a response");
         stored.push(one.due.lsn.0);
         lane.stored(one, &pace());
     }
@@ -322,7 +322,7 @@ fn a_failed_message_of_an_ordered_lane_is_the_next_again() {
         lane.hurry(S);
     }
     let first = lane.start(9 * S, 100).unwrap();
-    // A stall for another reason does not let a second one go while the first is under way.
+    // An unrelated backoff must not allow a second message while the first is in flight.
     lane.stall(9 * S, &pace(), 1.0);
     lane.hurry(9 * S);
     assert!(lane.start(9 * S, 100).is_none());
@@ -367,7 +367,7 @@ fn an_earlier_message_that_comes_later_goes_before_a_refused_one() {
     assert_eq!(lane.wake(S, 100), Some(S));
     let earlier = lane.start(S, 100).unwrap();
     assert_eq!(earlier.due.lsn, Lsn(7));
-    // Refused as well: still the first of the two, though its next try comes later.
+    // When it is rejected too, it stays first even though its retry time is later.
     assert!(!lane.refused(earlier, Parked::Refused(17), S + 500 * MS, &pace()));
     assert_eq!(lane.wake(S + 500 * MS, 100), Some(S + 1_500 * MS));
     for lsn in [7, 5, 6] {
@@ -377,7 +377,7 @@ fn an_earlier_message_that_comes_later_goes_before_a_refused_one() {
     }
 }
 
-// === Against a model ===
+// === Model-based test ===
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -417,17 +417,17 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The lane under test, beside everything it was given and has not been rid of.
+/// The lane under test and a reference model of its messages.
 struct Model {
     ordered: bool,
-    /// Whether messages share requests, as far as is known.
+    /// Whether messages are currently expected to be batchable.
     shared: bool,
     lane: Lane,
     pace: Pace,
     now: Duration,
     wall: EpochMs,
     next_lsn: u64,
-    /// Not under way and never refused since they came or were redriven.
+    /// Not in flight, and not rejected since they were added or redriven.
     fresh: BTreeSet<Due>,
     slow: BTreeSet<Due>,
     parked: BTreeSet<Due>,
@@ -461,17 +461,17 @@ impl Model {
         let mut started: Vec<_> = self.lane.start(self.now, self.wall).into_iter().collect();
         if started.is_empty() {
             started = self.lane.start_batch(self.now, self.wall);
-            assert!(started.is_empty() || !self.ordered, "together");
+            assert!(started.is_empty() || !self.ordered, "an ordered lane sent a batch");
         }
         let others = self.tries.iter().any(|one| one.refusals.is_none());
         if let Some(first) = started.first().filter(|first| first.refusals.is_none() && others) {
-            assert!(!self.shared && first.due.due_ms + 1_000 <= self.wall, "beside others");
+            assert!(!self.shared && first.due.due_ms + 1_000 <= self.wall, "bad pipelining");
         }
         if started.is_empty() {
-            // An idle lane says when to look again, and that is not "now".
+            // A lane that cannot start anything must not request an immediate wakeup.
             assert!(wake.is_none_or(|wake| wake > self.now), "{wake:?}");
             let idle = self.tries.is_empty() && !(self.fresh.is_empty() && self.slow.is_empty());
-            assert!(!idle || wake.is_some(), "nobody would wake the lane");
+            assert!(!idle || wake.is_some(), "the lane would never wake up");
             return;
         };
         assert!(wake.is_some_and(|wake| wake <= self.now), "{wake:?}");
@@ -481,14 +481,14 @@ impl Model {
     fn started(&mut self, one: Try) {
         assert!(one.due.due_ms <= self.wall, "early");
         if self.ordered {
-            assert!(self.tries.is_empty(), "two under way");
+            assert!(self.tries.is_empty(), "two messages in flight");
             let earlier = self.fresh.iter().chain(&self.slow).any(|other| *other < one.due);
             assert!(!earlier, "overtaken");
         }
         if one.refusals.is_some() {
             assert!(self.slow.remove(&one.due), "started twice");
         } else {
-            // The first of all that wait, and so none twice.
+            // Always the earliest waiting message, so none starts twice.
             assert_eq!(self.fresh.pop_first(), Some(one.due));
         }
         self.tries.push(one);
@@ -576,7 +576,7 @@ impl Model {
         assert_eq!(parked, self.parked);
     }
 
-    /// With everything well again, all of it gets out.
+    /// Checks that all messages are delivered once the failures stop.
     fn finish(&mut self) {
         self.step(&Step::Redrive);
         for _ in 0..10_000 {

@@ -4,7 +4,7 @@ use super::Lane;
 use crate::store::{Due, Place};
 
 impl Lane {
-    /// Takes a message out that is not under way, and says whether it was parked.
+    /// Removes a message that is not in flight. Also returns whether it was parked.
     pub fn withdraw(&mut self, place: Place) -> Option<(Due, bool)> {
         let key = |due: &Due| (due.due_ms, due.lsn);
         if let Ok(at) = self.waiting.binary_search_by_key(&place, key) {

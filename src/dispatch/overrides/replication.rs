@@ -55,7 +55,7 @@ impl Steering {
         merged.at(now_ms) != self.clone().at(now_ms)
     }
 
-    /// Overrides and remembered removals.
+    /// Number of overrides and remembered removals.
     pub(crate) fn entries(&self) -> usize {
         self.versions.paused.len() + self.versions.rates.len() + self.versions.redirects.len()
     }

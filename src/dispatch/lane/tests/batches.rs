@@ -1,8 +1,8 @@
-//! Messages start together.
+//! Tests of batching in a lane.
 
 use super::*;
 
-/// A lane with batches from when it is a second late, and messages due at 10 ms.
+/// A lane that batches once it is one second late, with messages due at 10 ms.
 fn storm_of(count: u64) -> Lane {
     let mut lane = Lane::new(&Pace { batches_after: Some(S), ..Pace::new(S) }, false);
     (0..count).for_each(|lsn| lane.push(due(10, lsn)));
@@ -19,10 +19,10 @@ fn a_late_lane_sends_one_batch_at_a_time_and_then_singles_again() {
     let batch = lane.start_batch(S, 1_011);
     assert_eq!(lsns(&batch), (0..64).collect::<Vec<_>>());
     assert!(lane.start_batch(S, 1_011).is_empty() && lane.start(S, 1_011).is_none());
-    assert_eq!(lane.wake(S, 1_011), None, "only an answer changes something");
+    assert_eq!(lane.wake(S, 1_011), None, "the lane waits for a response");
     batch.into_iter().for_each(|one| lane.stored(one, &pace()));
     assert_eq!(lane.wake(S, 1_011), Some(S));
-    // Never one that is not due.
+    // A batch never includes a message that is not due.
     let batch = lane.start_batch(S, 1_011);
     assert_eq!(lsns(&batch), (64..=100).collect::<Vec<_>>());
     batch.into_iter().for_each(|one| lane.stored(one, &pace()));
@@ -49,7 +49,7 @@ fn a_batch_has_no_more_than_a_mebibyte_and_a_busy_broker_gets_smaller_ones() {
         batch.into_iter().for_each(|one| lane.failed(one, true, now, &pace(), 1.0));
         assert!(lane.start_batch(now, 9_000).is_empty());
         now += 10 * MS;
-        // One goes ahead of the others, alone.
+        // One unbatched trial message goes first.
         assert!(lane.start_batch(now, 9_000).is_empty());
         let first = lane.start(now, 9_000).unwrap();
         assert!(lane.start(now, 9_000).is_none());
@@ -92,7 +92,7 @@ fn after_an_unanswered_batch_there_is_none_for_a_while() {
     let first = lane.start(S + 10 * MS, 9_000).unwrap();
     lane.stored(first, &pace());
     assert!(lane.start_batch(11 * S - MS, 9_000).is_empty());
-    // The order is kept all the same.
+    // Order is still preserved.
     let singles = start_all(&mut lane, 11 * S - MS);
     assert_eq!(lsns(&singles), [1]);
     singles.into_iter().for_each(|one| lane.stored(one, &pace()));

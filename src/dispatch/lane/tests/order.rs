@@ -1,4 +1,4 @@
-//! Messages of a queue are stored in order, whatever a broker does with its requests.
+//! A queue's messages are stored in order, even if the broker handles requests concurrently.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn lane_of(dues: &[(EpochMs, u64)]) -> Lane {
     lane
 }
 
-/// What starts at this wall time, in one request or several.
+/// Starts all attempts allowed at this wall-clock time, batched or not.
 fn next(lane: &mut Lane, wall: EpochMs) -> Vec<Try> {
     let mut tries: Vec<_> = std::iter::from_fn(|| lane.start(S, wall)).collect();
     tries.append(&mut lane.start_batch(S, wall));
@@ -24,7 +24,7 @@ fn what_falls_due_meanwhile_goes_together_when_the_broker_has_answered() {
         lane.push(due(due_ms, lsn));
     }
     assert!(next(&mut lane, 13).is_empty());
-    assert_eq!(lane.wake(S, 13), None, "only an answer helps");
+    assert_eq!(lane.wake(S, 13), None, "the lane waits for a response");
     first.into_iter().for_each(|one| lane.stored(one, &pace()));
     assert_eq!(lane.wake(S, 13), Some(S));
     assert_eq!(lsns(&next(&mut lane, 13)), [2, 3, 4]);
@@ -34,14 +34,14 @@ fn what_falls_due_meanwhile_goes_together_when_the_broker_has_answered() {
 fn a_refused_message_steps_aside_and_a_failed_one_does_not() {
     let mut lane = lane_of(&[(10, 1), (10, 2), (10, 3)]);
     let mut turn = next(&mut lane, 10);
-    // The broker judges the first, then it is gone: the second was sent, the third was not.
+    // The broker rejects the first message and then fails. The second was sent, the third was not.
     assert!(!lane.refused(turn.remove(0), Parked::Refused(17), S, &pace()));
     lane.failed(turn.remove(0), false, S, &pace(), 1.0);
     lane.push(due(10, 4));
     assert!(next(&mut lane, 10).is_empty());
     lane.untried(turn.remove(0), S);
     lane.hurry(S);
-    // One goes ahead.
+    // One trial message goes first.
     let trial = next(&mut lane, 10);
     assert_eq!(lsns(&trial), [2]);
     trial.into_iter().for_each(|one| lane.stored(one, &pace()));
@@ -57,9 +57,9 @@ fn a_late_lane_whose_messages_share_no_request_has_several_under_way() {
         lane.shared(shared);
         let first = next(&mut lane, 1_009);
         assert_eq!(lsns(&first), [0]);
-        assert_eq!(lane.wake(S, 1_009), Some(S + MS), "then it is late");
+        assert_eq!(lane.wake(S, 1_009), Some(S + MS), "wakes when the lane becomes late");
         assert_eq!(lsns(&next(&mut lane, 1_010)), (1..64).collect::<Vec<_>>());
-        // They share requests again: what is under way comes first.
+        // Once batching is possible again, the in-flight messages must finish first.
         first.into_iter().for_each(|one| lane.stored(one, &pace));
         lane.shared(true);
         assert_eq!(next(&mut lane, 1_010).is_empty(), pace.batches_after.is_some());
