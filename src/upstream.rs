@@ -1,5 +1,5 @@
-//! Connections to the real brokers and name servers, under the proxy's own name: no heartbeats, no
-//! user's group, ever.
+//! The proxy's own connections to brokers and name servers. They never send heartbeats or register
+//! a user's group.
 
 pub(crate) mod broker_config;
 pub(crate) mod broker_metadata;
@@ -18,36 +18,36 @@ mod queue_counts;
 pub(crate) mod signature_probe;
 pub(crate) mod topic_probe;
 
-// The released path.
+// Keeps the released module path working.
 pub use self::cluster_binding as bound;
 
 use std::time::Duration;
 
-/// Why a request got no answer.
+/// The reason a request got no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum UpstreamError {
-    /// No connection could be made.
+    /// The connection could not be established.
     #[error("cannot connect to {address}: {why}")]
     Connect {
-        /// Who was asked.
+        /// The server's address.
         address: String,
-        /// The system's words.
+        /// The underlying error message.
         why: String,
     },
-    /// The connection ended before the answer.
+    /// The connection closed before the response arrived.
     #[error("connection to {address} closed: {why}")]
     Closed {
-        /// Who was asked.
+        /// The server's address.
         address: String,
-        /// End of stream, a reset, or what could not be read.
+        /// The reason: end of stream, a reset, or a decoding error.
         why: String,
     },
-    /// No answer in time.
-    #[error("no answer from {address} within {} ms", after.as_millis())]
+    /// The request timed out.
+    #[error("no response from {address} within {} ms", after.as_millis())]
     Timeout {
-        /// Who was asked.
+        /// The server's address.
         address: String,
-        /// How long we waited.
+        /// The timeout that expired.
         after: Duration,
     },
 }

@@ -1,5 +1,5 @@
-//! How a broker is configured, as far as its clients notice: what it puts into its answers to sends, and
-//! the largest message that it takes.
+//! The broker settings that affect clients: send response fields, the message size limit, delay
+//! levels and ACL.
 //!
 //! Read with code 26 by [`super::config_poller`].
 
@@ -16,40 +16,43 @@ use crate::remoting::command::Command;
 use crate::remoting::header::LAST_4;
 use crate::remoting::send::Stamp;
 
-/// What that means, and the remedy.
-pub(crate) const WHITE_LISTED: &str = "the broker checks signatures, but none from the address of this proxy, which is on a white list: whoever \
-    reaches the proxy passes without. Take the address off globalWhiteRemoteAddresses, and off the whiteRemoteAddress of accounts, and restart the broker";
-pub(crate) const ACCOUNT_REFUSED: &str = "the broker does not know the proxy's --access-key, or its secret is another: nothing is held that the proxy would have to sign";
-/// 4.9.4, the first release whose limit is for the body alone.
+/// Explains [`AclMode::WhiteListed`] and its remedy.
+pub(crate) const WHITE_LISTED: &str = "\
+     the broker has ACL enabled, but this proxy's address is on a white list, so clients of the \
+     proxy bypass authentication. Remove the address from globalWhiteRemoteAddresses and from \
+     each account's whiteRemoteAddress, then restart the broker";
+pub(crate) const ACCOUNT_REFUSED: &str = "\
+     the broker rejected the proxy's account, so messages that the proxy must sign cannot be \
+     held; check --access-key and its secret key";
+/// Version code of 4.9.4, the first release that applies the size limit to the body only.
 const LIMITS_BODIES: i32 = 401;
 
-/// What one broker says of itself.
+/// The configuration reported by one broker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct BrokerConfig {
-    /// What it puts into its answers.
+    /// The fields that it adds to send responses.
     pub(crate) stamp: Arc<Stamp>,
     /// `maxMessageSize`.
     pub(crate) largest: Option<usize>,
-    /// Whether that is for the message as it is stored, and not for its body.
+    /// Whether the size limit applies to the whole stored message rather than the body.
     pub(crate) as_stored: bool,
     /// `messageDelayLevel`.
     pub(crate) levels: Option<Vec<i64>>,
-    /// Whether it wants requests to be signed.
     pub(crate) signatures: Signatures,
     pub(crate) account: AccountStatus,
-    /// As in the headers of its answers; 0 before the first.
+    /// The version code from its response headers; 0 before the first response.
     pub(crate) release: i32,
 }
 
-/// What a broker does about the signatures of requests (`aclEnable`).
+/// Whether a broker requires signed requests (`aclEnable`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) enum Signatures {
     /// ACL is disabled.
     #[default]
     Unchecked,
-    /// It refuses requests without one, in these words.
+    /// Unsigned requests are rejected with this remark.
     Checked(String),
-    /// It does that to others, and lets everything pass that comes from the address of this proxy.
+    /// ACL is enabled, but requests from this proxy's address bypass it.
     WhiteListed,
 }
 
@@ -67,7 +70,7 @@ pub(crate) enum AccountStatus {
 // === impl BrokerConfig ===
 
 impl BrokerConfig {
-    /// From its answer to a question that was not signed; `None`: that says nothing.
+    /// Interprets the response to an unsigned request. Returns `None` if it is inconclusive.
     pub(crate) fn of(answer: &Command) -> Option<Self> {
         let (remark, release) = (answer.remark(), answer.header.version);
         match answer.header.code {
@@ -80,7 +83,7 @@ impl BrokerConfig {
         }
     }
 
-    /// From the text of an answer, lines of `name=value`, and the release of the broker.
+    /// Parses a response body of `name=value` lines.
     fn read(text: &[u8], release: i32) -> Self {
         let value = |name: &str| {
             let mut lines = text.split(|byte| *byte == b'\n');
@@ -109,12 +112,13 @@ impl BrokerConfig {
         }
     }
 
-    /// Whether it is known to be of 4.x.
+    /// Whether the broker is known to be version 4.x.
     pub(crate) fn is_4(&self) -> bool {
         (1..=LAST_4).contains(&self.release)
     }
 
-    /// The limit that a message is over, with this body and so many bytes stored around it.
+    /// Returns the size limit if a message exceeds it. `overhead` is the number of bytes stored in
+    /// addition to the body.
     pub(crate) fn limit_below(&self, body: usize, around: usize) -> Option<usize> {
         let size = if self.as_stored { body.saturating_add(around) } else { body };
         self.largest.filter(|largest| size > *largest)
@@ -133,7 +137,7 @@ impl BrokerConfig {
         {
             let remedy =
                 "the broker's delay levels differ: set --delay-levels to its messageDelayLevel";
-            tracing::warn!(broker, its, ours, "{remedy}");
+            tracing::warn!(broker, broker_levels = its, proxy_levels = ours, "{remedy}");
         }
         if before.signatures != self.signatures {
             self.signatures.tell(broker);
@@ -150,7 +154,7 @@ impl BrokerConfig {
     }
 }
 
-/// Levels that differ make messages early or late by hours, and nothing else tells of it.
+/// Formats both lists if they differ. A mismatch can silently make messages hours early or late.
 fn difference(theirs: Option<&[i64]>, ours: &[i64]) -> Option<(String, String)> {
     let text = |levels: &[i64]| {
         let levels = levels.iter().map(|ms| Millis((*ms).into()).to_string());
@@ -166,7 +170,8 @@ impl Signatures {
             Self::Unchecked => {}
             Self::Checked(_) => tracing::info!(
                 broker,
-                "the broker checks signatures: messages with a delay are held if theirs will last"
+                "the broker has ACL enabled: delayed messages are held only if they can be \
+                 delivered with a valid signature"
             ),
             Self::WhiteListed => tracing::warn!(broker, "{WHITE_LISTED}"),
         }

@@ -1,7 +1,8 @@
-//! One multiplexed connection: our own opaques, a pending table, one writer, one reader.
+//! A multiplexed connection with one reader and one writer task. Responses are matched to requests
+//! by opaque, the protocol's request id.
 //!
-//! Called by the pool and by the name servers. Never reconnects and never repeats a request: a
-//! connection that ended is over, and what was in flight on it has an unknown fate.
+//! It never reconnects or retries. When the connection closes, the outcome of in-flight requests is
+//! unknown.
 
 mod reader;
 mod shared_state;
@@ -29,7 +30,7 @@ use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
 
-/// Frames that wait for the socket. Their bytes are bounded by the callers' own budgets.
+/// Frames queued for the writer. The callers' own budgets bound their total size.
 const QUEUE: usize = 1024;
 
 /// An open connection; clones share it. Dropping the last handle closes it.
@@ -45,41 +46,41 @@ struct Inner {
     account: Option<Arc<Account>>,
 }
 
-/// A request in either form in which callers have it.
+/// A request, either decoded or as a raw frame.
 #[derive(Debug, Clone)]
 pub enum Request {
-    /// Written by us.
+    /// A request built by the proxy.
     Command(Command),
-    /// Relayed: leaves as it came, apart from the opaque.
+    /// A relayed request, sent unchanged except for the opaque.
     Frame {
-        /// The bytes.
+        /// The raw frame.
         frame: Frame,
-        /// Its header.
+        /// Its decoded header.
         header: Header,
     },
 }
 
-/// Whether silence says something about the connection.
+/// Whether a timeout without any received data closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Silence {
-    /// The peer always answers this request: if nothing at all comes in time, it is dead.
+    /// Close it: the peer always responds to this request, so it must be dead.
     Ends,
-    /// The peer may leave this request unanswered (a 4.x name server: any code it does not know).
+    /// Keep it open: the peer may ignore the request, as 4.x name servers do for unknown codes.
     Allowed,
 }
 
-/// An answer with what is known about its request.
+/// A response and the time its request was sent.
 #[derive(Debug)]
 pub struct Answer {
-    /// The answer's frame, still under the opaque of this connection.
+    /// The raw frame, which still has this connection's opaque.
     pub frame: Frame,
-    /// Its header, with the opaque of the request as it was given to us.
+    /// The decoded header, with the request's original opaque restored.
     pub header: Header,
-    /// When the request had been handed to the socket.
+    /// When the request was written to the socket.
     pub written: Instant,
 }
 
-/// A request on its way. Dropping it gives it up: if it still waits for the socket, it is not sent.
+/// A pending request. Dropping it cancels the request if it has not been written yet.
 #[derive(Debug)]
 pub struct InFlight {
     shared: Arc<Inner>,
@@ -94,8 +95,8 @@ pub struct InFlight {
 // === impl Client ===
 
 impl Client {
-    /// Connects, at most `within`; TCP_NODELAY on. Answers that nobody waits for are counted in
-    /// `metrics`.
+    /// Connects with the timeout `within`, and sets `TCP_NODELAY`. Late and unexpected responses
+    /// are counted in `metrics`.
     pub async fn connect(
         address: &str,
         within: Duration,
@@ -104,7 +105,7 @@ impl Client {
         Self::connect_over(address, within, metrics, &Line::default()).await
     }
 
-    /// The same, over such a line.
+    /// Like [`Client::connect`], with TLS and credential options.
     pub(crate) async fn connect_over(
         address: &str,
         within: Duration,
@@ -123,7 +124,7 @@ impl Client {
         let wire = match timeout(within, connecting).await {
             Ok(Ok(wire)) => wire,
             Ok(Err(err)) => return Err(failed(err.to_string())),
-            Err(_) => return Err(failed(format!("no connection within {within:?}"))),
+            Err(_) => return Err(failed(format!("timed out after {within:?}"))),
         };
         let link = Arc::new(Link::new(address, metrics.upstream_late_answers.clone()));
         let (outgoing, queue) = mpsc::channel(QUEUE);
@@ -148,10 +149,9 @@ impl Client {
         tokio::spawn(reader::run(read, outgoing.clone().downgrade(), Arc::clone(link)));
     }
 
-    /// Sends a request under an opaque of ours and waits for its answer. When this returns, the
-    /// pending entry is gone; a later answer is dropped and counted. A connection on which nothing
-    /// at all was received for `within` while an answer was due is closed, so that half-dead peers
-    /// are found.
+    /// Sends a request with a new opaque and waits for the response. A response that arrives after
+    /// this returns is dropped and counted. If nothing at all is received for `within`, the
+    /// connection is closed, which detects half-open connections.
     pub async fn request(
         &self,
         request: Command,
@@ -162,8 +162,8 @@ impl Client {
         Ok(in_flight.answer().await?.into_command())
     }
 
-    /// As [`Client::request`], but a timeout leaves the connection open for its other users, and a
-    /// one-way request gets a response too.
+    /// Like [`Client::request`], but a timeout leaves the connection open for its other users, and
+    /// the oneway flag is cleared.
     pub(crate) async fn call(
         &self,
         mut request: Command,
@@ -182,8 +182,8 @@ impl Client {
         request
     }
 
-    /// Hands a request to the writer; requests are written in the order in which this is first
-    /// polled. `within` counts from now and includes the wait for room in the queue.
+    /// Queues a request. Requests are written in the order their futures are first polled. The
+    /// timeout `within` starts now and includes the wait for queue capacity.
     pub async fn start(
         &self,
         request: Request,
@@ -203,13 +203,13 @@ impl Client {
             silence,
             answer,
         };
-        // From here on a dropped `in_flight` takes its entry away again.
+        // From here on, dropping `in_flight` removes its pending entry.
         let bytes = self.encoded(request, opaque)?;
         place.send(Outgoing { bytes, opaque: Some(opaque) });
         Ok(in_flight)
     }
 
-    /// Sends a request that gets no answer.
+    /// Sends a oneway request.
     pub async fn notify(&self, request: Request, within: Duration) -> Result<(), UpstreamError> {
         let place = self.place(Instant::now(), within, Silence::Allowed).await?;
         let bytes = self.encoded(request, self.shared.link.unused_opaque())?;
@@ -217,12 +217,12 @@ impl Client {
         Ok(())
     }
 
-    /// Whether the connection has not ended yet.
+    /// Whether the connection is still open.
     pub fn is_open(&self) -> bool {
         !self.shared.link.ended.is_cancelled()
     }
 
-    /// Waits for the end of the connection, without keeping it open.
+    /// Resolves when the connection closes. The future does not keep it open.
     pub fn ended(&self) -> WaitForCancellationFutureOwned {
         self.shared.link.ended.clone().cancelled_owned()
     }
@@ -233,17 +233,17 @@ impl Client {
         tokio::spawn(Arc::clone(&self.shared.link).end_when_silent());
     }
 
-    /// When something was last received, or the time of connecting.
+    /// When data was last received, or when the connection was opened.
     pub fn last_heard(&self) -> Instant {
         self.shared.link.last_heard()
     }
 
-    /// The release that the peer says it is, as in a header's version; `None` before its first answer.
+    /// The version code from the peer's latest response header, if any.
     pub fn release(&self) -> Option<i32> {
         self.shared.link.release()
     }
 
-    /// Requests without an answer yet.
+    /// Number of requests awaiting a response.
     pub fn pending(&self) -> usize {
         self.shared.link.pending()
     }
@@ -254,7 +254,7 @@ impl Client {
         within: Duration,
         silence: Silence,
     ) -> Result<mpsc::Permit<'_, Outgoing>, UpstreamError> {
-        // Never overtakes: freed room goes to those who wait first.
+        // This cannot overtake other senders: freed capacity goes to existing waiters first.
         if let Ok(place) = self.shared.outgoing.try_reserve() {
             return Ok(place);
         }
@@ -269,7 +269,8 @@ impl Client {
         let bytes = request.encode(opaque);
         if bytes.is_empty() {
             let why =
-                "the request does not fit into a frame: --max-frame was larger when it was held";
+                "the request exceeds the frame size limit; restore the larger --max-frame that \
+                 was set when the message was held";
             return Err(self.shared.link.error(why));
         }
         Ok(bytes)
@@ -287,7 +288,7 @@ impl Request {
         }
     }
 
-    /// The whole frame under another opaque; empty when it does not fit into one.
+    /// Encodes the frame with a new opaque. The result is empty if the frame is too large.
     fn encode(self, opaque: i32) -> Bytes {
         let mut command = match self {
             Self::Command(command) => command,
@@ -306,26 +307,26 @@ impl Request {
 // === impl InFlight ===
 
 impl InFlight {
-    /// Waits for the answer, until the time given at the start has passed.
+    /// Waits for the response until the timeout given to [`Client::start`] expires.
     pub async fn answer(self) -> Result<Answer, UpstreamError> {
         let most = self.within;
         self.answer_in_turn(most).await
     }
 
-    /// As [`InFlight::answer`], but that time begins anew with everything that comes from the peer, up to
-    /// `most` in all: whoever answers others has this one in a queue, and asked again does it twice.
+    /// Like [`InFlight::answer`], but any data from the peer restarts the timeout, up to `max_wait`
+    /// in total. A responsive peer has this request queued, and a retry would execute it twice.
     pub async fn answer_in_turn(self, most: Duration) -> Result<Answer, UpstreamError> {
         self.wait(most, 0).await
     }
 
-    /// As [`InFlight::answer_in_turn`], but `most` begins anew while requests that the peer had before this
-    /// one are answered: then it stands in a line, and the line moves.
+    /// Like [`InFlight::answer_in_turn`], but `max_wait` also restarts while earlier requests get
+    /// responses, because the peer's queue is advancing.
     pub(crate) async fn answer_in_line(self, most: Duration) -> Result<Answer, UpstreamError> {
         let before = self.shared.link.before(self.opaque);
         self.wait(most, before).await
     }
 
-    /// `before`: how many requests stood before it.
+    /// `ahead` is the number of earlier requests that are still pending.
     async fn wait(
         mut self,
         mut most: Duration,
@@ -366,16 +367,16 @@ impl Drop for InFlight {
     }
 }
 
-// === impl Answer ===
+// === impl UpstreamResponse ===
 
 impl Answer {
-    /// The answer as a command.
+    /// Converts the response into a command.
     pub fn into_command(self) -> Command {
         Command { serialize: self.frame.serialize(), body: self.frame.body(), header: self.header }
     }
 
-    /// The answer's bytes under the request's opaque, with another body if given; `None` when they
-    /// do not fit into a frame.
+    /// Encodes the response with the request's original opaque, optionally replacing the body.
+    /// Returns `None` if the frame is too large.
     pub fn to_bytes(&self, body: Option<&[u8]>) -> Option<Bytes> {
         readdressed(&self.frame, self.header.opaque, body)
     }

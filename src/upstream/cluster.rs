@@ -1,9 +1,9 @@
-//! Which address each broker has now, learnt from the name servers (code 106 every 5 s); the last
-//! answer survives a restart.
+//! The broker address table, polled from the name servers (code 106 every 5 s) and persisted across
+//! restarts.
 //!
-//! Called by dispatch (where is this master), by sessions through the endpoint table (where does
-//! this listener lead), and by the facade (what a route answer told it). One task asks and writes
-//! the file; the table itself is a watch value.
+//! Dispatch looks up masters in it, sessions resolve their endpoints through it, and the name
+//! server facade adds brokers from route responses. One task polls and writes the file. The table
+//! is published through a watch channel.
 
 mod file_format;
 mod merge;
@@ -36,25 +36,24 @@ use crate::remoting::route::{BrokerId, broker_addresses};
 
 type Addresses = BTreeMap<BrokerId, String>;
 
-/// How the cluster is watched.
+/// Settings for polling and persisting the broker table.
 #[derive(Debug, Clone)]
 pub struct ClusterSettings {
-    /// Pause between two questions.
+    /// The polling interval.
     pub every: Duration,
-    /// How long a broker must be missing from the answers before it is taken to be gone. A name
-    /// server that was just restarted knows no broker for as long as brokers take to register again
-    /// (30 s), and its ignorance must not cut anybody.
+    /// How long a broker must be missing from responses before it is removed. A restarted name
+    /// server lists no brokers until they register again (30 s), which must not disconnect clients.
     pub gone_after: Duration,
-    /// Where the last answer is kept; `None`: nowhere.
+    /// The file that persists the table, if any.
     pub file: Option<PathBuf>,
-    /// Where it is kept which clusters the held messages are for; `None`: nowhere.
+    /// The file that persists the cluster binding, if any.
     pub bound: Option<PathBuf>,
-    /// Whether the name servers' clusters take the place of those.
+    /// Whether to rebind held messages to the name servers' clusters (`--adopt-store`).
     pub adopt: bool,
 }
 
 impl ClusterSettings {
-    /// The ordinary ones, with everything kept in this directory.
+    /// Returns the default settings, with the files in `data_dir`.
     pub fn in_dir(data_dir: &Path) -> Self {
         Self {
             every: Duration::from_secs(5),
@@ -66,10 +65,10 @@ impl ClusterSettings {
     }
 }
 
-/// Whether messages are held; `None`: not known yet.
+/// Reports whether the store holds any messages; `None` if not yet known.
 pub(crate) type Held = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
 
-/// The brokers' real addresses; clones share the table. Dropping the last clone ends its task.
+/// The brokers' real addresses. Clones share the table, and dropping the last one stops polling.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     table: Arc<watch::Sender<Addresses>>,
@@ -81,13 +80,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Reads the kept table and starts asking. A file that cannot be read is named in the log and
-    /// replaced by the first answer.
+    /// Loads the saved table and starts polling. An unreadable file is logged, and replaced after
+    /// the first response.
     pub fn start(nameservers: NameServers, settings: ClusterSettings) -> Self {
         Self::start_for(nameservers, settings, Arc::new(|| Some(true)))
     }
 
-    /// The same for a directory that may hold nothing: then it is for whichever cluster there is.
+    /// Like [`Cluster::start`], but a store without messages is rebound to any cluster it finds.
     pub(crate) fn start_for(
         nameservers: NameServers,
         settings: ClusterSettings,
@@ -111,11 +110,11 @@ impl Cluster {
             };
             poller.run(asked)
         });
-        tracing::debug!(brokers = cluster.table.borrow().len(), "kept brokers");
+        tracing::debug!(brokers = cluster.table.borrow().len(), "loaded saved brokers");
         cluster
     }
 
-    /// A table that nobody asks for: changed by [`Cluster::learn`] and [`Cluster::forget`] alone.
+    /// Creates a table without polling. Only [`Cluster::learn`] and [`Cluster::forget`] change it.
     pub fn fixed(table: Addresses) -> Self {
         Self::with_task(table, Bound::default(), |known, mut asked| async move {
             known.answered.send_replace(true);
@@ -149,7 +148,7 @@ impl Cluster {
         Self { table, bound, answered, blank, ask, _task: Arc::new(stop.drop_guard()) }
     }
 
-    /// Whether the last question to the name servers was answered.
+    /// Watches whether the latest name server poll succeeded.
     pub fn answered(&self) -> watch::Receiver<bool> {
         self.answered.clone()
     }
@@ -160,7 +159,7 @@ impl Cluster {
         self.blank.load(Ordering::Relaxed)
     }
 
-    /// Which clusters held messages are for.
+    /// Watches the clusters that held messages are bound to.
     pub fn bound(&self) -> watch::Receiver<Bound> {
         self.bound.clone()
     }
@@ -172,7 +171,7 @@ impl Cluster {
         masters.map(|(broker, address)| (broker.name.clone(), address.clone())).collect()
     }
 
-    /// Address of the master with this broker name, if held messages are for its cluster.
+    /// Address of the master with this broker name, if held messages are bound to its cluster.
     pub fn master(&self, broker_name: &str) -> Option<String> {
         let (table, bound) = (self.table.borrow(), self.bound.borrow());
         let master = |broker: &BrokerId| {
@@ -195,13 +194,13 @@ impl Cluster {
         Some(broker.clone())
     }
 
-    /// The whole table, changed as the cluster changes.
+    /// Watches the whole table.
     pub fn watch(&self) -> watch::Receiver<Addresses> {
         self.table.subscribe()
     }
 
-    /// Adds what a route answer told us, ahead of the next 106. A replica that is listed under a
-    /// new id loses its old one.
+    /// Adds brokers from a route response without waiting for the next poll. A replica that is
+    /// listed under a new id loses its old one.
     pub fn learn(&self, brokers: &Addresses) {
         self.table.send_if_modified(|table| {
             let changed = brokers.iter().any(|(broker, at)| table.get(broker) != Some(at));
@@ -232,7 +231,7 @@ impl Cluster {
         conflict
     }
 
-    /// Takes a broker out.
+    /// Removes a broker from the table.
     pub fn forget(&self, broker: &BrokerId) {
         self.table.send_if_modified(|table| table.remove(broker).is_some());
     }
@@ -243,19 +242,19 @@ impl Cluster {
         drop(self.ask.try_send(oneshot::channel().0));
     }
 
-    /// Asks the name servers now; returns when the table is as they say, or when they did not answer.
+    /// Polls the name servers now. Returns once the table is updated or the poll has failed.
     pub async fn refresh(&self) {
         let (done, waiting) = oneshot::channel();
         if self.ask.send(done).await.is_ok() {
-            // An error means that the task has ended: the table stays as it is.
+            // An error means that the task has stopped, so the table stays unchanged.
             drop(waiting.await);
         }
     }
 }
 
-// === Poller ===
+// === ClusterPoller ===
 
-/// What the task tells everybody else.
+/// The state that the poller publishes.
 struct Known {
     table: Arc<watch::Sender<Addresses>>,
     bound: watch::Sender<Bound>,
@@ -269,13 +268,13 @@ struct Poller {
     settings: ClusterSettings,
     views: Views,
     standbys: Standbys,
-    /// Since when brokers have been missing from the answers.
+    /// When each broker first went missing from the responses.
     missing: HashMap<BrokerId, Instant>,
     names_down: bool,
-    /// What the file holds, if this process wrote it.
+    /// The table that this process last wrote to the file.
     kept: Option<Addresses>,
     kept_bound: Bound,
-    /// As last logged.
+    /// The binding as last logged.
     told: Bound,
     held: Held,
 }
@@ -298,7 +297,7 @@ impl Poller {
                 }
                 Some(done) = asked.recv() => {
                     waiting.push(done);
-                    // One answer serves all who asked before it was requested.
+                    // One poll serves all refresh requests queued before it starts.
                     while let Ok(done) = asked.try_recv() {
                         waiting.push(done);
                     }
@@ -327,7 +326,7 @@ impl Poller {
         match answered {
             Ok((server, brokers)) => {
                 if std::mem::take(&mut self.names_down) {
-                    tracing::info!(brokers = brokers.len(), "name servers answer again");
+                    tracing::info!(brokers = brokers.len(), "name servers are responding again");
                 }
                 self.views.set_current(server, requested, self.settings.gone_after);
                 self.views.record(server, requested, brokers);
@@ -338,13 +337,13 @@ impl Poller {
             }
             Err(why) if !std::mem::replace(&mut self.names_down, true) => {
                 let all = self.nameservers.describe();
-                tracing::error!(%why, "no name server answers ({all}): the last known brokers are used");
+                tracing::error!(%why, "no name server responds ({all}); using cached brokers");
             }
             Err(_) => {}
         }
     }
 
-    /// Sees whose brokers these are, before anybody learns of them.
+    /// Checks which cluster these brokers belong to, before they are published.
     fn judge(&mut self, brokers: &Addresses) {
         let clusters = brokers.keys().map(|broker| broker.cluster.clone()).collect();
         let addresses = self.nameservers.addresses().chain(brokers.values().map(String::as_str));
@@ -358,17 +357,17 @@ impl Poller {
             changed
         });
         let bound = self.known.bound.borrow().clone();
-        // That nothing is held may show in a moment.
+        // Do not log a mismatch while the store may still turn out to be empty.
         if bound != self.told && (held.is_some() || !bound.is_foreign()) {
             self.told.log_change(&bound, held);
             self.told = bound;
         }
-        // Once: what comes later in this process is a mistake again.
+        // `--adopt-store` applies once. A later mismatch is an error again.
         self.settings.adopt &= brokers.is_empty();
     }
 
-    /// Makes the table what the name servers say. A missing broker stays for a while, unless its
-    /// address is now listed under another id or name: two ports that lead to one process would
+    /// Updates the table from the name servers' lists. A missing broker stays for a while, unless
+    /// its address is now listed under another id or name: two ports that lead to one process would
     /// register each consumer there twice.
     fn update_table(&mut self) {
         let answer = self.views.merge(&self.known.table.borrow());
@@ -397,7 +396,7 @@ impl Poller {
         self.missing.retain(|broker, _| table.contains_key(broker));
     }
 
-    /// Writes the table's file when it has changed.
+    /// Persists the table if it has changed.
     async fn keep_table(&mut self) {
         let table = self.known.table.borrow().clone();
         if self.kept.as_ref() != Some(&table)
@@ -408,7 +407,7 @@ impl Poller {
         }
     }
 
-    /// The same for the clusters that messages are held for.
+    /// Persists the cluster binding if it has changed.
     async fn keep_bound(&mut self) {
         let bound = self.known.bound.borrow().clone();
         if !self.kept_bound.is_kept_as(&bound)
@@ -433,11 +432,11 @@ fn parse_brokers(response: Answer) -> Result<Addresses, String> {
     broker_addresses(&body).map_err(|err| err.to_string())
 }
 
-/// Whether the file has this now. If not, the next answer tries again.
+/// Returns whether the write succeeded. A failed write is retried after the next poll.
 async fn write<T: Serialize + Send + 'static>(file: &Path, kept: T) -> bool {
     let written = json_file::write(file, kept).await;
     if let Err(err) = &written {
-        tracing::error!(file = %file.display(), %err, "cannot keep what the name servers say");
+        tracing::error!(file = %file.display(), %err, "cannot save the cluster metadata");
     }
     written.is_ok()
 }
@@ -446,12 +445,12 @@ fn log_changes(before: &Addresses, after: &Addresses) {
     for (broker, address) in after {
         match before.get(broker) {
             Some(old) if old == address => {}
-            old => tracing::info!(?broker, ?old, new = address, "broker's address"),
+            old => tracing::info!(?broker, ?old, new = address, "broker address updated"),
         }
     }
     for (broker, address) in before {
         if !after.contains_key(broker) && !has_replica(after, broker, address) {
-            tracing::warn!(?broker, "broker is gone from the cluster");
+            tracing::warn!(?broker, "broker left the cluster");
         }
     }
 }

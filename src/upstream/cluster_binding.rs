@@ -1,12 +1,12 @@
-//! Which clusters the messages of a data directory are for. The first answer of a name server binds
-//! them, so that neither a copied directory nor a wrong `--namesrv` gives them to others.
+//! Binds a data directory to the clusters in the first name server response, so that a copied
+//! directory or a wrong `--namesrv` cannot deliver its messages to another cluster.
 //!
-//! A default installation is called `DefaultCluster`, and its broker `broker-a`. So a cluster is ours if its
-//! name is, and one of the addresses, of its name servers and brokers, that we last knew. They may all
-//! change, but not all at once.
+//! Names alone are not enough, because default installations all use `DefaultCluster` and
+//! `broker-a`. A cluster matches if its name and at least one last known name server or broker
+//! address match. All addresses may change, but not at the same time.
 //!
-//! Judged by the cluster table with every answer to 106; asked by dispatch, through that table, and
-//! by sessions before a message is held. Kept beside the log:
+//! The binding is updated after each cluster poll (code 106), and checked before a message is held
+//! or delivered. It is stored next to the timerlog as:
 //! `{"format":1,"clusters":["DefaultCluster"],"addresses":["10.0.0.1:10911","10.0.0.1:9876"]}`.
 
 use std::collections::BTreeSet;
@@ -17,29 +17,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::json_file;
 
-/// Addresses that a message names.
+/// Maximum number of addresses shown in logs and remarks.
 const NAMED: usize = 3;
 
-/// See the module.
+/// The clusters that a data directory's messages belong to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bound {
-    /// Empty before the first contact.
+    /// Empty before the first name server response.
     ours: Place,
-    /// What the name servers know, while it is not ours.
+    /// The clusters that the name servers report, if they do not match `ours`.
     foreign: Place,
 }
 
-/// Clusters, and where they are.
+/// Cluster names and server addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Place {
     pub(super) clusters: BTreeSet<String>,
-    /// Of name servers, as they are configured, and of brokers; none in a file of an earlier release.
+    /// Configured name server addresses and broker addresses. Missing in files of older releases.
     #[serde(default)]
     pub(super) addresses: BTreeSet<String>,
 }
 
 impl Bound {
-    /// To these clusters; to none yet, if there are none.
+    /// Creates a binding to these clusters. An empty list means not yet bound.
     pub fn to(clusters: impl IntoIterator<Item = String>) -> Self {
         let clusters = clusters.into_iter().collect();
         Self::at(Place { clusters, addresses: BTreeSet::new() })
@@ -49,12 +49,12 @@ impl Bound {
         Self { ours, foreign: Place::default() }
     }
 
-    /// Whether the name servers are another cluster's.
+    /// Whether the name servers belong to a different cluster.
     pub fn is_foreign(&self) -> bool {
         !self.foreign.clusters.is_empty()
     }
 
-    /// Why no message is held for a broker of this cluster, nor delivered to it, if that is so.
+    /// Returns the reason if messages may not be held for, or delivered to, this cluster.
     pub fn refusal(&self, cluster: &str) -> Option<String> {
         if self.is_foreign() {
             return Some(self.against_foreign());
@@ -71,8 +71,9 @@ impl Bound {
         }
     }
 
-    /// What holds after a name server has named all it knows. One that was just restarted knows nothing,
-    /// and says nothing by that; a further cluster beside one of ours is ours as well.
+    /// Returns the binding after a name server reported `found`. An empty report, as from a
+    /// restarted name server, changes nothing. New clusters listed together with a bound one are
+    /// added.
     pub(super) fn judge(&self, found: Place, adopt: bool) -> Self {
         if found.clusters.is_empty() {
             self.clone()
@@ -86,51 +87,52 @@ impl Bound {
         }
     }
 
-    /// Says what has changed, once.
+    /// Logs the transition to `next`.
     pub(super) fn log_change(&self, next: &Self, held: Option<bool>) {
         let clusters = list(&next.ours.clusters);
         if next.is_foreign() {
             if next.foreign.clusters != self.foreign.clusters {
-                tracing::error!("nothing is held or delivered: {}", next.against_foreign());
+                tracing::error!("cannot hold or deliver messages: {}", next.against_foreign());
             }
         } else if self.ours.clusters.is_empty() {
-            tracing::info!(clusters, "held messages are for this cluster from now on");
+            tracing::info!(clusters, "bound the data directory to this cluster");
         } else if !self.ours.is_found_in(&next.ours) && held == Some(false) {
             let (ours, next) = (&self.ours, &next.ours);
             tracing::info!(
-                "nothing is held for cluster {ours}: messages are held for {next} from now on"
+                "no messages are held for cluster {ours}; rebound the data directory to {next}"
             );
         } else if !self.ours.is_found_in(&next.ours) {
             tracing::warn!(
-                "--adopt-store: the messages held for cluster {} are for {} from now on; take the flag out again",
+                "--adopt-store: messages held for cluster {} will be delivered to {}; remove the \
+                 flag before the next start",
                 self.ours,
                 next.ours
             );
         } else if self.is_foreign() {
-            tracing::info!(clusters, "the name servers know the cluster of the held messages");
+            tracing::info!(clusters, "the name servers report the expected cluster again");
         } else if self.ours.clusters != next.ours.clusters {
-            tracing::info!(clusters, "a further cluster of the same name servers");
+            tracing::info!(clusters, "bound the data directory to an additional cluster");
         }
     }
 
-    /// As the file has it. After one that cannot be read, the next answer binds.
+    /// Loads the binding. If the file is unreadable, the next response creates a new binding.
     pub(super) fn read(file: &Path) -> Self {
         Self::at(json_file::read(file).unwrap_or_default())
     }
 
-    /// What belongs into the file.
+    /// The part of the binding that is persisted.
     pub(super) fn to_keep(&self) -> Place {
         self.ours.clone()
     }
 
-    /// Whether both say the same in the file.
+    /// Whether both bindings persist the same data.
     pub(super) fn is_kept_as(&self, other: &Self) -> bool {
         self.ours == other.ours
     }
 }
 
 impl Place {
-    /// Whether a name is found again, and an address if any is known.
+    /// Whether `other` shares a cluster name and, if any addresses are known, an address.
     fn is_found_in(&self, other: &Self) -> bool {
         let moved = !self.addresses.is_empty() && self.addresses.is_disjoint(&other.addresses);
         !self.clusters.is_disjoint(&other.clusters) && !moved
@@ -152,8 +154,8 @@ impl fmt::Display for Place {
 
 fn against(ours: &str, other: &str) -> String {
     format!(
-        "the messages held here are for cluster {ours}, and not for {other}: correct --namesrv or \
-         --data-dir, or start once with --adopt-store to give them to {other}"
+        "the messages held here belong to cluster {ours}, not to {other}: correct --namesrv or \
+         --data-dir, or start once with --adopt-store to deliver them to {other}"
     )
 }
 
@@ -210,7 +212,7 @@ mod tests {
         let foreign = Bound { ours: place(&["a"], &["1", "2"]), foreign: elsewhere.clone() };
         assert_eq!(before.judge(elsewhere.clone(), false), foreign);
         assert_eq!(before.judge(elsewhere.clone(), true), Bound::at(elsewhere.clone()));
-        // One that moves address by address is the same, and so is one of which no address is known.
+        // A cluster still matches if its addresses change gradually, or if none were known.
         let moved = ["2", "3", "4"]
             .windows(2)
             .fold(before, |bound, addresses| bound.judge(place(&["a"], addresses), false));
@@ -224,13 +226,13 @@ mod tests {
         let bound = Bound::to(names(&["a", "c"]));
         assert_eq!(bound.refusal("c"), None);
         let refusal = bound.refusal("b").unwrap();
-        assert!(refusal.contains("for cluster a, c, and not for b: "), "{refusal}");
+        assert!(refusal.contains("to cluster a, c, not to b: "), "{refusal}");
         let foreign = bound.judge(place(&["b"], &["1"]), false);
-        // Its last known brokers may be those of the directory that this one was copied from.
+        // Even bound clusters are rejected: the saved brokers may come from a copied directory.
         assert_eq!(foreign.refusal("a").unwrap(), refusal);
         let elsewhere = to(&["a"], &["1"]).judge(place(&["a"], &["2", "3", "4", "5"]), false);
         let refusal = elsewhere.refusal("a").unwrap();
-        let words = "for cluster a at 1, and not for a at 2, 3, 4 and 1 more: ";
+        let words = "to cluster a at 1, not to a at 2, 3, 4 and 1 more: ";
         assert!(refusal.contains(words), "{refusal}");
     }
 

@@ -1,7 +1,7 @@
 //! The last known configuration of one broker, and how far it can be trusted.
 //!
-//! `aclEnable` and the release change only when a broker restarts. So a value is current for as long
-//! as the connection it was read on stays open, however slow the broker is.
+//! `aclEnable` and the version change only when a broker restarts. A value is therefore current
+//! while the connection it was read on stays open, however slow the broker is.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl ConfigCache {
         self.entry.send_modify(|entry| entry.state = ConfigState::Current(Arc::new(config)));
     }
 
-    /// Marks the value as last known: the connection to the broker has ended or is new.
+    /// Marks the value as last known, because the connection to the broker has closed or is new.
     pub(super) fn invalidate(&self) {
         self.entry.send_modify(|entry| {
             if let ConfigState::Current(config) = &entry.state {

@@ -29,11 +29,11 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), Duration
 /// The shortest interval between attempts while client requests are waiting.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same for all brokers.
+/// Settings shared by the pollers of all brokers.
 #[derive(Clone)]
 pub(crate) struct PollSettings {
     pub(crate) acl: Acl,
-    /// `--delay-levels`, to warn about brokers that have others.
+    /// `--delay-levels`, to warn about brokers with different levels.
     pub(crate) levels: Arc<[i64]>,
 }
 
@@ -111,7 +111,7 @@ impl ConfigPoller {
         sleep_until(since + MIN_INTERVAL).await;
     }
 
-    /// One attempt. Publishes what it learns, and returns `None` unless that is everything.
+    /// Makes one attempt and publishes partial results. Returns `None` if it is incomplete.
     async fn read_config(
         &self,
         client: &Client,

@@ -1,25 +1,25 @@
-//! How brokers and name servers are spoken to.
+//! TLS and credential options for connections to brokers and name servers.
 
 use std::sync::Arc;
 
 use crate::acl::Account;
 use crate::net::tls::Upstream;
 
-/// Of all connections of a pool. Clones share it.
+/// Options shared by all connections of a pool.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Line {
-    /// Encrypted, where it says how.
+    /// `None` means plaintext.
     pub(crate) tls: Option<Arc<Upstream>>,
     /// Used by [`super::client::Client::signed`].
     pub(crate) account: Option<Arc<Account>>,
 }
 
 impl Line {
-    /// For whoever got no answer over it.
+    /// A hint to append to the error when a server does not respond.
     pub(crate) fn hint(&self) -> &'static str {
         match self.tls {
             Some(_) => "",
-            None => " (if it wants TLS: --upstream-tls)",
+            None => " (if the server requires TLS, set --upstream-tls)",
         }
     }
 }

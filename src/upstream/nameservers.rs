@@ -1,8 +1,7 @@
-//! The upstream name servers: one is used while it answers, the others stand by.
+//! Name server client with failover: one server is used while it responds, the others stand by.
 //!
-//! Called by the facade, by the cluster table and by dispatch. Reads that can be repeated (105, 106)
-//! are asked again elsewhere as soon as one server fails or is silent; anything else moves on only
-//! when no connection could be made, since it may have been carried out.
+//! Idempotent reads (codes 105 and 106) go to the next server as soon as one fails or is slow.
+//! Other requests fail over only on a connect error, because they may already have been executed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,19 +20,19 @@ use crate::metrics::Metrics;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
 use crate::remoting::command::Command;
 
-/// Waits for name servers.
+/// Timeouts for name server requests.
 #[derive(Debug, Clone)]
 pub struct NameServerSettings {
-    /// For repeatable reads: how long a server may be silent before the next is asked as well. The
-    /// earlier answer counts, so that a slow server costs nothing when it is the only one.
+    /// How long an idempotent read waits before it is also sent to the next server. The first
+    /// response wins, so a slow server still works if it is the only one.
     pub next_after: Duration,
-    /// For repeatable reads, and for writes to every server: limit of all tries together; under the
-    /// 3 s that clients wait.
+    /// Total timeout for idempotent reads and for writes to all servers. Keep it below the clients'
+    /// 3 s timeout.
     pub read_within: Duration,
-    /// For everything else: limit for making a connection before the next server is taken.
+    /// Connect timeout per server for all other requests.
     pub connect_within: Duration,
-    /// For everything else: limit for the answer. A 4.x name server does not answer codes that it
-    /// does not know, so this is how long such a request is remembered.
+    /// Response timeout for all other requests. A 4.x name server ignores unknown codes, so such a
+    /// request stays pending this long.
     pub answer_within: Duration,
 }
 
@@ -48,7 +47,7 @@ impl Default for NameServerSettings {
     }
 }
 
-/// Several name servers behind one `request`; clones share the choice.
+/// A client for several name servers. Clones share the choice of the current server.
 #[derive(Debug, Clone)]
 pub struct NameServers {
     shared: Arc<Inner>,
@@ -71,15 +70,15 @@ struct Server {
 
 #[derive(Debug, Default)]
 struct Health {
-    /// The latest failure, if the latest outcome was one.
+    /// The error, if the latest request failed.
     failure: Option<String>,
-    /// When the last line about it was written, and whether that called it down.
+    /// When the server's state was last logged.
     logged: Option<Instant>,
     called_down: bool,
 }
 
-/// Lines about one server come at least so far apart. What is not said for that reason is said with
-/// the next outcome, if it is still true.
+/// Minimum interval between log lines about one server. A suppressed state change is logged after a
+/// later request, if it still applies.
 const LINES_APART: Duration = Duration::from_secs(1);
 
 type Tries = JoinSet<(usize, Result<Answer, UpstreamError>)>;
@@ -87,12 +86,12 @@ type Tries = JoinSet<(usize, Result<Answer, UpstreamError>)>;
 // === impl NameServers ===
 
 impl NameServers {
-    /// Name servers at `addresses` (`host:port`). Connects when first asked.
+    /// Creates a client for `addresses` (`host:port`). It connects on first use.
     pub fn new(addresses: &[String], settings: NameServerSettings, metrics: Metrics) -> Self {
         Self::over(addresses, settings, metrics, Line::default())
     }
 
-    /// The same, over such lines.
+    /// Like [`NameServers::new`], with TLS and credential options.
     pub(crate) fn over(
         addresses: &[String],
         settings: NameServerSettings,
@@ -112,18 +111,18 @@ impl NameServers {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Where they are, as configured.
+    /// The configured addresses.
     pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
         self.shared.servers.iter().map(|server| server.address.as_str())
     }
 
-    /// Asks the current name server, and the next ones when it does not answer.
+    /// Sends a request to the current name server, failing over to the others if necessary.
     pub async fn request(&self, request: Command) -> Result<Command, UpstreamError> {
         let answer = self.ask(Request::Command(request)).await?;
         Ok(answer.into_command())
     }
 
-    /// The same for a request in either form, with the answer's bytes.
+    /// Like [`NameServers::request`], but also accepts and returns raw frames.
     pub async fn ask(&self, request: Request) -> Result<Answer, UpstreamError> {
         match request.header().code {
             GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO => Ok(self.read(request).await?.1),
@@ -131,22 +130,22 @@ impl NameServers {
         }
     }
 
-    /// Asks where a topic is.
+    /// Requests a topic's route.
     pub(crate) async fn route(&self, topic: &[u8]) -> Result<Command, UpstreamError> {
         let topic = String::from_utf8_lossy(topic);
         let ask = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", &topic)], Bytes::new());
         self.request(ask).await
     }
 
-    /// Sends a request that gets no answer to the current name server.
+    /// Sends a oneway request to the current name server.
     pub async fn notify(&self, request: Request) -> Result<(), UpstreamError> {
         let (_, client) = self.connected().await?;
         let within = self.shared.settings.answer_within;
         client.notify(request, within).await
     }
 
-    /// The same to every name server, for writes that clients address to each of them: one that
-    /// cannot be reached is noted, and keeps none of the others from it.
+    /// Sends a oneway request to every name server, for writes that clients broadcast. An
+    /// unreachable server is marked as failed and does not affect the others.
     pub async fn notify_all(&self, request: &Request) {
         let settings = self.shared.settings.clone();
         let mut sending = JoinSet::new();
@@ -169,8 +168,8 @@ impl NameServers {
         }
     }
 
-    /// Asks every name server, for writes that clients address to each of them. The outcomes stand
-    /// in the order of the addresses.
+    /// Sends a request to every name server, for writes that clients broadcast. Returns the results
+    /// in the configured order.
     pub async fn ask_all(&self, request: &Request) -> Vec<(String, Result<Answer, UpstreamError>)> {
         let mut tries = Tries::new();
         let deadline = Instant::now() + self.shared.settings.read_within;
@@ -189,7 +188,7 @@ impl NameServers {
             .collect()
     }
 
-    /// All name servers with what is wrong with each, for remarks and log lines.
+    /// Lists all name servers with their current errors, for remarks and logs.
     pub fn describe(&self) -> String {
         let servers = self.shared.servers.iter().map(|server| {
             let health = server.health();
@@ -201,8 +200,8 @@ impl NameServers {
         servers.collect::<Vec<_>>().join(", ")
     }
 
-    /// A repeatable read: tries are started one after the other and run side by side. Returns the
-    /// index of the name server that responded, and its response.
+    /// Runs an idempotent read as staggered, concurrent attempts. Returns the index of the first
+    /// name server to respond, and its response.
     pub(super) async fn read(&self, request: Request) -> Result<(usize, Answer), UpstreamError> {
         let settings = &self.shared.settings;
         let deadline = Instant::now() + settings.read_within;
@@ -225,7 +224,7 @@ impl NameServers {
             };
             match outcome {
                 Some(Ok((index, Ok(answer)))) => {
-                    // Asked before this one, and still silent. Those asked later had less time.
+                    // Only servers tried earlier count as timed out. Later ones had less time.
                     let earlier = order.iter().take_while(|asked| **asked != index);
                     for silent in earlier.filter(|asked| !failed.contains(*asked)) {
                         self.note_silent(*silent);
@@ -238,7 +237,7 @@ impl NameServers {
                     failed.push(index);
                     last_error = Some(err);
                 }
-                // Tries neither panic nor are aborted.
+                // Attempts never panic and are never aborted.
                 Some(Err(_)) => {}
                 None => return Err(last_error.unwrap_or_else(|| self.nobody())),
             }
@@ -250,7 +249,7 @@ impl NameServers {
         }
     }
 
-    /// A repeatable read from one name server, without effect on which one is in use.
+    /// Runs an idempotent read on one name server, without changing the current server.
     pub(super) async fn read_from(
         &self,
         index: usize,
@@ -261,7 +260,7 @@ impl NameServers {
         client.start(request, within, Silence::Ends).await?.answer().await
     }
 
-    /// Any other request: sent once, to the first server that can be connected to.
+    /// Sends a non-idempotent request once, to the first reachable server.
     async fn once(&self, request: Request) -> Result<Answer, UpstreamError> {
         let (index, client) = self.connected().await?;
         let within = self.shared.settings.answer_within;
@@ -325,7 +324,7 @@ impl NameServers {
         UpstreamError::Connect { address: self.describe(), why: "no name server".to_owned() }
     }
 
-    /// This server answered: it is the one to ask from now on.
+    /// Makes a working server the current one.
     fn use_server(&self, index: usize) {
         let before = self.shared.current.swap(index, Ordering::Relaxed);
         if before != index {
@@ -336,7 +335,7 @@ impl NameServers {
 
     fn note_silent(&self, index: usize) {
         if let Some(server) = self.shared.servers.get(index) {
-            server.failed("no answer in time");
+            server.failed("request timed out");
         }
     }
 
@@ -350,7 +349,7 @@ impl NameServers {
     }
 }
 
-// === impl Server ===
+// === impl NameServer ===
 
 impl Server {
     fn failed(&self, why: &str) {
@@ -365,7 +364,7 @@ impl Server {
         let mut health = self.health();
         health.failure = None;
         if health.may_call(false) {
-            tracing::info!(name_server = self.address, "name server is back");
+            tracing::info!(name_server = self.address, "name server recovered");
         }
     }
 
@@ -375,7 +374,7 @@ impl Server {
 }
 
 impl Health {
-    /// Whether to say that it is down, or back: news only, and not too often.
+    /// Whether to log this state. Only changes are logged, at a limited rate.
     fn may_call(&mut self, down: bool) -> bool {
         let now = Instant::now();
         let may = self.called_down != down
@@ -392,7 +391,7 @@ async fn connect(pool: &Pool, address: &str, within: Duration) -> Result<Client,
     timeout(within, pool.client(address)).await.unwrap_or_else(|_| {
         Err(UpstreamError::Connect {
             address: address.to_owned(),
-            why: format!("no connection within {within:?}"),
+            why: format!("timed out after {within:?}"),
         })
     })
 }

@@ -1,7 +1,6 @@
-//! A frame under another opaque (and, for rewritten answers, with another body), every other byte
-//! kept.
+//! Replaces a frame's opaque (request id), and optionally its body, preserving all other bytes.
 //!
-//! Called for what the name-server facade relays; never on broker traffic, whose opaques stay.
+//! Used for frames that the name server facade relays. Relayed broker traffic keeps its opaques.
 
 use std::ops::Range;
 
@@ -10,7 +9,7 @@ use bytes::Bytes;
 use crate::remoting::frame::{Frame, PREFIX_LEN, Prefix, SerializeType};
 use crate::remoting::json::{JsonError, Reader};
 
-/// Where the opaque stands in a binary header: after code, language and version.
+/// Position of the opaque in a binary header, after code, language and version.
 const BINARY_OPAQUE: Range<usize> = 5..9;
 
 /// The bytes of `frame` with this opaque and, if given, this body. `None` when the header has no
@@ -45,7 +44,7 @@ pub fn readdressed(frame: &Frame, opaque: i32, body: Option<&[u8]>) -> Option<By
     Some(Bytes::from(out))
 }
 
-/// Where the digits of the opaque stand; of a member that stands twice the last, as it is read.
+/// Finds the opaque's digits. If the key is duplicated, the last one wins, as in the decoder.
 fn json_opaque(header: &[u8]) -> Option<Range<usize>> {
     let mut place = None;
     let read = Reader::new(header).object(|reader, key| -> Result<(), JsonError> {

@@ -1,7 +1,7 @@
-//! Topics that have an order configuration at the name servers (code 219 every 30 s); the last
-//! answer survives a restart.
+//! The set of ordered topics, polled from the name servers (code 219 every 30 s) and persisted
+//! across restarts.
 //!
-//! Asked apart from any send: sessions look at a watch value. Read by [`crate::session`].
+//! [`crate::session`] reads it from a watch channel, so sends never wait for a poll.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -20,29 +20,29 @@ use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS};
 use crate::remoting::command::Command;
 use crate::remoting::route::kv_keys;
 
-/// Where order configurations stand.
+/// The name server's key-value namespace for ordered topics.
 const NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
 
 /// Topics with an order configuration.
 pub type OrderTopics = HashSet<Bytes>;
 
-/// How order configurations are watched.
+/// Settings for polling and persisting the ordered topics.
 #[derive(Debug, Clone)]
 pub struct OrderSettings {
-    /// Pause between two questions.
+    /// The polling interval.
     pub every: Duration,
-    /// Where the last answer is kept.
+    /// The file that persists the topics.
     pub file: PathBuf,
 }
 
 impl OrderSettings {
-    /// The ordinary ones, with the topics kept in this directory.
+    /// Returns the default settings, with the file in `data_dir`.
     pub fn in_dir(data_dir: &Path) -> Self {
         Self { every: Duration::from_secs(30), file: data_dir.join("order-topics.json") }
     }
 }
 
-/// The topics last known, from a file or from none, and the task that keeps them true.
+/// Returns a receiver that starts with the saved topics, and the future that keeps it updated.
 pub fn watch(
     nameservers: NameServers,
     settings: OrderSettings,
@@ -57,7 +57,7 @@ struct Poller {
     topics: watch::Sender<Arc<OrderTopics>>,
     nameservers: NameServers,
     settings: OrderSettings,
-    /// What the file holds.
+    /// The current contents of the file.
     kept: Option<OrderTopics>,
     unanswered: bool,
 }
@@ -76,7 +76,7 @@ impl Poller {
                         if changed {
                             tracing::info!(
                                 topics = topics.len(),
-                                "topics with an order have changed"
+                                "the set of ordered topics changed"
                             );
                             *now = Arc::new(topics);
                         }
@@ -85,7 +85,7 @@ impl Poller {
                     self.keep().await;
                 }
                 Err(why) if !std::mem::replace(&mut self.unanswered, true) => {
-                    tracing::warn!(why, "which topics have an order is unknown: as last known");
+                    tracing::warn!(why, "cannot fetch ordered topics; using the last known set");
                 }
                 Err(_) => {}
             }
@@ -97,14 +97,14 @@ impl Poller {
             Command::request(GET_KVLIST_BY_NAMESPACE, &[("namespace", NAMESPACE)], Bytes::new());
         let answer = self.nameservers.request(ask).await.map_err(|err| err.to_string())?;
         match answer.header.code {
-            // A name server without any has nothing under this name.
+            // The namespace does not exist if no topic is ordered.
             QUERY_NOT_FOUND => Ok(OrderTopics::new()),
             SUCCESS => kv_keys(&answer.body).map_err(|err| err.to_string()),
-            code => Err(format!("the name server answers code {code}")),
+            code => Err(format!("the name server returned code {code}")),
         }
     }
 
-    /// Writes the file when the topics have changed.
+    /// Persists the topics if they have changed.
     async fn keep(&mut self) {
         let topics = Arc::clone(&self.topics.borrow());
         if self.kept.as_ref() == Some(&*topics) {
@@ -113,15 +113,15 @@ impl Poller {
         match json_file::write(&self.settings.file, Kept::of(&topics)).await {
             Ok(()) => self.kept = Some(OrderTopics::clone(&topics)),
             Err(err) => {
-                // Tried again with the next answer; until then a restart starts with less.
+                // Retried after the next poll. Until then, a restart loads an outdated set.
                 let file = self.settings.file.display();
-                tracing::error!(%file, %err, "cannot keep the topics with an order");
+                tracing::error!(%file, %err, "cannot save the ordered topics");
             }
         }
     }
 }
 
-// === The file ===
+// === File format ===
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Kept {

@@ -1,7 +1,7 @@
-//! One client per address, connected when first needed, kept alive, replaced when it ends.
+//! A connection pool with one client per address, lazy connects, keepalive and reconnects.
 //!
-//! Called by dispatch and by the name servers. Never repeats a request, and never refuses a caller
-//! because of an earlier failure: every call that finds no connection tries to make one.
+//! It never retries requests and does not cache failures: every call that finds no open connection
+//! triggers a connect.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,23 +23,22 @@ use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::util::backoff::Backoff;
 
-/// Waits and intervals of a pool.
+/// Timeouts and intervals of a pool.
 #[derive(Debug, Clone)]
 pub struct PoolSettings {
-    /// Limit for making a connection. Longer than a client's own, shorter than a client's patience.
+    /// The connect timeout.
     pub connect_within: Duration,
-    /// A connection that was silent for so long is asked for a sign of life (code 28): brokers cut
-    /// silent ones after 120 s, firewalls often earlier. `None`: never, for peers that do not
-    /// answer such a request.
+    /// Idle time before a keepalive request (code 28). Brokers close idle connections after 120 s,
+    /// and firewalls often sooner. `None` disables keepalive, for peers that ignore the request.
     pub keep_alive_after: Option<Duration>,
-    /// Limit for that sign; without it the connection is dead.
+    /// The keepalive timeout, after which the connection is closed.
     pub keep_alive_within: Duration,
-    /// First and longest pause between attempts that nobody asked for.
+    /// Initial and maximum backoff between background reconnects.
     pub pauses: (Duration, Duration),
 }
 
 impl PoolSettings {
-    /// For brokers.
+    /// The defaults for brokers.
     pub fn brokers() -> Self {
         Self {
             connect_within: Duration::from_secs(3),
@@ -49,7 +48,7 @@ impl PoolSettings {
         }
     }
 
-    /// For name servers: they do not answer code 28, and are asked every few seconds anyway.
+    /// The defaults for name servers. No keepalive: they ignore code 28 and are polled often.
     pub fn name_servers() -> Self {
         Self { keep_alive_after: None, ..Self::brokers() }
     }
@@ -69,7 +68,7 @@ struct Inner {
     line: Line,
 }
 
-/// One address. Its task ends when the slot is dropped.
+/// The connection to one address. Dropping the entry stops its task.
 #[derive(Debug)]
 struct Slot {
     state: watch::Receiver<State>,
@@ -79,21 +78,21 @@ struct Slot {
 
 #[derive(Debug, Clone)]
 struct State {
-    /// Attempts to connect that came to an end.
+    /// Number of finished connect attempts.
     attempts: u64,
-    /// What came of the last one.
+    /// The result of the latest attempt.
     last: Option<Result<Client, UpstreamError>>,
 }
 
 // === impl Pool ===
 
 impl Pool {
-    /// An empty pool. Needs a running runtime when used.
+    /// Creates an empty pool. Using it requires a tokio runtime.
     pub fn new(settings: PoolSettings, metrics: Metrics) -> Self {
         Self::over(settings, metrics, Line::default())
     }
 
-    /// The same, over such lines.
+    /// Like [`Pool::new`], with TLS and credential options.
     pub(crate) fn over(settings: PoolSettings, metrics: Metrics, line: Line) -> Self {
         let shared = Inner { slots: Mutex::default(), settings, metrics, line };
         Self { shared: Arc::new(shared) }
@@ -103,8 +102,8 @@ impl Pool {
         &self.shared.metrics
     }
 
-    /// A client for `address`, connecting if there is none. Callers that arrive while a connect is
-    /// under way share its outcome.
+    /// Returns the client for `address`, connecting if necessary. Concurrent callers share one
+    /// connect attempt.
     pub async fn client(&self, address: &str) -> Result<Client, UpstreamError> {
         let (mut state, wanted) = self.slot(address);
         let seen = {
@@ -125,14 +124,13 @@ impl Pool {
         })
     }
 
-    /// A connection that nobody shares; it closes when its last handle is dropped.
+    /// Opens a dedicated, unpooled connection. It closes when its last handle is dropped.
     pub async fn own(&self, address: &str) -> Result<Client, UpstreamError> {
         let Inner { settings, metrics, line, .. } = &*self.shared;
         Client::connect_over(address, settings.connect_within, metrics, line).await
     }
 
-    /// Forgets every address that is not in `addresses`: its connection is closed and not made
-    /// again until somebody asks.
+    /// Drops the connections to all other addresses. They are reopened only on demand.
     pub fn keep(&self, addresses: &BTreeSet<&str>) {
         self.lock().retain(|address, _| addresses.contains(address.as_str()));
     }
@@ -208,7 +206,7 @@ impl State {
 
 // === Connector ===
 
-/// The task behind a slot: connects, keeps alive, connects again.
+/// The task that opens, keeps alive and reopens one pooled connection.
 struct Connector {
     address: String,
     settings: PoolSettings,
@@ -216,7 +214,7 @@ struct Connector {
     line: Line,
     state: watch::Sender<State>,
     wanted: Arc<Notify>,
-    /// As last logged.
+    /// The state that was last logged.
     reachable: Option<bool>,
 }
 
@@ -239,12 +237,12 @@ impl Connector {
                 self.keep_alive(&client).await;
                 drop(client);
                 if since.elapsed() >= longest {
-                    // It served for a while: the next attempt need not wait.
+                    // The connection was stable, so reconnect immediately.
                     pauses.reset();
                     continue;
                 }
             }
-            // The jitter keeps many proxies from returning to one broker at the same moment.
+            // Jitter keeps many proxies from reconnecting to a broker at the same moment.
             let jittered = pauses.next().mul_f64(rand::rng().random_range(0.75..1.25));
             tokio::select! {
                 () = sleep(jittered) => {}
@@ -253,7 +251,7 @@ impl Connector {
         }
     }
 
-    /// Returns when the connection has ended.
+    /// Sends keepalive requests until the connection closes.
     async fn keep_alive(&self, client: &Client) {
         let ended = client.ended();
         tokio::pin!(ended);
@@ -269,9 +267,9 @@ impl Connector {
                 continue;
             }
             let ask = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
-            // Whatever it says, it is alive; if it says nothing, the client has ended itself.
+            // Any response proves liveness. On a timeout, the client closes itself.
             if let Err(err) = client.request(ask, self.settings.keep_alive_within).await {
-                tracing::debug!(%err, "no sign of life");
+                tracing::debug!(%err, "keepalive failed");
             }
         }
     }
@@ -279,8 +277,8 @@ impl Connector {
     fn log(&mut self, failure: Option<&UpstreamError>) {
         let before = self.reachable.replace(failure.is_none());
         match (before, failure) {
-            (None | Some(true), Some(err)) => tracing::warn!(%err, "unreachable"),
-            (Some(false), None) => tracing::info!(address = self.address, "reachable again"),
+            (None | Some(true), Some(err)) => tracing::warn!(%err, "upstream server is unreachable"),
+            (Some(false), None) => tracing::info!(address = self.address, "upstream server is reachable again"),
             _ => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Questions to a broker that messages wait for: the first ones for a short while, and none while the answer is fresh.
-//! Called by [`super::topic_probe`].
+//! Coalesces and caches broker probes for [`super::topic_probe`]. Messages wait briefly for the
+//! first probe of a key, and not at all once a result is cached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,36 +11,36 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::util::backoff::Backoff;
 
-/// How long messages wait for an answer. With the 2 s that the disk may take it stays well
-/// under the 3 s that clients wait.
+/// How long messages wait for a probe. Together with up to 2 s for the disk, this stays below the
+/// clients' 3 s timeout.
 pub(super) const PATIENCE: Duration = Duration::from_millis(500);
-/// For an answer that no message waits for.
+/// Timeout for retries, which no message waits for.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// After questions that come to nothing.
+/// Backoff after an inconclusive probe.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(32));
-/// Questions in a row that come to nothing, for over a minute.
+/// Consecutive inconclusive probes before giving up, which takes over a minute.
 const TRIES: u32 = 8;
-/// Questions to one broker at the same time; messages that need others pass meanwhile.
+/// Per broker. Beyond this limit, messages are accepted without a probe.
 const AT_ONCE: usize = 256;
-/// Answers remembered of one broker.
+/// Per broker.
 const REMEMBERED: usize = 10_000;
 
-/// What one broker was asked, by what the question was about.
+/// The probe results of one broker, by key.
 pub(crate) struct Asked<A> {
     known: DashMap<Bytes, Known>,
     questions: Arc<Semaphore>,
     pub(super) servers: A,
 }
 
-/// Whom to ask, and what.
+/// Runs the probes for a [`ProbeCache`].
 pub(crate) trait Ask: Send + Sync + 'static {
-    /// What a question needs besides: a message, for instance.
+    /// Additional input for a probe, such as a sample message.
     type Example: Clone + Send + Sync + 'static;
 
-    /// How long an answer is good for.
+    /// How long a successful result is cached.
     const FRESH: Duration;
 
-    /// Asks once; `None` where nobody knows or has the time to say.
+    /// Probes once. Returns `None` if the result is inconclusive, for example from a busy broker.
     fn ask(
         &self,
         about: &Bytes,
@@ -48,33 +48,33 @@ pub(crate) trait Ask: Send + Sync + 'static {
     ) -> impl Future<Output = Option<Verdict>> + Send;
 }
 
-/// What a broker says.
+/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Nothing speaks against it.
+    /// There is no known reason to reject the message.
     Fine,
-    /// It takes no such message.
+    /// The broker would reject the message.
     Refused {
-        /// Its code.
+        /// The response code.
         code: i32,
-        /// Its words.
+        /// The response remark.
         remark: String,
     },
 }
 
-/// What a message does once its broker was asked. Must not block.
+/// Receives the verdict for a waiting message. Must not block.
 pub(crate) type Then = Box<dyn FnOnce(Verdict) + Send + Sync>;
 
 enum Known {
-    /// New: the messages wait here, in order, for the first answer.
+    /// Callbacks waiting for the first probe, in arrival order.
     New(Vec<Then>),
-    /// Being asked for, which no message waits for.
+    /// A background probe is running. Messages do not wait for it.
     Asked,
-    /// To be asked for with the first message after this.
+    /// The first message after this time triggers a new probe.
     Until(Instant),
 }
 
-// === impl Asked ===
+// === impl ProbeCache ===
 
 impl<A: Ask> Asked<A> {
     pub(super) fn asking(servers: A) -> Self {
@@ -82,7 +82,7 @@ impl<A: Ask> Asked<A> {
         Self { known: DashMap::new(), questions, servers }
     }
 
-    /// Whether a message can be held without a question.
+    /// Whether a message can be held without starting or awaiting a probe.
     pub(crate) fn has(&self, about: &Bytes) -> bool {
         match self.known.get(about).as_deref() {
             Some(Known::Until(until)) => Instant::now() < *until,
@@ -91,8 +91,8 @@ impl<A: Ask> Asked<A> {
         }
     }
 
-    /// Runs `then` when it is known what the broker says, or when that takes too long; for one question in the order of
-    /// the calls.
+    /// Runs `callback` when the verdict is known or the probe times out. Callbacks for the same key
+    /// run in call order.
     pub(crate) fn ask(self: &Arc<Self>, about: &Bytes, example: &A::Example, then: Then) {
         if self.known.len() >= REMEMBERED {
             self.known.retain(|_, known| matches!(known, Known::New(_)));
@@ -129,7 +129,8 @@ impl<A: Ask> Asked<A> {
         }
     }
 
-    /// Asks until there is an answer. Only the first question has somebody waiting for it.
+    /// Probes until a result is conclusive or the attempts run out. Callers wait only for the
+    /// first.
     async fn settle(&self, about: &Bytes, example: &A::Example) {
         let (mut within, mut pauses) = (PATIENCE, PAUSES);
         for _ in 0..TRIES {
@@ -144,7 +145,7 @@ impl<A: Ask> Asked<A> {
         self.tell(about, &Verdict::Fine, Some(Known::Until(Instant::now() + A::FRESH)));
     }
 
-    /// Lets everything go on that waits, and notes what is known from now on; `None`: nothing.
+    /// Runs all waiting callbacks, then stores `next`. `None` removes the entry.
     fn tell(&self, about: &Bytes, verdict: &Verdict, next: Option<Known>) {
         while let Entry::Occupied(mut entry) = self.known.entry(about.clone()) {
             let waiting = match entry.get_mut() {
@@ -158,7 +159,7 @@ impl<A: Ask> Asked<A> {
                 }
                 return;
             }
-            // What comes meanwhile waits behind these.
+            // Callbacks added in the meantime run after these.
             drop(entry);
             for then in waiting {
                 then(verdict.clone());

@@ -1,8 +1,8 @@
-//! How many queues topics have at one broker. A message for another one is refused when it comes: a broker would
-//! only refuse it when it is due.
+//! Caches each topic's queue count on one broker, so that a message with an invalid queue id is
+//! rejected on arrival rather than when it is due.
 //!
-//! Taken from the routes that [`super::topic_probe`] reads, and read anew before anything is refused: a topic may have
-//! got more of them.
+//! The counts come from the routes that [`super::topic_probe`] reads. A count is refreshed before a
+//! rejection, because the topic may have gained queues.
 
 use std::time::Duration;
 
@@ -13,14 +13,12 @@ use tokio::time::{Instant, timeout};
 use super::nameservers::NameServers;
 use crate::remoting::route::queue_ids;
 
-/// Topics that are remembered.
 const TOPICS: usize = 10_000;
-/// How long a count is good for a refusal.
+/// Maximum age of a count that is used to reject a message.
 const FRESH: Duration = Duration::from_secs(1);
-/// For a new one, while messages wait for it.
+/// Kept short because messages wait for the refresh.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
-/// See the module.
 pub(super) struct Queues {
     broker: String,
     nameservers: NameServers,
@@ -32,7 +30,7 @@ impl Queues {
         Self { broker, nameservers, counts: DashMap::new() }
     }
 
-    /// Reads the route of a topic.
+    /// Updates a topic's count from a route response body.
     pub(super) fn note(&self, topic: &Bytes, route: &[u8]) {
         if self.counts.len() >= TOPICS {
             self.counts.clear();
@@ -43,12 +41,12 @@ impl Queues {
         }
     }
 
-    /// Whether the topic had no such queue when its route was read last.
+    /// Whether `queue` is out of range according to the cached count.
     pub(super) fn may_lack(&self, topic: &Bytes, queue: i32) -> bool {
         self.counts.get(topic).is_some_and(|counted| queue >= counted.0)
     }
 
-    /// How many there are if the topic has no such queue.
+    /// Returns the current queue count if `queue` is out of range.
     pub(super) async fn lacks(&self, topic: &Bytes, queue: i32) -> Option<i32> {
         let is_fresh = self.counts.get(topic).is_some_and(|counted| counted.1.elapsed() < FRESH);
         if !is_fresh {

@@ -1,4 +1,4 @@
-//! Has a broker verify a client's signature, for a proxy that does not have the ACL rules.
+//! Asks a broker to verify a client's signature when the proxy does not have the ACL rules.
 //!
 //! A signature covers the fields and the body but not the request code. The same bytes under a code
 //! without side effects are therefore authenticated like the original request.

@@ -1,13 +1,13 @@
-//! Which topics a broker has. A broker makes a topic with the first message for it, and consumers
-//! look for new topics every 30 s: one that came to be only when a held message is due would keep
-//! the message from them for as long. So it is made when its first message is held.
+//! Checks that a topic exists on a broker, and creates it when its first message is held. Brokers
+//! create topics on first use, and consumers discover new topics only every 30 s, so creating it at
+//! delivery time would delay the message by up to 30 s.
 //!
-//! A name server is asked first: what consumers can find need not be made. Then the broker is sent
-//! a message for a queue that no topic has. It judges the topic, makes it if it may, and only then
-//! refuses the queue, so that nothing is stored.
+//! The name server is checked first. If the route lacks the broker, the broker gets a send with an
+//! invalid queue id. It validates the topic, creates it if allowed, and only then rejects the
+//! queue, so nothing is stored.
 //!
-//! Called by admission for every message that is held. Those of a known topic never wait, the first
-//! ones of a new topic for [`super::probe_cache::PATIENCE`] at most, whatever the servers do.
+//! Admission calls this for every held message. Messages of a known topic never wait. The first
+//! ones of a new topic wait at most [`super::probe_cache::FIRST_PROBE_TIMEOUT`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,15 +32,15 @@ use crate::remoting::route::{QueueData, queues};
 use crate::remoting::send::SendField;
 use crate::remoting::stored;
 
-/// Topics of brokers' own that they take no message for, and that routes name all the same.
+/// System topics that appear in routes although brokers reject sends to them.
 const RESERVED: [&str; 3] = ["SCHEDULE_TOPIC_XXXX", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"];
-/// A queue that no topic has. A negative one would leave the choice to the broker.
+/// Not negative, because a negative id would let the broker choose a queue.
 const NO_QUEUE: &str = "2147483647";
 
 /// The topics of one broker.
 pub(crate) type TopicsOf<A = Servers> = Asked<A>;
 
-/// The name servers and the broker itself.
+/// Probes a topic through the name servers and the broker.
 pub(crate) struct Servers {
     broker: String,
     queues: Queues,
@@ -65,7 +65,7 @@ impl TopicsOf {
         })
     }
 
-    /// Checks that the broker takes the topic of this send, creating the topic if necessary.
+    /// Checks that the broker accepts the topic of this send, creating the topic if necessary.
     pub(crate) async fn ensure(
         self: &Arc<Self>,
         topic: &Bytes,
@@ -82,24 +82,24 @@ impl TopicsOf {
         verdict.await.unwrap_or(Verdict::Fine)
     }
 
-    /// Whether [`TopicsOf::lacks`] is to be asked.
+    /// Whether the cached count excludes `queue`. Confirm with [`Self::count_if_out_of_range`].
     pub(crate) fn may_lack(&self, topic: &Bytes, queue: i32) -> bool {
         self.servers.queues.may_lack(topic, queue)
     }
 
-    /// How many queues a topic has if this is none of them.
+    /// Returns the topic's current queue count if `queue` is out of range.
     pub(crate) async fn lacks(&self, topic: &Bytes, queue: i32) -> Option<i32> {
         self.servers.queues.lacks(topic, queue).await
     }
 }
 
-// === impl Servers ===
+// === impl TopicProber ===
 
 impl Ask for Servers {
     /// The header of a message, as it is stored, and permission to sign for its sender.
     type Example = (Bytes, Option<Grant>);
 
-    /// A topic that was deleted is made again after that.
+    /// A deleted topic is recreated after this time.
     const FRESH: Duration = Duration::from_secs(30);
 
     async fn ask(&self, topic: &Bytes, (send, grant): &Self::Example) -> Option<Verdict> {
@@ -110,7 +110,8 @@ impl Ask for Servers {
             SUCCESS if is_closed(&route.body) => {
                 let topic = String::from_utf8_lossy(topic);
                 let remark = format!(
-                    "topic {topic} may not be written to: no broker has a queue with write permission for it"
+                    "topic {topic} is not writable: no broker has a queue with write permission \
+                     for it"
                 );
                 return Some(Verdict::Refused { code: NO_PERMISSION, remark });
             }
@@ -131,20 +132,20 @@ fn is_reserved(topic: &Bytes) -> bool {
     RESERVED.iter().any(|name| topic == name)
 }
 
-/// Whether a route has queues at this broker. One that has none at all says nothing against it.
+/// Whether the route has queues on this broker. A route without any queues also passes.
 fn names(route: &[u8], broker: &str) -> bool {
     let queues = queues(route).unwrap_or_default();
     queues.is_empty() || queues.iter().any(|queues| queues.broker == broker)
 }
 
-/// Whether all that a route has are queues that nobody may write to.
+/// Whether the route has queues but none is writable.
 fn is_closed(route: &[u8]) -> bool {
     let queues = queues(route).unwrap_or_default();
     !queues.is_empty() && !queues.iter().any(QueueData::takes_messages)
 }
 
-/// A message like this one, so that the topic becomes what it would be, but for no queue. No signature of its sender would
-/// fit it.
+/// Builds the probe from a real send, so that the topic is created with the same settings. The
+/// changed fields invalidate the sender's signature.
 fn no_queue(send: &Bytes) -> Option<Command> {
     let mut header = stored::decode(send).ok()?;
     for (field, value) in [(SendField::QueueId, NO_QUEUE), (SendField::Properties, "")] {
@@ -154,7 +155,7 @@ fn no_queue(send: &Bytes) -> Option<Command> {
     Some(Command { serialize: SerializeType::Json, header, body: Bytes::new() })
 }
 
-/// What the answer to a message for no queue says of its topic; `None`: nothing, for now.
+/// Classifies the response to a probe. Returns `None` if the broker is busy or unavailable.
 fn judge(code: i32, remark: String) -> Option<Verdict> {
     match code {
         SYSTEM_BUSY | SERVICE_NOT_AVAILABLE => None,
@@ -162,14 +163,14 @@ fn judge(code: i32, remark: String) -> Option<Verdict> {
             Some(Verdict::Refused { code, remark })
         }
         SYSTEM_ERROR if is_no_name(&remark) => Some(Verdict::Refused { code, remark }),
-        // The queue is refused, so the topic is there; or the question is, for want of a signature
-        // (ACL), which says nothing of the topic and will not change.
+        // Either the queue was rejected, so the topic exists, or ACL denied the probe, which
+        // reveals nothing about the topic and will not change on a retry.
         _ => Some(Verdict::Fine),
     }
 }
 
-/// `The specified topic is blank.`, `The specified topic contains illegal characters`; up to 4.6
-/// `the topic[TBW102] is conflict with system reserved words.`
+/// Matches `The specified topic is blank.`, `The specified topic contains illegal characters` and,
+/// up to 4.6, `the topic[TBW102] is conflict with system reserved words.`
 fn is_no_name(remark: &str) -> bool {
     remark.starts_with("The specified topic") || remark.starts_with("the topic[")
 }

@@ -1,4 +1,4 @@
-//! Owns the read half of a connection: frames become answers.
+//! The reader task of a connection: decodes frames and completes pending requests.
 
 use std::io;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::remoting::command::Command;
 use crate::remoting::frame::{Frame, Prefix};
 use crate::remoting::header::{FLAG_ONEWAY, FLAG_RESPONSE, Header};
 
-/// Room for one read.
+/// Minimum free buffer space for a read.
 const READ: usize = 64 * 1024;
 
-/// Reads until the connection ends, and says why it did.
+/// Reads until the connection closes, and records the reason.
 pub(super) async fn run(
     socket: impl AsyncRead + Unpin,
     outgoing: mpsc::WeakSender<Outgoing>,
@@ -41,8 +41,8 @@ async fn read(
     loop {
         reserve(&mut buffer);
         match socket.read_buf(&mut buffer).await {
-            Ok(0) if buffer.is_empty() => return "the peer closed it".to_owned(),
-            Ok(0) => return "the peer closed it in the middle of a frame".to_owned(),
+            Ok(0) if buffer.is_empty() => return "the peer disconnected".to_owned(),
+            Ok(0) => return "the peer disconnected in the middle of a frame".to_owned(),
             Ok(_) => link.heard(),
             Err(err) => return described(&err),
         }
@@ -54,7 +54,7 @@ async fn read(
     }
 }
 
-/// Room for the rest of a frame that has begun, so that a large one is not moved again and again.
+/// Reserves space for the rest of a partial frame, so that a large one is not copied repeatedly.
 fn reserve(buffer: &mut BytesMut) {
     let begun = Prefix::parse(buffer).ok().flatten();
     let missing = begun.map_or(0, |prefix| prefix.frame_len().saturating_sub(buffer.len()));
@@ -78,23 +78,23 @@ fn take_frames(
     Ok(())
 }
 
-/// A broker asks its clients things; we have no group and thus nothing to say.
+/// Rejects a request from the broker. This connection has no client group, so it serves none.
 fn refuse(frame: &Frame, header: Header, outgoing: &mpsc::WeakSender<Outgoing>) {
-    tracing::debug!(code = header.code, "a request on a connection of our own");
+    tracing::debug!(code = header.code, "unexpected request on an upstream connection");
     let oneway = header.flag & FLAG_ONEWAY != 0;
     let Some(outgoing) = outgoing.upgrade().filter(|_| !oneway) else {
         return;
     };
     let request = Command { serialize: frame.serialize(), header, body: frame.body() };
-    let remark = "not served on this connection";
+    let remark = "requests are not supported on this connection";
     let bytes = request.reply(REQUEST_CODE_NOT_SUPPORTED, Some(remark)).encode();
-    // Where the queue is full our own requests matter more.
+    // If the queue is full, drop the reply in favor of the proxy's own requests.
     drop(outgoing.try_send(Outgoing { bytes, opaque: None }));
 }
 
 fn described(err: &io::Error) -> String {
     match err.kind() {
-        io::ErrorKind::ConnectionReset => "the peer reset it".to_owned(),
+        io::ErrorKind::ConnectionReset => "reset by peer".to_owned(),
         _ => err.to_string(),
     }
 }

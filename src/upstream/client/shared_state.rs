@@ -1,5 +1,5 @@
-//! What the reader, the writer and the waiting requests of one connection share: the pending table
-//! and how the connection ended.
+//! State shared by a connection's reader, writer and callers: the pending requests and the close
+//! reason.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,18 +20,17 @@ use crate::upstream::UpstreamError;
 /// finish its requests, which avoids duplicates; a frozen one has been silent for longer already.
 const RETIRED_SILENCE: Duration = Duration::from_secs(1);
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Link {
     address: String,
     table: Mutex<Requests>,
-    /// Answers that nobody waits for.
+    /// Counts responses that no caller waits for.
     strays: Counter,
-    /// Cancelled once the connection is over.
+    /// Triggered when the connection closes.
     pub(super) ended: CancellationToken,
 }
 
-/// An answer as the reader got it.
+/// A response as decoded by the reader.
 #[derive(Debug)]
 pub(super) struct Received {
     pub(super) frame: Frame,
@@ -39,15 +38,14 @@ pub(super) struct Received {
     pub(super) written: Instant,
 }
 
-/// Locked only between awaits, for a few table operations.
+/// Locked briefly, and never across an await.
 #[derive(Debug)]
 struct Requests {
     waiting: HashMap<i32, Outstanding>,
     next: i32,
     heard: Instant,
-    /// The peer's version, from its last answer.
+    /// The version code from the peer's latest response.
     release: Option<i32>,
-    /// Why the connection ended.
     end: Option<String>,
 }
 
@@ -57,7 +55,7 @@ struct Outstanding {
     written: Option<Instant>,
 }
 
-// === impl Link ===
+// === impl ConnectionState ===
 
 impl Link {
     pub(super) fn new(address: &str, strays: Counter) -> Self {
@@ -75,7 +73,7 @@ impl Link {
         }
     }
 
-    /// A fresh opaque with a place for its answer.
+    /// Allocates an opaque and a channel for its response.
     pub(super) fn register(
         &self,
     ) -> Result<(i32, oneshot::Receiver<Result<Received, UpstreamError>>), UpstreamError> {
@@ -90,17 +88,17 @@ impl Link {
         Ok((opaque, receiver))
     }
 
-    /// An opaque for a request without an answer.
+    /// Allocates an opaque for a oneway request.
     pub(super) fn unused_opaque(&self) -> i32 {
         self.lock().fresh()
     }
 
-    /// Nobody waits for this answer any more.
+    /// Removes a request whose caller has stopped waiting.
     pub(super) fn forget(&self, opaque: i32) {
         self.lock().waiting.remove(&opaque);
     }
 
-    /// Keeps those for which `opaque_of` says nothing, or whose requester still waits.
+    /// Keeps the items that have no opaque or whose caller is still waiting.
     pub(super) fn retain_wanted<T>(
         &self,
         items: &mut Vec<T>,
@@ -110,24 +108,23 @@ impl Link {
         items.retain(|item| opaque_of(item).is_none_or(|o| table.waiting.contains_key(&o)));
     }
 
-    /// These have been handed to the socket.
+    /// Records that these requests were written to the socket.
     pub(super) fn written(&self, opaques: impl Iterator<Item = i32>) {
         let now = Instant::now();
         let mut table = self.lock();
         for opaque in opaques {
-            // The answer may have come before this note: then the entry is gone.
+            // The entry is missing if the response has already arrived.
             if let Some(waiting) = table.waiting.get_mut(&opaque) {
                 waiting.written = Some(now);
             }
         }
     }
 
-    /// Something was received.
     pub(super) fn heard(&self) {
         self.lock().heard = Instant::now();
     }
 
-    /// Hands answers to those who wait for them, and counts the others.
+    /// Passes responses to their callers, and counts those without one.
     pub(super) fn deliver(&self, answers: &mut Vec<(Frame, Header)>) {
         let now = Instant::now();
         let mut deliveries = Vec::with_capacity(answers.len());
@@ -145,13 +142,13 @@ impl Link {
         drop(table);
         for (answer, received) in deliveries {
             if answer.send(Ok(received)).is_err() {
-                // Given up between the two steps.
+                // The caller stopped waiting after the lock was released.
                 self.strays.inc();
             }
         }
     }
 
-    /// The connection is over; the first reason counts.
+    /// Closes the connection and fails all pending requests. Only the first reason is kept.
     pub(super) fn end(&self, why: &str) {
         let mut table = self.lock();
         if table.end.is_some() {
@@ -162,12 +159,12 @@ impl Link {
         drop(table);
         self.ended.cancel();
         for waiting in waiting.into_values() {
-            // Whoever gave up meanwhile does not need to know.
+            // The caller may have stopped waiting.
             drop(waiting.answer.send(Err(self.error(why))));
         }
     }
 
-    /// Ends the connection once nothing has been received for [`RETIRED_SILENCE`].
+    /// Closes the connection once nothing has been received for [`RETIRED_IDLE_TIMEOUT`].
     pub(super) async fn end_when_silent(self: Arc<Self>) {
         while self.last_heard().elapsed() < RETIRED_SILENCE {
             if timeout_at(self.last_heard() + RETIRED_SILENCE, self.ended.cancelled()).await.is_ok()
@@ -178,7 +175,8 @@ impl Link {
         self.end("the broker was replaced and does not respond");
     }
 
-    /// What a request that ran out of time gets. Ends the connection when nothing came since then.
+    /// Builds a timeout error. If `silence` requires it, closes a connection that has received
+    /// nothing since `silent_since`.
     pub(super) fn timed_out(
         &self,
         quiet_since: Instant,
@@ -203,7 +201,7 @@ impl Link {
         self.lock().waiting.len()
     }
 
-    /// Requests without an answer that were made before this one.
+    /// Number of pending requests that were started before this one.
     pub(super) fn before(&self, opaque: i32) -> usize {
         self.lock().waiting.keys().filter(|other| opaque.wrapping_sub(**other) > 0).count()
     }
@@ -223,7 +221,7 @@ impl Link {
     }
 }
 
-// === impl Requests ===
+// === impl PendingRequests ===
 
 impl Requests {
     fn fresh(&mut self) -> i32 {

@@ -1,4 +1,4 @@
-//! Owns the write half of a connection: what waits leaves in one write.
+//! The writer task of a connection: coalesces queued frames into few writes.
 
 use std::io;
 use std::sync::Arc;
@@ -9,22 +9,21 @@ use tokio::sync::mpsc;
 
 use super::shared_state::Link;
 
-/// Frames taken from the queue at once.
 const BATCH: usize = 256;
-/// Bytes gathered before a write.
+/// Maximum number of bytes buffered for one write.
 const GATHER: usize = 256 * 1024;
-/// Frames from this size on are written as they are, not copied.
+/// Frames of at least this size are written directly, without a copy.
 const LARGE: usize = 64 * 1024;
 
 /// A frame to write.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) bytes: Bytes,
-    /// Under which its requester waits; `None` where nobody does.
+    /// The key in the pending table; `None` if no response is expected.
     pub(super) opaque: Option<i32>,
 }
 
-/// Writes until the connection ends or nobody holds it any more.
+/// Writes until the connection closes or all its handles are dropped.
 pub(super) async fn run(
     socket: impl AsyncWrite + Unpin,
     queue: mpsc::Receiver<Outgoing>,
@@ -50,7 +49,7 @@ async fn write(
     let mut gathered = Vec::new();
     let mut opaques = Vec::with_capacity(BATCH);
     while queue.recv_many(&mut batch, BATCH).await > 0 {
-        // What was given up before it left is better not sent at all.
+        // Skip requests whose callers have stopped waiting.
         link.retain_wanted(&mut batch, |outgoing| outgoing.opaque);
         for Outgoing { bytes, opaque } in batch.drain(..) {
             let large = bytes.len() >= LARGE;
@@ -79,7 +78,7 @@ async fn flush(
 ) -> io::Result<()> {
     if !gathered.is_empty() {
         socket.write_all(gathered).await?;
-        // A cipher may have kept the end.
+        // TLS may still buffer the last bytes.
         socket.flush().await?;
         gathered.clear();
         link.written(opaques.drain(..));

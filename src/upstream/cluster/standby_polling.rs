@@ -1,4 +1,4 @@
-//! Polls the name servers that are not in use. A silent one delays nothing.
+//! Polls the standby name servers in the background, so that an unresponsive one causes no delay.
 
 use std::collections::HashSet;
 

@@ -4,7 +4,7 @@ use super::*;
 
 const FRESH: Duration = Duration::from_secs(30);
 
-/// Hands every question to the test.
+/// Forwards every probe to the test.
 struct ToTest(mpsc::UnboundedSender<(Bytes, oneshot::Sender<Option<Verdict>>)>);
 
 impl Ask for ToTest {
@@ -33,21 +33,21 @@ impl Rig {
         Self { topics: Arc::new(Asked::asking(ToTest(to_test))), questions, outcomes, told }
     }
 
-    /// A message of that number.
+    /// Submits a numbered message.
     fn message(&self, topic: &'static str, number: u32) {
         let outcomes = self.outcomes.clone();
         let then = move |verdict| drop(outcomes.send((number, verdict)));
         self.topics.ask(&topic.into(), &Bytes::new(), Box::new(then));
     }
 
-    /// The next question has to be about this topic.
+    /// Asserts that the next probe is for this topic, and returns its reply channel.
     async fn asked(&mut self, topic: &'static str) -> oneshot::Sender<Option<Verdict>> {
         let (about, answer) = self.questions.recv().await.unwrap();
         assert_eq!(about, topic);
         answer
     }
 
-    /// What the messages were told by now, in order.
+    /// Takes the verdicts received so far, in order.
     fn told(&mut self) -> Vec<(u32, Verdict)> {
         std::iter::from_fn(|| self.told.try_recv().ok()).collect()
     }
@@ -62,7 +62,7 @@ fn refused() -> Verdict {
 }
 
 async fn settled() {
-    // Time stands still: whatever can run does so first.
+    // With time paused, all runnable tasks run before the sleep ends.
     sleep(Duration::from_millis(1)).await;
 }
 
@@ -96,7 +96,7 @@ async fn what_is_known_is_asked_again_after_a_while_and_nobody_waits_for_that() 
     rig.message("T", 1);
     rig.message("T", 2);
     assert_eq!(rig.told().len(), 3);
-    // It was deleted meanwhile, and is not made again.
+    // The topic was deleted, and the broker does not recreate it.
     rig.asked("T").await.send(Some(refused())).unwrap();
     settled().await;
     assert!(!rig.has("T"));
@@ -149,7 +149,7 @@ async fn questions_and_memory_are_bounded() {
         rig.topics.ask(&number.to_string().into(), &Bytes::new(), Box::new(then));
     };
     (0..2 * AT_ONCE).for_each(ask);
-    assert_eq!(std::iter::from_fn(|| rig.told.try_recv().ok()).count(), AT_ONCE, "pass unasked");
+    assert_eq!(std::iter::from_fn(|| rig.told.try_recv().ok()).count(), AT_ONCE, "not probed");
     settled().await;
     let mut answers: Vec<_> = std::iter::from_fn(|| rig.questions.try_recv().ok()).collect();
     assert_eq!(answers.len(), AT_ONCE);

@@ -33,7 +33,7 @@ fn a_route_counts_where_it_names_the_broker() {
     assert_eq!(["a", "b"].map(|broker| names(route, broker)), [true, false]);
     assert!(names(b"{}", "a"));
     assert!(!is_closed(route) && !is_closed(b"{}"));
-    // Neither permission alone nor queues alone will do.
+    // Writing requires both permission and at least one queue.
     for closed in [r#""perm":4,"writeQueueNums":4"#, r#""perm":6,"writeQueueNums":0"#] {
         let route = format!(r#"{{"queueDatas":[{{"brokerName":"a",{closed}}}]}}"#);
         assert!(is_closed(route.as_bytes()), "{route}");
