@@ -1,4 +1,4 @@
-//! Due messages reach brokers that fail in every way, exactly as they were sent.
+//! Due messages reach their brokers unchanged, despite broker failures.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the test")]
 
@@ -45,7 +45,7 @@ fn past() -> EpochMs {
     SystemClock::new().wall_ms() - 5
 }
 
-/// `count` messages over four queues, due in this order.
+/// Holds `count` messages across four queues, with ascending due times.
 fn fill(shelf: &Shelf, broker: &str, count: usize) -> Vec<Due> {
     let first = past() - i64::try_from(count).unwrap();
     (0..count)
@@ -62,9 +62,9 @@ fn bodies(requests: &[Seen]) -> Vec<String> {
     bodies.map(|body| String::from_utf8(body.to_vec()).unwrap()).collect()
 }
 
-// === Brokers that fail ===
+// === Broker failures ===
 
-/// B08: a failed forward is tried again, whatever its neighbours do.
+/// A failed delivery is retried regardless of what happens to adjacent messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_seventh_eleventh_and_thirteenth_forward_fails_and_all_arrive() {
     const COUNT: usize = 2_000;
@@ -101,7 +101,7 @@ async fn every_seventh_eleventh_and_thirteenth_forward_fails_and_all_arrive() {
     rig.shelf.until_completed(COUNT).await;
     let (_, [refused, busy, _], stored) = &*forwards.lock().unwrap();
     assert_eq!(stored.len(), COUNT);
-    // An answer may have been lost with a connection, so these are upper bounds.
+    // A disconnect can lose responses, so the broker's counts are upper bounds.
     let counted = [rig.retries("refused"), rig.retries("busy")];
     assert!(counted[0] > 0 && counted[0] <= *refused, "{counted:?}");
     assert!(counted[1] > 0 && counted[1] <= *busy, "{counted:?}");
@@ -109,7 +109,7 @@ async fn every_seventh_eleventh_and_thirteenth_forward_fails_and_all_arrive() {
     rig.assert_idle(u64::try_from(COUNT).unwrap());
 }
 
-/// The same without cut connections, where every answer arrives: the metrics are exact.
+/// Without disconnects every response arrives, so the metrics are exact.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_forwards_are_counted_one_by_one() {
     const COUNT: usize = 1_000;
@@ -140,7 +140,7 @@ async fn refused_forwards_are_counted_one_by_one() {
     rig.assert_idle(1_000);
 }
 
-/// B13: nothing is forgotten while a broker is down, half-open and back, without a restart.
+/// No message is lost during the outage, and recovery needs no restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_refused_then_half_open_then_well_gets_everything() {
     const COUNT: usize = 400;
@@ -154,19 +154,19 @@ async fn a_broker_that_is_refused_then_half_open_then_well_gets_everything() {
     soon("a refused connection", until(|| rig.retries("connect") > 3)).await;
     relay.set(Fault::BlackHole).await;
     rig.fall_due(parts.next().unwrap());
-    soon("a time-out", until(|| rig.retries("timeout") > 0)).await;
+    soon("a timeout", until(|| rig.retries("timeout") > 0)).await;
     assert_eq!(rig.metrics.dispatch_overdue.get(), 800);
     assert_eq!(rig.metrics.dispatch_delivered.get(), 0);
     relay.set(Fault::Pass).await;
     rig.fall_due(parts.next().unwrap());
     rig.shelf.until_completed(COUNT * 3).await;
-    // Beside these it may have been asked whether it is well.
+    // Count only sends; the broker may also have received probes.
     let stored: HashSet<_> = bodies(&broker.requests_of(310)).into_iter().collect();
     assert_eq!(stored.len(), COUNT * 3);
     rig.assert_idle(1_200);
 }
 
-/// B14: codes 10, 11 and 12 mean stored; nothing is sent twice.
+/// Codes 10, 11 and 12 mean that the message was stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lesser_guarantee_is_counted_and_not_repeated() {
     let broker = ScriptedPeer::start(|seen| {
@@ -184,7 +184,7 @@ async fn a_lesser_guarantee_is_counted_and_not_repeated() {
     rig.assert_idle(300);
 }
 
-/// Brokers that are black holes, half-open, refused or unknown delay nobody else's messages.
+/// Covers brokers that never respond, drop packets, refuse connections or are unknown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_brokers_beside_a_healthy_one() {
     let healthy = ScriptedPeer::broker().await;
@@ -204,18 +204,17 @@ async fn dead_brokers_beside_a_healthy_one() {
     due.sort();
     rig.fall_due(due);
     rig.shelf.until_completed(2_000).await;
-    // All of it while the dead ones had not even timed out.
+    // All were delivered before any request to a dead broker timed out.
     assert_eq!(rig.retries("timeout"), 0);
     let completed: BTreeSet<_> = rig.shelf.completed().into_iter().collect();
     assert_eq!(completed, well.into_iter().collect());
     assert_eq!(rig.metrics.dispatch_overdue.get(), 8_000);
-    // The unknown one becomes known, and is not waited for.
+    // The unknown broker joins the cluster and gets its messages promptly.
     soon("unknown", until(|| rig.retries("no_master") > 3)).await;
     rig.meet("unknown", healthy.address());
     rig.shelf.until_completed(4_000).await;
 }
 
-/// Lanes do not sit out their pauses once there is reason to believe that the broker is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pauses_end_when_the_broker_is_back() {
     let hour = Duration::from_secs(3_600);
@@ -228,10 +227,10 @@ async fn pauses_end_when_the_broker_is_back() {
     let rig = Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace);
     rig.fall_due(fill(&rig.shelf, "a", 40));
     rig.fall_due(fill(&rig.shelf, "b", 40));
-    // One of each queue.
+    // One failure per queue.
     soon("failures", until(|| rig.retries("connect") == 4)).await;
     soon("failures", until(|| rig.retries("no_master") == 4)).await;
-    // Another lane of the broker gets through, and takes the paused ones along.
+    // A success in another lane of the broker wakes the lanes in backoff.
     relay.set(Fault::Pass).await;
     rig.fall_due(vec![rig.shelf.hold(&send(9, 0), "a", past())]);
     rig.shelf.until_completed(41).await;
@@ -241,7 +240,6 @@ async fn pauses_end_when_the_broker_is_back() {
     rig.assert_idle(81);
 }
 
-/// A topic that is refused stays slow and is parked; others of the same broker pass.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_topic_beside_others() {
     let broker = ScriptedPeer::start(|seen| {
@@ -268,7 +266,7 @@ async fn a_refused_topic_beside_others() {
     assert!(parked.iter().all(|p| p.why == Parked::Refused(17)));
     assert_eq!(parked[0].lane.topic, "Gone");
     assert_eq!(rig.metrics.dispatch_overdue.get(), 20);
-    // Nobody tries them until an operator says so.
+    // Parked messages are not retried until the redrive.
     let tries = broker.requests().len();
     broker.script(|_| Act::Reply(Reply::stored(0, 0)));
     assert_eq!(rig.controls.redrive().await, 20);
@@ -277,19 +275,19 @@ async fn a_refused_topic_beside_others() {
     rig.assert_idle(520);
 }
 
-/// How a poison and those that must not suffer from it are laid out.
+/// The layout of a poison message and the healthy messages around it.
 struct Poisoned {
-    /// Lanes of its neighbours; with one, the poison is in that lane too.
+    /// Number of lanes with healthy messages. If 1, the poison message shares that lane.
     lanes: usize,
     neighbours: usize,
-    /// Neighbours due before the poison.
+    /// Number of healthy messages due before the poison message.
     before: usize,
     park_after: Duration,
     batches: bool,
 }
 
-/// A broker hangs up whenever it sees one message: that one is parked, all others are stored, and
-/// come at most a few times.
+/// The broker disconnects whenever it receives the poison message. Checks that this message is
+/// parked, and that all others are stored with few duplicates.
 async fn only_the_poison_is_parked(case: Poisoned) {
     let broker = ScriptedPeer::start(|seen| match seen.bodies().iter().any(|b| b == "poison") {
         true => Act::Close,
@@ -311,7 +309,7 @@ async fn only_the_poison_is_parked(case: Poisoned) {
     let poison = due[case.before];
     rig.fall_due(due);
     soon("parking", until(|| rig.metrics.dispatch_parked.get() == 1)).await;
-    soon("the others", rig.shelf.until_completed(case.neighbours)).await;
+    soon("the healthy messages", rig.shelf.until_completed(case.neighbours)).await;
     let parked = rig.controls.parked().await;
     assert_eq!((parked.len(), parked[0].due, parked[0].why), (1, poison, Parked::HungUp));
     assert!(rig.retries("hung_up") > 0);
@@ -321,12 +319,12 @@ async fn only_the_poison_is_parked(case: Poisoned) {
     }
     sends.remove(&b"poison"[..]);
     assert_eq!(sends.len(), case.neighbours);
-    // In flight at an end, at another one, and alone.
+    // Twice in flight during a disconnect, then once in isolation.
     assert!(sends.values().all(|sends| *sends <= 3), "{sends:?}");
     let before = bodies(&broker.requests()).len();
     rig.fall_due(fill(&rig.shelf, "a", 200));
     rig.shelf.until_completed(case.neighbours + 200).await;
-    assert_eq!(bodies(&broker.requests()).len(), before + 200, "nobody is disturbed any more");
+    assert_eq!(bodies(&broker.requests()).len(), before + 200, "no further duplicates");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -341,8 +339,7 @@ async fn a_message_on_which_the_broker_hangs_up_is_parked_and_nothing_else() {
     }
 }
 
-/// Whatever accepts connections and closes them, for longer than it takes to park: nothing is held
-/// against the messages.
+/// The server accepts and closes connections for longer than `park_after`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_hangs_up_on_everybody_is_down() {
     let broker = ScriptedPeer::start(|_| Act::Close).await;
@@ -351,9 +348,9 @@ async fn a_broker_that_hangs_up_on_everybody_is_down() {
     let brokers = [("a", broker.address())];
     let rig = Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace);
     rig.fall_due(fill(&rig.shelf, "a", 400));
-    // Ends of a message in flight, and then ends before a suspect was sent.
+    // First disconnects with a message in flight, then disconnects before a suspect is sent.
     let many = || rig.retries("closed") == 8 && rig.retries("connect") > 40;
-    soon("tries", until(many)).await;
+    soon("retries", until(many)).await;
     broker.script(|_| Act::Reply(Reply::stored(0, 0)));
     rig.shelf.until_completed(400).await;
     assert_eq!(rig.retries("hung_up"), 0);
@@ -362,7 +359,7 @@ async fn a_broker_that_hangs_up_on_everybody_is_down() {
 
 // === Time ===
 
-/// B01: the clock is set back between the wheel and the socket; nothing leaves early.
+/// The clock is set back after the timer wheel fires but before the send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_set_back_before_sending() {
     let clock = ManualClock::new(1_000_000);
@@ -383,7 +380,7 @@ async fn a_clock_set_back_before_sending() {
         .map(|(due_ms, queue)| rig.shelf.hold(&send(queue, queue as usize), "a", due_ms));
     rig.fall_due(due.to_vec());
     rig.shelf.until_completed(1).await;
-    soon("the others to come back", until(|| rig.retries("clock") == 2)).await;
+    soon("two requeued messages", until(|| rig.retries("clock") == 2)).await;
     assert_eq!(bodies(&broker.requests()), ["1"]);
     clock.advance(Duration::from_millis(499));
     rig.shelf.until_completed(2).await;
@@ -393,7 +390,7 @@ async fn a_clock_set_back_before_sending() {
     assert_eq!(bodies(&broker.requests()), ["1", "2", "3"]);
 }
 
-/// Messages of one queue reach the wire in order of due time and acceptance.
+/// The order is by due time, then by acceptance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_queue_leaves_in_order() {
     let broker = ScriptedPeer::broker().await;
@@ -413,7 +410,7 @@ async fn one_queue_leaves_in_order() {
     assert_eq!(bodies(&broker.requests()), expected);
 }
 
-// === What goes wrong on our side ===
+// === Local failures and shutdown ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_record_that_cannot_be_read_is_set_aside() {
@@ -431,14 +428,14 @@ async fn a_record_that_cannot_be_read_is_set_aside() {
     assert_eq!(rig.metrics.dispatch_overdue.get(), 1);
 }
 
-/// B82: never alive and mute.
+/// The process must not keep running without delivering.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_ends_dispatch_with_an_error() {
     let broker = ScriptedPeer::broker().await;
     let rig = Rig::start(&[("a", broker.address())]).await;
     rig.shelf.on_read(|| panic!("out of memory"));
     rig.fall_due(fill(&rig.shelf, "a", 1));
-    let outcome = soon("the end", rig.task).await.unwrap();
+    let outcome = soon("dispatch to stop", rig.task).await.unwrap();
     let Err(DispatchError::Panicked(words)) = outcome else { panic!("{outcome:?}") };
     assert_eq!(words, "out of memory");
 }
@@ -447,11 +444,11 @@ async fn a_panic_ends_dispatch_with_an_error() {
 async fn a_store_that_ends_ends_dispatch() {
     let rig = Rig::start(&[]).await;
     drop(rig.due);
-    let outcome = soon("the end", rig.task).await.unwrap();
+    let outcome = soon("dispatch to stop", rig.task).await.unwrap();
     assert!(matches!(outcome, Err(DispatchError::StoreGone)), "{outcome:?}");
 }
 
-/// What is under way when the process stops is answered and completed; nothing new starts.
+/// In-flight messages complete, and no new delivery starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_waits_for_answers() {
     let broker = ScriptedPeer::start(|_| Act::Never).await;
@@ -465,12 +462,12 @@ async fn a_drain_waits_for_answers() {
         broker.answer(seen, &Reply::stored(0, 0));
     }
     rig.shelf.until_completed(seen.len()).await;
-    soon("the end", rig.task).await.unwrap().unwrap();
+    soon("dispatch to stop", rig.task).await.unwrap().unwrap();
     assert_eq!(rig.shelf.completed().len(), seen.len());
     assert_eq!(broker.requests().len(), seen.len());
 }
 
-/// Returns once `done`; metrics tell nobody that they change.
+/// Polls until `done` returns true, because metrics have no change notification.
 async fn until(mut done: impl FnMut() -> bool) {
     while !done() {
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,4 +1,4 @@
-//! Late messages leave in batches, and no message suffers from those that it leaves with.
+//! Late messages are sent in batches, and a bad message does not affect the rest of its batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
 use crate::support::soon;
 
-/// As in service, but for shorter waits.
+/// The test settings, with batching once a lane is one second late.
 fn with_batches() -> Pace {
     Pace { batches_after: Some(Duration::from_secs(1)), ..pace() }
 }
@@ -30,7 +30,7 @@ async fn rig(broker: &ScriptedPeer) -> Rig {
     rig_of(broker, Arc::new(SystemClock::new()), with_batches()).await
 }
 
-/// `count` messages over so many queues, late by ten seconds, in this order.
+/// Holds `count` messages across `queues` queues, about ten seconds overdue, in due order.
 fn late(rig: &Rig, queues: i32, count: usize) -> Vec<Due> {
     let first = past() - 10_000;
     (0..count)
@@ -60,11 +60,11 @@ async fn late_messages_leave_in_few_requests_and_in_order() {
         assert_eq!(entry.properties.get("DELAY"), Some(&b"3"[..]));
     }
     assert!(queues.len() == 4 && queues.values().all(|numbers| numbers.is_sorted()));
-    assert_eq!(bodies(&broker.requests()).len(), 2_000, "each once");
+    assert_eq!(bodies(&broker.requests()).len(), 2_000, "no duplicates");
     rig.assert_idle(2_000);
 }
 
-/// A message that the broker refuses is judged alone, and its neighbours are stored.
+/// Only the invalid message is parked, and the rest of its batch is stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_batch_is_broken_up() {
     let broker = ScriptedPeer::start(|seen| match seen.bodies().iter().any(|b| b == "bad") {
@@ -83,15 +83,15 @@ async fn a_refused_batch_is_broken_up() {
     soon("parking", until(|| rig.metrics.dispatch_parked.get() == 1)).await;
     let parked = rig.controls.parked().await;
     assert_eq!((parked[0].due, parked[0].why), (bad, Parked::Refused(13)));
-    // Its neighbours went in batches of their own, and nothing but the bad one in a plain send.
+    // The others used single-message batches. Only the bad message needed a plain send.
     let plain = bodies(&broker.requests_of(310));
     assert!(plain.len() > 1 && plain.iter().all(|body| body == "bad"), "{plain:?}");
-    // The batch that it was in, once, and each time the one that it had for itself.
+    // The metric counts the original batch's messages, plus one for each attempt of the bad one.
     let batches = usize::try_from(rig.retries("batch")).unwrap() - plain.len();
     assert!((2..=64).contains(&batches), "{batches}");
 }
 
-/// Whatever it is that lets single messages pass and no batch.
+/// The fallback works however the batch fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_takes_no_batches_gets_single_messages() {
     for answer in [Act::Reply(Reply::code(3)), Act::Close, Act::Reply(Reply::code(1))] {
@@ -108,7 +108,7 @@ async fn a_broker_that_takes_no_batches_gets_single_messages() {
     }
 }
 
-/// The clock is set back between the wheel and the socket: of a batch, nothing leaves early.
+/// The clock is set back after the timer wheel fires but before the send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_set_back_before_a_batch_is_sent() {
     let clock = ManualClock::new(1_000_000);
@@ -136,7 +136,7 @@ async fn a_clock_set_back_before_a_batch_is_sent() {
     assert_eq!(bodies(&broker.requests()), ["0", "1", "2", "3"]);
 }
 
-/// A busy broker gets smaller batches after a pause, and everything in the end.
+/// Batches shrink after each backoff, and all messages are eventually delivered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_broker_gets_smaller_batches() {
     let broker = ScriptedPeer::start(|seen| match seen.bodies().len() {
@@ -152,7 +152,7 @@ async fn a_busy_broker_gets_smaller_batches() {
     rig.assert_idle(1_000);
 }
 
-/// A storm in many lanes of a broker leaves another one its turn.
+/// A burst in many lanes must not starve another lane of the same broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_is_on_time_does_not_wait_for_a_storm() {
     let broker = ScriptedPeer::broker().await;
@@ -163,6 +163,6 @@ async fn a_message_that_is_on_time_does_not_wait_for_a_storm() {
     rig.fall_due(vec![rig.shelf.hold(&send_v2("Punctual", 0, "", "now"), "a", past())]);
     rig.shelf.until_completed(8_001).await;
     let place = bodies(&broker.requests()).iter().position(|body| body == "now").unwrap();
-    // What was under way, and one turn of each lane.
+    // It waits at most for the in-flight messages and one round of each lane.
     assert!(place - seen < 5_000, "{place} - {seen}");
 }

@@ -1,4 +1,4 @@
-//! Brokers that say "not now", and those that are slow to say anything.
+//! Deliveries to busy and slow brokers.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::support::{soon, stands};
 const SECOND: Duration = Duration::from_secs(1);
 const BUSY: &str = "[TIMEOUT_CLEAN_QUEUE]broker busy, start flow control for a while";
 
-/// Lanes whose own time to try again never comes.
+/// A harness whose lane backoff never expires during a test.
 async fn rig(broker: &ScriptedPeer) -> Rig {
     let hour = Duration::from_secs(3_600);
     let pace = Pace { pause: (hour, hour), ..pace() };
@@ -44,7 +44,7 @@ async fn the_first_message_that_is_taken_again_wakes_all_lanes() {
     }
 }
 
-/// It takes one topic and is busy for another: each message that it takes costs it a few tries at most.
+/// The broker is busy for one topic only. Each accepted message triggers at most two retries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_half_busy_is_not_stormed() {
     let broker = ScriptedPeer::start(|seen| match seen.ext("b").as_str() {
@@ -63,14 +63,14 @@ async fn a_broker_that_is_half_busy_is_not_stormed() {
     assert!((501..=700).contains(&rig.retries("busy")), "{}", rig.retries("busy"));
 }
 
-// === One at a time ===
+// === Slow responses ===
 
-/// A broker on real sockets and on a clock that only the test moves.
+/// A broker on real sockets, with a clock that only the test advances.
 struct Still {
     broker: ScriptedPeer,
     rig: Rig,
     clock: ManualClock,
-    /// While this is alive a blocking task waits for it, and the paused clock does not move by itself.
+    /// Keeps a blocking task alive, which stops the paused clock from advancing by itself.
     _clock: mpsc::Sender<()>,
 }
 
@@ -103,8 +103,8 @@ impl Still {
     }
 }
 
-/// A broker whose slave hangs, and which waits 5 s for it with each request: there is no second
-/// connection, no second try, and soon no line.
+/// The broker waits 5 s for a hung slave on each request. The proxy must neither reconnect nor
+/// retry, and must soon shorten the broker's request queue.
 #[tokio::test(start_paused = true)]
 async fn a_broker_that_waits_for_its_slave_with_each_request_is_waited_for() {
     let still =
@@ -120,14 +120,13 @@ async fn a_broker_that_waits_for_its_slave_with_each_request_is_waited_for() {
         broker.answer(&sent[answered], &Reply::code(12));
         still.until_completed(answered + 1).await;
     }
-    assert_eq!(broker.requests_of(310).len(), 50, "each once");
+    assert_eq!(broker.requests_of(310).len(), 50, "no duplicates");
     assert_eq!(rig.retries("timeout") + rig.retries("closed"), 0);
     assert_eq!(broker.log().accepted, 1);
     assert!(lines.iter().all(|line| *line <= 18), "{lines:?}");
     assert!(lines[20..].iter().all(|line| *line <= 3), "{lines:?}");
 }
 
-/// An answer that was lost is not waited for as long as the broker lives.
 #[tokio::test(start_paused = true)]
 async fn a_message_whose_answer_is_passed_by_others_is_sent_again() {
     let still = Still::start(|seen| match seen.ext("e").as_str() {
@@ -137,7 +136,7 @@ async fn a_message_whose_answer_is_passed_by_others_is_sent_again() {
     .await;
     still.fall_due(0..1);
     let tries = || still.broker.requests_of(310).iter().filter(|seen| seen.ext("e") == "0").count();
-    stands("the first try", || tries() == 1).await;
+    stands("the first attempt", || tries() == 1).await;
     for round in 1..=6 {
         still.pass(9).await;
         still.fall_due(round..round + 1);
@@ -146,8 +145,8 @@ async fn a_message_whose_answer_is_passed_by_others_is_sent_again() {
     assert_eq!(tries(), 1, "after 54 s");
     still.broker.script(stores);
     still.pass(7).await;
-    // Its lane pauses for a moment first.
-    stands("a time-out", || still.rig.retries("timeout") == 1).await;
+    // The lane backs off briefly before the retry.
+    stands("a timeout", || still.rig.retries("timeout") == 1).await;
     still.pass(1).await;
     still.until_completed(7).await;
     assert_eq!((tries(), still.broker.log().accepted), (2, 1));

@@ -1,4 +1,4 @@
-//! What DLedger brokers answer and no others do.
+//! Responses that are specific to DLedger brokers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use super::{past, send};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
 
-/// A leader has the message in its log when it says that no quorum confirmed it, and when its term ends.
+/// A leader already has the message in its log when it reports a quorum timeout or lost leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_no_quorum_confirmed_in_time_may_be_there_twice() {
     for (code, remark, duplicates) in [
@@ -40,8 +40,8 @@ async fn a_message_that_no_quorum_confirmed_in_time_may_be_there_twice() {
     }
 }
 
-/// Up to 4.7 they take no batch at all. That is found out once, whoever the first message is for, and
-/// though it is not stored at once. Large messages tell as well: this broker has taken no batch yet.
+/// DLedger brokers up to 4.7 reject all batches. This is detected once for all lanes, even if the
+/// first plain send fails. Large messages count too, because the broker has never accepted a batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_refuses_every_batch_is_remembered() {
     let answers = [Reply::stored(0, 0), Reply::code(12), Reply::code(2), Reply::stored(0, 0)];

@@ -1,5 +1,5 @@
-//! Deliveries while a leader is replaced. Only the tests advance the runtime's clock, so whatever
-//! would wait for the 10 s request timeout never completes.
+//! Deliveries during a leader election. Only the tests advance the runtime's clock, so code that
+//! waits for the 10 s request timeout never completes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -92,8 +92,8 @@ fn lists(replicas: &[&ScriptedPeer]) -> impl Fn(&Seen) -> Act + use<> {
     move |_| Act::Reply(Reply::body(cluster_body(&table)))
 }
 
-/// A leader that closes the connection on its first sends and never responds to later ones. Two
-/// closes make the message go over a connection of its own.
+/// A leader that closes the connection on its first sends and never responds to later ones. After
+/// two disconnects, the message is sent on a dedicated connection.
 fn freezes_after(closes: usize) -> impl Fn(&Seen) -> Act {
     let sends = AtomicUsize::new(0);
     move |seen| match seen.code() {
@@ -113,7 +113,7 @@ async fn a_send_to_a_frozen_leader_is_repeated_at_its_successor() {
         test.elect(&[&test.new, &test.old][..=usize::from(stays_listed)]).await;
         assert_eq!(test.delivered(1).await, 1);
         assert_eq!(test.new.requests_of(320).len(), 1);
-        assert_eq!(test.rig.retries("hung_up"), 0, "the message is not to blame");
+        assert_eq!(test.rig.retries("hung_up"), 0, "the message is not a poison message");
     }
 }
 

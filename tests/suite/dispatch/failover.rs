@@ -1,4 +1,4 @@
-//! `--failover-after`: other brokers take what one does not, when they may and not before.
+//! `--failover-after`: messages go to another broker only where allowed, and only after the delay.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -19,7 +19,7 @@ use crate::support::soon;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// A route over these brokers: name, queues for writing, permission.
+/// Builds a route body from (broker name, write queues, permission).
 pub(super) fn route(brokers: &[(&str, i32, i32)]) -> String {
     let data = brokers.iter().map(|(name, ..)| {
         format!(r#"{{"brokerAddrs":{{0:"127.0.0.1:1"}},"brokerName":"{name}","cluster":"c"}}"#)
@@ -31,7 +31,7 @@ pub(super) fn route(brokers: &[(&str, i32, i32)]) -> String {
     format!(r#"{{"brokerDatas":[{}],"queueDatas":[{}]}}"#, data.join(","), queues.join(","))
 }
 
-/// A home broker `a` behind a relay, and others that store everything.
+/// A home broker `a` behind a fault relay, a healthy broker `b`, and a name server.
 struct Cluster {
     a: ScriptedPeer,
     to_a: FaultRelay,
@@ -68,11 +68,11 @@ fn sends(broker: &ScriptedPeer) -> Vec<Seen> {
     broker.requests_of(310)
 }
 
-/// Messages for `a` that fall due one after the other, each once the one before is stored, until
-/// `done`. Answers how many have been stored, `before` included.
+/// Delivers messages for `a` one at a time until `done`. Returns the total number stored, including
+/// the `before` earlier ones.
 pub(super) async fn one_by_one(rig: &Rig, before: usize, done: impl Fn() -> bool) -> usize {
     let mut count = before;
-    soon("messages to take another way", async {
+    soon("deliveries to switch brokers", async {
         while !done() {
             rig.fall_due(vec![rig.shelf.hold(&send(1, count), "a", past())]);
             count += 1;
@@ -103,7 +103,7 @@ async fn another_broker_takes_the_messages_of_a_dead_one_after_the_time_and_not_
     rig.fall_due(fill(&rig.shelf, "a", 200));
     rig.shelf.until_completed(200).await;
     let taken = sends(&cluster.b);
-    // Each once, and all of a queue to one queue, its number modulo the queues there are.
+    // No duplicates, and each queue maps to its id modulo the target's queue count.
     assert_eq!(sorted(bodies(&taken)), (0..200).collect::<Vec<_>>());
     for seen in &taken {
         let queue = bodies(std::slice::from_ref(seen))[0].parse::<usize>().unwrap() % 4;
@@ -112,9 +112,9 @@ async fn another_broker_takes_the_messages_of_a_dead_one_after_the_time_and_not_
     let first = taken.iter().map(|seen| seen.at_ms).min().unwrap();
     assert!(first >= start + AFTER, "{} ms too early", start + AFTER - first);
     assert_eq!(rig.metrics.dispatch_failed_over.get(), 200);
-    // Nothing was sent to the dead one, so nothing can be there.
+    // Nothing reached the dead broker, so no duplicate is possible.
     assert_eq!(rig.metrics.dispatch_possible_duplicates.get(), 0);
-    // A lane that opens again need not find out anew.
+    // A reopened lane does not wait for the failover delay again.
     let start = now();
     rig.fall_due(vec![rig.shelf.hold(&send(1, 200), "a", past())]);
     rig.shelf.until_completed(201).await;
@@ -131,7 +131,7 @@ async fn messages_go_home_again_when_home_is_back() {
     rig.shelf.until_completed(40).await;
     assert_eq!(sends(&cluster.b).len(), 40);
     cluster.to_a.set(Fault::Pass).await;
-    // Asked with something harmless first, and no message before that.
+    // A health probe precedes any message.
     cluster.a.until_requests(28, 1).await;
     let home = || !sends(&cluster.a).is_empty();
     let count = one_by_one(&rig, 40, home).await;
@@ -139,11 +139,11 @@ async fn messages_go_home_again_when_home_is_back() {
     let before = sends(&cluster.b).len();
     rig.fall_due(fill(&rig.shelf, "a", 100));
     rig.shelf.until_completed(count + 100).await;
-    assert_eq!(sends(&cluster.b).len(), before, "home has all of it");
+    assert_eq!(sends(&cluster.b).len(), before, "all messages go to the home broker");
     rig.assert_idle(count as u64 + 100);
 }
 
-/// As above, for a lane that is never empty: the other broker still has one of its messages.
+/// The lane never closes, because one message stays in flight at the failover target.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_lane_goes_home_again_too() {
     let cluster = Cluster::new().await;
@@ -155,12 +155,12 @@ async fn a_busy_lane_goes_home_again_too() {
     let rig = cluster.rig(FailoverAfter::all(50 * MS));
     rig.fall_due(vec![rig.shelf.hold(&send(1, 0), "a", past())]);
     let kept = cluster.b.until_requests(310, 1).await;
-    // It goes ahead of the others, and they wait for its answer.
+    // That is the trial message, so later ones wait for its response.
     rig.fall_due((1..20).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
     cluster.to_a.set(Fault::Pass).await;
     rig.shelf.until_completed(19).await;
     assert_eq!(sorted(bodies(&sends(&cluster.a))), (1..20).collect::<Vec<_>>());
-    assert_eq!(cluster.a.requests()[0].code(), 28, "asked before it gets messages");
+    assert_eq!(cluster.a.requests()[0].code(), 28, "the probe comes first");
     cluster.b.answer(&kept[0], &Reply::stored(1, 0));
     rig.shelf.until_completed(20).await;
     rig.assert_idle(20);
@@ -177,7 +177,7 @@ async fn an_ordered_lane_waits_for_its_broker() {
     rig.shelf.until_completed(10).await;
     assert_eq!(sorted(bodies(&sends(&cluster.b))), (10..20).collect::<Vec<_>>());
     let before = rig.retries("connect");
-    soon("more tries", until(|| rig.retries("connect") > before + 5)).await;
+    soon("more retries", until(|| rig.retries("connect") > before + 5)).await;
     assert_eq!(sends(&cluster.b).len(), 10);
     cluster.to_a.set(Fault::Pass).await;
     rig.shelf.until_completed(20).await;
@@ -187,7 +187,7 @@ async fn an_ordered_lane_waits_for_its_broker() {
     rig.assert_idle(20);
 }
 
-/// What is off for a topic, or for all, stays where it belongs, however long that takes.
+/// Failover can be disabled per topic or globally.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn off_is_never() {
     for (after, other_topics) in [("Orders=off,1s", true), ("off", false)] {
@@ -202,7 +202,7 @@ async fn off_is_never() {
             assert_eq!(bodies(&sends(&cluster.b)), ["other"]);
         }
         let before = rig.retries("connect");
-        soon("more tries", until(|| rig.retries("connect") > before + 40)).await;
+        soon("more retries", until(|| rig.retries("connect") > before + 40)).await;
         assert_eq!(sends(&cluster.b).len(), usize::from(other_topics));
         cluster.to_a.set(Fault::Pass).await;
         rig.shelf.until_completed(21).await;
@@ -210,7 +210,6 @@ async fn off_is_never() {
     }
 }
 
-/// The one that takes over may be dead as well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_one_takes_what_another_one_does_not() {
     let cluster = Cluster::new().await;
@@ -229,7 +228,6 @@ async fn the_next_one_takes_what_another_one_does_not() {
     rig.assert_idle(80);
 }
 
-/// A long wait between tries does not put it off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lane_goes_elsewhere_when_it_is_time_though_nothing_is_tried() {
     let cluster = Cluster::new().await;
@@ -246,11 +244,11 @@ async fn a_lane_goes_elsewhere_when_it_is_time_though_nothing_is_tried() {
     let first = sends(&cluster.b).iter().map(|seen| seen.at_ms).min().unwrap();
     assert!(first >= start + 100, "{} ms", first - start);
     assert_eq!(sorted(bodies(&sends(&cluster.b))), (0..40).collect::<Vec<_>>());
-    assert_eq!(cluster.names.requests_of(105).len(), 1, "one question per topic");
+    assert_eq!(cluster.names.requests_of(105).len(), 1, "one route lookup per topic");
     rig.assert_idle(40);
 }
 
-/// The other broker has fewer queues than the route says: a later route is believed.
+/// The failover target has fewer queues than the cached route lists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_that_is_gone_elsewhere() {
     let cluster = Cluster::new().await;
@@ -265,7 +263,7 @@ async fn a_queue_that_is_gone_elsewhere() {
     });
     let rig = cluster.rig(FailoverAfter::all(30 * MS));
     rig.fall_due((0..20).map(|n| rig.shelf.hold(&send(3, n), "a", past())).collect());
-    soon("a wrong queue", until(|| rig.retries("queue") > 0)).await;
+    soon("an invalid queue response", until(|| rig.retries("queue") > 0)).await;
     cluster.names.script(move |_| body(2));
     rig.shelf.until_completed(20).await;
     let stored = sends(&cluster.b);
@@ -274,9 +272,9 @@ async fn a_queue_that_is_gone_elsewhere() {
     rig.assert_idle(20);
 }
 
-// === What may be stored twice ===
+// === Possible duplicates ===
 
-/// A message that home had and did not answer may be there, too.
+/// The home broker may have stored a message that it never confirmed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_home_did_not_answer_is_counted() {
     let cluster = Cluster::new().await;
@@ -284,9 +282,9 @@ async fn a_message_that_home_did_not_answer_is_counted() {
     let rig = cluster.rig(FailoverAfter::all(50 * MS));
     rig.fall_due((0..3).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
     cluster.a.until_requests(310, 3).await;
-    // Its connection ends, and no new one is accepted. Later messages were never there.
+    // Close the connection and refuse new ones, so that later messages never reach the broker.
     cluster.to_a.set(Fault::Refuse).await;
-    soon("the end", until(|| rig.retries("closed") == 3)).await;
+    soon("the disconnect", until(|| rig.retries("closed") == 3)).await;
     rig.fall_due((3..5).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
     rig.shelf.until_completed(5).await;
     assert_eq!(sorted(bodies(&sends(&cluster.b))), [0, 1, 2, 3, 4]);
@@ -295,8 +293,8 @@ async fn a_message_that_home_did_not_answer_is_counted() {
     rig.assert_idle(5);
 }
 
-/// A clear answer says that it is not there. Home goes on answering what is harmless, which earns
-/// it another try now and then.
+/// An error response proves that the message was not stored. The home broker still responds to
+/// probes, so it gets occasional trial messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_home_refused_clearly_is_no_duplicate() {
     let cluster = Cluster::new().await;
@@ -318,7 +316,7 @@ async fn a_message_that_home_refused_clearly_is_no_duplicate() {
 
 // === Write permission ===
 
-/// A name server whose permission for `a` can be changed.
+/// Scripts the name server so that the test can change the permission of `a`.
 fn with_permission(names: &ScriptedPeer) -> Arc<AtomicI32> {
     let perm = Arc::new(AtomicI32::new(6));
     let now = Arc::clone(&perm);
@@ -343,7 +341,7 @@ async fn without_write_permission_messages_that_may_go_elsewhere_do_so_at_once()
     rig.fall_due((0..50).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
     rig.shelf.until_completed(count + 50).await;
     assert_eq!(sends(&cluster.a).len(), before);
-    assert_eq!(rig.metrics.dispatch_unwritable.get(), 0, "nobody waits");
+    assert_eq!(rig.metrics.dispatch_unwritable.get(), 0, "no lane is blocked");
     perm.store(6, Ordering::SeqCst);
     let count = one_by_one(&rig, count + 50, || sends(&cluster.a).len() > before).await;
     assert_eq!(rig.metrics.dispatch_possible_duplicates.get(), 0);
@@ -364,8 +362,8 @@ async fn without_write_permission_the_others_wait_and_raise_an_alarm() {
         perm.store(4, Ordering::SeqCst);
         let mut count = 5;
         let alarm = || rig.metrics.dispatch_unwritable.get() > 0;
-        // Until it is known, messages go where they belong: none waits for an answer.
-        soon("the alarm", async {
+        // Messages do not wait for route lookups, so they go home until the new route arrives.
+        soon("the unwritable gauge to rise", async {
             while !alarm() {
                 rig.fall_due(vec![rig.shelf.hold(&send(1, count), "a", past())]);
                 count += 1;
@@ -377,8 +375,8 @@ async fn without_write_permission_the_others_wait_and_raise_an_alarm() {
             }
         })
         .await;
-        // With its last answer the queue may be empty, and nobody waits.
-        soon("answers", until(|| rig.metrics.dispatch_in_flight.get() == 0)).await;
+        // The last response may empty the lane, which clears the gauge.
+        soon("responses", until(|| rig.metrics.dispatch_in_flight.get() == 0)).await;
         let before = sends(&cluster.a).len();
         rig.fall_due((0..10).map(|n| rig.shelf.hold(&send(1, count + n), "a", past())).collect());
         let asked = cluster.names.requests_of(105).len();
@@ -388,7 +386,7 @@ async fn without_write_permission_the_others_wait_and_raise_an_alarm() {
         perm.store(6, Ordering::SeqCst);
         rig.shelf.until_completed(count + 10).await;
         assert_eq!(sends(&cluster.a).len(), count + 10);
-        soon("the end of the alarm", until(|| rig.metrics.dispatch_unwritable.get() == 0)).await;
+        soon("the gauge to clear", until(|| rig.metrics.dispatch_unwritable.get() == 0)).await;
         assert_eq!(sends(&cluster.b).len(), 0);
         rig.assert_idle(count as u64 + 10);
     }

@@ -1,4 +1,4 @@
-//! A store without a disk.
+//! An in-memory store for dispatcher tests.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -29,7 +29,7 @@ struct ShelfState {
 
 impl Shelf {
     pub(super) fn hold(&self, send: &Command, broker: &str, due_ms: EpochMs) -> Due {
-        // Of what decides about the order, tests set the sharding key.
+        // In these tests, only a sharding key makes a message ordered.
         let ordered = is_ordered(send, &TopicPatterns::default(), &HashSet::new());
         let client = "1.2.3.4:5".to_owned();
         let hold = hold::record(send, broker, due_ms, due_ms - 1_000, client, ordered);

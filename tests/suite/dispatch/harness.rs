@@ -1,4 +1,4 @@
-//! A dispatcher at work on a store without a disk.
+//! Runs a dispatcher on an in-memory store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(super) struct Rig {
     pub(super) task: JoinHandle<Result<(), DispatchError>>,
 }
 
-/// Short waits, so that tests do not wait; the shape of the numbers stays. Each message goes alone.
+/// Lane settings with short backoffs, to keep tests fast, and with batching disabled.
 pub(super) fn pace() -> Pace {
     let ms = Duration::from_millis;
     let usual = Pace::new(Duration::from_secs(900));
@@ -114,7 +114,7 @@ impl Rig {
         count(&self.metrics.dispatch_retries, why)
     }
 
-    /// Everything that was due is delivered, and the gauges say so.
+    /// Asserts that the metrics show `delivered` messages and no backlog.
     pub(super) fn assert_idle(&self, delivered: u64) {
         assert_eq!(self.metrics.dispatch_delivered.get(), delivered);
         assert_eq!(self.metrics.dispatch_overdue.get(), 0);

@@ -1,5 +1,5 @@
-//! A message arrives with the level that its producer gave it, as from a broker's own timer, wherever
-//! that does not delay it again.
+//! A delivered message keeps its delay level, as with the broker's own timer, unless that would
+//! delay it again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +22,15 @@ async fn rig(broker: &ScriptedPeer) -> Rig {
     Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace)
 }
 
-/// One after the other, each with a level.
+/// Delivers `count` messages with a delay level, one at a time.
 async fn deliver(rig: &Rig, count: usize) {
     for number in 0..count {
         rig.fall_due(vec![rig.shelf.hold(&send(0, number), "a", past())]);
-        soon("an answer", rig.shelf.until_completed(number + 1)).await;
+        soon("a delivery", rig.shelf.until_completed(number + 1)).await;
     }
 }
 
-/// The level of each message in a request, as a broker would store it; 0: none.
+/// The delay level of each message in a request, or 0 if it has none.
 fn levels(seen: &Seen) -> Vec<i32> {
     let level = |properties: Properties<'_>| {
         let level = properties.get("DELAY").map(|level| String::from_utf8_lossy(level).parse());
@@ -42,7 +42,7 @@ fn levels(seen: &Seen) -> Vec<i32> {
     }
 }
 
-/// Also the first on a connection, when the broker has not yet said which release it is.
+/// Includes the first message on a connection, when the broker's version is not yet known.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_message_keeps_its_level() {
     let broker = ScriptedPeer::broker().await;
@@ -51,11 +51,11 @@ async fn every_message_keeps_its_level() {
     let sends = broker.requests_of(320);
     assert_eq!(sends.iter().map(levels).collect::<Vec<_>>(), [[3]; 3]);
     assert!(sends.iter().all(|seen| seen.ext("heldUntilDueByTimerProxy") == "true"));
-    assert_eq!(broker.requests().len(), 4, "and one question");
+    assert_eq!(broker.requests().len(), 4, "three sends and one version probe");
     rig.assert_idle(3);
 }
 
-/// DLedger brokers up to 4.7 refuse every batch.
+/// DLedger brokers up to 4.7 reject every batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_refuses_batches_is_remembered() {
     let broker = ScriptedPeer::start(|seen| match seen.code() {
@@ -86,7 +86,7 @@ async fn a_broker_of_another_release_gets_plain_sends() {
     assert_eq!(broker.requests_of(310).iter().flat_map(levels).collect::<Vec<_>>(), [0; 3]);
 }
 
-/// A topic that is made later: nothing is wrong with how its message went.
+/// The topic is created later. Batching did not cause the rejection, so it stays enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_was_refused_for_its_topic_keeps_its_level() {
     let broker = ScriptedPeer::start(|seen| match seen.code() {
@@ -96,7 +96,7 @@ async fn a_message_that_was_refused_for_its_topic_keeps_its_level() {
     .await;
     let rig = rig(&broker).await;
     rig.fall_due(vec![rig.shelf.hold(&send_v2("New", 0, "DELAY\u{1}5", "x"), "a", past())]);
-    soon("refusals", until(|| rig.retries("refused") > 1)).await;
+    soon("rejections", until(|| rig.retries("refused") > 1)).await;
     broker.script(stores);
     rig.shelf.until_completed(1).await;
     assert!(broker.requests_of(310).is_empty());

@@ -1,4 +1,4 @@
-//! Topics that are gone from the broker that has their messages to get, and live on at others.
+//! Topics that were removed from their home broker but still exist on other brokers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::support::soon;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Home `a`, which does not have the topic, and `b`.
+/// A home broker `a` without the topic, a broker `b`, and a name server.
 struct Cluster {
     a: ScriptedPeer,
     b: ScriptedPeer,
@@ -56,7 +56,7 @@ fn sends(broker: &ScriptedPeer) -> Vec<Seen> {
     broker.requests_of(310)
 }
 
-/// Without the flag, and without waiting for a refused message's next try. All of a queue goes to one.
+/// Needs no `--failover-after` and does not wait for the retry delay. Each queue maps to one queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_go_where_their_topic_is_and_home_when_it_is_there_again() {
     for send in [send as fn(i32, usize) -> Command, sharded] {
@@ -82,8 +82,8 @@ async fn messages_go_where_their_topic_is_and_home_when_it_is_there_again() {
     }
 }
 
-/// Where nobody else has the topic, or the name servers say that home has it, all stays as it is; and
-/// what was parked meanwhile goes as soon as others have it.
+/// Messages stay parked while the route lists the home broker or no broker. They are delivered once
+/// it lists only other brokers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parked_messages_go_too() {
     for named in [&["a", "b"][..], &["a"], &[]] {
@@ -100,7 +100,7 @@ async fn parked_messages_go_too() {
     }
 }
 
-/// What home refused for another reason before is for the other one to judge.
+/// The new broker may accept messages that the home broker rejected for another reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_parked_before_the_topic_went_goes_too() {
     let cluster = Cluster::new(&["a", "b"]).await;
@@ -116,14 +116,14 @@ async fn what_was_parked_before_the_topic_went_goes_too() {
     rig.assert_idle(4);
 }
 
-/// A route may lack a broker since it is dead for a while: its messages wait for it.
+/// A route also omits brokers that are down, which does not mean that the topic was removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_broker_keeps_what_is_its_own() {
     let mut cluster = Cluster::new(&["b"]).await;
     let rig = cluster.rig(pace());
     cluster.a.stop().await;
     rig.fall_due((0..10).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
-    soon("tries", until(|| rig.retries("connect") > 20)).await;
+    soon("retries", until(|| rig.retries("connect") > 20)).await;
     assert!(cluster.names.requests_of(105).len() > 1);
     assert!(sends(&cluster.b).is_empty());
     let back = ScriptedPeer::broker().await;
@@ -150,7 +150,7 @@ async fn what_was_parked_for_its_topics_sake_comes_when_the_topic_is_taken_again
     rig.fall_due((0..6).map(|n| shut(n % 3)).collect());
     soon("parking", until(|| rig.metrics.dispatch_parked.get() == 6)).await;
     broker.script(|_| Act::Reply(Reply::stored(0, 0)));
-    // One of another queue is enough.
+    // One accepted message in any queue is enough.
     rig.fall_due(vec![shut(7)]);
     rig.shelf.until_completed(7).await;
     rig.assert_idle(7);

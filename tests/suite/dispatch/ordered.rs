@@ -1,4 +1,4 @@
-//! Ordered lanes: whatever a broker answers, it stores no later message before an earlier one.
+//! Ordered lanes: messages are stored in order, regardless of the broker's responses.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
 use crate::support::soon;
 
-/// A message with a sharding key, which is enough to be ordered.
+/// A message with a sharding key, which makes it ordered.
 fn sharded(queue: i32, number: usize) -> Command {
     let properties = format!("UNIQ_KEY\u{1}{number}\u{2}DELAY\u{1}3\u{2}__SHARDINGKEY\u{1}k");
     send_v2("Orders", queue, &properties, number.to_string())
@@ -25,8 +25,8 @@ fn number(seen: &Seen) -> usize {
     std::str::from_utf8(&seen.request.body).unwrap().parse().unwrap()
 }
 
-/// A broker that answers as `answer` says, told how often it has seen the message before, and the
-/// messages it has stored, in this order.
+/// Starts a broker that replies with `respond(message number, earlier attempts)`. Also returns the
+/// numbers of the stored messages, in order.
 async fn broker(
     answer: impl Fn(usize, usize) -> Reply + Send + Sync + 'static,
 ) -> (ScriptedPeer, Arc<Mutex<Vec<usize>>>) {
@@ -65,12 +65,12 @@ async fn a_first_message_that_is_not_taken_is_stored_first_all_the_same() {
     let due = [
         rig.shelf.hold(&sharded(1, 0), "a", due_ms),
         rig.shelf.hold(&sharded(1, 1), "a", due_ms),
-        // Of the same queue, and without an order: it does not wait.
+        // An unordered message in the same queue does not wait.
         rig.shelf.hold(&send(1, 2), "a", due_ms),
     ];
     rig.fall_due(due.to_vec());
     rig.shelf.until_completed(1).await;
-    soon("another try", until(|| rig.retries("busy") > 2)).await;
+    soon("more retries", until(|| rig.retries("busy") > 2)).await;
     assert_eq!(*stored.lock().unwrap(), [2]);
     neighbour_is_through.store(true, Ordering::SeqCst);
     rig.shelf.until_completed(3).await;
@@ -80,7 +80,7 @@ async fn a_first_message_that_is_not_taken_is_stored_first_all_the_same() {
     rig.assert_idle(3);
 }
 
-/// Busy answers, refusals and lost answers, all over the lane.
+/// Mixes busy, unavailable and rejection responses throughout the lane.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lane_is_stored_in_order_through_failures_of_every_kind() {
     const COUNT: usize = 300;

@@ -1,4 +1,4 @@
-//! Topics whose queues change.
+//! Topics whose queue count changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::{past, send};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
-/// A remark quotes the topic's name, whatever that is.
+/// The remark quotes the topic name, which must not be mistaken for a busy response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_that_is_gone_from_a_topic_with_a_busy_name() {
     let route = r#"{"brokerDatas":[{"brokerAddrs":{0:"127.0.0.1:1"},"brokerName":"a","cluster":"c"}],
@@ -35,7 +35,7 @@ async fn a_queue_that_is_gone_from_a_topic_with_a_busy_name() {
     rig.assert_idle(1);
 }
 
-/// After a topic shrank, messages of one queue go to one other queue.
+/// All messages of a removed queue go to the same remaining queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_that_is_gone() {
     let route = r#"{"brokerDatas":[{"brokerAddrs":{0:"127.0.0.1:1"},"brokerName":"a","cluster":"c"}],
@@ -64,7 +64,7 @@ async fn a_queue_that_is_gone() {
         *stored.entry(seen.ext("e")).or_insert(0) += 1;
     }
     assert_eq!((stored["3"], stored["2"]), (40, 40));
-    // One question when the topic came up and one per lane at most, not one per message.
+    // One initial route lookup and at most one per lane, not one per message.
     let asked = name_server.requests_of(105);
     assert!(asked.len() <= 3, "{}", asked.len());
     assert_eq!(asked[0].ext("topic"), "Orders");

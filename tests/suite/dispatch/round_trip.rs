@@ -1,5 +1,4 @@
-//! What is held and what is forwarded, pinned to each other: each undoes the other, but for what
-//! rule P10 removes.
+//! Holding and then delivering a send reproduces it, except for the properties that P10 removes.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -12,7 +11,7 @@ use rocketmq_timer_proxy::store::{Held, TimerId};
 
 use crate::support::client::{send_v1, send_v2};
 
-/// What reaches the broker for `send`, through bytes on a wire and a record.
+/// Returns the request that the broker receives after `send` is encoded, held and delivered.
 fn there_and_back(send: &Command) -> Command {
     let frame = Frame::take(&mut BytesMut::from(&send.encode()[..]));
     let received = Command::decode(&frame.unwrap().unwrap()).unwrap();
@@ -47,7 +46,7 @@ fn property() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Every field and property byte of the original survives, but for what P10 removes.
+    /// Every field and property byte is preserved, except for the changes of rule P10.
     #[test]
     fn what_leaves_is_what_was_sent(
         long_names: bool,

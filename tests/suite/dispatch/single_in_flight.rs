@@ -1,4 +1,4 @@
-//! A queue has one request under way, so that its broker stores the messages in order.
+//! Each queue has one request in flight, so that the broker stores its messages in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ async fn rig(broker: &ScriptedPeer, batches_after: Option<Duration>) -> Rig {
     Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace)
 }
 
-/// A broker that stores nothing until the test says so.
+/// A broker that responds to sends only when the test tells it to.
 async fn slow_broker() -> ScriptedPeer {
     ScriptedPeer::start(|seen| if seen.code() == 28 { stores(seen) } else { Act::Never }).await
 }
@@ -32,26 +32,26 @@ async fn what_falls_due_meanwhile_waits_for_the_answer_and_goes_together() {
         let hold = |queue, number| rig.shelf.hold(&send(queue, number), "a", due_ms);
         rig.fall_due(vec![hold(0, 0)]);
         rig.fall_due((1..=5).map(|number| hold(0, number)).collect());
-        // Another queue waits for nobody, and so shows that the first one does.
+        // Another queue is not blocked, so its message shows that the first queue is waiting.
         rig.fall_due(vec![hold(1, 9)]);
         let is =
             |count| move |log: &crate::support::peer::Log| bodies(&log.requests).len() == count;
-        let mut log = broker.until("one of each", is(2)).await;
+        let mut log = broker.until("one message per queue", is(2)).await;
         log.requests.retain(|seen| !seen.bodies().is_empty());
         assert_eq!(bodies(&log.requests), ["0", "9"]);
         broker.answer(&log.requests[0], &Reply::stored(0, 0));
         if batches_after.is_some() {
-            let log = broker.until("the others", is(7)).await;
+            let log = broker.until("the remaining messages", is(7)).await;
             assert_eq!(bodies(&log.requests[3..]), ["1", "2", "3", "4", "5"]);
             assert_eq!(log.requests.len(), 4, "in one request");
         } else {
-            let log = broker.until("the next", is(3)).await;
+            let log = broker.until("the next message", is(3)).await;
             assert_eq!(bodies(&log.requests[2..]), ["1"]);
         }
     }
 }
 
-/// One whose slave hangs answers one at a time, after 5 s each: a line of hundreds is in everybody's way.
+/// With a hung slave, a broker takes 5 s per request, so a long queue would block all its clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_has_few_requests_until_it_answers() {
     let broker = slow_broker().await;
@@ -60,19 +60,19 @@ async fn a_broker_has_few_requests_until_it_answers() {
     let hold = |number| rig.shelf.hold(&send(number % 4, number as usize), "a", due_ms);
     rig.fall_due((0..400).map(hold).collect());
     let is = |count| move |log: &crate::support::peer::Log| bodies(&log.requests).len() == count;
-    let mut log = broker.until("the first", is(16)).await;
+    let mut log = broker.until("the initial requests", is(16)).await;
     log.requests.retain(|seen| !seen.bodies().is_empty());
     broker.answer(&log.requests[0], &Reply::stored(0, 0));
-    broker.until("one in its place, and one more", is(18)).await;
+    broker.until("the limit to grow by one", is(18)).await;
     assert_eq!(rig.metrics.dispatch_in_flight.get(), 17);
 }
 
-/// What does not fit into one batch goes in the next, and what is refused steps aside.
+/// Incompatible messages go in consecutive batches, and a rejected message is skipped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_several_producers_are_stored_in_order() {
     let broker = ScriptedPeer::start(|seen| match seen.bodies().iter().any(|b| b == "bad") {
         true => Act::Reply(Reply::code(13).remark("the message is illegal")),
-        // As if it had several threads, of which one is slower.
+        // Simulates several broker threads, one of them slower.
         false if seen.ext("a") == "slow" => {
             Act::Later(Duration::from_millis(2), Reply::stored(0, 0))
         }
@@ -93,10 +93,10 @@ async fn messages_of_several_producers_are_stored_in_order() {
     rig.fall_due(due);
     rig.shelf.until_completed(299).await;
     let stored = rig.shelf.completed().into_iter().map(|due| due.lsn).collect::<Vec<_>>();
-    // A request is written when the one before it has been answered.
+    // Each request is written only after the previous response.
     assert!(stored.is_sorted(), "{stored:?}");
     let mut sent = bodies(&broker.requests());
     sent.retain(|body| body != "bad");
     sent.dedup();
-    assert!(sent.len() < 299 + 64, "the batch with the bad one, twice");
+    assert!(sent.len() < 299 + 64, "only the rejected batch is resent");
 }

@@ -1,4 +1,4 @@
-//! Lanes whose messages are not all in memory: what is behind the others waits for them.
+//! Lanes with messages spilled to disk: later messages wait for the spilled ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ async fn what_is_given_back_comes_before_what_is_behind_it() {
     let broker = ScriptedPeer::broker().await;
     let name_server = ScriptedPeer::name_server("{}", "{}").await;
     let brokers = [("a", broker.address())];
-    // It was set back after they had fallen due: nothing is under way.
+    // The clock was set back after the messages became due, so none is in flight.
     let clock = ManualClock::new(past());
     let rig = Rig::start_with(&brokers, &name_server, Arc::new(clock.clone()), pace());
     let due_ms = clock.wall_ms() + 5;
@@ -32,8 +32,8 @@ async fn what_is_given_back_comes_before_what_is_behind_it() {
     let (back, given) = oneshot::channel();
     let shed = Shed::new(3, Lsn(8), |dues| back.send(dues).unwrap());
     rig.due.send(Notice::Shed(shed)).unwrap();
-    let given = soon("messages back", given).await.unwrap();
-    assert_eq!(given, due[3..8], "those behind the first three that files have");
+    let given = soon("the spilled messages", given).await.unwrap();
+    assert_eq!(given, due[3..8], "keeps the first three and those not yet in slot files");
     clock.advance(Duration::from_millis(5));
     rig.shelf.until_completed(3).await;
     rig.due.send(Notice::Stop(lane.clone(), Some((due_ms, Lsn(5))))).unwrap();
