@@ -1,4 +1,4 @@
-//! Clusters that check who sends (`aclEnable`): what is known of their accounts, and the proxy's own.
+//! Support for clusters with ACL enabled (`aclEnable`): their rules and the proxy's own account.
 //!
 //! The proxy signs for a client only what the rules allow that client to do. Signing takes a
 //! [`Grant`], which cannot be built from anything in a request.
@@ -26,13 +26,13 @@ use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
 use crate::util::reload::{self, Followed, read_text};
 
-/// Bytes of a secret.
+/// Size limit of `--secret-key-file`.
 const MOST: u64 = 4_096;
-/// What a broker's remark begins with where it refuses somebody.
+/// How a broker's remark starts when its ACL denies a request.
 const REFUSED: &str = "org.apache.rocketmq.acl.common.AclException: ";
 
-/// Permission to sign with the proxy's account. It comes from [`Acl::authorize`], or from a record or
-/// a sealed export line that stores such a decision.
+/// Permission to sign with the proxy's account. It comes from [`Acl::authorize`], or from a record
+/// or a sealed export line that stores such a decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Grant(());
 
@@ -43,10 +43,10 @@ impl Grant {
     }
 }
 
-/// What a request needs from the rules.
+/// The permission that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// Any valid account or white-listed address.
+    /// Any valid account or whitelisted address.
     Connect,
     /// Permission on the request's topic: SUB for a query, otherwise PUB.
     Topic,
@@ -60,24 +60,24 @@ pub(crate) struct Authorized {
     pub(crate) grant: Option<Grant>,
 }
 
-/// What the proxy signs with.
+/// The credentials that the proxy signs with.
 #[derive(Debug)]
 pub(crate) struct Account {
     access_key: String,
     secret: Followed<Secret>,
 }
 
-/// See the module. Clones share it.
+/// The ACL rules and the proxy's account. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Acl {
     rules: Option<Arc<Followed<Rules>>>,
-    /// Whether brokers are asked for each sender.
+    /// Whether brokers are asked to verify each sender's signature (`--acl probe`).
     pub(crate) probes: bool,
     pub(crate) own: Option<Arc<Account>>,
 }
 
 impl Acl {
-    /// Reads all files that the settings name.
+    /// Loads the rule files and the secret key file named in `settings`.
     pub(crate) fn read(settings: &AclSettings) -> Result<Self, Invalid> {
         settings.check()?;
         let rules = settings.rules.clone().map(|conf| {
@@ -96,12 +96,13 @@ impl Acl {
         })
     }
 
-    /// Whether it matters to anybody here who sends.
+    /// Whether the proxy authenticates senders.
     pub(crate) fn counts(&self) -> bool {
         self.probes || self.rules.is_some()
     }
 
-    /// Follows the files for ever. While one is faulty, what was read before counts.
+    /// Reloads the files whenever they change, and never returns. While a file is invalid, its
+    /// previous contents stay in effect.
     pub(crate) async fn follow(self) -> anyhow::Result<()> {
         loop {
             reload::pause().await;
@@ -109,13 +110,13 @@ impl Acl {
             let look = move || {
                 rules.is_some_and(|rules| rules.look()) | own.is_some_and(|own| own.secret.look())
             };
-            // A runtime that is stopping asks nobody.
+            // Cancellation during runtime shutdown is harmless.
             drop(spawn_blocking(look).await);
         }
     }
 
-    /// Applies the rules to a request from `client`, an address with a port. A denial is worded like
-    /// a broker's. `None`: there are no rules.
+    /// Applies the rules to a request from `client` (`ip:port`). A denial is worded like a
+    /// broker's. Returns `None` if there are no rules.
     pub(crate) fn authorize(
         &self,
         request: &Command,
@@ -145,7 +146,7 @@ pub(crate) fn is_denial(code: i32, remark: &str) -> bool {
     code == NO_PERMISSION || remark.starts_with("org.apache.rocketmq.acl.")
 }
 
-/// Of an address with a port.
+/// The IP address in `ip:port`, or 0.0.0.0 if it cannot be parsed.
 fn ip(client: &str) -> IpAddr {
     client.parse().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |client: SocketAddr| client.ip())
 }
@@ -161,7 +162,8 @@ impl Account {
         Ok(Self { access_key: key.to_owned(), secret: secret? })
     }
 
-    /// A signed request of the proxy's own. It has no fields, so nothing in it comes from a client.
+    /// Builds a request signed by the proxy. It has no fields, so nothing in it comes from a
+    /// client.
     pub(crate) fn request(&self, code: i32) -> Command {
         let mut request = Command::request(code, &[], Default::default());
         self.sign(&mut request, Grant(()));
@@ -179,7 +181,7 @@ fn secret_in(file: &Path) -> Result<Secret, Invalid> {
     let text = read_text(file, MOST).map_err(at)?;
     let secret = text.trim_start_matches('\u{feff}').trim();
     if secret.is_empty() || secret.contains(char::is_whitespace) {
-        let why = format!("{}: is to have the secret and nothing else", file.display());
+        let why = format!("{}: the file must contain only the secret key", file.display());
         return Err(at(Invalid(why)));
     }
     reload::look_at_mode(file);

@@ -35,6 +35,7 @@ use crate::upstream::broker_metadata::BrokerState;
 use crate::upstream::config_cache::ConfigState;
 use crate::upstream::probe_cache::Verdict;
 use crate::upstream::signature_probe::ProbeError;
+use crate::util::text::plural;
 
 /// Whether the proxy holds the messages of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +62,7 @@ pub(crate) enum Action<'a> {
     Prepare,
     /// Hold a half message that the broker has stored, on a commit or a check-back response.
     Commit,
-    /// Cancel held messages, by a recall or a cancelling send.
+    /// Cancel held messages, by a recall or a canceling send.
     Cancel,
     /// Show held messages.
     Read,
@@ -141,7 +142,7 @@ impl Admission {
         Ok(Admitted { signer, config: known })
     }
 
-    /// Authorizes reading or cancelling. No broker checks these later, so a last known configuration
+    /// Authorizes reading or canceling. No broker checks these later, so a last known configuration
     /// is not enough and probe results are not cached.
     async fn check_access(
         &self,
@@ -165,7 +166,7 @@ impl Admission {
             Signatures::Checked(_) if is_send(request) => {
                 return Err(Rejection::acl_setup(
                     &self.broker.name,
-                    "ACL is enabled, and authorizing a cancelling send needs the broker's rules (--acl file)",
+                    "ACL is enabled, and authorizing a canceling send needs the broker's rules (--acl file)",
                 ));
             }
             // A query is forwarded, so the broker checks its topic itself.
@@ -237,7 +238,7 @@ impl Admission {
         Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark))
     }
 
-    /// Without a response the message is accepted: delivery is retried until the broker takes it.
+    /// If the broker does not respond, the message is accepted; delivery retries until it succeeds.
     async fn check_topic(
         state: &BrokerState,
         send: &Command,
@@ -256,8 +257,9 @@ impl Admission {
             return Ok(());
         }
         let Some(count) = Box::pin(state.topics.lacks(topic, queue)).await else { return Ok(()) };
+        let count = plural(count, "queue");
         let remark = format!(
-            "queueId[{queue}] is illegal: broker {} has {count} queues of the topic {}",
+            "queueId[{queue}] is illegal: broker {} has {count} for topic {}",
             self.broker.name,
             topic.escape_ascii(),
         );

@@ -1,10 +1,10 @@
 //! Carries a [`Signer`] through an export file. Anyone can edit such a file, so a message that the
 //! proxy signs is authenticated with the account's secret.
 //!
-//! The seal is the value of the reserved field, and covers the code, every field name and value with
-//! its length, and the body. Release 89519ed uses a legacy seal, a RocketMQ signature, which covers
-//! only the concatenated values and so does not fix where the topic begins. That seal is still
-//! written for that release, and accepted only on lines that never had the stronger one.
+//! The seal is the value of the reserved field, and covers the code, every field name and value
+//! with its length, and the body. Release 89519ed uses a legacy seal, a RocketMQ signature, which
+//! covers only the concatenated values and so does not fix where the topic begins. That seal is
+//! still written for that release, and accepted only on lines that never had the stronger one.
 
 use memchr::memmem;
 use subtle::ConstantTimeEq;

@@ -1,12 +1,12 @@
-//! White lists in the forms that brokers take: one address, `a,b`, `10.0.0.{1,2}`, `10.0.0.1-20`, `10.0.*.*`, `*`, and the
-//! same for IPv6.
+//! IP whitelists in the formats that brokers accept: one address, `a,b`, `10.0.0.{1,2}`,
+//! `10.0.0.1-20`, `10.0.*.*`, `*`, and their IPv6 equivalents.
 //!
 //! Brokers match a pattern by text: a fixed prefix, then one range. Whatever follows is ignored.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// Completes the sentence "white list X ...".
+/// Completes the sentence "whitelist X ...".
 type Warning = Option<&'static str>;
 
 const BAD_ADDRESS: &str = "is ignored because brokers reject or never match an address in \
@@ -21,17 +21,17 @@ const AMBIGUOUS: &str = "matches only what all broker versions match, because th
 /// Addresses that need no signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Addresses {
-    /// Nothing was written: nobody.
+    /// Matches no address.
     Nobody,
     Everybody,
     These(Vec<IpAddr>),
-    /// Where each part of an address may lie.
+    /// The allowed range of each IPv4 octet or IPv6 group.
     Within(Vec<RangeInclusive<u16>>),
 }
 
 impl Addresses {
-    /// What every broker matches, with a warning if the text suggests otherwise. `None` if it does
-    /// not resemble any form.
+    /// Parses `text` into the addresses that every broker version matches, with a warning if the
+    /// text suggests otherwise. Returns `None` if it resembles no supported format.
     pub(super) fn parse(text: &str) -> Option<(Self, Warning)> {
         let items = |list: &str, prefix: &str| {
             let items = list.split(',').filter(|item| !item.is_empty());
@@ -172,7 +172,7 @@ fn ipv6_groups(text: &str, width: usize) -> Option<Vec<u16>> {
     };
     let groups = |text: &str| text.split(':').map(group).collect::<Option<Vec<_>>>();
     let Some((head, tail)) = text.split_once("::") else { return groups(text) };
-    // Versions expand it differently when there is no room to spare.
+    // Broker versions expand `::` differently when the text already has `width` colons.
     if text.matches(':').count() >= width {
         return None;
     }

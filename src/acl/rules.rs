@@ -1,7 +1,8 @@
-//! Who may send to which topic, by the files that brokers have it from: `conf/plain_acl.yml`, and all below `conf/acl`.
+//! Authentication and authorization based on a broker's ACL files: `conf/plain_acl.yml` and the
+//! files under `conf/acl`.
 //!
-//! Judges as a broker does (`PlainPermissionManager` of 4.9): first the address, then the key, then its signature, then the
-//! topic.
+//! Checks run in the same order as in a broker (`PlainPermissionManager` in 4.9): address, access
+//! key, signature, topic.
 //!
 //! Where brokers from 4.4 to 4.9 read the same text differently, only what all of them grant is
 //! granted. A feature that older brokers lack altogether is not such a difference: `conf/acl`
@@ -24,22 +25,22 @@ use crate::remoting::code::request::QUERY_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::send::{SIGNATURE, Send, SendField};
 
-/// Bytes of a file: ten thousand accounts.
+/// Enough for 10,000 accounts.
 const MOST: u64 = 8 << 20;
 /// Limits the warnings logged each time a file is read.
 const MAX_WARNINGS: usize = 20;
 
-/// All that the files say.
+/// The combined contents of all ACL files.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     everywhere: Vec<Addresses>,
     accounts: HashMap<String, Account>,
 }
 
-/// By what a sender was let through.
+/// How a sender was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum By {
-    /// An address on a white list: nobody looks at the signature, if there is one.
+    /// By a whitelisted address. Its signature, if any, is not verified.
     Address,
     Signature,
 }
@@ -55,7 +56,7 @@ pub(super) struct Account {
     location: String,
 }
 
-/// The files of a broker's `conf` that are there.
+/// Lists the ACL files in a broker's `conf` directory.
 pub(super) fn files(conf: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![conf.join("acl")];
@@ -97,7 +98,7 @@ pub(super) fn files(conf: &Path) -> Vec<PathBuf> {
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if fs::File::open(path)?.take(MOST).read_to_end(&mut bytes)? as u64 == MOST {
-        return Err(io::Error::other(format!("{} KiB at most", MOST >> 10)));
+        return Err(io::Error::other(format!("file must be smaller than {} KiB", MOST >> 10)));
     }
     Ok(bytes)
 }
@@ -127,13 +128,15 @@ impl Rules {
             );
         }
         if rules.accounts.is_empty() && rules.everywhere.is_empty() {
-            let why = "neither plain_acl.yml nor acl/*.yml says anything: give the folder conf of a broker";
+            let why = "no rules found in plain_acl.yml or acl/*.yml; set --acl-dir to a broker's conf \
+                 directory";
             return Err(Invalid(format!("{}: {why}", conf.display())));
         }
         Ok(rules)
     }
 
-    /// Adds the rules of one file and returns its warnings. These and errors begin with the line.
+    /// Adds the rules of one file and returns its warnings. Warnings and errors start with the line
+    /// number.
     fn add(&mut self, file: &Path, text: &str) -> Result<Vec<String>, String> {
         let mut warnings = Vec::new();
         let Some(all) = parse(text)?.filter(|all| !all.is_nothing()) else { return Ok(warnings) };
@@ -165,11 +168,11 @@ impl Rules {
         Ok(warnings)
     }
 
-    /// Why the sender may send that, or not, in the words of a broker. A query needs SUB on its
-    /// topic; every other request needs PUB.
+    /// Authorizes a request; a denial is worded like a broker's. A query needs SUB on its topic,
+    /// and every other request needs PUB.
     pub(super) fn judge(&self, send: &Command, from: IpAddr) -> Result<By, String> {
         let Some(account) = self.identify(send, from)? else { return Ok(By::Address) };
-        // What is no send may name a topic, too.
+        // Requests other than sends can also have a topic.
         let named = || send.header.ext.get("topic").map_or(&[][..], |topic| topic);
         let topic = Send::of(&send.header).map_or_else(named, |view| view.topic());
         let topic = String::from_utf8_lossy(topic);
@@ -189,7 +192,7 @@ impl Rules {
         }
     }
 
-    /// Whether the account's permissions allow publishing to `topic`, white lists aside.
+    /// Whether the account's permissions allow publishing to `topic`, whitelists aside.
     /// `None` if the access key is not listed.
     pub(super) fn may_publish(&self, access_key: &str, topic: &[u8]) -> Option<bool> {
         Some(
@@ -197,7 +200,8 @@ impl Rules {
         )
     }
 
-    /// Whose request that is; `None`: nobody looks at that, since its address is on a white list.
+    /// Returns the account that signed the request, or `None` if the address is whitelisted and no
+    /// signature is needed.
     pub(super) fn identify(
         &self,
         request: &Command,

@@ -1,5 +1,5 @@
-//! How RocketMQ signs a request: HMAC-SHA1, in Base64, over the values of its ext fields in the order of their names, and
-//! its body. Neither the code nor the opaque nor the time is in it.
+//! RocketMQ request signatures: Base64 of an HMAC-SHA1 over the ext field values, sorted by field
+//! name, followed by the body. The request code, the opaque and the time are not covered.
 
 use std::fmt;
 
@@ -14,12 +14,11 @@ use crate::remoting::header::{ExtFields, Header};
 use crate::remoting::send::SIGNATURE;
 
 pub(crate) const ACCESS_KEY: &str = "AccessKey";
-/// What says who has signed.
 const BY_WHOM: [&str; 4] = [SIGNATURE, ACCESS_KEY, "SecurityToken", "OnsChannel"];
-/// Brokers from 4.7 on leave it out.
+/// Fields that a signature does not cover. Brokers exclude `_UNIQUE_KEY_QUERY` since 4.7.
 const UNCOVERED: [&str; 2] = [SIGNATURE, "_UNIQUE_KEY_QUERY"];
 
-/// The secret of an account. Nothing shows it.
+/// An account's secret key. It is never printed, not even by `Debug`.
 #[derive(Clone)]
 pub(super) struct Secret(Key);
 
@@ -44,12 +43,12 @@ impl Secret {
         STANDARD.encode(sign(&key, content))
     }
 
-    /// Whether that is its signature of the request.
+    /// Checks `signature` against the request, comparing in constant time.
     pub(super) fn has_signed(&self, request: &Command, signature: &[u8]) -> bool {
         self.signature(request).as_bytes().ct_eq(signature).into()
     }
 
-    /// Signs a request in place of whoever has before.
+    /// Signs a request, replacing any existing credentials.
     pub(super) fn sign(&self, access_key: &str, request: &mut Command) {
         remove_credentials(&mut request.header);
         let ext = &mut request.header.ext;
@@ -66,7 +65,7 @@ pub(super) fn signed_content(request: &Command) -> Vec<u8> {
     fields.sort_unstable_by_key(|(key, _)| *key);
     let mut content = Vec::with_capacity(1_024 + request.body.len());
     for (_, value) in fields {
-        // As it is in Java.
+        // Java replaces invalid UTF-8 before signing.
         content.extend_from_slice(String::from_utf8_lossy(value).as_bytes());
     }
     content.extend_from_slice(&request.body);

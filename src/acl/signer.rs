@@ -1,8 +1,8 @@
 //! Who signs a held message on delivery, and how a record stores that decision.
 //!
-//! On disk the decision is a reserved ext field of the stored header. Only [`Signer::encode`] writes
-//! it, after removing whatever the client put there, and only [`Signer::decode`] reads it. In a
-//! request from the network these fields mean nothing.
+//! On disk the decision is a reserved ext field of the stored header. Only [`Signer::encode`]
+//! writes it, after removing whatever the client put there, and only [`Signer::decode`] reads it.
+//! These fields have no effect in a request from the network.
 
 use bytes::Bytes;
 
@@ -28,7 +28,7 @@ pub(crate) enum Signer {
 }
 
 impl Signer {
-    /// The stored form of a header, with this decision in it.
+    /// Encodes a header for storage, including this decision.
     pub(crate) fn encode(self, header: &Header) -> Bytes {
         if self == Self::Sender && !has_reserved_field(header) {
             return stored::encode(header);

@@ -1,15 +1,15 @@
-//! The YAML of account files, as text: what a scalar means is for whoever knows the field.
+//! YAML parser for ACL files. Scalars stay as text; the caller interprets them per field.
 
 use std::collections::HashMap;
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 
-/// Lists and tables in one another. Account files have four.
+/// Nesting limit for lists and mappings. ACL files need four levels.
 const DEPTH: usize = 16;
 /// Limits the memory that anchors and aliases expand to.
 const MAX_COPIED_BYTES: usize = 64 << 20;
 
-/// A value and where it stands.
+/// A value and its line number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Node {
     pub(super) line: usize,
@@ -23,18 +23,18 @@ pub(super) enum Value {
         is_quoted: bool,
     },
     List(Vec<Node>),
-    /// In order; of equal names brokers take the last.
+    /// Entries in file order. For duplicate keys, brokers use the last one.
     Table(Vec<(String, Node)>),
 }
 
 impl Node {
-    /// The member of that name.
+    /// Looks up a key in a mapping.
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
         let Value::Table(members) = &self.value else { return None };
         members.iter().rev().find(|(known, _)| known == name).map(|(_, node)| node)
     }
 
-    /// Nothing, or `null`.
+    /// Whether the value is empty or `null`.
     pub(super) fn is_nothing(&self) -> bool {
         matches!(&self.value, Value::Text { text, is_quoted: false }
             if ["", "~", "null", "Null", "NULL"].contains(&text.as_str()))
@@ -123,19 +123,19 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
     text.ok_or_else(|| "invalid UTF-16; save the file as UTF-8".to_owned())
 }
 
-/// The first line that is indented with a tab.
+/// The number of the first line that is indented with a tab.
 fn tab(text: &str) -> Option<usize> {
     let is = |line: &str| line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty();
     text.lines().position(is).map(|at| at + 1)
 }
 
-/// A list or table whose end has not been read yet.
+/// A list or mapping whose end has not been read yet.
 struct Open {
     node: Node,
     anchor: usize,
     /// The key whose value comes next.
     key: Option<Node>,
-    /// The members of each table named by a merge key (`<<`).
+    /// The entries of each mapping named by a merge key (`<<`).
     merged: Vec<Vec<(String, Node)>>,
 }
 
@@ -160,7 +160,8 @@ impl Open {
     }
 
     fn close(mut self) -> (Node, usize) {
-        // The last of equal names wins: own members beat merged ones, earlier merges later ones.
+        // The last duplicate wins, so explicit entries override merged ones, and earlier merges
+        // override later ones.
         if let Value::Table(members) = &mut self.node.value {
             members.splice(..0, self.merged.into_iter().rev().flatten());
         }
@@ -182,7 +183,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
     let (mut anchors, mut budget) = (HashMap::new(), MAX_COPIED_BYTES);
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(|err| match tab(&text) {
-            Some(line) => format!("line {line}: there is a tab before the text: YAML wants blanks"),
+            Some(line) => format!("line {line}: YAML does not allow tabs for indentation; use spaces"),
             None => format!("line {}: {}", err.marker().line(), err.info()),
         })?;
         let line = span.start.line();
@@ -201,7 +202,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
                 (Node { line, value: Value::Text { text: text.into_owned(), is_quoted } }, anchor)
             }
             Event::SequenceStart(..) | Event::MappingStart(..) if open.len() == DEPTH => {
-                return Err(at("too many lists in lists"));
+                return Err(at("lists or mappings are nested too deeply"));
             }
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
                 let is_list = matches!(event, Event::SequenceStart(..));
@@ -216,7 +217,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
                 continue;
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                open.pop().ok_or_else(|| at("the end of nothing"))?.close()
+                open.pop().ok_or_else(|| at("unexpected end of a list or mapping"))?.close()
             }
             Event::Alias(anchor) => {
                 (copy(anchors.get(&anchor).ok_or_else(|| at("an alias refers to itself"))?)?, 0)

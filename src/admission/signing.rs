@@ -1,5 +1,5 @@
-//! Chooses the credentials that a message will be delivered with, or rejects it if the broker would
-//! accept none (policy P19). Pure.
+//! Chooses the credentials that a message will be delivered with, or rejects the message if the
+//! broker would accept none (policy P19). Does no I/O.
 
 use super::Rejection;
 use crate::acl::{Authorized, By, Signer};
@@ -37,7 +37,7 @@ impl SigningFacts<'_> {
             (Signatures::WhiteListed, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
             (Signatures::Checked(remark), _) => remark,
         };
-        // The signature of a white-listed client is unverified, and the broker sees only the proxy.
+        // The signature of a whitelisted client is unverified, and the broker sees only the proxy.
         let is_by_address = authorized.is_some_and(|it| it.by == By::Address);
         let signature = if is_by_address { SignatureStatus::Missing } else { self.signature };
         let sender = match signature {
@@ -57,7 +57,7 @@ impl SigningFacts<'_> {
             });
         };
         match self.config.account {
-            // The half message is already acknowledged. Held, it waits for the account to be fixed.
+            // The half message is already acknowledged, so hold it until the account is fixed.
             _ if self.is_commit => Ok(proxy),
             _ if self.account_lacks_topic => sender.map_err(|_| unsupported(NO_PUB)),
             AccountStatus::Accepted => Ok(proxy),

@@ -110,8 +110,7 @@ fn credential(account: &Node, name: &str) -> Result<String, String> {
     match node.map(Node::text).transpose()? {
         Some(text) if text.encode_utf16().count() >= MIN_CREDENTIAL_LEN => Ok(text.to_owned()),
         _ => Err(format!(
-            "line {}: an account without {name}, or with one of less than {MIN_CREDENTIAL_LEN} \
-             characters",
+            "line {}: {name} is missing or shorter than {MIN_CREDENTIAL_LEN} characters",
             account.line
         )),
     }
@@ -133,7 +132,7 @@ fn permission(text: &str, line: usize, warnings: &mut Vec<String>) -> Permission
     }
 }
 
-/// What YAML 1.1 or fastjson take for true.
+/// Returns true for any value that YAML 1.1 or fastjson treats as true.
 fn boolean(node: &Node) -> Result<bool, String> {
     let text = node.text()?;
     let is_plain = matches!(node.value, Value::Text { is_quoted: false, .. });
@@ -146,7 +145,7 @@ pub(super) fn white_list(node: &Node, warnings: &mut Vec<String>) -> Result<Addr
     let (text, line) = (node.text()?, node.line);
     let (mut addresses, mut warning) = Addresses::parse(text).ok_or_else(|| {
         format!(
-            "line {line}: {text:?} is no address, list or range; brokers accept forms such as \
+            "line {line}: {text:?} is not an address, list or range; brokers accept forms such as \
              10.0.0.1, 10.0.0.{{1,2}}, 10.0.0.1-20 and 10.0.*.*, but no host names or CIDR"
         )
     })?;
@@ -154,6 +153,6 @@ pub(super) fn white_list(node: &Node, warnings: &mut Vec<String>) -> Result<Addr
         addresses = Addresses::Nobody;
         warning = Some("is ignored because brokers read it as a base-60 number; put it in quotes");
     }
-    warnings.extend(warning.map(|warning| format!("line {line}: white list {text:?} {warning}")));
+    warnings.extend(warning.map(|warning| format!("line {line}: whitelist {text:?} {warning}")));
     Ok(addresses)
 }

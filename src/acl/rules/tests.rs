@@ -4,7 +4,7 @@ use super::*;
 use crate::acl::Account as Own;
 use crate::acl::signature::Secret;
 
-/// As it comes with a broker, and as people go on.
+/// Based on the sample `plain_acl.yml` that ships with a broker.
 const STOCK: &str = "
 globalWhiteRemoteAddresses:
   - 10.10.103.*
@@ -37,7 +37,7 @@ fn rules(text: &str) -> Result<Rules, String> {
     rules.add(Path::new("a.yml"), text).map(|_| rules)
 }
 
-/// A send to a topic, signed with that key and secret.
+/// A send to `topic`, signed with the given credentials.
 fn signed(topic: &str, key: &str, secret: &str) -> Command {
     let ext = [("b", topic), ("e", "0"), ("i", "A\u{1}é\u{2}")];
     let mut send = Command::request(310, &ext, Bytes::from_static(b"body"));
@@ -122,12 +122,12 @@ fn files_are_read_as_people_write_them() {
 fn what_is_wrong_is_said_with_its_line() {
     for (text, line, words) in [
         ("accounts:\n\t- accessKey: shop-orders", 2, ""),
-        ("accounts:\n- accessKey: short\n  secretKey: 12345678", 2, "less than 7"),
-        ("accounts:\n- accessKey: shop-orders", 2, "without secretKey"),
+        ("accounts:\n- accessKey: short\n  secretKey: 12345678", 2, "shorter than 7"),
+        ("accounts:\n- accessKey: shop-orders", 2, "secretKey is missing"),
         ("accounts:\n- accessKey: shop-orders\n  secretKey: 01234567", 3, "in quotes"),
         ("accounts:\n- accessKey: shop-orders\n  secretKey: 12e45678", 3, "in quotes"),
         ("accounts:\n  accessKey: shop-orders", 2, "a list"),
-        ("globalWhiteRemoteAddresses:\n- 10.0.0.256", 2, "no address"),
+        ("globalWhiteRemoteAddresses:\n- 10.0.0.256", 2, "not an address"),
         ("globalWhiteRemoteAddresses:\n- 10.0.0.0/24", 2, "CIDR"),
         ("accounts: []\n---\naccounts: []", 2, "second YAML document"),
         ("accounts: []\n\0", 2, "NUL"),
@@ -136,11 +136,11 @@ fn what_is_wrong_is_said_with_its_line() {
         (&shop("groupPerms: [G]"), 2, "NAME=PUB"),
         (&shop("topicPerms: [T=PUB=SUB]"), 2, "NAME=PUB"),
         (&shop("topicPerms: [], topic_perms: []"), 2, "same field"),
-        (&shop("secretKey: 密码密码"), 2, "less than 7"),
+        (&shop("secretKey: 密码密码"), 2, "shorter than 7"),
     ] {
         let why = rules(text).unwrap_err();
         assert!(why.contains(&format!("line {line}")) && why.contains(words), "{why}: {text}");
-        assert!(!why.contains("12e45678") && !why.contains("01234567"), "a secret: {why}");
+        assert!(!why.contains("12e45678") && !why.contains("01234567"), "leaked a secret: {why}");
     }
 }
 
