@@ -1,7 +1,7 @@
-//! What to do with a send: relay, hold or refuse; and how a send becomes a held record.
+//! Decides whether a send is relayed, held or rejected, and converts held sends into records.
 //!
-//! Pure except for handing the record to the store. Called by [`crate::session`] for frames that
-//! may ask for a delay; never waits for the network.
+//! Called by [`crate::session`] for frames that may request a delay. Does no I/O and never waits
+//! for the network.
 
 pub(crate) mod batch;
 pub mod decide;

@@ -1,6 +1,6 @@
-//! A batch that is held: each of its messages as a send of its own, with a time of its own.
+//! Splits a held batch into single sends, each with its own due time.
 //!
-//! Pure. Called by [`crate::session`] for batches that [`super::decide`] wants held.
+//! Does no I/O. Used for batches that [`super::decide`] decides to hold.
 
 use bytes::Bytes;
 
@@ -14,43 +14,44 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 
-/// Messages of a batch that is held. Java's largest batch has room for more, if they are next to empty.
+/// Limit for a held batch. The Java client can exceed it only with nearly empty messages.
 pub(super) const MOST: usize = 16_384;
-/// Bytes that the properties of a batch take with all of its messages, each of which has them.
+/// Limit on the total size of the batch-level properties once they are copied to every message.
 pub(super) const SHARED: usize = 16 << 20;
 
-/// What is said of a batch beyond these.
+/// The remark for a batch that exceeds either limit.
 pub(super) fn too_many() -> String {
     format!(
-        "a batch with a delay in it has too many messages: at most {MOST} can be held together; send smaller ones; \
-         nothing of it was stored"
+        "delayed batch has too many messages: at most {MOST} can be held together; send smaller \
+         batches; nothing was stored"
     )
 }
 
-/// A message of a batch.
+/// One message of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
-    /// As it would have been sent alone.
+    /// The equivalent single send.
     pub(crate) send: Command,
-    /// When it arrived, if its own time has come or it has none.
+    /// The arrival time if the message is already due or has no delay.
     pub(crate) due_ms: EpochMs,
-    /// The property that asked for a time ahead.
+    /// The property that requested a future time, if any.
     pub(crate) kind: Option<&'static str>,
 }
 
-/// The properties of a message with those of its batch, as far as it has none of that name: clients from 5.3 on give
-/// a batch a unique key, too.
+/// Adds the batch-level properties to a message's own. The message's take precedence, because
+/// clients since 5.3 also give the batch a unique key.
 pub(super) fn joined(own: Properties<'_>, batch: Properties<'_>) -> Vec<u8> {
     let names: Vec<_> = own.iter().filter_map(|(name, _)| std::str::from_utf8(name).ok()).collect();
     own.and(Properties::new(&batch.without(&names)))
 }
 
-/// The messages of a batch, up to the first that cannot be read.
+/// Returns the messages of a batch, stopping at the first malformed one.
 pub(crate) fn members(batch: &Command, arrival_ms: EpochMs, policy: &Policy) -> Vec<Member> {
     let Some(view) = Send::of(&batch.header) else { return Vec::new() };
     let member = |entry: Entry<'_>| {
         let properties = joined(entry.properties, view.properties());
-        // In a batch nobody looks at it. Alone, the message would be a half that nobody commits.
+        // Brokers ignore TRAN_MSG in a batch. In a single send it would create a half message that
+        // is never committed.
         let properties = Properties::new(&properties).without(&[name::TRAN_MSG]);
         let (due_ms, kind) = match Ask::of(Properties::new(&properties), arrival_ms, policy) {
             Ask::Later { kind, due_ms, .. } => (due_ms, Some(kind.property())),

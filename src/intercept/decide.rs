@@ -1,9 +1,9 @@
-//! The decision, in one pure, table-tested place. Rule names P1 to P19 are those of
-//! `docs/POLICIES.md`.
+//! Decides whether a send is relayed, held or rejected. Policies P1 to P19 are defined in
+//! `docs/reference/semantics.md`.
 //!
-//! Called by the session for every send that may ask for a delay. Never answers, counts or stores
-//! anything itself, and never lets a message pass that would come before its time, except where a
-//! rule says so.
+//! The session calls this for every send that may request a delay. The functions are pure: they do
+//! not respond, update metrics or store anything. A message that would reach consumers early is
+//! never relayed unless a policy says so.
 
 use super::batch;
 use super::delay::{Ask, Excerpt, Fault, Kind};
@@ -19,37 +19,38 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::scan::body_names_a_delay;
 use crate::remoting::send::Send;
 
-/// What happens to a send.
+/// How to handle a send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// It leaves untouched; `why` is a metric label, `None` for sends that ask for no delay.
+    /// Relay the send unchanged.
     Relay {
-        /// Why a send that names a delay is relayed all the same.
+        /// Metric label: the reason for relaying despite a delay property. `None` if no delay is
+        /// requested.
         why: Option<&'static str>,
     },
-    /// It is held until `due_ms`. A batch is held as its messages, each until its own time; of a half the
-    /// broker has the message until it is committed.
+    /// Hold the send until `due_ms`. Each message of a batch is held until its own due time. A half
+    /// message stays on the broker until it is committed.
     Hold {
-        /// When it may leave.
+        /// The earliest delivery time.
         due_ms: EpochMs,
-        /// The property that asked: a metric label.
+        /// The property that requested the delay; also a metric label.
         kind: &'static str,
     },
-    /// It is answered with an error; a one-way send is dropped.
+    /// Reject the send with an error response. A one-way send is dropped.
     Refuse {
         /// Response code.
         code: i32,
-        /// Remark: names the kind, the value, the limit and the remedy.
+        /// Error message naming the property, its value, the limit and the remedy.
         remark: String,
-        /// Metric label.
+        /// The reason, as a metric label.
         why: &'static str,
     },
 }
 
 const UNTOUCHED: Decision = Decision::Relay { why: None };
 
-/// Judges one request. `arrival_ms` is when its frame was completely read; `master` is whether its
-/// listener stands for a master. Whatever is no send is relayed.
+/// Decides how to handle one request. `arrival_ms` is when its frame was fully read, and `master`
+/// is whether it is addressed to a master broker. Requests other than sends are relayed.
 pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Policy) -> Decision {
     let Some(send) = Send::of(&command.header) else {
         return UNTOUCHED;
@@ -86,8 +87,9 @@ pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Pol
     }
 }
 
-/// P2: what becomes of a send that is relayed since its time has passed, if earlier messages of its queue
-/// are still leaving: it is held, due when it arrived, and so goes behind them. `None`: not this one.
+/// P2: the decision for a past-due send while earlier messages of its queue are still being
+/// delivered. It is held with its arrival time as the due time, so it cannot overtake them. Returns
+/// `None` if the policy does not apply to this send.
 pub(crate) fn behind_others(
     send: &Command,
     arrival_ms: EpochMs,
@@ -103,7 +105,7 @@ pub(crate) fn behind_others(
     }
 }
 
-/// P11 and P18: sends that are relayed whatever they ask for.
+/// P11 and P18: the reason, if this send is relayed regardless of any delay.
 pub(crate) fn never_held(send: &Send<'_>, master: bool) -> Option<&'static str> {
     if !master {
         return Some(why::SLAVE);
@@ -111,19 +113,19 @@ pub(crate) fn never_held(send: &Send<'_>, master: bool) -> Option<&'static str> 
     is_system_topic(send.topic()).then_some(why::SYSTEM_TOPIC)
 }
 
-/// P11: the broker's own topics, for which nothing is held.
+/// P11: the broker's internal topics, whose messages are never held.
 pub(crate) fn is_system_topic(topic: &[u8]) -> bool {
     const SYSTEM: [&[u8]; 3] = [b"%RETRY%", b"%DLQ%", b"RMQ_SYS_"];
     SYSTEM.iter().any(|prefix| topic.starts_with(prefix))
 }
 
-/// As the broker judges: by the property, read like Java's `Boolean.parseBoolean`.
+/// Reads `TRAN_MSG` as a broker does, like Java's `Boolean.parseBoolean`.
 fn has_mark(properties: Properties<'_>) -> bool {
     let mark = properties.get(name::TRAN_MSG);
     mark.is_some_and(|mark| mark.eq_ignore_ascii_case(b"true"))
 }
 
-/// Whether a broker keeps the message until it is committed.
+/// Whether this is a half message, which the broker keeps until it is committed.
 pub(crate) fn is_half(send: &Command) -> bool {
     let view = Send::of(&send.header).filter(|view| !view.is_batch());
     view.is_some_and(|view| has_mark(view.properties()))
@@ -142,7 +144,7 @@ impl Judge<'_> {
             Ask::Past(_) => relay(why::PAST),
             Ask::BrokerLevel => relay(why::LEVELS_OFF),
             Ask::BadLevel(value) => {
-                tracing::debug!(value = %Excerpt(value), "a DELAY that is no number is relayed");
+                tracing::debug!(value = %Excerpt(value), "relaying a non-numeric DELAY");
                 relay(why::BAD_LEVEL)
             }
             Ask::Later { kind, due_ms, .. } => Decision::Hold { due_ms, kind: kind.property() },
@@ -151,8 +153,8 @@ impl Judge<'_> {
     }
 
     fn bad(&self, kind: Kind, value: &[u8], fault: Fault) -> Decision {
-        // Whoever sends one-way cannot be told. What is readable and ahead would come early, what
-        // is not has no time that it could come before.
+        // A one-way sender never sees a rejection. An invalid value has no due time to violate, so
+        // the message is relayed. One with an excessive delay would arrive early, so it is not.
         let relayed = match (self.policy.bad_delay, fault) {
             (BadDelay::Relay, _) => Some(why::BAD_DELAY),
             (BadDelay::Refuse, Fault::TooLong(_)) => None,
@@ -160,11 +162,14 @@ impl Judge<'_> {
         };
         let property = kind.property();
         if let Some(why) = relayed {
-            tracing::debug!(property, value = %Excerpt(value), why, "a bad delay is relayed");
+            tracing::debug!(
+                property, value = %Excerpt(value), reason = why,
+                "relaying an invalid delay"
+            );
             return Decision::Relay { why: Some(why) };
         }
         let limit = Millis(i128::from(self.policy.max_delay_ms));
-        let limit = format!("the longest delay is {limit} (--max-delay)");
+        let limit = format!("the maximum delay is {limit} (--max-delay)");
         let unit = kind.unit();
         let said = format!("{property}={}", Excerpt(value));
         let (why, remark) = match fault {
@@ -180,23 +185,23 @@ impl Judge<'_> {
             Fault::Seconds => (
                 why::SECONDS,
                 format!(
-                    "{said} is a time in seconds; {property} takes {unit}, 1000 times as much; \
-                     {limit}"
+                    "{said} is a time in seconds; {property} takes {unit}, so multiply it by \
+                     1000; {limit}"
                 ),
             ),
             Fault::TooLong(Some(delay)) => {
                 let delay = Millis(delay);
-                (why::OVER_MAX_DELAY, format!("{said} asks for a delay of {delay}; {limit}"))
+                (why::OVER_MAX_DELAY, format!("{said} requests a delay of {delay}; {limit}"))
             }
             Fault::TooLong(None) => {
-                (why::OVER_MAX_DELAY, format!("{said} asks for a delay beyond 64 bits; {limit}"))
+                (why::OVER_MAX_DELAY, format!("{said} does not fit in 64 bits; {limit}"))
             }
         };
         refuse(why, remark)
     }
 
-    /// P16: held whole if the time of any of its messages lies ahead, since a stock broker ignores delays in a
-    /// batch and delivers all of it at once.
+    /// P16: holds the whole batch if any of its messages is due in the future, because a stock
+    /// broker ignores delays in a batch and delivers everything immediately.
     fn batch(&self, send: &Send<'_>, body: &[u8], arrival_ms: EpochMs, master: bool) -> Decision {
         let mut malformed = false;
         let (mut count, mut all) = (0, UNTOUCHED);
@@ -211,7 +216,7 @@ impl Judge<'_> {
             let joined = is_for_all.then(|| batch::joined(own, send.properties()));
             let properties = joined.as_deref().map_or(own, Properties::new);
             let one = match properties.get(name::TIMER_DEL_UNIQKEY) {
-                // It takes another one back, which its broker does not know.
+                // This entry cancels a held message, which the broker does not know about.
                 Some(_) => Decision::Hold { due_ms: arrival_ms, kind: name::TIMER_DEL_UNIQKEY },
                 None => self.member(Ask::of(properties, arrival_ms, self.policy), count),
             };
@@ -232,38 +237,40 @@ impl Judge<'_> {
             return Decision::Relay { why: Some(why) };
         }
         if malformed {
-            let remark = "a malformed batch with a delay property in it; nothing of it was stored";
+            let remark = "the batch is malformed and contains a delay property; nothing was stored";
             return refuse(why::BATCH, remark.to_owned());
         }
         all
     }
 
-    /// One message of a batch. Where it is refused, so are the others.
+    /// Decides on one message of a batch. Rejecting it rejects the whole batch.
     fn member(&self, ask: Ask<'_>, number: usize) -> Decision {
         let remark = match ask {
-            // The broker answers it only where it stands in the header.
+            // The broker rejects an invalid level only in the request header.
             Ask::BadLevel(value) if !self.oneway => {
-                format!("{}={} is no level", name::DELAY, Excerpt(value))
+                format!("{}={} is not a valid delay level", name::DELAY, Excerpt(value))
             }
             ask => match self.one(ask) {
                 Decision::Refuse { remark, .. } => remark,
                 decision => return decision,
             },
         };
-        let remark = format!("message {number} of the batch: {remark}; nothing of it was stored");
+        let remark = format!("message {number} of the batch: {remark}; nothing was stored");
         refuse(why::BATCH, remark)
     }
 
-    /// A half that asks for a delay: the time is kept with it until it is committed.
+    /// Decides on a half message with a delay. The message carries its due time until it is
+    /// committed.
     fn half(&self, ask: Ask<'_>, arrival_ms: EpochMs) -> Decision {
         match ask {
-            // A broker loses a half with a level.
+            // Brokers lose a half message that has a delay level.
             Ask::Past(kind @ Kind::Level) => {
                 Decision::Hold { due_ms: arrival_ms, kind: kind.property() }
             }
             Ask::BrokerLevel => {
-                let remark = "brokers lose a transactional message with a delay level, and levels are left to them \
-                              (--delay-levels off): use another kind of delay";
+                let remark = "a transactional message cannot use a delay level with --delay-levels off, \
+                     because the broker would lose it; use another delay property, such as \
+                     TIMER_DELAY_MS";
                 refuse(why::HALF, remark.to_owned())
             }
             ask => self.one(ask),
@@ -271,7 +278,8 @@ impl Judge<'_> {
     }
 }
 
-/// Of several messages of a batch, the one that decides: the last to leave, unless one is refused.
+/// Ranks the decisions within a batch. The highest applies: a rejection, otherwise the latest due
+/// time.
 fn gravity(decision: &Decision) -> (u8, EpochMs) {
     match decision {
         Decision::Relay { why: None } => (0, 0),
@@ -281,13 +289,13 @@ fn gravity(decision: &Decision) -> (u8, EpochMs) {
     }
 }
 
-/// P11: the reply would come when nobody waits for it any more. That wait is the longest delay here.
+/// P11: rejects a request message whose sender would time out before the message is delivered.
 fn refuse_request(kind: Kind, value: &[u8], waits_ms: i64) -> Decision {
     refuse(
         why::OVER_MAX_DELAY,
         format!(
-            "a request that waits {} for its reply cannot be delayed for as long or longer \
-             ({}={}): ask for a shorter delay, or wait longer",
+            "the request's reply timeout of {} must be longer than its delay ({}={}); shorten the \
+             delay or increase the timeout",
             Millis(i128::from(waits_ms)),
             kind.property(),
             Excerpt(value)
@@ -295,7 +303,7 @@ fn refuse_request(kind: Kind, value: &[u8], waits_ms: i64) -> Decision {
     )
 }
 
-/// P17: the sender's fault, by the one code that only C++ and Python clients try again.
+/// P17: rejects a send as a client error. Only the C++ and Python clients retry this code.
 fn refuse(why: &'static str, remark: String) -> Decision {
     Decision::Refuse { code: MESSAGE_ILLEGAL, remark, why }
 }

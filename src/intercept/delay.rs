@@ -1,8 +1,7 @@
-//! Reads the five delay properties: which one counts, and what time it asks for.
+//! Parses the five delay properties: which one takes precedence, and the due time it requests.
 //!
-//! The one place that knows them all. Pure: the arrival time is an argument. Numbers are read as Java
-//! reads them (see `number`), and no value can make the arithmetic overflow. Called by
-//! [`super::decide`].
+//! The functions are pure; the arrival time is an argument. Numbers are parsed as in Java (see
+//! `java_number`), and no value can overflow the arithmetic. Called by [`super::decide`].
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -12,17 +11,17 @@ use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::properties::{Properties, name};
 
-/// Values of an absolute property that are seconds since 1970 by mistake (P12): as seconds 2001 to
-/// 2286, as milliseconds January to April 1970.
+/// Absolute times that were given in epoch seconds by mistake (P12). As seconds they span 2001 to
+/// 2286; as milliseconds, January to April 1970.
 const EPOCH_SECONDS: RangeInclusive<i64> = 1_000_000_000..=10_000_000_000;
 
-/// Characters of a value that a remark or a log shows.
+/// Length limit for a value quoted in a remark or log line.
 const EXCERPT: usize = 64;
 
-/// A way to ask for a delay.
+/// A property that requests a delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// `DELAY`: a level of the table.
+    /// `DELAY`: a level in the delay level table.
     Level,
     /// `__STARTDELIVERTIME`: absolute, ms.
     StartDeliverTime,
@@ -35,11 +34,12 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them; of several on one message, the first counts, unless it is an absolute time that has come (P4).
+    /// All kinds, in order of precedence. An absolute time in the past yields to the kinds after it
+    /// (P4).
     pub const ALL: [Self; 5] =
         [Self::Level, Self::StartDeliverTime, Self::DelaySec, Self::DelayMs, Self::DeliverMs];
 
-    /// The property's name; also the label of the metrics.
+    /// The property name, which is also the metric label.
     pub const fn property(self) -> &'static str {
         match self {
             Self::Level => name::DELAY,
@@ -50,7 +50,7 @@ impl Kind {
         }
     }
 
-    /// What the property counts.
+    /// The unit of the property's value.
     pub const fn unit(self) -> &'static str {
         match self {
             Self::Level => "delay levels",
@@ -61,54 +61,55 @@ impl Kind {
     }
 }
 
-/// What a message asks for.
+/// The delay that a message requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ask<'a> {
     /// No delay: no such property, or only `DELAY` at or below 0 (P6).
     Nothing,
-    /// A time that had come when the message arrived (P2).
+    /// The message was already due when it arrived (P2).
     Past(Kind),
-    /// A level, and levels are the broker's (P14).
+    /// A delay level, which is left to the broker (`--delay-levels off`, P14).
     BrokerLevel,
-    /// A `DELAY` that is no `int`: the broker refuses it itself (P3).
+    /// A `DELAY` that is not a valid `int`. The broker rejects it (P3).
     BadLevel(&'a [u8]),
-    /// A time ahead.
+    /// A due time in the future.
     Later {
-        /// The property that counts.
+        /// The property that takes precedence.
         kind: Kind,
-        /// Its value.
+        /// The raw property value.
         value: &'a [u8],
-        /// When the message may leave.
+        /// The earliest delivery time.
         due_ms: EpochMs,
     },
-    /// A time that cannot be kept.
+    /// An invalid or excessive delay.
     Bad {
-        /// The property that counts.
+        /// The property that takes precedence.
         kind: Kind,
-        /// Its value.
+        /// The raw property value.
         value: &'a [u8],
-        /// What is wrong with it.
+        /// Why the value is not accepted.
         fault: Fault,
     },
 }
 
-/// What is wrong with a value.
+/// Why a delay value is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// No number (P3).
+    /// Not an integer (P3).
     NotANumber,
-    /// A number below all of 64 bits, which nobody can have meant (P3).
+    /// Less than the smallest 64-bit integer (P3).
     TooSmall,
     /// A negative relative delay (P3).
     Negative,
-    /// Seconds where milliseconds belong (P12).
+    /// Epoch seconds instead of milliseconds (P12).
     Seconds,
-    /// Beyond `--max-delay` (P1): the delay in ms, `None` if it is beyond 64 bits.
+    /// Exceeds `--max-delay` (P1). Contains the delay in ms, or `None` if the value overflows 64
+    /// bits.
     TooLong(Option<i128>),
 }
 
 impl<'a> Ask<'a> {
-    /// Reads the properties of a message whose frame was complete at `arrival_ms` (P9).
+    /// Parses the properties of a message whose frame was fully read at `arrival_ms` (P9).
     pub fn of(properties: Properties<'a>, arrival_ms: EpochMs, policy: &Policy) -> Self {
         let mut found = [None; Kind::ALL.len()];
         for (name, value) in properties.iter() {
@@ -116,7 +117,7 @@ impl<'a> Ask<'a> {
             if let Some((_, slot)) =
                 slot.into_iter().find(|(kind, _)| kind.property().as_bytes() == name)
             {
-                // Of a name that stands twice the last counts, as at the broker.
+                // For a duplicate property the last value wins, as on the broker.
                 *slot = Some(value);
             }
         }
@@ -128,13 +129,13 @@ impl<'a> Ask<'a> {
             return Self::Nothing;
         };
         for (mut loser, other) in asks {
-            // Whoever sends on what he received sends the time of that, too.
+            // A consumer that resends a received message also copies its old delivery time.
             if ask == Self::Past(Kind::StartDeliverTime) && !matches!(other, Self::Past(_)) {
                 ask = other;
                 std::mem::swap(&mut winner, &mut loser);
             }
             let (winner, loser) = (winner.property(), loser.property());
-            tracing::debug!(winner, loser, "a message with two delays");
+            tracing::debug!(used = winner, ignored = loser, "message has multiple delay properties");
         }
         ask
     }
@@ -188,8 +189,8 @@ fn level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> Ask<'a> {
     }
 }
 
-/// The level that a message asks for, if the table ends below it: the last one counts, as at a broker, and
-/// was hardly meant.
+/// Returns the requested level if it is beyond the end of the table. The last level applies then,
+/// as on a broker, which the sender probably did not intend.
 pub(crate) fn level_above_table(properties: Properties<'_>, policy: &Policy) -> Option<i32> {
     let level = java_number::int(properties.get(name::DELAY)?)?;
     let levels = policy.delay_levels_ms.len();
@@ -197,8 +198,7 @@ pub(crate) fn level_above_table(properties: Properties<'_>, policy: &Policy) -> 
     above.then_some(level)
 }
 
-/// A value as remarks and logs show it: in quotes, on one line, cut to 64 characters, whatever bytes
-/// it holds.
+/// Formats arbitrary bytes for remarks and logs: quoted, on one line, truncated to 64 characters.
 #[derive(Debug, Clone, Copy)]
 pub struct Excerpt<'a>(pub &'a [u8]);
 

@@ -1,9 +1,9 @@
-//! A transactional message with a delay. Its broker has it as a half until its producer commits it; what is
-//! committed before its time is held from then on.
+//! Delayed transactional messages. The broker stores the half message until the producer commits
+//! it. If the commit comes before the due time, the proxy holds the message from then on.
 //!
-//! Pure. The half that is forwarded says when it is due, so that whoever is told of the commit can read it there:
-//! another proxy, or this one after a restart. Called by [`crate::session`] for halves, and by
-//! [`crate::session::local_requests`] for commits.
+//! The forwarded half message carries its due time, so any proxy that receives the commit can read
+//! it, even after a restart. This module does no I/O. It is called by [`crate::session`] for half
+//! messages and by [`crate::session::local_requests`] for commits.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 
-/// What a broker adds to a half, and what makes it one.
+/// `TRAN_MSG` and the properties that a broker adds to a half message.
 const OF_HALVES: [&str; 6] = [
     name::TRAN_MSG,
     name::REAL_TOPIC,
@@ -26,7 +26,7 @@ const OF_HALVES: [&str; 6] = [
     name::TRAN_PREPARED_QUEUE_OFFSET,
 ];
 
-/// Begins a word among the keys of a held message that no producer wrote.
+/// Prefix of the internal marks that the proxy appends to a held message's keys.
 pub(crate) const MARK: char = '\u{1}';
 
 /// The half message to store at the broker; `None` if it can go unchanged.
@@ -57,33 +57,36 @@ pub(crate) fn forwarded(
     Some(forwarded)
 }
 
-/// A half that is committed before its time.
+/// A committed half message that the proxy must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Committed {
-    /// The message that it becomes.
+    /// The equivalent ordinary send.
     pub(crate) send: Command,
-    /// When it may leave.
+    /// The earliest delivery time.
     pub(crate) due_ms: EpochMs,
-    /// The property that asked for it.
+    /// The property that requested the delay.
     pub(crate) kind: &'static str,
 }
 
-/// Whether a half names a time. If it has been held, that goes for it even when its time has come.
+/// Whether a half message has a delay property. Even a past time counts, because an earlier commit
+/// may already have held the message.
 pub(crate) fn names_a_time(half: &BrokerMessage, now_ms: EpochMs, policy: &Policy) -> bool {
     Ask::of(half.properties(), now_ms, policy) != Ask::Nothing
 }
 
-/// What a half is to be that is committed now. `None`: its time has come, or it has none, and the broker commits it.
+/// Converts a half message that is committed at `now_ms` into a message to hold. Returns `None` if
+/// the broker should commit it: it has no delay, or an absolute time set by the producer has
+/// passed.
 pub(crate) fn committed(
     half: &BrokerMessage,
     now_ms: EpochMs,
     policy: &Policy,
 ) -> Option<Committed> {
     let properties = half.properties();
-    // It was accepted, whatever has become of the limit since.
+    // The message was already accepted, even if `--max-delay` has been lowered since.
     let policy = Policy { max_delay_ms: i64::MAX, ..policy.clone() };
     let due = properties.get(name::DUE_TIMESTAMP);
-    // Consumers are not to find what a proxy has added.
+    // Consumers must not see a delivery time that a proxy added.
     let is_ours = due.is_some() && due == properties.get(name::START_DELIVER_TIME);
     let (due_ms, kind) = match Ask::of(properties, now_ms, &policy) {
         Ask::Later { kind, due_ms, .. } => (due_ms, kind),
@@ -99,7 +102,7 @@ pub(crate) fn committed(
     let fields = [
         (SendField::ProducerGroup, text(name::PGROUP)?),
         (SendField::Topic, text(name::REAL_TOPIC)?),
-        // That of a stock client: the topic was there when the half came.
+        // The stock client's default. The topic already existed when the half message arrived.
         (SendField::DefaultTopic, "TBW102"),
         (SendField::DefaultTopicQueueNums, "4"),
         (SendField::QueueId, text(name::REAL_QID)?),
@@ -113,17 +116,17 @@ pub(crate) fn committed(
     ];
     let fields = fields.map(|(field, value)| (field.key(SEND_MESSAGE_V2), value));
     let mut send = Command::request(SEND_MESSAGE_V2, &fields, half.body.clone());
-    // It may hold what is no text.
+    // Set separately because the properties may not be valid UTF-8.
     let key = SendField::Properties.key(SEND_MESSAGE_V2).as_bytes();
     send.header.ext.set(Bytes::from_static(key), left.into());
     Some(Committed { send, due_ms, kind: kind.property() })
 }
 
-/// The keys that a producer gave a held message.
+/// The producer's keys of a held message, without the proxy's marks.
 pub(crate) fn keys_of_producer(keys: &[u8]) -> &[u8] {
     let end = keys.iter().position(|byte| char::from(*byte) == MARK).unwrap_or(keys.len());
     let (own, marks) = keys.split_at(end);
-    // The blank before them is not its own.
+    // The space before the marks was added with them.
     if marks.is_empty() { own } else { own.strip_suffix(b" ").unwrap_or(own) }
 }
 

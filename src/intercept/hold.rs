@@ -1,7 +1,7 @@
-//! A send becomes a held record; a receipt becomes the producer's answer.
+//! Converts a send into a store record, and the store's result into the producer's response.
 //!
-//! Called by [`crate::session`] for sends that [`super::decide`] wants held. Its counterpart at the
-//! due time is [`crate::dispatch::forward`]. Never judges whether a send is held, never waits.
+//! Called by [`crate::session`] for sends that [`super::decide`] decides to hold.
+//! [`crate::dispatch::forward`] does the reverse at the due time. Nothing here blocks.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -24,13 +24,13 @@ pub use crate::remoting::send::Stamp;
 use crate::remoting::send_response::Receipt;
 use crate::store::{Hold, HoldError, LaneKey, Outcome, TimerId};
 
-/// A send that no stock broker would take, whatever its time: it would close the connection it comes on.
+/// An ext field name that makes a stock broker close the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the ext field {0:?} is an instruction to a stock broker's JSON reader")]
+#[error("ext field {0:?} is not allowed: the name is reserved by the broker's JSON parser")]
 pub struct Poison(pub String);
 
-/// Whether a send can be forwarded at all. Held, it would take down with it the messages that share
-/// its connection, at a time when nobody can be told.
+/// Checks that a send is safe to deliver. An unsafe one would also fail the other messages on its
+/// broker connection, when its producer can no longer be notified.
 pub fn check(send: &Command) -> Result<(), Poison> {
     let poison = |key: &Bytes| matches!(key.first(), None | Some(b'@' | b'$'));
     match send.header.ext.iter().find(|(key, _)| poison(key)) {
@@ -39,8 +39,8 @@ pub fn check(send: &Command) -> Result<(), Poison> {
     }
 }
 
-/// The record for a send that [`super::decide::decide`] wants held; `ordered` is what
-/// [`super::order::is_ordered`] says of it.
+/// Builds the record for a send that [`super::decide::decide`] decided to hold. `ordered` is the
+/// result of [`super::order::is_ordered`].
 pub fn record(
     send: &Command,
     broker: &str,
@@ -52,7 +52,7 @@ pub fn record(
     signed_record(send, Signer::Sender, broker, due_ms, arrival_ms, client, ordered)
 }
 
-/// As [`record`], with the signer that admission has chosen.
+/// Like [`record`], with the signer that admission chose.
 pub(crate) fn signed_record(
     send: &Command,
     signer: Signer,
@@ -79,7 +79,7 @@ pub(crate) fn signed_record(
     }
 }
 
-/// The queue that a send is for.
+/// The lane of the send's destination queue.
 pub(crate) fn lane(send: &Command, broker: &str, ordered: bool) -> LaneKey {
     let view = Send::of(&send.header);
     LaneKey {
@@ -90,7 +90,8 @@ pub(crate) fn lane(send: &Command, broker: &str, ordered: bool) -> LaneKey {
     }
 }
 
-/// What is needed to answer a held send, kept small while the commit is under way.
+/// The state needed to respond to a held send. It is kept small because it lives until the store
+/// has committed the record.
 #[derive(Debug, Clone)]
 pub struct Pending {
     opaque: i32,
@@ -100,14 +101,16 @@ pub struct Pending {
     host: IpAddr,
     port: u16,
     stamp: Arc<Stamp>,
-    /// By which its client can take it back.
+    /// The handle with which the client can recall the message.
     recall: Option<String>,
-    /// Places in a batch, in order, of what is no message: clients count the ids.
+    /// Ascending indexes of batch entries that are not stored as messages. They get placeholder
+    /// ids, because clients expect one id per entry.
     aside: Vec<usize>,
 }
 
 impl Pending {
-    /// For this send, arriving at the listener `host:port` (the address put into the id).
+    /// Prepares the response to a send received on `host:port`. That address becomes part of the
+    /// message id.
     pub fn of(send: &Command, host: IpAddr, port: u16) -> Self {
         static STOCK: LazyLock<Arc<Stamp>> = LazyLock::new(Arc::default);
         let queue = Send::of(&send.header).map_or(-1, |view| view.queue_id());
@@ -124,34 +127,35 @@ impl Pending {
         }
     }
 
-    /// For a batch in which no messages stand at these places.
+    /// Sets the indexes of the batch entries that are not stored as messages.
     pub(crate) fn without(self, aside: Vec<usize>) -> Self {
         Self { aside, ..self }
     }
 
-    /// With the handle that takes this message back.
+    /// Adds a recall handle for `hold` to the response.
     pub(crate) fn recalled(self, hold: &Hold) -> Self {
         let LaneKey { topic, broker, .. } = &hold.lane;
         let recall = RecallHandle::encode(topic, broker, hold.due_ms, &hold.unique_key);
         Self { recall, ..self }
     }
 
-    /// With what this broker puts into its answers, in place of the stock values.
+    /// Uses this broker's region and trace flag instead of the defaults.
     pub fn stamped(self, stamp: Arc<Stamp>) -> Self {
         Self { stamp, ..self }
     }
 
-    /// As [`Pending::answer_to`], for those who have a receipt.
+    /// Like [`PendingResponse::answer_to`], but takes a `Result`.
     pub fn answer(&self, outcome: Result<TimerId, HoldError>) -> Option<Command> {
         self.answer_to(&outcome.into())
     }
 
-    /// The answer; `None` for one-way sends.
+    /// Builds the response; `None` for one-way sends.
     pub fn answer_to(&self, outcome: &Outcome) -> Option<Command> {
         self.answer_to_all(std::slice::from_ref(outcome))
     }
 
-    /// Appends the answer to messages that came together, as a frame; `false` if nobody waits for one.
+    /// Appends the response frame for the messages of one request. Returns `false` for one-way
+    /// sends.
     pub fn write_answer(&self, outcomes: &[Outcome], out: &mut Vec<u8>) -> bool {
         let is_plain =
             !self.oneway && self.aside.is_empty() && self.serialize == SerializeType::Json;
@@ -176,7 +180,8 @@ impl Pending {
         }
     }
 
-    /// As [`Pending::answer_to`], for messages that came together: all of them are held, or none.
+    /// Like [`PendingResponse::answer_to`], for all messages of one request. Either all are held or
+    /// none.
     pub(crate) fn answer_to_all(&self, outcomes: &[Outcome]) -> Option<Command> {
         let mut ids = Vec::with_capacity(outcomes.len());
         let mut unconfirmed = None;
@@ -201,7 +206,7 @@ impl Pending {
         }
     }
 
-    /// The answer with somebody else's refusal; `None` for one-way sends.
+    /// Builds an error response; `None` for one-way sends.
     pub(crate) fn refused(&self, code: i32, remark: &str) -> Option<Command> {
         self.reply(code, Some(Bytes::copy_from_slice(remark.as_bytes())), &[])
     }
@@ -237,7 +242,8 @@ impl Pending {
     }
 }
 
-/// P17, for what is certainly not stored: 13 for the sender's fault, 2 for "not now".
+/// P17: the response code for a message that was definitely not stored: 13 for a client error, 2
+/// for a temporary failure.
 fn code_of(err: &HoldError) -> i32 {
     match err {
         HoldError::TooLong { .. } | HoldError::TooLarge { .. } => response::MESSAGE_ILLEGAL,

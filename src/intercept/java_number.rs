@@ -1,29 +1,27 @@
-//! Numbers as Java reads them, since the values come from Java programs and the brokers that read
-//! them are Java.
+//! Parses integers as Java does, so that the proxy accepts the same values as brokers and Java
+//! clients.
 //!
-//! The rule is that of `Long.parseLong`: an optional `+` or `-`, then decimal digits of any script
-//! that fits one UTF-16 unit, `５０００` (full width) as well as `5000`, and nothing else: no blanks,
-//! separators, suffixes, exponents or prefixes. Leading zeros are fine, however many. Bytes that are
-//! not UTF-8 reach a Java program as replacement characters, so they are no number either.
-//!
-//! Used by [`super::delay`] alone.
+//! The grammar is that of `Long.parseLong`: an optional `+` or `-`, then decimal digits of any
+//! script that fit in one UTF-16 code unit, such as `5000` or full-width `５０００`. Any number of
+//! leading zeros is allowed; whitespace, separators, prefixes, suffixes and exponents are not.
+//! Invalid UTF-8 is rejected because Java decodes it to replacement characters.
 
-/// What text says, if it is a number at all.
+/// The result of parsing a `long`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Number {
-    /// A number that `Long.parseLong` reads.
+    /// Accepted by `Long.parseLong`.
     Is(i64),
-    /// Digits all right, but above the largest `long`.
+    /// Well-formed, but greater than `Long.MAX_VALUE`.
     TooLarge,
-    /// Digits all right, but below the smallest `long`.
+    /// Well-formed, but less than `Long.MIN_VALUE`.
     TooSmall,
-    /// No number.
+    /// Not an integer.
     Not,
 }
 
-/// Reads a `long`.
+/// Parses like `Long.parseLong`.
 pub(super) fn long(text: &[u8]) -> Number {
-    // Nearly all are so, and fit.
+    // Fast path: up to 18 ASCII digits cannot overflow.
     if matches!(text.len(), 1..=18) && text.iter().all(u8::is_ascii_digit) {
         return Number::Is(text.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0')));
     }
@@ -37,7 +35,7 @@ pub(super) fn long(text: &[u8]) -> Number {
     if digits.is_empty() {
         return Number::Not;
     }
-    // Counted below zero, where there is one number more; `None` once it does not fit.
+    // Accumulate the negated value so that `i64::MIN` fits. `None` means overflow.
     let mut below = Some(0_i64);
     for c in digits.chars() {
         let Some(digit) = digit(c) else {
@@ -53,7 +51,7 @@ pub(super) fn long(text: &[u8]) -> Number {
     }
 }
 
-/// Reads an `int`: `None` for what `Integer.parseInt` refuses.
+/// Parses like `Integer.parseInt`.
 pub(super) fn int(text: &[u8]) -> Option<i32> {
     match long(text) {
         Number::Is(number) => i32::try_from(number).ok(),
@@ -73,8 +71,8 @@ fn digit(c: char) -> Option<i64> {
     (value < 10).then_some(i64::from(value))
 }
 
-/// The zeros of all scripts with decimal digits below U+10000; each is followed by 1 to 9. As listed
-/// by `Character.digit` of Java 17.
+/// The zero digit of each script below U+10000, according to `Character.digit` in Java 17. The next
+/// nine code points are the digits 1 to 9.
 const ZEROS: [u16; 37] = [
     0x0030, 0x0660, 0x06F0, 0x07C0, 0x0966, 0x09E6, 0x0A66, 0x0AE6, 0x0B66, 0x0BE6, 0x0C66, 0x0CE6,
     0x0D66, 0x0DE6, 0x0E50, 0x0ED0, 0x0F20, 0x1040, 0x1090, 0x17E0, 0x1810, 0x1946, 0x19D0, 0x1A80,
@@ -144,7 +142,7 @@ mod tests {
         assert_eq!(long(&[b'9'; 65_536]), Number::TooLarge);
         let mut spoilt = vec![b'9'; 65_536];
         spoilt.push(b'x');
-        assert_eq!(long(&spoilt), Number::Not, "text, not a large number");
+        assert_eq!(long(&spoilt), Number::Not, "invalid syntax takes precedence over overflow");
         assert_eq!(int(b"2147483648"), None);
     }
 }

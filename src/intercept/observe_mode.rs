@@ -1,6 +1,7 @@
-//! What would have become of sends that were relayed for a first look (`--mode observe`): by client, topic and reason.
+//! Statistics for `--mode observe`: which relayed sends would have been held, changed or rejected,
+//! by client, topic and reason.
 //!
-//! Filled by sessions, shown by the admin pages.
+//! Sessions record them and the admin API reports them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,47 +12,46 @@ use super::decide::Decision;
 use crate::api::status::Would;
 use crate::clock::EpochMs;
 
-/// Rows: more clients and topics than a person reads.
+/// Bounds memory; more rows than an operator would read.
 const MOST: usize = 10_000;
-/// Characters of a topic.
 const LONGEST: usize = 255;
 
-/// Who sent where, and what would have become of it.
+/// The sender, the topic, and what hold mode would have done.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sort {
-    /// Its address, without the port.
+    /// The client's IP address, without the port.
     pub(crate) client: String,
     pub(crate) topic: String,
     /// `hold`, `change` or `refuse`.
     pub(crate) would: Would,
-    /// The property that asks for the delay, or the reason to refuse it.
+    /// The delay property, or the rejection reason.
     pub(crate) by: &'static str,
 }
 
-/// The messages of a sort.
+/// Statistics for one [`ObservationKey`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) messages: u64,
     pub(crate) last_ms: EpochMs,
-    /// How far ahead the last one of them is that lies farthest ahead.
+    /// The longest requested delay.
     pub(crate) longest_ms: i64,
-    /// What the sender of the last one would have been told.
+    /// The remark that the most recent sender would have received.
     pub(crate) remark: String,
 }
 
-/// See the module. Clones share it.
+/// The table of observations. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observed(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
     sorts: BTreeMap<Sort, Seen>,
-    /// Messages for which there was no room.
+    /// Messages not recorded because the table was full.
     others: u64,
 }
 
 impl Observed {
-    /// Notes what was decided about a send of `client`, an address with a port, and relayed all the same.
+    /// Records the decision for a send from `client` (`ip:port`) that was relayed regardless.
     pub(crate) fn note(
         &self,
         client: &str,
@@ -76,7 +76,7 @@ impl Observed {
                 return;
             }
             let Sort { client, topic, .. } = &sort;
-            tracing::info!(client, topic, would = would.as_str(), by, remark, "observed");
+            tracing::info!(client, topic, action = would.as_str(), reason = by, remark, "observed a delayed send");
         }
         let seen = table.sorts.entry(sort).or_default();
         seen.messages += 1;
@@ -85,7 +85,7 @@ impl Observed {
         remark.clone_into(&mut seen.remark);
     }
 
-    /// All there is, and how many messages there was no room for.
+    /// Returns all rows and the number of messages not recorded because the table was full.
     pub(crate) fn all(&self) -> (Vec<(Sort, Seen)>, u64) {
         let table = self.0.lock();
         let sorts = table.sorts.iter().map(|(sort, seen)| (sort.clone(), seen.clone()));
@@ -93,7 +93,6 @@ impl Observed {
     }
 }
 
-/// A topic, as far as one can be as long.
 fn text(topic: &[u8]) -> String {
     String::from_utf8_lossy(topic).chars().take(LONGEST).collect()
 }

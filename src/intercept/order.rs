@@ -1,6 +1,6 @@
-//! Which messages are stored in order: rule P8, in one place.
+//! Decides which messages need strictly ordered delivery (policy P8).
 //!
-//! Pure. Called by [`crate::session`] for sends that are held.
+//! Does no I/O. Called by [`crate::session`] for held sends.
 
 use std::collections::HashSet;
 
@@ -11,12 +11,12 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
 
-/// Names of the property by which producers say which messages belong in one order: of ONS and 5.x
-/// clients, and of the Go client.
+/// The sharding key property of ONS and 5.x clients, and that of the Go client. Producers set it on
+/// messages that must stay in order.
 const SHARDING_KEYS: [&str; 2] = [name::SHARDING_KEY, name::SHARDING_KEY_GO];
 
-/// Whether `send` goes one at a time with the others of its queue: `patterns` match its topic, its
-/// topic is among those `configured` to be ordered, or it has a sharding key.
+/// Whether `send` must be delivered one message at a time within its queue: its topic matches
+/// `patterns` or is `configured` as ordered, or it has a sharding key.
 pub fn is_ordered(send: &Command, patterns: &TopicPatterns, configured: &HashSet<Bytes>) -> bool {
     let Some(send) = Send::of(&send.header) else {
         return false;
@@ -56,7 +56,7 @@ mod tests {
             ("INST%ledger", "DELAY\u{1}3", false),
             ("other", "DELAY\u{1}3\u{2}__SHARDINGKEY\u{1}42", true),
             ("other", "SHARDING_KEY\u{1}42\u{2}DELAY\u{1}3\u{2}", true),
-            // Entries that a broker would not see are no entries.
+            // Entries that a broker would ignore are ignored here too.
             ("other", "DELAY\u{1}3\u{2}__SHARDINGKEY\u{1}", false),
             ("other", "DELAY\u{1}3\u{2}MY__SHARDINGKEY\u{1}42", false),
         ] {

@@ -1,17 +1,18 @@
-//! Request messages: their sender waits for a reply, and not for ever. Called by [`super::decide`].
+//! Request-reply messages, whose sender waits for a reply until a timeout. Used by
+//! [`super::decide`].
 
 use super::java_number::{self, Number};
 use crate::remoting::properties::{Properties, name};
 
-/// What a request message says of the wait for its reply.
+/// A message whose sender waits for a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Request {
-    /// From the send on; `None` where it does not say.
+    /// The reply timeout, counted from the send; `None` if unspecified.
     waits_ms: Option<i64>,
 }
 
 impl Request {
-    /// `None` for a message whose sender waits for no reply. `language` is the sender's.
+    /// Returns `None` if the sender expects no reply. `language` identifies the client library.
     pub(super) fn of(properties: Properties<'_>, language: &[u8]) -> Option<Self> {
         let names = [name::REPLY_TO_CLIENT, name::CORRELATION_ID, name::TTL];
         let [reply_to, correlation, ttl] = properties.find(names);
@@ -25,7 +26,7 @@ impl Request {
         is_request.then(|| Self { waits_ms: waits.map(|waits| waits.saturating_mul(unit)) })
     }
 
-    /// How long the sender waits, if that is over before a message delayed by so much can be answered.
+    /// Returns the reply timeout if it expires no later than `delay_ms`.
     pub(super) fn over_before(self, delay_ms: i64) -> Option<i64> {
         self.waits_ms.filter(|waits| delay_ms >= *waits)
     }

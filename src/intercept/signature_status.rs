@@ -1,4 +1,4 @@
-//! Whether a sender's signature is still valid when its message is delivered. Pure.
+//! Determines whether a sender's signature will still be valid when its message is delivered.
 //!
 //! A signature covers the fields and the body of a request but not the time, so it stays valid for
 //! as long as the request is unchanged.
@@ -36,7 +36,8 @@ impl SignatureStatus {
         cause.map_or(Self::Valid, Self::Invalidated)
     }
 
-    /// Whether it can stay valid for a 4.x broker, which ignores a relative delay that is left in.
+    /// Whether the signature can stay valid on a 4.x broker, which ignores a relative delay that is
+    /// left in the message.
     pub(crate) fn is_valid_on_4(self) -> bool {
         matches!(
             self,

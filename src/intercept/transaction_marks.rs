@@ -1,9 +1,10 @@
-//! Marks that identify a committed transaction, so that a repeated commit is not held twice. They are
-//! stored as extra words in the record's keys, where the key index and the history find them.
+//! Marks that identify a committed transaction, so that a repeated commit is not held twice. They
+//! are stored as extra words in the record's keys, where the key index and the history find them.
 //!
-//! An offset is no identity: a check-back stores the half message at a new one, and a replaced broker
-//! reuses old ones. The identity is a hash of what a check-back preserves. The offset only separates
-//! two identical half messages born in the same millisecond, if neither commit follows a check-back.
+//! An offset does not identify a transaction: a check-back stores the half message at a new one,
+//! and a replaced broker reuses old ones. The identity is a hash of what a check-back preserves.
+//! The offset only separates two identical half messages born in the same millisecond, if neither
+//! commit follows a check-back.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -60,8 +61,8 @@ impl Marks {
     }
 }
 
-/// A producer's key as it is indexed: without the byte that starts a mark, so that it cannot pose as
-/// one. The delivered message keeps the original.
+/// Sanitizes a producer's key for indexing: replaces the byte that starts a mark, so that a key
+/// cannot forge one. The delivered message keeps the original.
 pub(super) fn without_marks(key: &[u8]) -> Bytes {
     key.iter().map(|&byte| if char::from(byte) == MARK { b'?' } else { byte }).collect()
 }

@@ -1,8 +1,8 @@
-//! Whether a broker will take a message when it is due, as far as that is the same in all stock brokers.
-//! What they refuse then its sender can only be told now.
+//! Validates a message against the limits that all stock brokers share. This must happen before it
+//! is held, because a rejection at the due time cannot be reported to the producer.
 //!
-//! Pure. Called by [`crate::session`] before a send becomes a record. What depends on one broker (its
-//! topics, its largest message) is [`crate::upstream`]'s.
+//! Does no I/O. Called by [`crate::session`] before a send becomes a record. Broker-specific limits
+//! (topics, maximum message size) come from [`crate::upstream`].
 
 use super::hold;
 use super::java_number::{self, Number};
@@ -10,42 +10,42 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 
-/// UTF-16 units of a topic's name.
+/// In UTF-16 code units.
 const TOPIC_UNITS: usize = 127;
-/// Bytes of the properties, with those that the broker adds.
+/// Includes the properties that the broker adds.
 const PROPERTIES_BYTES: usize = 32_767;
-/// Bytes of a stored message besides topic, properties and body, with two IPv4 addresses in them.
+/// Size of a stored message with IPv4 hosts, excluding its topic, properties and body.
 const FIXED_BYTES: usize = 91;
-/// Fields without which no release stores a message.
+/// Fields that every broker version requires.
 const NUMBERS: [SendField; 4] =
     [SendField::QueueId, SendField::SysFlag, SendField::BornTimestamp, SendField::Flag];
-/// What is gone when the message is sent (P10).
+/// Properties that delivery removes (P10).
 const REMOVED: [&str; 4] =
     [name::DELAY, name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS, name::DUE_TIMESTAMP];
 
-/// Bytes of the property that stands in their place.
+/// Size of the `DUE_TIMESTAMP` property that replaces them.
 const DUE: usize = name::DUE_TIMESTAMP.len() + "\u{1}1766000000000\u{2}".len();
 
-/// How large a message is at its broker.
+/// The size of a message as the broker stores it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Size {
-    /// Bytes of its body.
+    /// Body length in bytes.
     pub(crate) body: usize,
-    /// Bytes of all that is stored with the body.
+    /// Bytes stored in addition to the body.
     pub(crate) around: usize,
 }
 
 impl Size {
-    /// The larger one.
+    /// Returns the size with the larger total.
     pub(crate) fn max(self, other: Self) -> Self {
         if other.body + other.around > self.body + self.around { other } else { self }
     }
 }
 
-/// The size of a message for a broker of this cluster, or what is wrong with it.
+/// Validates a send and returns its stored size on a broker in `cluster`.
 pub(crate) fn check(send: &Command, cluster: &str) -> Result<Size, String> {
     hold::check(send).map_err(|poison| poison.to_string())?;
-    let view = Send::of(&send.header).ok_or("no send")?;
+    let view = Send::of(&send.header).ok_or("not a send request")?;
     for field in NUMBERS {
         let key = field.key(send.header.code);
         let Some(value) = view.field(field) else {
@@ -56,12 +56,13 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<Size, String> {
             _ => java_number::int(value).is_some(),
         };
         if !is_number {
-            return Err(format!("the field {key} is no whole number"));
+            return Err(format!("the field {key} is not a valid integer"));
         }
     }
     if is_for_nobody(&view) {
         return Err(
-            "its sysFlag marks it as a half or rolled back, which consumers never see, and it has no TRAN_MSG"
+            "sysFlag marks the message as prepared or rolled back, but TRAN_MSG is not set; \
+             consumers would never receive it"
                 .to_owned(),
         );
     }
@@ -69,20 +70,21 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<Size, String> {
     let units = topic.encode_utf16().count();
     if units > TOPIC_UNITS {
         return Err(format!(
-            "the topic's name has {units} characters, and at most {TOPIC_UNITS} fit"
+            "the topic name has {units} characters; the limit is {TOPIC_UNITS}"
         ));
     }
     let properties = stored_properties(view.properties(), cluster);
     if properties > PROPERTIES_BYTES {
         return Err(format!(
-            "the properties take {properties} bytes at the broker, and at most {PROPERTIES_BYTES} fit"
+            "the properties take {properties} bytes on the broker; the limit is \
+             {PROPERTIES_BYTES}"
         ));
     }
     Ok(Size { body: send.body.len(), around: FIXED_BYTES + view.topic().len() + properties })
 }
 
-/// Whether a broker would store the message and show it to no consumer. (What is a half by its property is not held before
-/// it is committed.)
+/// Whether a broker would store the message but never show it to consumers. Real half messages
+/// (`TRAN_MSG`) are not affected, because they are held only after their commit.
 fn is_for_nobody(send: &Send<'_>) -> bool {
     const TRANSACTION: i32 = 0b1100;
     const COMMITTED: i32 = 0b1000;
@@ -90,8 +92,8 @@ fn is_for_nobody(send: &Send<'_>) -> bool {
     !matches!(flag.unwrap_or_default() & TRANSACTION, 0 | COMMITTED)
 }
 
-/// Bytes of the properties once the broker has added its cluster, as it does since 4.6. (Earlier ones add
-/// more than that to a message with a level.)
+/// The size of the properties after the broker adds `CLUSTER`, as it does since 4.6. Older brokers
+/// add more than that to a message with a delay level.
 fn stored_properties(properties: Properties<'_>, cluster: &str) -> usize {
     let added = name::CLUSTER.len() + cluster.len() + 2;
     let all = properties.len() + added;
@@ -121,13 +123,13 @@ mod tests {
     #[test]
     fn numbers_are_there_and_whole() {
         for field in ["queueId", "sysFlag", "flag", "bornTimestamp"] {
-            // Some bits of that one mean that nobody is to see the message.
+            // The last two values set sysFlag bits that hide the message from consumers.
             let all = if field == "sysFlag" { 3 } else { 5 };
             for value in ["0", "+3", "003", "-1", "2147483647"].into_iter().take(all) {
                 assert!(with(field, value).is_ok(), "{field} {value}");
             }
             for value in ["0.0", "", "x", "1e3", " 1", "null", "9223372036854775808"] {
-                let words = format!("the field {field} is no whole number");
+                let words = format!("the field {field} is not a valid integer");
                 assert_eq!(with(field, value), Err(words), "{value}");
             }
             let left = FIELDS.into_iter().filter(|(key, _)| *key != field);
@@ -138,7 +140,7 @@ mod tests {
         assert!(with("bornTimestamp", "1766000000000").is_ok());
         let letters = [("b", "T"), ("e", "0.0"), ("f", "0"), ("g", "1"), ("h", "0")];
         let send = Command::request(310, &letters, Bytes::new());
-        assert_eq!(check(&send, "c"), Err("the field e is no whole number".to_owned()));
+        assert_eq!(check(&send, "c"), Err("the field e is not a valid integer".to_owned()));
     }
 
     #[test]
@@ -152,7 +154,7 @@ mod tests {
     fn a_topic_has_127_characters_at_most() {
         for letter in ["t", "é"] {
             assert!(with("topic", &letter.repeat(127)).is_ok());
-            let words = "the topic's name has 128 characters, and at most 127 fit";
+            let words = "the topic name has 128 characters; the limit is 127";
             assert_eq!(with("topic", &letter.repeat(128)), Err(words.to_owned()));
         }
     }
@@ -163,7 +165,7 @@ mod tests {
         let of = |len: usize| format!("k\u{1}{}", "v".repeat(len - 2));
         let around = 91 + "T".len() + 32_767;
         assert_eq!(with("properties", &of(room)), Ok(Size { body: 4, around }));
-        let words = "the properties take 32768 bytes at the broker, and at most 32767 fit";
+        let words = "the properties take 32768 bytes on the broker; the limit is 32767";
         assert_eq!(with("properties", &of(room + 1)), Err(words.to_owned()));
         for delay in ["DELAY\u{1}3", "TIMER_DELAY_MS\u{1}5000", "TIMER_DELAY_SEC\u{1}5"] {
             let room = room - DUE;
@@ -175,7 +177,7 @@ mod tests {
 
     #[test]
     fn what_the_broker_s_json_reader_obeys_is_refused() {
-        let words = "the ext field \"@type\" is an instruction to a stock broker's JSON reader";
+        let words = "ext field \"@type\" is not allowed: the name is reserved by the broker's JSON parser";
         assert_eq!(with("@type", "x"), Err(words.to_owned()));
     }
 }

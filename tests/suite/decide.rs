@@ -1,5 +1,5 @@
-//! What becomes of a send: every kind of delay under every rule. Each case is put on the wire and read
-//! from it in both kinds of header and under each code of a send, and all of them must agree.
+//! Tests the relay, hold or reject decision for every delay kind and policy. Each case is encoded
+//! and decoded in both header formats with every send code, and all results must agree.
 
 mod case;
 
@@ -20,7 +20,7 @@ fn relayed(why: &'static str) -> Decision {
 
 const UNTOUCHED: Decision = Decision::Relay { why: None };
 
-/// The label of a refusal.
+/// The metric label, if the decision is a rejection with code 13.
 fn refused(decision: &Decision) -> Option<&'static str> {
     match decision {
         Decision::Refuse { code: 13, why, .. } => Some(why),
@@ -28,7 +28,7 @@ fn refused(decision: &Decision) -> Option<&'static str> {
     }
 }
 
-/// A property of each kind that asks for the same time.
+/// For each delay kind, properties that request a 5 s delay.
 fn asking_for_5_s() -> [(Kind, String); 5] {
     Kind::ALL.map(|kind| {
         let value = match kind {
@@ -77,7 +77,7 @@ fn every_kind_is_held_but_on_topics_of_the_system() {
     }
 }
 
-/// All orders of all choices of `items`.
+/// All permutations of all subsets of `items`.
 fn arrangements<T: Copy>(items: &[T]) -> Vec<Vec<T>> {
     let mut all = vec![Vec::new()];
     for (i, item) in items.iter().enumerate() {
@@ -110,7 +110,7 @@ fn of_several_delays_the_first_kind_counts_however_they_stand() {
     }
 }
 
-/// Case B23: people take it for milliseconds.
+/// Users sometimes mistake the level for milliseconds.
 #[test]
 fn a_level_above_the_table_is_its_last() {
     for (level, delay_ms) in
@@ -130,7 +130,7 @@ fn the_metrics_know_all_kinds() {
     assert_eq!(why::HELD, Kind::ALL.map(Kind::property));
 }
 
-/// Cases B21 and B23: names that are no delay to anybody are users' own.
+/// Names that only resemble delay properties are ordinary user properties.
 #[test]
 fn what_asks_for_no_delay_is_untouched() {
     let later = NOW + 5_000;
@@ -187,11 +187,12 @@ fn a_delay_over_the_maximum() {
         assert_eq!(
             remark,
             format!(
-                "{kind}=\"{over}\" asks for a delay of 2h2s; the longest delay is 2h (--max-delay)"
+                "{kind}=\"{over}\" requests a delay of 2h2s; the maximum delay is 2h \
+                 (--max-delay)"
             )
         );
         let oneway = Case { oneway: true, ..case(&over) };
-        assert_eq!(refused(&oneway.decide()), Some("over_max_delay"), "else it came early");
+        assert_eq!(refused(&oneway.decide()), Some("over_max_delay"), "must not be delivered early");
     }
     let own_table = Case {
         policy: Policy { delay_levels_ms: vec![10_800_000], ..policy },
@@ -199,7 +200,7 @@ fn a_delay_over_the_maximum() {
     };
     let due_ms = NOW + 10_800_000;
     let kind = "DELAY";
-    assert_eq!(own_table.decide(), Decision::Hold { due_ms, kind }, "levels are not cut");
+    assert_eq!(own_table.decide(), Decision::Hold { due_ms, kind }, "levels ignore --max-delay");
 }
 
 #[test]
@@ -234,12 +235,12 @@ fn values_that_cannot_be_read() {
             );
             let remark = case.remark();
             assert!(remark.starts_with(&format!("{kind}=\"")), "{remark}");
-            assert!(remark.ends_with("the longest delay is 366d (--max-delay)"), "{remark}");
+            assert!(remark.ends_with("the maximum delay is 366d (--max-delay)"), "{remark}");
             assert!(remark.len() < 300 && !remark.contains(char::is_control), "{remark}");
             let oneway = Case::oneway(&properties).decide();
             match why {
                 "unreadable" => assert_eq!(oneway, relayed("oneway_unreadable")),
-                _ => assert_eq!(refused(&oneway), Some(why), "far ahead, so never relayed"),
+                _ => assert_eq!(refused(&oneway), Some(why), "must not be delivered early"),
             }
         }
     }
@@ -250,7 +251,7 @@ fn values_that_cannot_be_read() {
     }
     let too_small = Case::with("TIMER_DELIVER_MS\x01-9223372036854775809").remark();
     assert!(too_small.contains(" is below the smallest 64-bit number; "), "{too_small}");
-    // A binary header may hold what is no UTF-8.
+    // A binary header can contain invalid UTF-8.
     let broken = Case::with(b"TIMER_DELAY_MS\x0150\xff");
     assert_eq!(refused(&broken.decide()), Some("unreadable"));
 }
@@ -271,7 +272,7 @@ fn values_that_java_reads_are_held() {
 
 #[test]
 fn a_level_that_is_no_number_is_left_to_the_broker() {
-    // The last is what an agent leaves that appends to a string without a separator at its end.
+    // "3sw8" occurs when a tracing agent appends to properties without a trailing separator.
     for value in ["x", "5e3", " ", "2147483648", "3sw8"] {
         let properties = format!("DELAY\x01{value}");
         assert_eq!(Case::with(&properties).decide(), relayed("bad_level"));
@@ -312,7 +313,7 @@ fn bad_delays_are_relayed_where_the_user_says_so() {
     let ahead =
         Case { policy: policy.clone(), ..batch(&["TIMER_DELAY_MS\x01x", "TIMER_DELAY_MS\x0150"]) };
     let held = Decision::Hold { due_ms: NOW + 50, kind: "TIMER_DELAY_MS" };
-    assert_eq!(ahead.decide(), held, "the second would come early");
+    assert_eq!(ahead.decide(), held, "the second message must not be delivered early");
 }
 
 #[test]
@@ -336,7 +337,7 @@ fn slaves_are_relayed() {
     }
 }
 
-/// What the Java client's `request(message, timeout)` adds.
+/// A send with the properties that the Java client's `request(message, timeout)` adds.
 fn request(ttl: &str, properties: &str) -> Case {
     Case::with(format!(
         "CORRELATION_ID\x01c\x02REPLY_TO_CLIENT\x01c\x02TTL\x01{ttl}\x02{properties}"
@@ -355,13 +356,13 @@ fn a_request_is_held_for_as_long_as_its_reply_is_waited_for() {
             assert_eq!(refused(&oneway.decide()), Some("over_max_delay"), "dropped, never early");
         }
         let remark = request("4000", &properties).remark();
-        assert!(remark.contains("waits 4s for its reply"), "{remark}");
+        assert!(remark.contains("reply timeout of 4s"), "{remark}");
         assert!(remark.contains(&format!("({}=", kind.property())), "{remark}");
         // The Go client writes seconds.
         let go = |ttl| Case { language: "GO", ..request(ttl, &properties) };
         assert_eq!(go("6").decide(), held);
         assert_eq!(refused(&go("5").decide()), Some("over_max_delay"));
-        // Nobody says until when the reply is good for something, or nobody waits for one.
+        // These have no valid reply timeout, or are not request messages.
         for other in [
             "REPLY_TO_CLIENT\x01c\x02",
             "REPLY_TO_CLIENT\x01c\x02TTL\x01soon\x02",
@@ -392,7 +393,7 @@ fn half_messages_are_held_from_their_commit_on() {
         }
     }
     assert_eq!(Case::with("TRAN_MSG\x01true").decide(), UNTOUCHED);
-    // A broker would lose it.
+    // A broker would lose a half message with a delay level.
     let policy = Policy { delay_levels_ms: Vec::new(), ..Policy::default() };
     let level = Case { policy, ..Case::with("TRAN_MSG\x01true\x02DELAY\x013") };
     assert_eq!(refused(&level.decide()), Some("half"));
@@ -412,9 +413,9 @@ fn batches_with_a_time_ahead_are_held_whole() {
             }
         }
         let in_header = Case { properties: properties.clone().into_bytes(), ..batch(&["", ""]) };
-        assert_eq!(in_header.decide(), held, "brokers put it behind those of each message");
+        assert_eq!(in_header.decide(), held, "batch-level properties apply to every message");
         let as_one = Case { batch: "false", ..batch(&[&properties]) };
-        assert_eq!(as_one.decide(), UNTOUCHED, "the body of one message is its own affair");
+        assert_eq!(as_one.decide(), UNTOUCHED, "the body of a single send is not inspected");
     }
     for unreadable in ["TIMER_DELAY_MS\x01x", "DELAY\x01x", "TIMER_DELAY_SEC\x0199999999999"] {
         let case = batch(&["TIMER_DELAY_MS\x0150", unreadable]);
@@ -422,7 +423,7 @@ fn batches_with_a_time_ahead_are_held_whole() {
         let remark = case.remark();
         assert!(
             remark.starts_with("message 2 of the batch: ")
-                && remark.ends_with("; nothing of it was stored"),
+                && remark.ends_with("; nothing was stored"),
             "{remark}"
         );
     }
@@ -444,13 +445,13 @@ fn batches_without_a_delay_are_untouched() {
     assert_eq!(levels_off.decide(), relayed("levels_off"));
 }
 
-/// Another timer proxy on the way has held its messages until they were due.
+/// An earlier timer proxy in the path already held these messages until they were due.
 #[test]
 fn a_batch_that_was_held_before_is_untouched() {
     let marked = |value, case| Case { extra: Some(("heldUntilDueByTimerProxy", value)), ..case };
     for (_, properties) in asking_for_5_s() {
         assert_eq!(marked("true", batch(&["", &properties])).decide(), UNTOUCHED);
-        // Whoever else writes such a field has held nothing.
+        // The field takes effect only on a batch, and only with the value "true".
         let other = marked("false", batch(&[&properties])).decide();
         assert!(matches!(other, Decision::Hold { .. }), "{other:?}");
         let single = marked("true", Case::with(&properties)).decide();

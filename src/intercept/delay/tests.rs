@@ -6,7 +6,7 @@ fn ask(properties: &[u8]) -> Ask<'_> {
     Ask::of(Properties::new(properties), NOW, &Policy::default())
 }
 
-/// What one property of this kind asks for: its due time, or its fault, or neither.
+/// Parses one property. Returns its due time, `None` if there is no delay, or the error.
 fn due(kind: Kind, value: &str) -> Result<Option<EpochMs>, Fault> {
     let text = format!("A\x01b\x02{}\x01{value}\x02", kind.property());
     match Ask::of(Properties::new(text.as_bytes()), NOW, &Policy::default()) {
@@ -198,7 +198,7 @@ fn every_value_that_java_would_not_read_is_a_fault() {
     }
     for kind in Kind::ALL.into_iter().skip(1) {
         assert_eq!(due(kind, &digits), Err(Fault::TooLong(None)));
-        assert_eq!(due(kind, ""), Ok(None), "an empty value is no property");
+        assert_eq!(due(kind, ""), Ok(None), "an empty value is treated as absent");
         let text = [kind.property().as_bytes(), b"\x0150\xff"].concat();
         let fault = Fault::NotANumber;
         let expected = Ask::Bad { kind, value: b"50\xff", fault };

@@ -1,4 +1,4 @@
-//! A send in every form that it can take.
+//! A test send that is checked in every header format and with every send code.
 
 use bytes::{Bytes, BytesMut};
 use rocketmq_timer_proxy::config::Policy;
@@ -9,11 +9,11 @@ use rocketmq_timer_proxy::remoting::frame::{Frame, SerializeType};
 use rocketmq_timer_proxy::remoting::header::{ExtFields, FLAG_ONEWAY, Header};
 use rocketmq_timer_proxy::remoting::send::SendField;
 
-/// When every send arrives.
+/// The arrival time of every send.
 pub(super) const NOW: i64 = 1_800_000_000_000;
 const CODES: [i32; 3] = [10, 310, 320];
 
-/// A send to be decided on; the default asks for nothing.
+/// The input to a decision. The default has no delay.
 #[derive(Debug, Clone)]
 pub(super) struct Case {
     pub(super) oneway: bool,
@@ -21,7 +21,7 @@ pub(super) struct Case {
     pub(super) topic: &'static str,
     pub(super) properties: Vec<u8>,
     pub(super) batch: &'static str,
-    /// A field that is not a send's.
+    /// An additional, nonstandard ext field.
     pub(super) extra: Option<(&'static str, &'static str)>,
     pub(super) body: Vec<u8>,
     pub(super) master: bool,
@@ -53,7 +53,7 @@ impl Case {
         Self { oneway: true, ..Self::with(properties) }
     }
 
-    /// The decision, the same in every form that the send can take.
+    /// Returns the decision, asserting that it is the same for every encoding.
     pub(super) fn decide(&self) -> Decision {
         // JSON holds text; only a binary header can carry other bytes.
         let is_text = std::str::from_utf8(&self.properties).is_ok();
@@ -68,7 +68,7 @@ impl Case {
             Decision::Hold { kind, .. } => why::HELD.contains(kind),
             Decision::Refuse { why, .. } => why::REFUSED.contains(why),
         };
-        assert!(known, "a label without a counter: {decision:?}");
+        assert!(known, "metric label is not registered: {decision:?}");
         decision
     }
 
