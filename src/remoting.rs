@@ -1,12 +1,12 @@
-//! The wire: bytes to values and back. Pure functions over byte slices; no I/O, no clock.
+//! Codec for the RocketMQ remoting protocol. Pure functions over byte slices; no I/O, no clock.
 //!
 //! ```text
 //! u32 length │ u8 type │ u24 header length │ header (JSON or binary) │ body
 //!            └──────────────── length bytes ─────────────────────────────┘
 //! ```
 //!
-//! A [`frame::Frame`] is one complete frame as received; a [`command::Command`] is what it means.
-//! What is relayed stays a frame and leaves byte for byte as it came. Integers are big-endian.
+//! A [`frame::Frame`] is one complete frame as received, and a [`command::Command`] is its decoded
+//! form. Relayed traffic stays a frame and is forwarded byte for byte. Integers are big-endian.
 
 pub mod batch;
 pub(crate) mod broker_message;

@@ -1,43 +1,43 @@
-//! The body of a batch send: entries one after the other to the end of the body.
+//! The body of a batch send: a sequence of entries in this layout.
 //!
 //! ```text
 //! i32 size │ i32 magic │ i32 body crc │ i32 flag │ i32 + n body │ i16 + n properties
 //! ```
 //!
-//! Walked by the lengths of bodies and properties, as the broker does; it ignores size, magic and
-//! crc. Called by what decides on sends, and by what sends late messages together.
+//! Like the broker, the parser follows the body and property lengths and ignores size, magic and
+//! CRC. Used to inspect client batches and to deliver due messages in batches.
 
 use bytes::BufMut;
 
 use super::properties::Properties;
 
-/// Bytes of size, magic and crc.
+/// Length of the size, magic and CRC fields.
 const IGNORED: usize = 12;
 
 /// One message of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// The user's flag.
+    /// The application-defined flag.
     pub flag: i32,
-    /// Its body.
+    /// The message body.
     pub body: &'a [u8],
-    /// Its own properties; a broker adds those of the header behind them.
+    /// The message's own properties. A broker appends those of the request header.
     pub properties: Properties<'a>,
 }
 
-/// A body that ends in the middle of an entry, or with a length below zero.
+/// The batch body is truncated or contains a negative length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed batch")]
 pub struct Malformed;
 
-/// The entries of a batch body; the first that cannot be read is the last item.
+/// Iterator over the entries of a batch body. It stops after the first error.
 #[derive(Debug, Clone)]
 pub struct Entries<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Entries<'a> {
-    /// Walks `body`.
+    /// Creates an iterator over `body`.
     pub fn new(body: &'a [u8]) -> Self {
         Self { rest: body }
     }
@@ -74,14 +74,14 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Adds an entry to the end of a batch body, as Java clients write it. `None`, and nothing written,
-/// where body or properties are too long for their lengths.
+/// Appends an entry to a batch body in the Java client's format. Returns `None` and writes nothing
+/// if the body or the properties overflow their length field.
 pub fn put_entry(out: &mut Vec<u8>, flag: i32, body: &[u8], properties: &[u8]) -> Option<()> {
     let body_len = i32::try_from(body.len()).ok()?;
     let properties_len = i16::try_from(properties.len()).ok()?;
     let size = i32::try_from(IGNORED + 4 + 4 + body.len() + 2 + properties.len()).ok()?;
     out.put_i32(size);
-    // Magic and crc: the broker has its own.
+    // Magic and CRC, which the broker fills in itself.
     out.put_i64(0);
     out.put_i32(flag);
     out.put_i32(body_len);
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(entries, expected);
     }
 
-    /// One entry of flag -1, its size field senseless, as the broker does not look at it.
+    /// An entry with flag -1 and an invalid size field, which the broker ignores.
     fn entry(body: &[u8], properties: &[u8]) -> Vec<u8> {
         let mut bytes = vec![0xff; IGNORED + 4];
         bytes.extend(i32::try_from(body.len()).unwrap().to_be_bytes());

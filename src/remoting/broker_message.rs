@@ -1,10 +1,11 @@
-//! A message as brokers store it and as they show it: to pulls, to queries, and when they ask what became of a half.
+//! The broker's stored message format, also used in pull responses, query responses and transaction
+//! check-backs.
 //!
 //! ```text
-//! i32 size │ i32 magic │ i32 body crc │ i32 queue │ i32 flag │ i64 place in the queue │ i64 place in the log
-//! i32 sysFlag │ i64 born │ host it was born at │ i64 stored │ host it is stored at │ i32 reconsumed
-//! i64 place of its half │ i32 + n body │ u8 + n topic │ i16 + n properties
-//! host: 4 bytes or, where sysFlag says so, 16; i32 port
+//! i32 size │ i32 magic │ i32 body crc │ i32 queue │ i32 flag │ i64 queue offset │ i64 log offset
+//! i32 sysFlag │ i64 born time │ born host │ i64 store time │ store host │ i32 reconsume times
+//! i64 prepared transaction offset │ i32 + n body │ u8 + n topic │ i16 + n properties
+//! host: 4 address bytes (16 if sysFlag marks it as IPv6) │ i32 port
 //! ```
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,20 +15,20 @@ use bytes::{Buf, BufMut, Bytes};
 use super::properties::Properties;
 
 const MAGIC: i32 = -626_843_481;
-/// In a sysFlag: the host it was born at has an IPv6 address; and the one it is stored at.
+/// sysFlag bits: the born host or the store host has an IPv6 address.
 const BORN_IN_V6: i32 = 1 << 4;
 const STORED_IN_V6: i32 = 1 << 5;
-/// In a sysFlag: how its transaction stands.
+/// sysFlag bits that hold the transaction state.
 const TRANSACTION: i32 = 0b1100;
 
-/// See the module.
+/// A message as a broker stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BrokerMessage {
     pub(crate) queue: i32,
     pub(crate) flag: i32,
     pub(crate) queue_offset: i64,
     pub(crate) log_offset: i64,
-    /// Without what it says of hosts and transactions.
+    /// With the IPv6 and transaction bits cleared.
     pub(crate) sys_flag: i32,
     pub(crate) born_ms: i64,
     pub(crate) born_at: SocketAddr,
@@ -42,7 +43,7 @@ pub(crate) struct BrokerMessage {
 // === impl BrokerMessage ===
 
 impl BrokerMessage {
-    /// Reads the first message of an answer.
+    /// Decodes the first message in a response body.
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
         let size = usize::try_from(bytes.as_ref().try_get_i32().ok()?).ok()?;
         let mut rest = (size <= bytes.len()).then(|| bytes.slice(..size))?;
@@ -80,12 +81,12 @@ impl BrokerMessage {
         })
     }
 
-    /// Its properties.
     pub(crate) fn properties(&self) -> Properties<'_> {
         Properties::new(&self.properties)
     }
 
-    /// Adds it to an answer. `None`, and nothing written, where a part is too long for its length.
+    /// Appends the encoded message. Returns `None` and writes nothing if a part overflows its
+    /// length field.
     pub(crate) fn write(&self, out: &mut Vec<u8>) -> Option<()> {
         let v6 = |host: &SocketAddr, bit| if host.is_ipv6() { bit } else { 0 };
         let hosts = v6(&self.born_at, BORN_IN_V6) | v6(&self.stored_at, STORED_IN_V6);
@@ -125,7 +126,7 @@ fn host(rest: &mut Bytes, is_v6: bool) -> Option<SocketAddr> {
         true => Ipv6Addr::from_bits(rest.try_get_u128().ok()?).into(),
         false => Ipv4Addr::from_bits(rest.try_get_u32().ok()?).into(),
     };
-    // 32 bits, of which a port has the lower half.
+    // The port is the low 16 bits of a 32-bit field.
     Some(SocketAddr::new(ip, rest.try_get_u32().ok()? as u16))
 }
 
@@ -177,7 +178,7 @@ pub(crate) mod tests {
         assert!(out.is_empty());
     }
 
-    /// As a stock 4.9.8 stores it, but for the transaction in its sysFlag.
+    /// The layout is that of a stock 4.9.8 broker, except for the transaction bits in sysFlag.
     #[test]
     fn lengths_stand_where_brokers_have_them() {
         let mut message = sample();
@@ -187,7 +188,7 @@ pub(crate) mod tests {
         let fixed = 91;
         assert_eq!(bytes.len(), fixed + "hello".len() + "Orders".len() + message.properties.len());
         assert_eq!(bytes[4..8], 0xDAA3_20A7_u32.to_be_bytes());
-        // sysFlag of a half, and of a message that was committed.
+        // The sysFlag values of a half message and of a committed message.
         for transaction in [4, 8] {
             bytes[39] = 1 | transaction;
             assert_eq!(BrokerMessage::read(&Bytes::from(bytes.clone())), Some(message.clone()));

@@ -1,7 +1,7 @@
-//! A search for bytes in short text, eight at a time: what headers and properties are made of is so short that a search
-//! with wider steps costs more to begin than it saves.
+//! Byte search for short strings, eight bytes at a time. Header fields and properties are so short
+//! that a wider SIMD search costs more to set up than it saves.
 
-/// Where the first byte stands that is one of two.
+/// Returns the index of the first byte that equals `one` or `other`.
 #[inline]
 pub(super) fn first_of(one: u8, other: u8, bytes: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
@@ -9,7 +9,7 @@ pub(super) fn first_of(one: u8, other: u8, bytes: &[u8]) -> Option<usize> {
     let (words, rest) = bytes.as_chunks::<8>();
     for (at, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
-        // The high bit of each byte that is `wanted`, and perhaps of some behind the first of these.
+        // Sets the high bit of each matching byte. False positives occur only after a true match.
         let is = |wanted: u8| {
             let others = word ^ (ONES * u64::from(wanted));
             others.wrapping_sub(ONES) & !others & HIGH

@@ -1,18 +1,18 @@
-//! A frame's meaning: header and body; and the requests and answers that we make ourselves.
+//! A decoded frame, and constructors for the proxy's own requests and responses.
 //!
-//! Called by sessions, the name-server facade and upstream connections. Never used on what is
-//! relayed. Decoding, setting an opaque and encoding keeps all ext fields and the body; members of
-//! a JSON header that no release defines do not survive it.
+//! Used by sessions, the name server facade and upstream connections. Relayed frames are never
+//! re-encoded. Decoding and encoding preserves all ext fields and the body, but drops JSON header
+//! members that no RocketMQ version defines.
 
 use bytes::Bytes;
 
 use super::frame::{Frame, PREFIX_LEN, Prefix, SerializeType};
 use super::header::{FLAG_ONEWAY, FLAG_RESPONSE, Header, HeaderError, VERSION_4_9_7};
 
-/// A request or an answer.
+/// A request or a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
-    /// Form of the header on the wire.
+    /// The header's serialization format.
     pub serialize: SerializeType,
     /// The header.
     pub header: Header,
@@ -26,14 +26,14 @@ impl Command {
         String::from_utf8_lossy(self.header.remark.as_deref().unwrap_or_default()).into_owned()
     }
 
-    /// Reads a frame's header; the body is shared, not copied.
+    /// Decodes a frame's header; the body is shared, not copied.
     pub fn decode(frame: &Frame) -> Result<Self, HeaderError> {
         let header = Header::decode_shared(frame.serialize(), &frame.shared_header())?;
         Ok(Self { serialize: frame.serialize(), header, body: frame.body() })
     }
 
-    /// A JSON request from us, language and version as a Java 4.9.7 client would have them; set the
-    /// opaque (and the flag for one-way) before it is sent.
+    /// Builds a JSON request with the language and version of a Java 4.9.7 client. Set the opaque
+    /// (and the flag, for a one-way request) before sending it.
     pub fn request(code: i32, ext: &[(&str, &str)], body: Bytes) -> Self {
         let mut header = own_header(code);
         for (key, value) in ext {
@@ -43,7 +43,8 @@ impl Command {
         Self { serialize: SerializeType::Json, header, body }
     }
 
-    /// The answer to this request: its opaque, its form, our language and version.
+    /// Builds a response with this request's opaque and format, and the proxy's language and
+    /// version.
     pub fn reply(&self, code: i32, remark: Option<&str>) -> Self {
         let mut header = own_header(code);
         header.opaque = self.header.opaque;
@@ -52,21 +53,21 @@ impl Command {
         Self { serialize: self.serialize, header, body: Bytes::new() }
     }
 
-    /// Whether this is an answer.
+    /// Whether this is a response.
     pub fn is_response(&self) -> bool {
         self.header.flag & FLAG_RESPONSE != 0
     }
 
-    /// Whether the sender wants no answer.
+    /// Whether the sender expects no response.
     pub fn is_oneway(&self) -> bool {
         self.header.flag & FLAG_ONEWAY != 0
     }
 
-    /// The whole frame.
+    /// Encodes the command as a complete frame.
     ///
-    /// Written in the binary form where a JSON header would outgrow the limits of a frame: that
-    /// form never grows, so what came in a frame fits into one again. Empty if the body alone is
-    /// over the limits.
+    /// Falls back to the binary format if a JSON header would exceed the frame size limit. The
+    /// binary format needs no escapes, so a command that arrived in a frame fits in one again.
+    /// Returns empty bytes if the body alone exceeds the limit.
     pub fn encode(&self) -> Bytes {
         let frame = match self.encode_as(self.serialize) {
             Err(TooLarge) if self.serialize == SerializeType::Json => {
@@ -92,13 +93,13 @@ impl Command {
     }
 }
 
-/// Room for the header of a send with its properties.
+/// Initial capacity for the header of a send, including its properties.
 const HEADER_LEN_USUAL: usize = 768;
 
-/// A frame over the limits.
+/// The frame exceeds the size limit.
 struct TooLarge;
 
-/// A header of ours, language and version as a Java 4.9.7 peer would have them.
+/// A header with the language and version of a Java 4.9.7 peer.
 fn own_header(code: i32) -> Header {
     Header {
         code,

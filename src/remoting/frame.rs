@@ -1,33 +1,36 @@
-//! The envelope of a frame: lengths, limits, and what foreign protocols look like.
+//! Framing: length prefixes, size limits and detection of other protocols.
 //!
-//! Called by everything that reads a socket. Limits are judged from the first 8 bytes, before
-//! anything announced is allocated.
+//! Used by everything that reads a socket. Limits are checked on the first 8 bytes, before any
+//! memory is allocated for the declared length.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
-/// Largest legal value of the length field at stock peers: Netty's decoder limit of 16 MiB counts the field too.
+/// The largest length field that stock peers accept. Netty's 16 MiB decoder limit includes the
+/// field itself.
 pub const MAX_LENGTH: u32 = 16 * 1024 * 1024 - 4;
-/// The same here. One for the process, as at a Java peer (`com.rocketmq.remoting.frameMaxLength`).
+/// The largest length field that the proxy accepts. Process-wide, like Java's
+/// `com.rocketmq.remoting.frameMaxLength`.
 static LONGEST: AtomicU32 = AtomicU32::new(MAX_LENGTH);
 /// Bytes before the header.
 pub const PREFIX_LEN: usize = 8;
-/// Largest header that the 24-bit field can announce.
+/// The largest header length that fits in the 24-bit field.
 pub const MAX_HEADER_LEN: usize = 0xff_ffff;
 /// The part of the prefix that the length field counts: type byte and header length.
 const HEADER_WORD_LEN: u32 = 4;
 
-/// Bytes of the largest frames that the limit may be set to: the first bytes of other protocols are lengths above.
+/// Upper bound for `--max-frame`, in bytes. The first bytes of other protocols decode to larger
+/// lengths, so they stay detectable.
 pub(crate) const LARGEST: u64 = 128 << 20;
 
-/// Takes frames of up to so many bytes from now on, the length field included. For the start of the process.
+/// Sets the maximum frame size, including the length field. Call this at startup.
 pub(crate) fn set_largest(bytes: u64) {
     let length = bytes.min(LARGEST).saturating_sub(size_of::<u32>() as u64);
     LONGEST.store(u32::try_from(length).unwrap_or(MAX_LENGTH), Ordering::Relaxed);
 }
 
-/// Bytes of the largest frame that is taken now.
+/// The current maximum frame size, including the length field.
 pub(crate) fn largest() -> u64 {
     u64::from(longest()) + size_of::<u32>() as u64
 }
@@ -36,12 +39,12 @@ fn longest() -> u32 {
     LONGEST.load(Ordering::Relaxed)
 }
 
-/// How a header is written. Each frame says it by its own type byte.
+/// The serialization format of a header, given by each frame's type byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SerializeType {
     /// JSON text (0).
     Json,
-    /// The compact binary form (1).
+    /// The compact binary format (1).
     RocketMq,
 }
 
@@ -63,32 +66,32 @@ impl SerializeType {
     }
 }
 
-/// The first 8 bytes of a frame, checked.
+/// The validated first 8 bytes of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prefix {
-    /// Form of the header.
+    /// The header's serialization format.
     pub serialize: SerializeType,
-    /// Bytes of the header.
+    /// Header length in bytes.
     pub header_len: usize,
-    /// Bytes of the body.
+    /// Body length in bytes.
     pub body_len: usize,
 }
 
-/// Why bytes cannot be a frame. All of these end the connection, as they do on a stock server.
+/// A framing error. Each one closes the connection, as on a stock server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The length field is over the limit: [`MAX_LENGTH`], or what `--max-frame` says.
-    #[error("frame length {0} is over {limit}", limit = longest())]
+    /// The length field exceeds the limit: [`MAX_LENGTH`], unless `--max-frame` is set.
+    #[error("frame length {0} exceeds the limit of {limit}", limit = longest())]
     TooLong(u32),
-    /// The length field has no room for the header word.
-    #[error("frame length {0} is under 4")]
+    /// The frame is too short to contain the type byte and the header length.
+    #[error("frame length {0} is below the minimum of 4")]
     TooShort(u32),
     /// The header is longer than the frame.
-    #[error("header length {header} is over the frame's {room}")]
+    #[error("header length {header} exceeds the remaining frame length {room}")]
     HeaderTooLong {
-        /// Announced header length.
+        /// The declared header length.
         header: usize,
-        /// Bytes the frame has for header and body.
+        /// The bytes available for header and body.
         room: usize,
     },
     /// Neither JSON nor binary.
@@ -97,13 +100,14 @@ pub enum FrameError {
 }
 
 impl Prefix {
-    /// Reads the first 8 bytes; `Ok(None)` when fewer are there. A length out of bounds is an
-    /// error as soon as its 4 bytes are there.
+    /// Parses the first 8 bytes; returns `Ok(None)` if fewer are available. An out-of-range length
+    /// is an error as soon as its 4 bytes have arrived.
     pub fn parse(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
         Self::parse_up_to(longest(), bytes)
     }
 
-    /// As [`Prefix::parse`], of a frame that may be as long as the limit may be set to: so that its sender can be told.
+    /// Like [`Prefix::parse`], but accepts lengths up to [`MAX_FRAME_LIMIT`], so that the sender of
+    /// an oversized frame can be given an error response.
     pub(crate) fn parse_too_long(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
         Self::parse_up_to(LARGEST as u32, bytes)
     }
@@ -131,7 +135,7 @@ impl Prefix {
         Ok(Some(Self { serialize, header_len, body_len }))
     }
 
-    /// The first 8 bytes, or `None` when these lengths are over the limits of a frame.
+    /// Encodes the prefix. Returns `None` if the lengths exceed the frame limits.
     pub fn to_bytes(&self) -> Option<[u8; PREFIX_LEN]> {
         let length =
             (HEADER_WORD_LEN as usize).checked_add(self.header_len)?.checked_add(self.body_len)?;
@@ -142,17 +146,17 @@ impl Prefix {
         (over == 0).then_some([a, b, c, d, self.serialize.byte(), high, middle, low])
     }
 
-    /// Bytes of the whole frame, the length field included.
+    /// The total frame length in bytes, including the length field.
     pub fn frame_len(&self) -> usize {
         PREFIX_LEN + self.header_len + self.body_len
     }
 }
 
-/// What the first bytes of a connection look like when they are not ours: "an HTTP/1 request", "an
-/// HTTP/2 preface (a gRPC client?)", "a TLS handshake", "a PROXY protocol header".
+/// Identifies another protocol from the first bytes of a connection: "an HTTP/1 request", "an
+/// HTTP/2 preface (a gRPC client?)", "a TLS handshake" or "a PROXY protocol header".
 ///
-/// Four bytes are enough, which is when [`Prefix::parse`] refuses them; every start known here
-/// would be a length over [`LARGEST`], so no frame is ever taken for something else.
+/// Four bytes are enough, the same number that [`Prefix::parse`] needs to reject them. Each known
+/// prefix decodes to a length above [`MAX_FRAME_LIMIT`], so a valid frame is never misidentified.
 pub fn foreign_protocol(first: &[u8]) -> Option<&'static str> {
     if first.starts_with(&[TLS_HANDSHAKE]) {
         return Some("a TLS handshake");
@@ -172,7 +176,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 const HTTP_1: &str = "an HTTP/1 request";
 const PROXY: &str = "a PROXY protocol header";
 
-/// How other protocols open a connection.
+/// The first bytes that other protocols send.
 const FOREIGN_STARTS: [(&[u8], &str); 12] = [
     (b"PRI * HTTP/2.0\r\n", "an HTTP/2 preface (a gRPC client?)"),
     (b"PROXY ", PROXY),
@@ -188,7 +192,7 @@ const FOREIGN_STARTS: [(&[u8], &str); 12] = [
     (b"PATCH ", HTTP_1),
 ];
 
-/// One complete frame as it came from the wire.
+/// One complete frame, exactly as received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     bytes: Bytes,
@@ -208,13 +212,13 @@ impl Frame {
         Ok(Some(Self { bytes, prefix }))
     }
 
-    /// The frame that `bytes` are, when they are exactly one.
+    /// Wraps `bytes` if they contain exactly one frame.
     pub fn whole(bytes: Bytes) -> Result<Option<Self>, FrameError> {
         let prefix = Prefix::parse(&bytes)?.filter(|prefix| prefix.frame_len() == bytes.len());
         Ok(prefix.map(|prefix| Self { bytes, prefix }))
     }
 
-    /// Form of the header.
+    /// The header's serialization format.
     pub fn serialize(&self) -> SerializeType {
         self.prefix.serialize
     }
@@ -232,7 +236,7 @@ impl Frame {
 
     /// The body, sharing the frame's memory.
     pub fn body(&self) -> Bytes {
-        // `Frame`s are made only with as many bytes as their prefix says.
+        // A `Frame` always has exactly the length that its prefix declares.
         self.bytes.slice(PREFIX_LEN + self.prefix.header_len..)
     }
 
@@ -242,7 +246,7 @@ impl Frame {
     }
 }
 
-/// Whole frames from a byte stream.
+/// Splits a byte stream into frames.
 #[derive(Debug, Default)]
 pub struct FrameCodec;
 
@@ -255,10 +259,10 @@ impl tokio_util::codec::Decoder for FrameCodec {
     }
 }
 
-/// A stream that ended or carried what is no frame.
+/// An error while reading frames from a stream.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// Not a frame.
+    /// The stream contains an invalid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The socket failed.

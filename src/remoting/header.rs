@@ -1,10 +1,9 @@
-//! The header of a frame: code, opaque, flags, remark and the ext fields, in either form.
+//! The frame header (code, opaque, flags, remark and ext fields) in JSON or binary format.
 //!
-//! Lenient on what clients send (fastjson's habits), exact in what it writes (what Java's encoder
-//! would write). Values are bytes, since a binary header may carry anything.
+//! Decoding is lenient, like fastjson; encoding matches the Java encoder exactly. Values are bytes
+//! because a binary header can carry arbitrary data.
 //!
-//! Called wherever a frame's meaning matters. Never used on what is relayed: that leaves as the
-//! bytes it came in. Decoded values share the memory of the header they were read from.
+//! Relayed frames are never re-encoded. Decoded values share the memory of the encoded header.
 
 mod binary;
 mod json;
@@ -16,13 +15,13 @@ use bytes::Bytes;
 
 use super::frame::SerializeType;
 
-/// Bit 0 of `flag`: this is an answer.
+/// Bit 0 of `flag`: this is a response.
 pub const FLAG_RESPONSE: i32 = 1;
-/// Bit 1 of `flag`: a request that wants no answer.
+/// Bit 1 of `flag`: a request that expects no response.
 pub const FLAG_ONEWAY: i32 = 2;
-/// The version we answer with: the ordinal of release 4.9.7.
+/// The version that the proxy reports: the ordinal of RocketMQ 4.9.7.
 pub const VERSION_4_9_7: i32 = 407;
-/// The last release of 4.x.
+/// The ordinal of the last 4.x release.
 pub(crate) const LAST_4: i32 = 411;
 
 /// A parsed header.
@@ -30,12 +29,12 @@ pub(crate) const LAST_4: i32 = 411;
 pub struct Header {
     /// Request or response code.
     pub code: i32,
-    /// Name of the sender's language (`JAVA`, `GO`, ...), kept as sent; empty when absent, which
-    /// peers take for `JAVA`.
+    /// The sender's language (`JAVA`, `GO`, ...), as sent. Empty when absent, which peers treat as
+    /// `JAVA`.
     pub language: Bytes,
     /// Ordinal of the sender's release; the ONS SDK sends values near 2^31.
     pub version: i32,
-    /// Matches an answer to its request.
+    /// Correlates a response with its request.
     pub opaque: i32,
     /// [`FLAG_RESPONSE`], [`FLAG_ONEWAY`].
     pub flag: i32,
@@ -45,17 +44,18 @@ pub struct Header {
     pub ext: ExtFields,
 }
 
-/// The ext fields: an ordered map of text to text. A repeated key replaces, as in Java.
+/// The ext fields: a string map in insertion order. For a duplicate key the last value wins, as in
+/// Java.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExtFields(Vec<(Bytes, Bytes)>);
 
-/// A header that cannot be read; a stock server closes the connection.
+/// A malformed header. A stock server closes the connection when it receives one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unreadable {form} header: {why}")]
 pub struct HeaderError {
     /// `JSON` or `binary`.
     pub form: &'static str,
-    /// What is wrong, and where.
+    /// The cause and its byte offset.
     pub why: String,
 }
 
@@ -65,7 +65,7 @@ impl ExtFields {
         let found = match key.as_bytes() {
             [letter] => {
                 let is = |(k, _): &&(Bytes, Bytes)| matches!(k[..], [l] if l == *letter);
-                // The letters of a send stand in their order.
+                // The one-letter fields of a send are usually in alphabetical order.
                 let usual = self.0.get(usize::from(letter.wrapping_sub(b'a'))).filter(is);
                 usual.or_else(|| self.0.iter().find(is))
             }
@@ -74,7 +74,7 @@ impl ExtFields {
         found.map(|(_, value)| value)
     }
 
-    /// Sets `key`, in its old place if it was there.
+    /// Sets `key`. An existing key keeps its position.
     pub fn set(&mut self, key: Bytes, value: Bytes) {
         match self.0.iter_mut().find(|(k, _)| *k == key) {
             Some((_, old)) => *old = value,
@@ -82,12 +82,12 @@ impl ExtFields {
         }
     }
 
-    /// How many there are.
+    /// The number of fields.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no fields.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -107,13 +107,13 @@ impl FromIterator<(Bytes, Bytes)> for ExtFields {
 }
 
 impl Header {
-    /// Reads a header. JSON values may be strings, numbers, booleans or null (null fields count as
-    /// absent), keys and strings may be quoted as fastjson accepts them.
+    /// Decodes a header. JSON values may be strings, numbers, booleans or null, which is treated as
+    /// absent. Keys and strings may use any quoting that fastjson accepts.
     pub fn decode(serialize: SerializeType, bytes: &[u8]) -> Result<Self, HeaderError> {
         Self::decode_shared(serialize, &Bytes::copy_from_slice(bytes))
     }
 
-    /// As [`Header::decode`], without copying: the values keep `bytes` alive.
+    /// Like [`Header::decode`], but without copying: the values keep `bytes` alive.
     pub fn decode_shared(serialize: SerializeType, bytes: &Bytes) -> Result<Self, HeaderError> {
         match serialize {
             SerializeType::Json => json_fast::decode(bytes)
@@ -124,11 +124,11 @@ impl Header {
         }
     }
 
-    /// Writes the header in the given form.
+    /// Encodes the header in the given format.
     ///
-    /// JSON has room for everything, but turns what is no UTF-8 into U+FFFD. The binary form cuts
-    /// code and version to 16 bits and does not tell an empty remark from none, as in Java; an ext
-    /// key over 32,767 bytes does not fit into it and is left out.
+    /// JSON keeps every field but replaces invalid UTF-8 with U+FFFD. As in Java, the binary format
+    /// truncates code and version to 16 bits and cannot distinguish an empty remark from none. It
+    /// omits ext fields whose key exceeds 32,767 bytes.
     pub fn encode(&self, serialize: SerializeType, out: &mut Vec<u8>) {
         match serialize {
             SerializeType::Json => json::encode(self, out),
@@ -137,7 +137,7 @@ impl Header {
     }
 }
 
-/// The members of a header, each a bit.
+/// The members of a JSON header. Each has its own bit, for detecting duplicates.
 #[derive(Debug, Clone, Copy)]
 enum Member {
     Code = 1,
@@ -166,7 +166,8 @@ impl Member {
     }
 }
 
-/// The name of an ext field that is a letter, as those of sends are: it needs no share of the header's memory.
+/// Returns a static copy of a one-letter ext field name, as used by sends. This avoids taking a
+/// reference count on the header's buffer.
 fn letter(name: &[u8]) -> Option<Bytes> {
     static LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
     let [letter @ b'a'..=b'z'] = name else { return None };
@@ -174,20 +175,20 @@ fn letter(name: &[u8]) -> Option<Bytes> {
     LETTERS.get(at..=at).map(Bytes::from_static)
 }
 
-/// Collects ext fields while a header is read, in linear time however many there are.
+/// Collects ext fields during decoding, in time linear in their number.
 #[derive(Debug, Default)]
 struct ExtCollector {
     fields: Vec<(Bytes, Bytes)>,
-    /// Which of the letters a to z were keys: the keys of a send need no search.
+    /// Bit set of the keys `a` to `z` seen so far, so that a send needs no search for duplicates.
     letters: u32,
-    /// Where each key stands, once there are too many to search through.
+    /// The index of each key, built once there are too many for a linear search.
     places: HashMap<Bytes, usize>,
 }
 
 impl ExtCollector {
     /// Enough for a send.
     const USUAL: usize = 16;
-    /// Fields up to which a search beats hashing.
+    /// Below this many fields, a linear search is faster than hashing.
     const FEW: usize = 32;
 
     fn set(&mut self, key: Bytes, value: Bytes) {

@@ -1,7 +1,8 @@
-//! The numbers of a header that tie an answer to its request, read without a parse.
+//! Extracts the code, opaque and flag from a header without a full parse.
 //!
-//! For relayed traffic: what is missed here costs a wait or an answer when a connection ends, never
-//! more. Ext fields may have the same names, but their values are strings.
+//! Used to match relayed responses to their requests. A miss costs at most a wait or a missing
+//! response when the connection closes. Ext fields may have the same names, but their values are
+//! strings.
 
 use std::sync::LazyLock;
 
@@ -15,10 +16,10 @@ static CODE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"code\""
 static FLAG: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"flag\""));
 static OPAQUE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"opaque\""));
 static LANGUAGE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(",\"language\":\""));
-/// Within so many bytes of the end Java and C++ write flag, language and opaque.
+/// Java and C++ write the flag, language and opaque within this many bytes of the end.
 const TAIL: usize = 128;
 
-/// See the module.
+/// The header fields needed to track a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Numbers {
     pub(crate) code: i32,
@@ -27,7 +28,7 @@ pub(crate) struct Numbers {
 }
 
 impl Numbers {
-    /// `None` where a number is missing or not written as clients and brokers do.
+    /// Returns `None` if a field is missing or not formatted as stock clients and brokers write it.
     pub(crate) fn of(serialize: SerializeType, header: &[u8]) -> Option<Self> {
         match serialize {
             SerializeType::Json => sorted(header).or_else(|| {
@@ -50,14 +51,13 @@ impl Numbers {
         self.flag & FLAG_RESPONSE != 0
     }
 
-    /// Whether this is a request that gets an answer.
+    /// Whether this is a request that expects a response.
     pub(crate) fn wants_answer(self) -> bool {
         self.flag & (FLAG_RESPONSE | FLAG_ONEWAY) == 0
     }
 }
 
-/// The numbers where members are sorted by name and written without blanks: by Java and C++, so that
-/// this has to be quick.
+/// Fast path for members sorted by name without whitespace, as Java and C++ write them.
 fn sorted(json: &[u8]) -> Option<Numbers> {
     let (code, _) = number(json.strip_prefix(b"{\"code\":")?)?;
     let tail = json.get(json.len().saturating_sub(TAIL)..)?;
@@ -70,7 +70,7 @@ fn sorted(json: &[u8]) -> Option<Numbers> {
     Some(Numbers { code, opaque, flag: flag.into() })
 }
 
-/// What stands behind each `key` of a JSON object.
+/// Yields the text after each `key:` in a JSON object.
 fn key_values<'a>(json: &'a [u8], key: &'a Finder<'_>) -> impl Iterator<Item = &'a [u8]> {
     key.find_iter(json).filter_map(|at| {
         let rest = skip_blanks(json.get(at + key.needle().len()..)?);

@@ -1,11 +1,11 @@
-//! A reader of JSON as fastjson writes and accepts it, which remembers where everything stood.
+//! A pull parser for fastjson's JSON dialect that tracks the byte position of every value.
 //!
-//! Used for headers (single quotes, unquoted keys) and route bodies (numeric keys without quotes),
-//! which `serde_json` rightly rejects, and where rewriting must leave all other bytes alone.
+//! Used for headers (single quotes, unquoted keys) and route bodies (unquoted numeric keys).
+//! `serde_json` rejects these, and route rewriting must preserve all other bytes.
 //!
-//! A caller pulls the members it wants and skips the others; no tree is built, so memory does not
-//! grow with the text, and nothing here recurses on what a peer sent. Also writes strings the way
-//! fastjson does. Called by the JSON header and by route bodies.
+//! The caller reads the members it needs and skips the rest. No tree is built, so memory does not
+//! grow with the input, and input cannot cause recursion. The module also writes strings as
+//! fastjson does.
 
 mod escapes;
 
@@ -16,20 +16,20 @@ use self::escapes::unescape;
 pub use self::escapes::write_string;
 use super::byte_search::first_of;
 
-/// Deepest nesting of objects and arrays in a skipped value.
+/// Maximum nesting depth of objects and arrays in a skipped value.
 pub const MAX_DEPTH: usize = 64;
 
-/// Text that is not what was expected.
+/// A parse error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} at byte {at}")]
 pub struct JsonError {
-    /// Offset into the text.
+    /// Byte offset in the input.
     pub at: usize,
-    /// What should have stood there.
+    /// What the parser expected at that offset.
     pub expected: &'static str,
 }
 
-/// A string, number, boolean or key as it stands in the text.
+/// A raw token: a string, number, boolean or key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Text<'a> {
     raw: &'a [u8],
@@ -38,7 +38,7 @@ pub struct Text<'a> {
     escaped: bool,
 }
 
-/// Reads one JSON text from front to back.
+/// A forward-only parser over one JSON document.
 #[derive(Debug, Clone)]
 pub struct Reader<'a> {
     text: &'a [u8],
@@ -46,28 +46,28 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Text<'a> {
-    /// Where it stands, quotes included.
+    /// The byte range in the input, including quotes.
     pub fn span(&self) -> Range<usize> {
         let quote = usize::from(self.quote.is_some());
         self.start - quote..self.start + self.raw.len() + quote
     }
 
-    /// Where it stands, without quotes.
+    /// The byte range in the input, excluding quotes.
     pub fn inner(&self) -> Range<usize> {
         self.start..self.start + self.raw.len()
     }
 
-    /// The quote around it, if any.
+    /// The enclosing quote character, if any.
     pub fn quote(&self) -> Option<u8> {
         self.quote
     }
 
-    /// Whether [`Text::bytes`] differs from what stands in the text.
+    /// Whether the token contains escapes, so that [`Text::bytes`] differs from the input.
     pub fn is_escaped(&self) -> bool {
         self.escaped
     }
 
-    /// What it means, escapes resolved. Bytes that are no UTF-8 stay as they are.
+    /// The unescaped value. Invalid UTF-8 is preserved.
     #[inline]
     pub fn bytes(&self) -> Result<Cow<'a, [u8]>, JsonError> {
         if self.escaped {
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Reads a `null` if one stands next.
+    /// Consumes a `null` if it is the next token.
     pub fn null(&mut self) -> bool {
         self.blank();
         let is_null = self.peek() == Some(b'n') && self.word() == b"null";
@@ -126,11 +126,11 @@ impl<'a> Reader<'a> {
         is_null
     }
 
-    /// Reads a value as text: of `null` nothing, of an object or array the text it is written as.
+    /// Reads a value as text. Returns `None` for `null`, and the raw source for an object or array.
     #[inline]
     pub fn text(&mut self) -> Result<Option<Text<'a>>, JsonError> {
         self.blank();
-        // Nearly every value of a header.
+        // Fast path: nearly all header values are strings.
         if let Some(quote @ (b'"' | b'\'')) = self.peek() {
             return self.quoted(quote).map(Some);
         }
@@ -147,12 +147,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Steps over one value, however deep (to [`MAX_DEPTH`]).
+    /// Skips one value, nested up to [`MAX_DEPTH`] levels.
     pub fn skip(&mut self) -> Result<(), JsonError> {
         self.keys(|_| ())
     }
 
-    /// As [`Reader::skip`], showing each key within the value to `see`.
+    /// Like [`Reader::skip`], but calls `visit` for each key inside the value.
     pub fn keys(&mut self, mut see: impl FnMut(Text<'a>)) -> Result<(), JsonError> {
         let mut open = Vec::new();
         loop {
@@ -186,16 +186,16 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether only blanks are left; anything else is an error, as for fastjson.
+    /// Fails unless only whitespace remains, as fastjson does.
     pub fn end(&mut self) -> Result<(), JsonError> {
         self.blank();
         match self.peek() {
             None => Ok(()),
-            Some(_) => Err(self.expected("the end")),
+            Some(_) => Err(self.expected("end of input")),
         }
     }
 
-    /// The next key of an object, up to and with its colon; `None` at the closing brace.
+    /// Consumes the next key of an object and its colon. Returns `None` at the closing brace.
     #[inline]
     fn next_key(&mut self, first: bool) -> Result<Option<Text<'a>>, JsonError> {
         self.separator(first, b'}')?;
@@ -219,7 +219,7 @@ impl<'a> Reader<'a> {
         Ok(Some(key))
     }
 
-    /// Whether another item follows; steps over the closing bracket otherwise.
+    /// Returns whether another item follows; otherwise consumes the closing bracket.
     fn next_item(&mut self, first: bool) -> Result<bool, JsonError> {
         self.separator(first, b']')?;
         let closed = self.peek() == Some(b']');
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
         Ok(!closed)
     }
 
-    /// Steps over what stands between values. fastjson takes commas in any number.
+    /// Skips the separator between values. fastjson accepts any number of commas.
     fn separator(&mut self, first: bool, close: u8) -> Result<(), JsonError> {
         self.blank();
         if !first && !matches!(self.peek(), Some(next) if next == b',' || next == close) {
@@ -237,7 +237,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// A string, a number or a word.
+    /// Reads a string, number, boolean or null.
     fn leaf(&mut self) -> Result<Text<'a>, JsonError> {
         if let Some(quote @ (b'"' | b'\'')) = self.peek() {
             return self.quoted(quote);
@@ -259,7 +259,7 @@ impl<'a> Reader<'a> {
         loop {
             let rest = self.text.get(at..).unwrap_or_default();
             let Some(step) = first_of(quote, b'\\', rest) else {
-                return Err(self.expected("a string that ends"));
+                return Err(self.expected("a terminated string"));
             };
             at += step;
             if self.text.get(at) == Some(&quote) {
@@ -277,7 +277,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// What was read since `start`, as it stands.
+    /// The raw input consumed since `start`.
     fn plain(&self, start: usize) -> Text<'a> {
         Text {
             raw: self.text.get(start..self.at).unwrap_or_default(),
@@ -287,7 +287,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The letters, digits and signs that stand next.
+    /// Peeks at the next run of letters, digits, signs and dots.
     fn word(&self) -> &'a [u8] {
         let rest = self.text.get(self.at..).unwrap_or_default();
         let end = rest.iter().position(|byte| !is_word(*byte));
@@ -321,7 +321,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The blanks of fastjson's lexer.
+/// Whitespace as defined by fastjson's lexer.
 pub(super) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x08 | 0x0c)
 }
@@ -330,13 +330,13 @@ fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.')
 }
 
-/// A key without quotes: an identifier, or a number as in `{0:"host:port"}`. No backslash, so that
-/// such a key means what it looks like.
+/// Whether `byte` may appear in an unquoted key: an identifier, or a number as in
+/// `{0:"host:port"}`. Backslashes are excluded, so such a key has no escapes.
 fn is_bare_key(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | b'-') || byte >= 0x80
 }
 
-/// A decimal number; a plus and leading zeros are taken, as by fastjson.
+/// Whether `word` is a decimal number. Like fastjson, accepts a plus sign and leading zeros.
 fn is_number(word: &[u8]) -> bool {
     let digits = |bytes: &[u8]| !bytes.is_empty() && bytes.iter().all(u8::is_ascii_digit);
     let unsigned = unsigned_part(word);

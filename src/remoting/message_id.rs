@@ -1,21 +1,22 @@
-//! Ids that name a held message by its place, in the form of a broker's: address, port as i32 and offset as i64, in
-//! upper-case hex (protocol: MessageDecoder.createMessageId).
+//! Offset message ids for held messages, in the broker's format (`MessageDecoder.createMessageId`):
+//! address, i32 port and i64 offset in uppercase hex.
 
 use std::net::IpAddr;
 
 use bytes::Bytes;
 
-/// Set in the offset of every id of a held message, so that it is never one in a broker's commit log.
+/// Set in the offset of every held message's id, so that it cannot collide with a commit log
+/// offset.
 pub const TIMER_BIT: u64 = 1 << 62;
 
-/// The id that a producer gets from the listener `host:port`: 32 digits, with an IPv6 address 56.
+/// The id returned to a producer connected to `host:port`: 32 hex digits, or 56 with IPv6.
 pub fn encode(host: IpAddr, port: u16, timer: u64) -> Bytes {
     let mut text = Vec::with_capacity(56);
     write(host, port, timer, &mut text);
     text.into()
 }
 
-/// Appends what [`encode`] answers with.
+/// Like [`encode`], but appends to `out`.
 pub(crate) fn write(host: IpAddr, port: u16, timer: u64, out: &mut Vec<u8>) {
     let mut put = |bytes: &[u8]| bytes.iter().for_each(|byte| out.extend_from_slice(&hex(*byte)));
     match host {
@@ -26,17 +27,18 @@ pub(crate) fn write(host: IpAddr, port: u16, timer: u64, out: &mut Vec<u8>) {
     put(&(timer | TIMER_BIT).to_be_bytes());
 }
 
-/// The end of such an id, which says all that the proxy needs.
+/// The last 16 digits of an id, which are enough for the proxy to find the message.
 pub fn short(timer: u64) -> String {
     format!("{:016X}", timer | TIMER_BIT)
 }
 
-/// The held message that an id names, whole or short; `None` for an offset of a broker and for other text.
+/// Extracts the timer id from a full or short id. Returns `None` for a broker's id or any other
+/// text.
 pub fn decode(text: &str) -> Option<u64> {
     if ![16, 32, 56].contains(&text.len()) || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
-    // A port has 16 of these 32 bits; the process in a unique key has others.
+    // The upper 16 bits of the port field are zero. A unique key has its process id there.
     if text.len() > 16 && text.get(text.len() - 24..text.len() - 20) != Some("0000") {
         return None;
     }
@@ -44,7 +46,7 @@ pub fn decode(text: &str) -> Option<u64> {
     (offset >> 62 == 1).then_some(offset & !TIMER_BIT)
 }
 
-/// Where a broker has the message with this id.
+/// The commit log offset in a broker's message id.
 pub(crate) fn offset(id: &str) -> Option<u64> {
     u64::from_str_radix(id.get(id.len().checked_sub(16)?..)?, 16).ok()
 }

@@ -1,9 +1,10 @@
 //! The property string of a message: `name 0x01 value 0x02 name 0x01 value ...`
 //!
-//! Java up to 4.9.0 and Go end it with 0x02, Java since 4.9.1 does not; both are ordinary. Entries
-//! that a stock broker would not see (shorter than 3, no 0x01, empty name or value) are no entries.
+//! Java clients up to 4.9.0 and the Go client add a trailing 0x02; Java since 4.9.1 does not. Both
+//! are valid. Like a stock broker, the parser ignores entries that are shorter than 3 bytes, lack
+//! 0x01, or have an empty name or value.
 //!
-//! Called by the views of sends and by what forwards a held message. Never interprets a value.
+//! Used to inspect sends and to deliver held messages. Values are not interpreted here.
 
 use super::byte_search::first_of;
 
@@ -26,47 +27,47 @@ pub mod name {
     pub const TIMER_DELAY_MS: &str = "TIMER_DELAY_MS";
     /// "true" makes a message a half (transactional) message.
     pub const TRAN_MSG: &str = "TRAN_MSG";
-    /// The producer group of a half.
+    /// The producer group of a half message.
     pub const PGROUP: &str = "PGROUP";
-    /// Where a message is for that a broker keeps under another topic.
+    /// The destination topic of a message that a broker stores under an internal topic.
     pub const REAL_TOPIC: &str = "REAL_TOPIC";
-    /// Its queue there.
+    /// The queue id in the destination topic.
     pub const REAL_QID: &str = "REAL_QID";
-    /// How often a broker has asked what became of a half.
+    /// The number of check-backs that a broker has sent for a half message.
     pub const TRANSACTION_CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
-    /// Where a half stood first.
+    /// The original queue offset of a half message.
     pub const TRAN_PREPARED_QUEUE_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
-    /// Takes back the timer message with this unique key, and is none itself.
+    /// Cancels the delayed message with this unique key. The send that carries it is not delivered.
     pub const TIMER_DEL_UNIQKEY: &str = "TIMER_DEL_UNIQKEY";
-    /// When a message was due that had been held: for consumers, and no wish for another delay.
+    /// The due time of a message that was held. It informs consumers and requests no further delay.
     pub const DUE_TIMESTAMP: &str = "DUE_TIMESTAMP";
-    /// Whether a broker waits for flush and replica before it answers.
+    /// Whether a broker waits for flush and replication before responding.
     pub const WAIT: &str = "WAIT";
-    /// More queues that a broker puts the message into.
+    /// Additional queues to which a broker dispatches the message.
     pub const INNER_MULTI_DISPATCH: &str = "INNER_MULTI_DISPATCH";
     /// The broker's cluster.
     pub const CLUSTER: &str = "CLUSTER";
-    /// When a message was born that came in a batch, which has one such time for all.
+    /// The born time of a message delivered in a batch, whose header has only one for all messages.
     pub const BORN_TIMESTAMP: &str = "BORN_TIMESTAMP";
     /// The client's message id.
     pub const UNIQ_KEY: &str = "UNIQ_KEY";
-    /// Index keys, separated by blanks.
+    /// Index keys, separated by spaces.
     pub const KEYS: &str = "KEYS";
-    /// What consumers filter by.
+    /// The tag that consumers filter by.
     pub const TAGS: &str = "TAGS";
-    /// What a producer keeps in one order: ONS and 5.x clients.
+    /// The ordering key set by ONS and 5.x clients.
     pub const SHARDING_KEY: &str = "__SHARDINGKEY";
-    /// The same from the Go client.
+    /// The ordering key set by the Go client.
     pub const SHARDING_KEY_GO: &str = "SHARDING_KEY";
-    /// A request message: who waits for the reply.
+    /// Request-reply: the client that waits for the reply.
     pub const REPLY_TO_CLIENT: &str = "REPLY_TO_CLIENT";
-    /// A request message: joins request and reply.
+    /// Request-reply: correlates the reply with its request.
     pub const CORRELATION_ID: &str = "CORRELATION_ID";
-    /// A request message: how long the requester waits.
+    /// Request-reply: the requester's timeout.
     pub const TTL: &str = "TTL";
 }
 
-/// A property string, borrowed.
+/// A borrowed property string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Properties<'a>(&'a [u8]);
 
@@ -76,7 +77,7 @@ impl<'a> Properties<'a> {
         Self(bytes)
     }
 
-    /// The value of `name`; of a name that stands twice, the last, as the broker reads it.
+    /// The value of `name`. For a duplicate name the last value wins, as on the broker.
     pub fn get(&self, name: &str) -> Option<&'a [u8]> {
         let value = |part: &'a [u8]| {
             let value = part.strip_prefix(name.as_bytes())?.strip_prefix(&[NAME_END])?;
@@ -85,7 +86,7 @@ impl<'a> Properties<'a> {
         self.parts().filter_map(value).last()
     }
 
-    /// The values of several names, each as by [`Properties::get`], in one pass.
+    /// Like [`Properties::get`] for several names, in one pass.
     pub fn find<const N: usize>(&self, names: [&str; N]) -> [Option<&'a [u8]>; N] {
         let mut found = [None; N];
         for (name, value) in self.iter() {
@@ -98,7 +99,8 @@ impl<'a> Properties<'a> {
         found
     }
 
-    /// The string with more entries behind it, ended by a separator as up to Java 4.9.0.
+    /// Returns a copy with `entries` appended, each with a trailing separator as in Java up to
+    /// 4.9.0.
     pub(crate) fn with(&self, entries: &[(&str, &str)]) -> Vec<u8> {
         let entries = entries.iter().map(|(name, value)| {
             [name.as_bytes(), &[NAME_END], value.as_bytes(), &[PROPERTY_END]].concat()
@@ -106,19 +108,18 @@ impl<'a> Properties<'a> {
         self.and(Properties::new(&entries.collect::<Vec<_>>().concat()))
     }
 
-    /// The string with another one behind it.
+    /// Concatenates two property strings, adding a separator if needed.
     pub(crate) fn and(&self, more: Properties<'_>) -> Vec<u8> {
         let joins = self.0.is_empty() || more.0.is_empty() || self.0.ends_with(&[PROPERTY_END]);
         let between: &[u8] = if joins { &[] } else { &[PROPERTY_END] };
         [self.0, between, more.0].concat()
     }
 
-    /// The string.
     pub(crate) fn bytes(&self) -> &'a [u8] {
         self.0
     }
 
-    /// Bytes of the string.
+    /// The length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
@@ -128,7 +129,7 @@ impl<'a> Properties<'a> {
         self.parts().filter_map(entry)
     }
 
-    /// What stands between separators.
+    /// Splits the string at property separators.
     fn parts(&self) -> impl Iterator<Item = &'a [u8]> + 'a {
         let mut rest = Some(self.0);
         std::iter::from_fn(move || {
@@ -140,8 +141,8 @@ impl<'a> Properties<'a> {
         })
     }
 
-    /// The string without any entry named in `names`; every other byte stays where it was, and the
-    /// string ends with a separator exactly when it did before, unless nothing is left of it.
+    /// Returns a copy without the entries named in `names`. All other bytes are preserved. A
+    /// non-empty result has a trailing separator exactly if the original had one.
     pub fn without(&self, names: &[&str]) -> Vec<u8> {
         let goes = |part: &[u8]| {
             entry(part).is_some_and(|(name, _)| names.iter().any(|n| n.as_bytes() == name))
@@ -160,7 +161,7 @@ impl<'a> Properties<'a> {
             kept.extend_from_slice(part);
             first = false;
         }
-        // Separators in front of a last entry that went would now end the string.
+        // Removing the last entry must not leave a trailing separator.
         while last_goes && kept.last() == Some(&PROPERTY_END) {
             kept.pop();
         }
@@ -168,7 +169,7 @@ impl<'a> Properties<'a> {
     }
 }
 
-/// Name and value, split at the first 0x01, of what stands between two separators.
+/// Splits one entry into name and value at the first 0x01.
 fn entry(part: &[u8]) -> Option<(&[u8], &[u8])> {
     let at = first_of(NAME_END, NAME_END, part)?;
     let (name, value) = (part.get(..at)?, part.get(at + 1..)?);

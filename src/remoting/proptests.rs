@@ -1,6 +1,6 @@
-//! Laws that hold for all input, tried on random input.
+//! Property-based tests of the codec.
 //!
-//! Only tests. A failing case is printed with what shrinks it, and kept in `proptest-regressions/`.
+//! A failing case is shrunk, printed and saved in `proptest-regressions/`.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -27,7 +27,7 @@ fn form() -> impl Strategy<Value = SerializeType> {
     prop_oneof![Just(SerializeType::Json), Just(SerializeType::RocketMq)]
 }
 
-/// Text with plenty of what must be escaped.
+/// Text with many characters that need escaping.
 fn text() -> impl Strategy<Value = Bytes> {
     let character = prop_oneof![
         4 => any::<char>(),
@@ -39,7 +39,7 @@ fn text() -> impl Strategy<Value = Bytes> {
 
 fn header() -> impl Strategy<Value = Header> {
     let language = prop::sample::select(vec!["JAVA", "GO", "RUST", "NODE_JS", "CPP"]);
-    let remark = prop::option::of(text().prop_filter("empty is none in binary", |t| !t.is_empty()));
+    let remark = prop::option::of(text().prop_filter("binary omits an empty remark", |t| !t.is_empty()));
     let ext = prop_oneof![9 => vec((text(), text()), 0..20), 1 => vec((text(), text()), 0..120)];
     (any::<i16>(), language, any::<i16>(), any::<i32>(), any::<i32>(), remark, ext).prop_map(
         |(code, language, version, opaque, flag, remark, pairs)| {
@@ -69,7 +69,7 @@ fn command() -> impl Strategy<Value = Command> {
     })
 }
 
-/// Property strings of ordinary and odd parts.
+/// Property strings with both valid and malformed entries.
 fn properties() -> impl Strategy<Value = Vec<u8>> {
     let names = DELAYS.iter().chain(&["WAIT", "KEYS", "DELAYED", "a", ""]).copied();
     let part = prop_oneof![
@@ -192,7 +192,7 @@ proptest! {
     }
 }
 
-/// Hands `bytes` to every decoder; what comes out does not matter here.
+/// Passes `bytes` to every decoder and ignores the results.
 fn read_as_everything(bytes: &[u8]) {
     if let Ok(Some(frame)) = Frame::take(&mut BytesMut::from(bytes)) {
         drop(Command::decode(&frame));
@@ -219,7 +219,7 @@ fn read_as_everything(bytes: &[u8]) {
     assert!(Properties::new(bytes).without(&DELAYS).len() <= bytes.len());
 }
 
-// === nothing hides from the scan ===
+// === the scan has no false negatives ===
 
 /// How one character is written inside a JSON string.
 #[derive(Debug, Clone, Copy)]
@@ -239,7 +239,7 @@ fn escape() -> impl Strategy<Value = Escape> {
     ]
 }
 
-/// A writer of JSON with habits of its own, which repeat.
+/// A JSON writer that cycles through the given escape styles and whitespace.
 struct Encoder<'a> {
     escapes: std::iter::Cycle<std::slice::Iter<'a, Escape>>,
     blanks: std::iter::Cycle<std::slice::Iter<'a, &'static str>>,

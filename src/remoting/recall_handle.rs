@@ -1,12 +1,12 @@
-//! The handle by which a Java client from 5.3.2 on takes a delayed message back: Base64 of five words, which the
-//! client reads to find the broker.
+//! The handle that Java clients since 5.3.2 use to recall a delayed message: Base64 of five
+//! space-separated fields. The client decodes it to find the broker.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE;
 
 const VERSION: &str = "v1";
 
-/// See the module.
+/// A decoded recall handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecallHandle {
     pub(crate) topic: String,
@@ -16,7 +16,7 @@ pub(crate) struct RecallHandle {
 }
 
 impl RecallHandle {
-    /// Of a message that is due then. `None` without a unique key, or where a name has a blank, which ends words.
+    /// Returns `None` if a field is empty, contains a space or is not valid UTF-8.
     pub(crate) fn encode(
         topic: &[u8],
         broker: &str,
@@ -29,13 +29,13 @@ impl RecallHandle {
         if ![topic, broker.as_bytes(), unique_key].into_iter().all(is_word) {
             return None;
         }
-        // As in a broker's own.
+        // Brokers also add 1 ms.
         let time = due_ms.saturating_add(1).to_string();
         let words = [VERSION.as_bytes(), topic, broker.as_bytes(), time.as_bytes(), unique_key];
         Some(URL_SAFE.encode(words.join(&b' ')))
     }
 
-    /// `None` for what is no handle, or is damaged.
+    /// Returns `None` if `text` is not a valid handle.
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let words = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
         match words.split(' ').collect::<Vec<_>>()[..] {
@@ -56,7 +56,7 @@ impl RecallHandle {
 mod tests {
     use super::*;
 
-    /// As a 5.3.3 broker makes it.
+    /// In the format of a 5.3.3 broker.
     const OF_A_BROKER: &str =
         "djEgT3JkZXJzIGJyb2tlci1hIDE3NjYwMDAwMDAwMDEgN0YwMDAwMDEwMDAwMDAwMDAwMDA=";
 

@@ -1,12 +1,13 @@
-//! Broker addresses in name-server answers: found and replaced, with every other byte kept.
+//! Finds and replaces broker addresses in name server responses, preserving all other bytes.
 //!
 //! Covers the bodies of GET_ROUTEINFO_BY_TOPIC (105), GET_BROKER_CLUSTER_INFO (106) and
-//! GET_SYSTEM_TOPIC_LIST_FROM_NS (304). Keys come quoted or not, by the request's version; since
-//! only address strings are replaced, the answer keeps the form the client asked for: no blank is
-//! added (Go cuts `brokerAddrs` at commas and colons) and members of later releases survive.
+//! GET_SYSTEM_TOPIC_LIST_FROM_NS (304). Keys are quoted or unquoted depending on the client
+//! version. Only address strings are replaced, so the response keeps the format that the client
+//! expects: no whitespace is added (the Go client splits `brokerAddrs` at commas and colons), and
+//! fields from newer versions are preserved.
 //!
-//! Called by the name-server facade and by whoever looks up where a broker is. Never decides who
-//! stands for a broker; that is [`Ours`].
+//! Used by the name server facade and for broker discovery. An [`AddressMapper`] supplies the
+//! replacement addresses.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
@@ -15,18 +16,18 @@ use bytes::Bytes;
 
 use super::json::{JsonError, Reader, Text, write_string};
 
-/// Which broker a listener stands for.
+/// Identifies one broker instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct BrokerId {
     /// Cluster name.
     pub cluster: String,
-    /// Broker name: the identity of its queues.
+    /// Broker name, which identifies its queues.
     pub name: String,
     /// 0 is the master.
     pub id: i64,
 }
 
-/// An answer that does not have the shape its code promises.
+/// A response body that cannot be parsed or rewritten.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unreadable route body: {0}")]
 pub struct RouteError(pub String);
@@ -49,11 +50,12 @@ pub fn broker_addresses(body: &[u8]) -> Result<BTreeMap<BrokerId, String>, Route
     Ok(addresses)
 }
 
-/// The body with every real address replaced by what `ours` says: the values of `brokerAddrs`
-/// (105, 106), the keys of `filterServerTable` (105) and `brokerAddr` (304). Addresses that stand
-/// for a broker are looked up by its id, the others by the address itself: in this body first, which
-/// may be older than what `ours` knows. One that nobody knows is an error: a real address is never
-/// handed out.
+/// Replaces every broker address with the proxy endpoint from `mapper`: the values of `brokerAddrs`
+/// (105, 106), the keys of `filterServerTable` (105) and `brokerAddr` (304).
+///
+/// Entries of `brokerAddrs` are mapped by broker id. The others are mapped by address, using the
+/// brokers in this body first, since it may be older than the mapper's table. An unknown address is
+/// an error, so a real address never reaches a client.
 pub fn rewrite(body: &[u8], ours: &dyn Ours) -> Result<Vec<u8>, RouteError> {
     let (mut replacements, mut others) = (Vec::new(), Vec::new());
     let mut in_body = BTreeMap::new();
@@ -79,12 +81,12 @@ pub fn rewrite(body: &[u8], ours: &dyn Ours) -> Result<Vec<u8>, RouteError> {
 }
 
 fn nobody(address: &str) -> RouteError {
-    RouteError(format!("nobody stands for {address}"))
+    RouteError(format!("no proxy endpoint for {address}"))
 }
 
-/// `body` with each of `replacements` in place of what stood there.
+/// Returns `body` with each byte range replaced.
 fn splice(body: &[u8], mut replacements: Vec<(Range<usize>, Vec<u8>)>) -> Vec<u8> {
-    // In a broker's object the addresses may stand after other places: order is the body's.
+    // Replacements are not collected in body order.
     replacements.sort_by_key(|(span, _)| span.start);
     let mut out = Vec::with_capacity(body.len() + 16 * replacements.len());
     let mut copied = 0;
@@ -97,14 +99,13 @@ fn splice(body: &[u8], mut replacements: Vec<(Range<usize>, Vec<u8>)>) -> Vec<u8
     out
 }
 
-/// `text` as a JSON string.
 fn written(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + 2);
     write_string(text.as_bytes(), &mut out);
     out
 }
 
-/// Who stands for a real broker on our side.
+/// Maps real brokers to the proxy's endpoints.
 pub trait Ours {
     /// `host:port` of the listener for this broker.
     fn by_id(&self, broker: &BrokerId) -> Option<String>;
@@ -114,7 +115,7 @@ pub trait Ours {
 
 // === broker ids as keys ===
 
-/// Whether the ids in `brokerAddrs` of a 105 body are quoted; `None` where there is none.
+/// Whether the ids in `brokerAddrs` of a 105 body are quoted; `None` if there are no ids.
 pub fn ids_are_quoted(body: &[u8]) -> Result<Option<bool>, RouteError> {
     let mut first = None;
     each_id(body, &mut |id| {
@@ -124,8 +125,8 @@ pub fn ids_are_quoted(body: &[u8]) -> Result<Option<bool>, RouteError> {
     Ok(first)
 }
 
-/// A 105 body with the ids in `brokerAddrs` quoted, or not: a body that was answered to one client
-/// in the form that another asks for.
+/// Adds or removes the quotes around the ids in `brokerAddrs` of a 105 body, so that a body fetched
+/// for one client can be served to a client that expects the other format.
 pub fn with_ids_quoted(body: &[u8], quoted: bool) -> Result<Vec<u8>, RouteError> {
     let mut replacements = Vec::new();
     each_id(body, &mut |id| {
@@ -134,7 +135,7 @@ pub fn with_ids_quoted(body: &[u8], quoted: bool) -> Result<Vec<u8>, RouteError>
             // Only numbers mean the same without quotes.
             let plain = number.parse::<i64>().is_ok();
             let plain = plain.then(|| number.clone().into_bytes());
-            let bare = plain.ok_or_else(|| RouteError("a broker id is no number".to_owned()))?;
+            let bare = plain.ok_or_else(|| RouteError("broker id is not an integer".to_owned()))?;
             replacements.push((id.span(), if quoted { written(&number) } else { bare }));
         }
         Ok(())
@@ -162,7 +163,7 @@ fn each_id<'a>(
     })
 }
 
-/// A 106 body with these brokers, in the form of a 4.x name server: compact, ids without quotes.
+/// Builds a 106 body in the format of a 4.x name server: compact, with unquoted ids.
 pub fn cluster_body(brokers: &BTreeMap<BrokerId, String>) -> Vec<u8> {
     let mut tables = BTreeMap::<&str, (&str, Vec<u8>)>::new();
     let mut clusters = BTreeMap::<&str, BTreeSet<&str>>::new();
@@ -204,19 +205,19 @@ pub fn cluster_body(brokers: &BTreeMap<BrokerId, String>) -> Vec<u8> {
     parts.concat()
 }
 
-/// One entry of `queueDatas`: what a topic looks like on one broker.
+/// One entry of `queueDatas`: a topic's queues on one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueData {
     /// Broker name.
     pub broker: String,
-    /// Queues for writing.
+    /// The number of write queues.
     pub write_queues: i32,
     /// Permission bits: 4 read, 2 write.
     pub perm: i32,
 }
 
 impl QueueData {
-    /// Whether messages may be written there, and there is a queue for them.
+    /// Whether the topic has write permission and at least one write queue on this broker.
     pub(crate) fn takes_messages(&self) -> bool {
         const WRITE: i32 = 2;
         self.perm & WRITE != 0 && self.write_queues > 0
@@ -249,14 +250,14 @@ fn queue_data(reader: &mut Reader<'_>) -> Result<QueueData, RouteError> {
         Ok(())
     })?;
     Ok(QueueData {
-        broker: broker.ok_or_else(|| RouteError("a queue without brokerName".to_owned()))?,
+        broker: broker.ok_or_else(|| RouteError("queueDatas entry has no brokerName".to_owned()))?,
         write_queues,
         perm,
     })
 }
 
-/// How many queues of a topic a broker takes messages for, from a 105 body: while their number changes, those that may
-/// be read, too.
+/// The number of queues for which `broker` accepts sends, from a 105 body. This is the larger of
+/// the read and write counts, which differ while a topic is resized.
 pub(crate) fn queue_ids(body: &[u8], broker: &str) -> Option<i32> {
     let mut count = None;
     let read = members(body, &mut |reader, key| match key {
@@ -278,7 +279,7 @@ pub(crate) fn queue_ids(body: &[u8], broker: &str) -> Option<i32> {
     read.ok().and(count)
 }
 
-/// The keys of a KV table: the body of 219.
+/// The keys of the KV table in a GET_KVLIST_BY_NAMESPACE (219) response.
 pub fn kv_keys(body: &[u8]) -> Result<HashSet<Bytes>, RouteError> {
     let mut keys = HashSet::new();
     members(body, &mut |reader, key| match key {
@@ -291,9 +292,9 @@ pub fn kv_keys(body: &[u8]) -> Result<HashSet<Bytes>, RouteError> {
     Ok(keys)
 }
 
-// === where addresses stand ===
+// === locating addresses ===
 
-/// An address in a body, where it stands.
+/// An address and its position in a body.
 enum Place<'a> {
     /// A value of `brokerAddrs`.
     Broker(BrokerId, Text<'a>),
@@ -322,8 +323,8 @@ fn each_place<'a>(
     })
 }
 
-/// Reads one `{"brokerAddrs":{id:"host:port"},"brokerName":..,"cluster":..}`; the addresses come
-/// first, whose they are is said after them.
+/// Reads one `{"brokerAddrs":{id:"host:port"},"brokerName":..,"cluster":..}`. The addresses are
+/// buffered because they precede the broker name.
 fn broker_data<'a>(
     reader: &mut Reader<'a>,
     found: &mut dyn FnMut(Place<'a>) -> Result<(), RouteError>,
@@ -334,9 +335,9 @@ fn broker_data<'a>(
         match key {
             b"brokerAddrs" => fields(reader, &mut |reader, id| {
                 let id = std::str::from_utf8(id).ok().and_then(|id| id.parse().ok());
-                let id = id.ok_or_else(|| RouteError("a broker id is no number".to_owned()))?;
+                let id = id.ok_or_else(|| RouteError("broker id is not an integer".to_owned()))?;
                 let address = reader.text()?;
-                let address = address.ok_or_else(|| RouteError("an address is null".to_owned()))?;
+                let address = address.ok_or_else(|| RouteError("broker address is null".to_owned()))?;
                 addresses.push((id, address));
                 Ok(())
             })?,
@@ -346,7 +347,7 @@ fn broker_data<'a>(
         }
         Ok(())
     })?;
-    let name = name.ok_or_else(|| RouteError("a broker without brokerName".to_owned()))?;
+    let name = name.ok_or_else(|| RouteError("broker entry has no brokerName".to_owned()))?;
     let cluster = cluster.unwrap_or_default();
     for (id, address) in addresses {
         let broker = BrokerId { cluster: cluster.clone(), name: name.clone(), id };
@@ -359,14 +360,14 @@ fn broker_data<'a>(
 
 type Member<'m, 'a> = &'m mut dyn FnMut(&mut Reader<'a>, &[u8]) -> Result<(), RouteError>;
 
-/// Hands each member of the body to `member`, which reads or skips the value.
+/// Calls `member` for each top-level member. It must read or skip the value.
 fn members<'a>(body: &'a [u8], member: Member<'_, 'a>) -> Result<(), RouteError> {
     let mut reader = Reader::new(body);
     reader.object(|reader, key| member(reader, &key.bytes()?))?;
     Ok(reader.end()?)
 }
 
-/// Hands each member of the next object to `member`; null counts as an empty one.
+/// Calls `member` for each member of the next object. Null is treated as an empty object.
 fn fields<'a>(reader: &mut Reader<'a>, member: Member<'_, 'a>) -> Result<(), RouteError> {
     if reader.null() {
         return Ok(());
@@ -374,7 +375,7 @@ fn fields<'a>(reader: &mut Reader<'a>, member: Member<'_, 'a>) -> Result<(), Rou
     reader.object(|reader, key| member(reader, &key.bytes()?))
 }
 
-/// Calls `item` for each value of the next array; null counts as an empty one.
+/// Calls `item` for each value of the next array. Null is treated as an empty array.
 fn values<'a>(
     reader: &mut Reader<'a>,
     item: &mut dyn FnMut(&mut Reader<'a>) -> Result<(), RouteError>,
@@ -391,12 +392,12 @@ fn text(reader: &mut Reader<'_>) -> Result<Option<String>, RouteError> {
 
 fn utf8(text: &Text<'_>) -> Result<String, RouteError> {
     String::from_utf8(text.bytes()?.into_owned())
-        .map_err(|_| RouteError(format!("no UTF-8 at byte {}", text.span().start)))
+        .map_err(|_| RouteError(format!("invalid UTF-8 at byte {}", text.span().start)))
 }
 
 fn number(reader: &mut Reader<'_>) -> Result<i32, RouteError> {
     let text = text(reader)?.unwrap_or_default();
-    text.parse().map_err(|_| RouteError(format!("{text:?} is no number")))
+    text.parse().map_err(|_| RouteError(format!("{text:?} is not an integer")))
 }
 
 #[cfg(test)]

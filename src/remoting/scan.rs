@@ -1,8 +1,8 @@
-//! Cheap looks at a raw header, so that plain traffic is relayed without being parsed.
+//! Fast prefilters on raw headers, so that ordinary traffic is relayed without being parsed.
 //!
-//! Each answers "certainly not" or "maybe"; a maybe is settled by a full parse. Escapes by which a
-//! JSON encoder could hide a name (`\u0044ELAY`) count as maybe. A wrong "certainly not" would
-//! deliver a message early, so none of these may ever give one; a wrong "maybe" costs a parse.
+//! A positive result is confirmed by a full parse. JSON escapes that could hide a name
+//! (`\u0044ELAY`) count as positive. A false positive only costs a parse, but a false negative
+//! would deliver a message early and must never happen.
 
 use std::sync::LazyLock;
 
@@ -12,31 +12,31 @@ use super::frame::SerializeType;
 use super::json::is_blank;
 use super::properties::NAME_END;
 
-/// What all names of delay properties have in common.
+/// The substring common to all delay property names.
 static STEM: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("DEL"));
-/// What follows the stem in each of them.
+/// The rest of each name after the stem.
 const ENDINGS: [&[u8]; 6] = [
     b"AY",       // DELAY
     b"IVERTIME", // __STARTDELIVERTIME
     b"IVER_MS",  // TIMER_DELIVER_MS
     b"AY_SEC",   // TIMER_DELAY_SEC
     b"AY_MS",    // TIMER_DELAY_MS
-    b"_UNIQKEY", // TIMER_DEL_UNIQKEY, which takes another one back
+    b"_UNIQKEY", // TIMER_DEL_UNIQKEY, which cancels another message
 ];
 
-/// In the properties of a half.
+/// The property that marks a half message.
 static HALF: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("TRAN_MSG"));
-/// A field of END_TRANSACTION alone.
+/// A field that only END_TRANSACTION has.
 static END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("commitOrRollback"));
 static JSON_CODE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("code"));
 static JSON_BATCH: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("batch"));
-/// Code 320 (SEND_BATCH_MESSAGE) as a binary header starts with it.
+/// The first two bytes of a binary header with code 320 (SEND_BATCH_MESSAGE).
 const BATCH_CODE: [u8; 2] = 320u16.to_be_bytes();
-/// Keys of the batch field in a binary header, each with its length and that of `true`.
+/// Both names of the batch field in a binary header: key length, key, and the length of `true`.
 static BINARY_BATCH: LazyLock<[Finder<'static>; 2]> =
     LazyLock::new(|| [Finder::new(b"\0\x01m\0\0\0\x04"), Finder::new(b"\0\x05batch\0\0\0\x04")]);
 
-/// Whether a header may ask for a delay: a delay property's name is in it.
+/// Whether a header may contain a delay property.
 pub fn may_ask_for_delay(serialize: SerializeType, header: &[u8]) -> bool {
     match serialize {
         SerializeType::Json => names_a_delay(header, true) || hides_a_word(header),
@@ -44,8 +44,8 @@ pub fn may_ask_for_delay(serialize: SerializeType, header: &[u8]) -> bool {
     }
 }
 
-/// Whether a header may be a batch send (code 320, or `m`/`batch` true), whose delay properties
-/// would stand in the body.
+/// Whether a header may be a batch send (code 320, or `m`/`batch` true), whose delay properties are
+/// in the body.
 pub fn may_be_batch(serialize: SerializeType, header: &[u8]) -> bool {
     match serialize {
         SerializeType::Json => is_json_batch(header) || hides_a_word(header),
@@ -59,7 +59,8 @@ pub fn may_be_batch(serialize: SerializeType, header: &[u8]) -> bool {
     }
 }
 
-/// Whether a send may be one of a half. What is missed costs a question when it is committed.
+/// Whether a send may be a half message. A false negative costs an extra broker request at commit
+/// time.
 pub fn may_be_half(header: &[u8]) -> bool {
     HALF.find(header).is_some()
 }
@@ -73,18 +74,18 @@ pub(crate) fn unique_key(header: &[u8]) -> Option<&[u8]> {
     value.split(|byte| !byte.is_ascii_alphanumeric()).next()
 }
 
-/// Whether a header whose code is not written as clients do may end a transaction.
+/// Whether a header may be END_TRANSACTION. Used when its code is not in the usual format.
 pub(crate) fn may_end_transaction(header: &[u8]) -> bool {
     END.find(header).is_some()
 }
 
-/// Whether a batch body holds the name of a delay property.
+/// Whether a batch body contains the name of a delay property.
 pub fn body_names_a_delay(body: &[u8]) -> bool {
     names_a_delay(body, false)
 }
 
-/// Whether the name of a delay property stands in `bytes`, with the byte behind it that ends a
-/// name; in JSON that byte may be written as an escape.
+/// Whether `bytes` contain a delay property name followed by the name separator, which may be
+/// escaped in JSON.
 fn names_a_delay(bytes: &[u8], json: bool) -> bool {
     STEM.find_iter(bytes).any(|at| {
         let rest = after(bytes, at + STEM.needle().len());
@@ -95,8 +96,8 @@ fn names_a_delay(bytes: &[u8], json: bool) -> bool {
     })
 }
 
-/// Whether the code of a JSON header may be 320, or its batch field true. Looks at these keys only,
-/// so that `true` in a property (`WAIT`) does not make every send a maybe.
+/// Whether a JSON header may have code 320 or a true batch field. Only these keys are checked, so
+/// that `true` in a property such as `WAIT` does not match every send.
 fn is_json_batch(json: &[u8]) -> bool {
     let is_value = |key_end: usize, is: fn(&[u8]) -> bool| match value_of(after(json, key_end)) {
         Value::Is(value) => is(value),
@@ -110,13 +111,12 @@ fn is_json_batch(json: &[u8]) -> bool {
             .any(|at| is_value(at + JSON_BATCH.needle().len(), starts_with_true))
 }
 
-/// What may follow the name of a key.
+/// What follows a possible key.
 enum Value<'a> {
-    /// Its value, without an opening quote.
+    /// The key's value, without its opening quote.
     Is(&'a [u8]),
-    /// It was no key.
     No,
-    /// A comment, which fastjson steps over.
+    /// A comment, which fastjson skips, so any value may follow.
     Maybe,
 }
 
@@ -159,8 +159,8 @@ fn after(bytes: &[u8], at: usize) -> &[u8] {
     bytes.get(at..).unwrap_or_default()
 }
 
-/// Whether an escape may stand for a letter, a digit or `_`. No encoder in use writes one: they
-/// escape quotes, controls and what is not ASCII.
+/// Whether an escape may encode a letter, a digit or `_`. No known encoder does that: they only
+/// escape quotes, control characters and non-ASCII text.
 fn hides_a_word(json: &[u8]) -> bool {
     memchr::memchr_iter(b'\\', json).any(|at| match after(json, at + 1) {
         [b'u', digits @ ..] => hides_a_word_character(digits),
@@ -170,8 +170,8 @@ fn hides_a_word(json: &[u8]) -> bool {
     })
 }
 
-/// Whether the digits of a `\u` escape may stand for a letter, a digit or `_`: all of these are
-/// between U+0030 and U+007A. What is no such escape for us might be one for a peer.
+/// Whether the digits of a `\u` escape may encode a letter, a digit or `_`, all of which are
+/// between U+0030 and U+007A. A malformed escape also matches, because a peer might accept it.
 fn hides_a_word_character(digits: &[u8]) -> bool {
     match digits {
         [b'0', b'0', high, low, ..] => {

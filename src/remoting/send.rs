@@ -1,8 +1,7 @@
-//! One view of the send requests: SEND_MESSAGE (10) with long ext names, SEND_MESSAGE_V2 (310) and
-//! SEND_BATCH_MESSAGE (320) with letters.
+//! A common view of send requests: SEND_MESSAGE (10) with full ext field names, and SEND_MESSAGE_V2
+//! (310) and SEND_BATCH_MESSAGE (320) with one-letter names.
 //!
-//! Called by what decides on sends, holds them and forwards them. Only reads; whoever changes a
-//! field does so in the header, by [`SendField::key`].
+//! The view is read-only. To change a field, set it in the header under [`SendField::key`].
 
 use bytes::Bytes;
 
@@ -11,12 +10,12 @@ use super::command::Command;
 use super::header::{ExtFields, FLAG_RESPONSE, Header};
 use super::properties::Properties;
 
-/// The ext field of a batch whose messages a timer proxy has held until they were due, with the value
-/// `true`: whatever delays they name are over. Brokers ignore it; another timer proxy on the way
-/// relays the batch.
+/// Ext field, set to `true`, on a batch that a timer proxy delivers after its delays have elapsed.
+/// Brokers ignore it. A second timer proxy in the path relays the batch instead of holding it
+/// again.
 pub(crate) const HELD_UNTIL_DUE: &str = "heldUntilDueByTimerProxy";
 
-/// The ext field of a client's signature over all the others and the body.
+/// The ext field with the client's signature over the other fields and the body.
 pub(crate) const SIGNATURE: &str = "Signature";
 
 /// The fields of a send, by their long names.
@@ -46,14 +45,14 @@ pub enum SendField {
     UnitMode,
     /// l, maxReconsumeTimes
     MaxReconsumeTimes,
-    /// m, batch: decides single or batch, not the code
+    /// m, batch: this field, not the request code, marks a batch
     Batch,
     /// n, bname
     BrokerName,
 }
 
 impl SendField {
-    /// All of them, in the order of their letters.
+    /// All fields, in the order of their one-letter names.
     pub const ALL: [Self; 14] = [
         Self::ProducerGroup,
         Self::Topic,
@@ -93,14 +92,14 @@ impl SendField {
     }
 }
 
-/// A send request, read through its ext fields. Made only from requests whose code is a send's.
+/// A read-only view of a send request's ext fields.
 #[derive(Debug, Clone, Copy)]
 pub struct Send<'a> {
     header: &'a Header,
 }
 
 impl<'a> Send<'a> {
-    /// `None` for answers and for codes other than 10, 310 and 320.
+    /// Returns `None` for responses and for codes other than 10, 310 and 320.
     pub fn of(header: &'a Header) -> Option<Self> {
         let is_request = header.flag & FLAG_RESPONSE == 0;
         let is_send = matches!(
@@ -120,7 +119,7 @@ impl<'a> Send<'a> {
         self.field(SendField::Topic).map_or(&[], |topic| topic)
     }
 
-    /// The queue asked for; -1 when absent, not a number, or left to the broker.
+    /// The requested queue; -1 if it is absent, not a number, or left for the broker to choose.
     pub fn queue_id(&self) -> i32 {
         self.field(SendField::QueueId)
             .and_then(|id| std::str::from_utf8(id).ok()?.parse().ok())
@@ -128,18 +127,18 @@ impl<'a> Send<'a> {
             .unwrap_or(-1)
     }
 
-    /// Whether the broker will read the body as a batch: by the field, not by the code, and read
-    /// like Java's `Boolean.parseBoolean`.
+    /// Whether the broker will parse the body as a batch. This depends on the batch field, parsed
+    /// like Java's `Boolean.parseBoolean`, and not on the request code.
     pub fn is_batch(&self) -> bool {
         self.field(SendField::Batch).is_some_and(|batch| batch.eq_ignore_ascii_case(b"true"))
     }
 
-    /// Whether a timer proxy sent it when its messages were due; see [`HELD_UNTIL_DUE`].
+    /// Whether a timer proxy already held this batch until it was due; see [`HELD_UNTIL_DUE`].
     pub(crate) fn was_held(&self) -> bool {
         self.is_batch() && self.header.ext.get(HELD_UNTIL_DUE).is_some_and(|held| held == "true")
     }
 
-    /// The message's properties (of a batch: the header's own).
+    /// The message's properties. For a batch, these are the batch-level properties in the header.
     pub fn properties(&self) -> Properties<'a> {
         Properties::new(self.field(SendField::Properties).map_or(&[], |text| text))
     }
@@ -155,23 +154,23 @@ impl<'a> Send<'a> {
     }
 }
 
-/// What a broker puts into each of its answers to a send, good or bad.
+/// The fields that a broker includes in every send response, successful or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamp {
     /// `MSG_REGION`: the broker's region.
     pub region: Bytes,
-    /// `TRACE_ON`: whether it wants to be traced, as text.
+    /// `TRACE_ON`: whether message tracing is enabled, as text.
     pub trace_on: Bytes,
 }
 
 impl Default for Stamp {
-    /// What a broker answers that was configured to nothing else.
+    /// The values of a broker with the default configuration.
     fn default() -> Self {
         Self { region: Bytes::from_static(b"DefaultRegion"), trace_on: Bytes::from_static(b"true") }
     }
 }
 
-/// Whether this command is a send that we look into.
+/// Whether this command is a send request (code 10, 310 or 320).
 pub fn is_send(command: &Command) -> bool {
     Send::of(&command.header).is_some()
 }

@@ -1,5 +1,5 @@
-//! The answer to a send whose message is held, written at once: nearly all answers of the proxy are this one, and a header
-//! made for it first would cost most of it.
+//! Fast path for the success response to a held send. Nearly all of the proxy's responses are of
+//! this kind, and building a `Header` first would dominate their cost.
 
 use std::io::Write;
 use std::net::IpAddr;
@@ -10,22 +10,23 @@ use super::json::write_string;
 use super::message_id;
 use super::send::Stamp;
 
-/// See the module.
+/// The variable fields of the response.
 pub(crate) struct Receipt<'a> {
     pub(crate) opaque: i32,
-    /// The listener, and the message's number.
+    /// The parts of the message id: listener address, listener port and timer id.
     pub(crate) id: (IpAddr, u16, u64),
     pub(crate) queue: i32,
-    /// Base64.
+    /// Base64, so it needs no JSON escaping.
     pub(crate) recall: Option<&'a str>,
     pub(crate) stamp: &'a Stamp,
 }
 
-/// Room for one with a handle to take the message back.
+/// Enough for a response with a recall handle.
 const USUAL_LEN: usize = 512;
 
 impl Receipt<'_> {
-    /// Appends the frame, with a header in JSON; `false`, and nothing, if that is over the limits of a frame.
+    /// Appends the frame with a JSON header. Returns `false` and appends nothing if it would exceed
+    /// the frame size limit.
     pub(crate) fn write(&self, out: &mut Vec<u8>) -> bool {
         let start = out.len();
         out.reserve(USUAL_LEN);
@@ -33,7 +34,7 @@ impl Receipt<'_> {
         out.extend_from_slice(b"{\"code\":0,\"extFields\":{\"msgId\":\"");
         let (host, port, timer) = self.id;
         message_id::write(host, port, timer, out);
-        // Memory does not fail to be written to.
+        // Writing to a `Vec` cannot fail.
         drop(write!(out, "\",\"queueId\":\"{}\",\"queueOffset\":\"0\"", self.queue));
         if let Some(recall) = self.recall {
             out.extend_from_slice(b",\"recallHandle\":\"");

@@ -1,4 +1,4 @@
-//! The header of a send as a held record keeps it: independent of JSON or binary, compact, complete.
+//! The compact on-disk encoding of a held send's header, independent of its wire format.
 //!
 //! ```text
 //! u8 version │ i32 code │ i32 release │ text language │ n count │ (text key │ text value)*
@@ -6,26 +6,26 @@
 //! text = n length │ that many bytes
 //! ```
 //!
-//! The two fixed integers are little-endian, as all of the store. Lengths take one byte up to 127,
-//! and no header a peer can send is too large for them, so that writing never fails or cuts. The
-//! opaque, the flag and the remark are not kept: they belong to the connection the send came on.
+//! The two fixed-width integers are little-endian, like the rest of the store. Lengths up to 127
+//! take one byte, and any header that a peer can send fits, so encoding never fails or truncates.
+//! The opaque, flag and remark are not stored because they belong to the original connection.
 //!
-//! Bytes of this form lie on disk for years: a change of form takes a new version number, and the
-//! old ones stay readable.
+//! Records can stay on disk for years: a format change needs a new version number, and old versions
+//! must remain readable.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::header::{ExtFields, Header};
 
-/// The form written today.
+/// The current format version.
 const VERSION: u8 = 1;
 
-/// A stored header that cannot be read.
+/// A stored header that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unreadable stored header: {0}")]
 pub struct StoredError(pub &'static str);
 
-/// Writes what a held record keeps of a send's header.
+/// Encodes a send's header for storage.
 pub fn encode(header: &Header) -> Bytes {
     let fields = || header.ext.iter();
     let room = fields().map(|(k, v)| k.len() + v.len() + 10).sum::<usize>();
@@ -42,7 +42,7 @@ pub fn encode(header: &Header) -> Bytes {
     out.into()
 }
 
-/// Reads it back; ext values share the memory of `bytes`.
+/// Decodes a stored header. Ext values share the memory of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
     let mut rest = bytes.clone();
     if take::<1>(&mut rest)? != [VERSION] {
@@ -52,11 +52,11 @@ pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
     let version = i32::from_le_bytes(take(&mut rest)?);
     let language = take_text(&mut rest)?;
     let count = take_number(&mut rest)?;
-    // Every field takes at least two bytes, so a count that lies ends with the bytes.
+    // Every field takes at least two bytes, so the input length bounds a corrupt count.
     let fields = (0..count).map(|_| Ok((take_text(&mut rest)?, take_text(&mut rest)?)));
     let ext = fields.collect::<Result<ExtFields, _>>()?;
     if !rest.is_empty() {
-        return Err(StoredError("bytes after the last field"));
+        return Err(StoredError("trailing bytes after the last field"));
     }
     Ok(Header { code, language, version, ext, ..Header::default() })
 }
@@ -66,7 +66,7 @@ fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     out.put_slice(text);
 }
 
-/// Frames end at 16 MiB, far below the 32 bits that [`take_number`] accepts.
+/// The frame size limit keeps lengths far below the 32 bits that [`take_varint`] accepts.
 fn put_number(out: &mut Vec<u8>, mut number: usize) {
     while number >= 0x80 {
         out.put_u8((number & 0x7f) as u8 | 0x80);
@@ -77,7 +77,7 @@ fn put_number(out: &mut Vec<u8>, mut number: usize) {
 
 fn take<const N: usize>(rest: &mut Bytes) -> Result<[u8; N], StoredError> {
     let Some(head) = rest.first_chunk::<N>().copied() else {
-        return Err(StoredError("too short"));
+        return Err(StoredError("unexpected end of data"));
     };
     rest.advance(N);
     Ok(head)
@@ -89,16 +89,16 @@ fn take_number(rest: &mut Bytes) -> Result<u32, StoredError> {
         let [byte] = take(rest)?;
         number |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return u32::try_from(number).map_err(|_| StoredError("a number over 32 bits"));
+            return u32::try_from(number).map_err(|_| StoredError("varint exceeds 32 bits"));
         }
     }
-    Err(StoredError("a number over 32 bits"))
+    Err(StoredError("varint exceeds 32 bits"))
 }
 
 fn take_text(rest: &mut Bytes) -> Result<Bytes, StoredError> {
     let len = take_number(rest)? as usize;
     if len > rest.len() {
-        return Err(StoredError("a text over the end"));
+        return Err(StoredError("truncated string"));
     }
     Ok(rest.split_to(len))
 }
@@ -124,7 +124,7 @@ mod tests {
         }
     }
 
-    /// The form on disk, byte by byte: this test must never need a change.
+    /// Pins the on-disk format. This test must never need to change.
     #[test]
     fn version_1_is_these_bytes() {
         let long = [b'x'; 300];
@@ -150,7 +150,7 @@ mod tests {
     fn damaged_bytes_are_named() {
         let good = encode(&header(10, 407, b"GO", &[(b"topic", b"T")]));
         for len in 0..good.len() {
-            assert!(decode(&good.slice(..len)).is_err(), "cut to {len}");
+            assert!(decode(&good.slice(..len)).is_err(), "truncated to {len}");
         }
         let with = |at: usize, bytes: &[u8]| {
             let mut damaged = good[..at].to_vec();
@@ -158,11 +158,11 @@ mod tests {
             decode(&damaged.into())
         };
         assert_eq!(with(0, &[2]), Err(StoredError("unknown version")));
-        assert_eq!(with(9, &[200, 1]), Err(StoredError("a text over the end")));
-        let over = Err(StoredError("a number over 32 bits"));
+        assert_eq!(with(9, &[200, 1]), Err(StoredError("truncated string")));
+        let over = Err(StoredError("varint exceeds 32 bits"));
         assert_eq!(with(9, &[0xff, 0xff, 0xff, 0xff, 0x10]), over);
         assert_eq!(with(9, &[0x80; 5]), over);
-        let after = Err(StoredError("bytes after the last field"));
+        let after = Err(StoredError("trailing bytes after the last field"));
         assert_eq!(with(good.len(), &[0]), after);
     }
 
@@ -185,7 +185,7 @@ mod tests {
             if versioned && !bytes.is_empty() {
                 bytes[0] = VERSION;
             }
-            // Whatever was read from them can be written and read again.
+            // Anything that decodes must also round-trip.
             if let Ok(header) = decode(&bytes.into()) {
                 prop_assert_eq!(decode(&encode(&header)), Ok(header));
             }

@@ -1,8 +1,8 @@
-//! What real Java classes wrote (`protocol-fixtures/`), read by our codec: every file, each against
-//! what its manifest says of it.
+//! Decodes every file in `protocol-fixtures/`, written by RocketMQ's Java classes, and compares the
+//! result with its manifest entry.
 //!
-//! A manifest is written by the generator from what the release's own decoder read, so nothing here
-//! repeats our own reading of the protocol.
+//! The generator fills each manifest from that release's own decoder, so the expected values are
+//! independent of this crate's codec.
 
 mod messages;
 mod routes;
@@ -21,10 +21,10 @@ use rocketmq_timer_proxy::remoting::send::Send;
 use serde_json::Value;
 use tokio_util::codec::Decoder;
 
-/// The folders there must be, one for each release.
+/// The required fixture directories, one per release.
 const RELEASES: [&str; 4] = ["4.3.0", "4.9.7", "5.3.3", "ons-1.8.8.8.Final"];
 
-/// What is looked at in a fixture of each kind, besides what is looked at in every frame.
+/// The check for each kind of fixture, in addition to those that apply to every frame.
 const KINDS: [(&str, Check); 11] = [
     ("request", request),
     ("answer", answer),
@@ -43,7 +43,7 @@ type Check = fn(&Fixture);
 
 /// One file and its entry in the manifest.
 struct Fixture {
-    /// Folder and file.
+    /// `release/file`.
     name: String,
     bytes: Bytes,
     entry: Value,
@@ -91,7 +91,7 @@ fn load(release: &str, file: &str) -> Fixture {
     Fixture { bytes, entry: manifest(release).remove(file).unwrap(), name }
 }
 
-/// All of them.
+/// Loads the fixtures of all releases.
 fn fixtures() -> Vec<Fixture> {
     let of = |release| {
         manifest(release).into_iter().map(move |(file, entry)| {
@@ -104,10 +104,11 @@ fn fixtures() -> Vec<Fixture> {
     RELEASES.into_iter().flat_map(of).collect()
 }
 
-/// Runs `check` on all that `wanted` picks, and says whose check failed. None picked is a failure.
+/// Runs `check` on every fixture that matches `filter` and names the one that fails. Also fails if
+/// none matches.
 fn each(wanted: impl Fn(&Fixture) -> bool, check: impl Fn(&Fixture)) {
     let wanted: Vec<_> = fixtures().into_iter().filter(wanted).collect();
-    assert!(!wanted.is_empty(), "nothing to check");
+    assert!(!wanted.is_empty(), "no fixture matches the filter");
     for fixture in &wanted {
         let check = std::panic::AssertUnwindSafe(|| check(fixture));
         assert!(std::panic::catch_unwind(check).is_ok(), "in {}", fixture.name);
@@ -164,7 +165,7 @@ fn no_address_is_of_the_machine_they_were_made_on() {
 fn every_kind_has_a_reader_and_holds() {
     let found: BTreeSet<_> = fixtures().iter().map(|fixture| fixture.kind().to_owned()).collect();
     let known = KINDS.map(|(kind, _)| kind.to_owned()).into_iter().collect();
-    assert_eq!(found, known, "kinds in the manifests, and kinds with a reader");
+    assert_eq!(found, known, "the kinds in the manifests must match KINDS");
     for (kind, check) in KINDS {
         each(|fixture| fixture.kind() == kind, check);
     }
@@ -219,7 +220,7 @@ fn a_header_means_to_us_what_it_means_to_java() {
         let ours: BTreeMap<_, _> = header.ext.iter().collect();
         assert_eq!(ours.len(), java.len(), "{ours:?}");
         for (key, value) in java {
-            // In binary, where nothing tells them apart, Java reads an empty value as none since 4.9.4.
+            // The binary format cannot distinguish empty from null; Java reads null since 4.9.4.
             let none = (serialize == SerializeType::RocketMq).then_some("");
             let value = value.as_str().or(none).unwrap();
             assert_eq!(header.ext.get(key).unwrap(), value.as_bytes(), "{key}");
@@ -229,7 +230,7 @@ fn a_header_means_to_us_what_it_means_to_java() {
     });
 }
 
-/// Java writes each field of a signed binary send twice, and we once.
+/// Java writes each field of a signed binary send twice; this codec writes it once.
 fn has_duplicates(fixture: &Fixture) -> bool {
     let hooked = fixture.name.starts_with("4.9.7/") || fixture.name.starts_with("5.3.3/");
     hooked && fixture.kind() == "signed_send" && fixture.name.ends_with("-binary.bin")
@@ -246,7 +247,8 @@ fn what_we_write_of_what_we_read_is_the_same() {
             assert_eq!(written, fixture.bytes);
         }
         assert_eq!(Command::decode(&Frame::whole(written).unwrap().unwrap()).unwrap(), read);
-        // In the other form nothing is lost but what 16 bits cannot hold, and an empty remark.
+        // Converting to the other format loses only an empty remark and the bits of code and
+        // version above 16.
         let Command { serialize, mut header, .. } = read;
         let other = match serialize {
             SerializeType::Json => {

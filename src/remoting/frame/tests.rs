@@ -1,6 +1,5 @@
 use super::*;
 
-/// A frame of the given parts.
 fn frame(serialize: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     bytes.extend_from_slice(&(4 + header.len() as u32 + body.len() as u32).to_be_bytes());

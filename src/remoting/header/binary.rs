@@ -1,4 +1,4 @@
-//! The ROCKETMQ form of a header.
+//! The binary (`ROCKETMQ`) header format.
 //!
 //! ```text
 //! i16 code │ u8 language │ i16 version │ i32 opaque │ i32 flag │ i32 + n remark
@@ -14,12 +14,12 @@ const LANGUAGES: [&[u8]; 14] = [
     b"JAVA", b"CPP", b"DOTNET", b"PYTHON", b"DELPHI", b"ERLANG", b"RUBY", b"OTHER", b"HTTP", b"GO",
     b"PHP", b"OMS", b"RUST", b"NODE_JS",
 ];
-/// Code of `OTHER`, for names that have none.
+/// The code of `OTHER`, used for unknown language names.
 const OTHER: u8 = 7;
 
-/// Why bytes are no binary header.
+/// A field of a binary header is truncated or has a negative length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{what} at byte {at} does not fit")]
+#[error("{what} at byte {at} is out of bounds")]
 pub(super) struct BinaryError {
     what: &'static str,
     at: usize,
@@ -44,7 +44,7 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Header, BinaryError> {
     })
 }
 
-/// Java takes a negative length for "no fields" and ignores what follows the fields.
+/// Java treats a negative length as "no fields" and ignores any bytes after the fields.
 fn ext(reader: &mut Reader<'_>) -> Result<ExtFields, BinaryError> {
     let length = reader.i32("ext length")?;
     let Ok(length) = usize::try_from(length) else {
@@ -89,7 +89,7 @@ fn put_long(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// A length of over 2^31 is over the limit of a frame too, which refuses it whatever stands here.
+/// Saturates: a length of 2^31 or more also exceeds the frame limit, so it is never sent.
 fn length_field(length: usize) -> [u8; 4] {
     i32::try_from(length).unwrap_or(i32::MAX).to_be_bytes()
 }
@@ -99,7 +99,7 @@ fn low_16_bits(value: i32) -> [u8; 2] {
     [high, low]
 }
 
-/// The name of a language; of an unknown code, the code in decimal.
+/// The name for a language code. An unknown code is written in decimal.
 fn language_name(code: u8) -> Bytes {
     match LANGUAGES.get(usize::from(code)) {
         Some(name) => Bytes::from_static(name),
@@ -107,7 +107,7 @@ fn language_name(code: u8) -> Bytes {
     }
 }
 
-/// The code of a language: 0 when absent, since that is what absent means.
+/// The code for a language name. An absent name means `JAVA` (0).
 fn language_code(name: &[u8]) -> u8 {
     if name.is_empty() {
         return 0;

@@ -1,9 +1,9 @@
-//! The JSON form of a header.
+//! The JSON header format.
 //!
-//! fastjson, which reads it at a stock peer, takes members under other names too, and replaces
-//! values by what a reference in them points at. Such a header must not mean one thing here and
-//! another there: a delay that only the broker finds would be delivered early. What releases of
-//! fastjson read differently is unreadable here.
+//! Stock peers parse it with fastjson, which accepts alternative spellings of member names and
+//! resolves references in values. The proxy and the broker must interpret a header identically, or
+//! a message whose delay only the broker sees would be delivered early. Input on which fastjson
+//! versions disagree is therefore rejected.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -13,26 +13,26 @@ use bytes::Bytes;
 use super::{ExtCollector, ExtFields, Header, Member, letter};
 use crate::remoting::json::{JsonError, Reader, Text, write_string};
 
-/// Of a member that stands there twice, 1.2.29 takes the last, and 1.2.69 now the last and now the
-/// first: it is readable if that makes no difference.
+/// For a duplicate member, fastjson 1.2.29 uses the last value, and 1.2.69 sometimes the last and
+/// sometimes the first. A duplicate is accepted only if the choice makes no difference.
 pub(super) fn decode(bytes: &Bytes) -> Result<Header, JsonError> {
     let (header, again) = read(bytes, Counts::First)?;
     match again {
         Some(at) if read(bytes, Counts::Last)?.0 != header => {
-            Err(JsonError { at, expected: "the same as before for this member" })
+            Err(JsonError { at, expected: "the same value for a duplicate member" })
         }
         _ => Ok(header),
     }
 }
 
-/// Which of several members of one name.
+/// Which occurrence of a duplicate member to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Counts {
     First,
     Last,
 }
 
-/// The header, and where a member stands that was there before.
+/// Returns the header and the offset of the first duplicate member, if any.
 fn read(bytes: &Bytes, counts: Counts) -> Result<(Header, Option<usize>), JsonError> {
     let mut header = Header::default();
     let mut reader = Reader::new(bytes);
@@ -71,7 +71,7 @@ fn read(bytes: &Bytes, counts: Counts) -> Result<(Header, Option<usize>), JsonEr
     Ok((header, again))
 }
 
-/// Their names as fastjson compares them.
+/// The member names, normalized as fastjson compares them.
 const FOLDED: [&str; 8] = [
     "code",
     "language",
@@ -83,8 +83,8 @@ const FOLDED: [&str; 8] = [
     "serializetypecurrentrpc",
 ];
 
-/// Whether a name that is no member's may be one's for fastjson: it ignores case, `_` and `-`, and
-/// 1.2.29 also takes the few letters outside ASCII whose other case is in it.
+/// Whether fastjson might match an unknown name to a member. It ignores case, `_` and `-`, and
+/// 1.2.29 also folds a few non-ASCII letters to ASCII.
 fn is_nearly_a_member(name: &[u8]) -> bool {
     let name = String::from_utf8_lossy(name);
     let letters = name.chars().filter(|letter| !matches!(letter, '_' | '-'));
@@ -97,13 +97,13 @@ fn is_nearly_a_member(name: &[u8]) -> bool {
     FOLDED.iter().any(|member| folded.clone().eq(member.chars()))
 }
 
-/// Whether fastjson may take the value of this key for something else than a value: the name of a
-/// class (`@type`), a reference (`$ref`). No release has an ext field of such a name, or of none.
+/// Whether fastjson may treat this key as a directive, such as a class name (`@type`) or a
+/// reference (`$ref`). No RocketMQ version uses such an ext field name, or an empty one.
 fn is_special(key: &[u8]) -> bool {
     matches!(key, [] | [b'@' | b'$', ..])
 }
 
-/// The ext fields. They are a map to all releases: of a field that stands there twice the last counts.
+/// Parses the ext fields. All versions read them as a map, so the last duplicate wins.
 fn ext(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<ExtFields, JsonError> {
     let mut ext = ExtCollector::default();
     if reader.null() {
@@ -111,7 +111,7 @@ fn ext(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<ExtFields, JsonError> {
     }
     reader.object(|reader, key| {
         if is_special(key.bytes()?.as_ref()) {
-            return Err(JsonError { at: key.span().start, expected: "the name of an ext field" });
+            return Err(JsonError { at: key.span().start, expected: "a valid ext field name" });
         }
         let value = text(bytes, reader)?;
         let name = ext_key(bytes, &key)?;
@@ -120,7 +120,7 @@ fn ext(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<ExtFields, JsonError> {
             None if ext.has(&name) => {
                 return Err(JsonError {
                     at: key.span().start,
-                    expected: "no null for what has a value",
+                    expected: "a non-null value for a duplicate field",
                 });
             }
             None => {}
@@ -140,7 +140,7 @@ fn text(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<Option<Bytes>, JsonErr
     value(bytes, reader)?.map(|text| shared(bytes, &text)).transpose()
 }
 
-/// A value as text, with nothing in it that fastjson would resolve to something else.
+/// Reads a value as text, rejecting nested directives that fastjson would resolve.
 #[inline]
 fn value<'a>(bytes: &Bytes, reader: &mut Reader<'a>) -> Result<Option<Text<'a>>, JsonError> {
     let value = reader.text()?;
@@ -159,7 +159,7 @@ fn value<'a>(bytes: &Bytes, reader: &mut Reader<'a>) -> Result<Option<Text<'a>>,
     Ok(value)
 }
 
-/// The meaning of `text`, as a part of `bytes` where it stands there as it is.
+/// Unescapes `text`. Without escapes, the result shares the memory of `bytes`.
 #[inline]
 fn shared(bytes: &Bytes, text: &Text<'_>) -> Result<Bytes, JsonError> {
     Ok(match text.bytes()? {
@@ -168,9 +168,9 @@ fn shared(bytes: &Bytes, text: &Text<'_>) -> Result<Bytes, JsonError> {
     })
 }
 
-/// Reads an integer, quoted or not, into `member`. Null and no text leave it as it is. Of a number with a
-/// fraction the whole part counts; in quotes, where releases differ on it, it is an error, and so is an
-/// exponent.
+/// Parses a quoted or unquoted integer into `member`. Null or an empty string leaves it unchanged.
+/// An unquoted fraction is truncated. A quoted fraction, on which versions disagree, and an
+/// exponent are errors.
 fn integer(reader: &mut Reader<'_>, member: &mut i32) -> Result<(), JsonError> {
     let Some(text) = reader.text()? else {
         return Ok(());
@@ -190,7 +190,7 @@ fn integer(reader: &mut Reader<'_>, member: &mut i32) -> Result<(), JsonError> {
     Ok(())
 }
 
-/// What Java's encoder writes: members by name, nulls left out, no blanks.
+/// Matches the Java encoder: members sorted by name, no nulls, no whitespace.
 pub(super) fn encode(header: &Header, out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"code\":");
     put_integer(header.code, out);
@@ -224,6 +224,6 @@ pub(super) fn encode(header: &Header, out: &mut Vec<u8>) {
 }
 
 fn put_integer(value: i32, out: &mut Vec<u8>) {
-    // Memory does not fail to be written to.
+    // Writing to a `Vec` cannot fail.
     drop(write!(out, "{value}"));
 }

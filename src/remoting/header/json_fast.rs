@@ -1,13 +1,13 @@
-//! JSON headers as Java's clients write them: no blanks, text in double quotes, each member once, the few escapes that
-//! properties need. Nearly all headers of sends are so, and are read here in a fraction of the time that
-//! [`super::json`] takes, which reads all others.
+//! Fast path for JSON headers as Java clients write them: no whitespace, double quotes, no
+//! duplicate members, and only the escapes that properties need. It covers nearly all sends and
+//! takes a fraction of the time of the general parser, [`super::json`].
 
 use bytes::Bytes;
 
 use super::{ExtCollector, ExtFields, Header, Member, letter};
 use crate::remoting::byte_search::first_of;
 
-/// The header, as [`super::json`] would read it; `None` where anything in it is written in another way.
+/// Returns the same header as [`super::json`], or `None` if the input needs the general parser.
 pub(super) fn decode(bytes: &Bytes) -> Option<Header> {
     let mut reader = Reader { text: bytes, at: 0 };
     let mut header = Header::default();
@@ -51,7 +51,7 @@ impl<'a> Reader<'a> {
         is_next.then_some(())
     }
 
-    /// Whether an object ends here, or goes on.
+    /// Consumes a `,` or `}` and returns whether it ended the object.
     fn is_last(&mut self) -> Option<bool> {
         let next = self.text.get(self.at)?;
         self.at += 1;
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         Some(self.text.slice(start..self.at - 1))
     }
 
-    /// The text since `start`, where an escape has been reached.
+    /// Finishes the string that began at `start`, after reaching its first escape.
     fn unescaped(&mut self, start: usize) -> Option<Bytes> {
         let mut out = Vec::with_capacity(256);
         out.extend_from_slice(self.text.get(start..self.at)?);
@@ -117,7 +117,7 @@ impl<'a> Reader<'a> {
         loop {
             let start = self.at + 1;
             let key = match self.key()? {
-                // Not what they seem: see `super::json`.
+                // Reserved by fastjson; see `super::json`.
                 [] | [b'@' | b'$', ..] => return None,
                 key => letter(key).unwrap_or_else(|| self.text.slice(start..start + key.len())),
             };

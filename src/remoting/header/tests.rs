@@ -130,7 +130,7 @@ fn a_repeated_member_has_to_say_the_same() {
         ("{opaque:1,flag:0,opaque:2,opaque:1,flag:1}", 17),
     ] {
         let error = Header::decode(Json, text.as_bytes()).unwrap_err();
-        let words = format!("expected the same as before for this member at byte {at}");
+        let words = format!("expected the same value for a duplicate member at byte {at}");
         assert_eq!(error.why, words, "{text}");
     }
     for text in [
@@ -154,7 +154,7 @@ fn of_an_ext_field_that_stands_twice_the_last_counts() {
     for before in ["", &many] {
         let text = format!("{{extFields:{{i:null,{before}i:1,i:null}}}}");
         let error = Header::decode(Json, text.as_bytes()).unwrap_err();
-        assert!(error.why.starts_with("expected no null for what has a value"), "{}", error.why);
+        assert!(error.why.starts_with("expected a non-null value"), "{}", error.why);
     }
 }
 
@@ -226,7 +226,7 @@ fn ext_fields_with_a_meaning_of_their_own_are_unreadable() {
     for field in ["'@type':'java.util.HashMap'", "'$ref':'$'", "$x:1", "'@x':null", "'':1"] {
         let text = format!("{{extFields:{{{field},i:1}}}}");
         let error = Header::decode(Json, text.as_bytes()).unwrap_err();
-        assert_eq!(error.why, "expected the name of an ext field at byte 12", "{field}");
+        assert_eq!(error.why, "expected a valid ext field name at byte 12", "{field}");
     }
     for value in
         [r#"{"$ref":"$.remark"}"#, r#"[{"a":{"\u0024ref":"$"}}]"#, r#"{"@type":"x"}"#, "{'\\q':1}"]
@@ -302,23 +302,23 @@ fn unreadable_headers_say_where() {
         why(Json, br#"{"extFields":"x"}"#),
         "unreadable JSON header: expected an object at byte 13"
     );
-    assert_eq!(why(RocketMq, b""), "unreadable binary header: code at byte 0 does not fit");
+    assert_eq!(why(RocketMq, b""), "unreadable binary header: code at byte 0 is out of bounds");
     let ext_at_17 = |tail: &[u8]| [&[0; 17], tail].concat();
     assert_eq!(
         why(RocketMq, &ext_at_17(b"\0\0\0\x05\0\x01a")),
-        "unreadable binary header: ext at byte 21 does not fit"
+        "unreadable binary header: ext at byte 21 is out of bounds"
     );
     assert_eq!(
         why(RocketMq, &ext_at_17(b"\0\0\0\x02\xff\xff")),
-        "unreadable binary header: ext key at byte 0 does not fit"
+        "unreadable binary header: ext key at byte 0 is out of bounds"
     );
     let none = Header::decode(RocketMq, &ext_at_17(b"\xff\xff\xff\xfftail")).unwrap();
     assert!(none.ext.is_empty());
 }
 
-// === the usual ===
+// === JSON fast path ===
 
-/// Members of an object, each perhaps without its comma.
+/// Generates an object from `members`, sometimes with missing commas.
 fn object(members: &'static [&'static str], most: usize) -> impl Strategy<Value = String> {
     let member = (
         prop::sample::select(members),

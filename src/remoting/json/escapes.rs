@@ -1,14 +1,14 @@
-//! Strings of JSON and what they mean: escapes resolved as fastjson does, and written as it does.
+//! JSON string escaping and unescaping, compatible with fastjson.
 
 use super::JsonError;
 
-/// Resolves the escapes that fastjson knows; `start` is where `raw` stands, for errors.
+/// Resolves the escapes that fastjson supports. `start` is the offset of `raw`, for errors.
 pub(super) fn unescape(raw: &[u8], start: usize) -> Result<Vec<u8>, JsonError> {
     let mut out = Vec::with_capacity(raw.len());
     let mut rest = raw;
     while let Some(at) = memchr::memchr(b'\\', rest) {
         let bad =
-            JsonError { at: start + (raw.len() - rest.len()) + at, expected: "a known escape" };
+            JsonError { at: start + (raw.len() - rest.len()) + at, expected: "a valid escape" };
         let (plain, escape) = rest.split_at(at);
         out.extend_from_slice(plain);
         let (&letter, tail) = escape.get(1..).and_then(<[u8]>::split_first).ok_or(bad)?;
@@ -35,8 +35,8 @@ pub(super) fn unescape(raw: &[u8], start: usize) -> Result<Vec<u8>, JsonError> {
     Ok(out)
 }
 
-/// Reads the digits after `\u`, with the second half of a surrogate pair where there is one, and
-/// returns what follows.
+/// Decodes the digits after `\u`, plus a following low surrogate if there is one. Returns the
+/// remaining input.
 fn unescape_unicode<'a>(digits: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (unit, rest) = utf16_unit(digits)?;
     if let 0xd800..=0xdbff = unit
@@ -58,15 +58,15 @@ fn hex(digits: &[u8]) -> Option<u32> {
     digits.iter().try_fold(0, |value, digit| Some(value * 16 + char::from(*digit).to_digit(16)?))
 }
 
-/// Appends a character; half a surrogate pair becomes `?`, as when Java writes it as UTF-8.
+/// Appends a character. An unpaired surrogate becomes `?`, as in Java's UTF-8 encoder.
 fn push_char(code: u32, out: &mut Vec<u8>) {
     let character = char::from_u32(code).unwrap_or('?');
     out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-/// Writes `bytes` as a string, byte for byte as fastjson 1.2.69 does: short escapes where JSON has
-/// them, upper-case `\u00XX` for the other C0 and C1 controls, DEL, U+2028 and U+2029. Bytes that
-/// are no UTF-8 become U+FFFD, which is what a Java peer would have read.
+/// Writes `bytes` as a JSON string exactly as fastjson 1.2.69 does: short escapes where JSON has
+/// them, and uppercase `\uXXXX` for the other C0 and C1 controls, DEL, U+2028 and U+2029. Invalid
+/// UTF-8 becomes U+FFFD, as it would on a Java peer.
 pub fn write_string(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
     if bytes.iter().all(|byte| byte.is_ascii() && !MAY_BE_SPECIAL[usize::from(*byte)]) {
@@ -107,8 +107,8 @@ fn write_escaped(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(rest.as_bytes());
 }
 
-/// First bytes of characters that are not written as themselves, and of some others: 0xc2 leads the
-/// C1 controls, 0xe2 the two line separators.
+/// Leading bytes of characters that may need escaping. 0xc2 starts the C1 controls and 0xe2 the two
+/// line separators, but both also start ordinary characters.
 const MAY_BE_SPECIAL: [bool; 256] = {
     let mut special = [false; 256];
     let mut byte = 0;
@@ -119,7 +119,7 @@ const MAY_BE_SPECIAL: [bool; 256] = {
     special
 };
 
-/// The first character that is not written as itself.
+/// Finds the first character that needs escaping.
 fn next_special(text: &str) -> Option<(usize, char)> {
     let bytes = text.as_bytes();
     let mut from = 0;

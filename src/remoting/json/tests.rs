@@ -48,11 +48,11 @@ fn what_fastjson_refuses_is_an_error_with_its_place() {
         (r#"{"a":1 "b":2}"#, 7, "a comma or the closing bracket"),
         (r#"{"a":nul}"#, 5, "a value"),
         (r#"{"a":1.}"#, 5, "a value"),
-        (r#"{"a":"b}"#, 5, "a string that ends"),
-        (r#"{"a":"b\"#, 5, "a string that ends"),
-        (r#"{"a":1}x"#, 7, "the end"),
-        (r#"{"a":"\q"}"#, 6, "a known escape"),
-        (r#"{"a":"b\u00g1"}"#, 7, "a known escape"),
+        (r#"{"a":"b}"#, 5, "a terminated string"),
+        (r#"{"a":"b\"#, 5, "a terminated string"),
+        (r#"{"a":1}x"#, 7, "end of input"),
+        (r#"{"a":"\q"}"#, 6, "a valid escape"),
+        (r#"{"a":"b\u00g1"}"#, 7, "a valid escape"),
         (r#"{\u0061:1}"#, 1, "a key"),
     ] {
         assert_eq!(members(text), Err(JsonError { at, expected }), "{text}");

@@ -1,6 +1,6 @@
 use super::*;
 
-/// `=` and `;` stand for the separators.
+/// Replaces `=` and `;` with the real separators.
 fn raw(text: &str) -> Vec<u8> {
     text.replace('=', "\u{1}").replace(';', "\u{2}").into_bytes()
 }

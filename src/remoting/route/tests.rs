@@ -1,15 +1,15 @@
 use super::*;
 
-/// As captured from a 4.9.8 name server: asked by version 399, and by 401.
+/// Responses captured from a 4.9.8 name server, for client versions 399 and 401.
 const UNQUOTED: &str = r#"{"brokerDatas":[{"brokerAddrs":{0:"127.0.0.1:30911"},"brokerName":"broker-a","cluster":"DefaultCluster"}],"filterServerTable":{},"queueDatas":[{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}]}"#;
 const QUOTED: &str = r#"{"brokerDatas":[{"brokerAddrs":{"0":"127.0.0.1:30911"},"brokerName":"broker-a","cluster":"DefaultCluster"}],"filterServerTable":{},"queueDatas":[{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}]}"#;
-/// 304, as captured.
+/// A captured GET_SYSTEM_TOPIC_LIST_FROM_NS (304) response.
 const SYSTEM_TOPICS: &str =
     r#"{"brokerAddr":"127.0.0.1:30911","topicList":["broker-a","DefaultCluster"]}"#;
-/// 106: never quoted on 4.x.
+/// A GET_BROKER_CLUSTER_INFO (106) response. 4.x never quotes its broker ids.
 const CLUSTER: &str = r#"{"brokerAddrTable":{"broker-a":{"brokerAddrs":{0:"10.0.0.1:10911",1:"10.0.0.2:10911"},"brokerName":"broker-a","cluster":"C"},"b":{"brokerAddrs":{0:"10.0.0.3:10911"},"brokerName":"b","cluster":"D"}},"clusterAddrTable":{"C":["broker-a"],"D":["b"]}}"#;
 
-/// Stands for everything that is named or addressed here.
+/// A fixed table of (broker, real address, proxy endpoint).
 struct Listeners(Vec<(BrokerId, &'static str, &'static str)>);
 
 impl Ours for Listeners {
@@ -69,7 +69,7 @@ fn slaves_clusters_and_members_of_later_releases_are_kept() {
     assert_eq!(rewritten(body, &ours), expected);
 }
 
-/// A last known route may name a broker where it no longer is.
+/// A cached route may contain a broker's former address.
 #[test]
 fn an_address_of_a_broker_in_the_body_needs_no_table() {
     let body = |at: &str| {
@@ -79,7 +79,7 @@ fn an_address_of_a_broker_in_the_body_needs_no_table() {
         format!(r#"{{{brokers},"filterServerTable":{{"{at}":[]}}}}"#)
     };
     assert_eq!(rewritten(&body("10.0.0.1:1"), &one()), body("192.168.0.1:20003"));
-    // Wherever in the body it stands.
+    // The order of the fields does not matter.
     let turned = |at: &str| {
         format!(
             r#"{{"filterServerTable":{{"{at}":[]}},"brokerDatas":[{{"brokerAddrs":{{0:"{at}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}]}}"#
@@ -93,9 +93,9 @@ fn an_address_nobody_stands_for_is_never_handed_out() {
     let none = Listeners(Vec::new());
     let filters = r#"{"brokerDatas":[],"filterServerTable":{"10.0.0.9:1":[]}}"#;
     for (body, why) in [
-        (UNQUOTED, "unreadable route body: nobody stands for 127.0.0.1:30911"),
-        (SYSTEM_TOPICS, "unreadable route body: nobody stands for 127.0.0.1:30911"),
-        (filters, "unreadable route body: nobody stands for 10.0.0.9:1"),
+        (UNQUOTED, "unreadable route body: no proxy endpoint for 127.0.0.1:30911"),
+        (SYSTEM_TOPICS, "unreadable route body: no proxy endpoint for 127.0.0.1:30911"),
+        (filters, "unreadable route body: no proxy endpoint for 10.0.0.9:1"),
     ] {
         assert_eq!(rewrite(body.as_bytes(), &none).unwrap_err().to_string(), why);
     }
@@ -151,18 +151,18 @@ fn other_shapes_are_errors() {
     for (body, why) in [
         ("", "expected an object at byte 0"),
         (r#"{"brokerDatas":{}}"#, "expected an array at byte 15"),
-        (r#"{"brokerDatas":[{"brokerAddrs":{"x":"a:1"}}]}"#, "a broker id is no number"),
-        (r#"{"brokerDatas":[{"brokerAddrs":{0:null}}]}"#, "an address is null"),
-        (r#"{"brokerDatas":[{"brokerAddrs":{}}]}"#, "a broker without brokerName"),
-        (r#"{}x"#, "expected the end at byte 2"),
+        (r#"{"brokerDatas":[{"brokerAddrs":{"x":"a:1"}}]}"#, "broker id is not an integer"),
+        (r#"{"brokerDatas":[{"brokerAddrs":{0:null}}]}"#, "broker address is null"),
+        (r#"{"brokerDatas":[{"brokerAddrs":{}}]}"#, "broker entry has no brokerName"),
+        (r#"{}x"#, "expected end of input at byte 2"),
     ] {
         let expected = RouteError(why.to_owned());
         assert_eq!(broker_addresses(body.as_bytes()), Err(expected.clone()), "{body}");
         assert_eq!(rewrite(body.as_bytes(), &one()), Err(expected), "{body}");
     }
     for (body, why) in [
-        (r#"{"queueDatas":[{"perm":6}]}"#, "a queue without brokerName"),
-        (r#"{"queueDatas":[{"perm":"rw"}]}"#, "\"rw\" is no number"),
+        (r#"{"queueDatas":[{"perm":6}]}"#, "queueDatas entry has no brokerName"),
+        (r#"{"queueDatas":[{"perm":"rw"}]}"#, "\"rw\" is not an integer"),
     ] {
         assert_eq!(queues(body.as_bytes()), Err(RouteError(why.to_owned())), "{body}");
     }
