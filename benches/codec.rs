@@ -1,10 +1,10 @@
-//! What it costs to look at traffic: the scan of a plain send, a parse, a property, a route.
+//! Codec benchmarks: scanning a plain send, decoding, property lookup and route rewriting.
 //!
-//! `cargo bench --bench codec`. The bar: taking a plain 1 KiB send off a buffer and scanning it
-//! stays under 1 us.
+//! Run with `cargo bench --bench codec`. Target: under 1 us to take a plain 1 KiB send from a
+//! buffer and scan it.
 
-#![expect(missing_docs, reason = "criterion's macros write public functions")]
-#![expect(clippy::expect_used, reason = "what is decoded here was encoded here")]
+#![expect(missing_docs, reason = "criterion's macros generate public functions")]
+#![expect(clippy::expect_used, reason = "the benchmark only decodes frames that it encoded")]
 
 use std::hint::black_box;
 
@@ -22,7 +22,7 @@ use sample::{PROPERTIES, send};
 
 fn frame(bytes: &Bytes) -> Frame {
     let frame = Frame::whole(bytes.clone());
-    frame.expect("a frame of ours").expect("a whole one")
+    frame.expect("valid frame").expect("complete frame")
 }
 
 fn plain_sends(c: &mut Criterion) {
@@ -63,7 +63,7 @@ fn delayed_sends(c: &mut Criterion) {
         c.bench_function(&format!("decode/delayed_1k_{form}"), |b| {
             b.iter(|| Command::decode(black_box(&frame)));
         });
-        let command = Command::decode(&frame).expect("a header of ours");
+        let command = Command::decode(&frame).expect("valid header");
         c.bench_function(&format!("encode/delayed_1k_{form}"), |b| {
             b.iter(|| black_box(&command).encode());
         });
@@ -87,7 +87,7 @@ fn delayed_sends(c: &mut Criterion) {
     });
 }
 
-/// Every broker is ours.
+/// Maps every broker to the same endpoint.
 struct Everyone;
 
 impl route::Ours for Everyone {

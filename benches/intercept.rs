@@ -1,9 +1,9 @@
-//! What it costs to hold a send, without the disk: header decoded, decided, made a record, answered.
+//! CPU cost of holding a send, without disk I/O: decode, decide, build the record and respond.
 //!
-//! `cargo bench --bench intercept`. The bar: under 5 us for all of it.
+//! Run with `cargo bench --bench intercept`. Target: under 5 us in total.
 
-#![expect(missing_docs, reason = "criterion's macros write public functions")]
-#![expect(clippy::expect_used, reason = "what is decoded here was encoded here")]
+#![expect(missing_docs, reason = "criterion's macros generate public functions")]
+#![expect(clippy::expect_used, reason = "the benchmark only decodes frames that it encoded")]
 
 use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,11 +23,11 @@ const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 mod sample;
 
-/// The sample with this delay.
+/// The sample send with the given delay property.
 fn send(delay: &str) -> Frame {
     let properties = format!("{}\u{2}{delay}", sample::PROPERTIES);
     let bytes = sample::send(SerializeType::Json, &properties);
-    Frame::whole(bytes).expect("a frame of ours").expect("a whole one")
+    Frame::whole(bytes).expect("valid frame").expect("complete frame")
 }
 
 fn holds(c: &mut Criterion) {
@@ -41,9 +41,9 @@ fn holds(c: &mut Criterion) {
         let frame = send(delay);
         c.bench_function(&format!("hold/{kind}_1k"), |b| {
             b.iter(|| {
-                let command = Command::decode(black_box(&frame)).expect("a header of ours");
+                let command = Command::decode(black_box(&frame)).expect("valid header");
                 let Decision::Hold { due_ms, .. } = decide(&command, NOW, true, &policy) else {
-                    panic!("not held");
+                    panic!("expected the send to be held");
                 };
                 let pending = Pending::of(&command, HOST, 20_000);
                 let client = "10.0.0.9:40123".to_owned();
@@ -54,7 +54,7 @@ fn holds(c: &mut Criterion) {
             });
         });
     }
-    let command = Command::decode(&send(delays[0].1)).expect("a header of ours");
+    let command = Command::decode(&send(delays[0].1)).expect("valid header");
     c.bench_function("hold/decide", |b| {
         b.iter(|| decide(black_box(&command), NOW, true, &policy));
     });
@@ -80,9 +80,9 @@ fn holds(c: &mut Criterion) {
     });
 }
 
-/// The way out: a record becomes a request again.
+/// Delivery: converts a record back into a send request.
 fn forwards(c: &mut Criterion) {
-    let command = Command::decode(&send("DELAY\u{1}3")).expect("a header of ours");
+    let command = Command::decode(&send("DELAY\u{1}3")).expect("valid header");
     let hold = hold::record(&command, "broker-a", NOW, NOW, "10.0.0.9:40123".to_owned(), false);
     let held = Held { id: TimerId(1), hold };
     c.bench_function("forward/level_1k", |b| {

@@ -1,4 +1,4 @@
-//! The send that the codec and intercept benches take apart: 1 KiB, as a Java client writes it.
+//! The sample send for the codec and intercept benchmarks: 1 KiB, as a Java client writes it.
 
 use bytes::Bytes;
 use rocketmq_timer_proxy::remoting::command::Command;

@@ -1,9 +1,9 @@
-//! What one multiplexed connection costs: pipelined sends to a peer that answers at once.
+//! Throughput of one multiplexed connection: pipelined sends to a peer that responds immediately.
 //!
 //! Prints requests per second and the CPU time of the thread that runs the client, its reader and
-//! its writer. The peer runs on a thread of its own with as little work as can be.
+//! its writer. The peer runs on a separate thread and does minimal work.
 
-#![allow(clippy::expect_used, reason = "a benchmark that cannot go on stops")]
+#![allow(clippy::expect_used, reason = "any failure should abort the benchmark")]
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -24,22 +24,22 @@ const WINDOW: usize = 512;
 const WITHIN: Duration = Duration::from_secs(3);
 
 fn main() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("a bound port").to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bind a free port");
+    let address = listener.local_addr().expect("get the local address").to_string();
     thread::spawn(move || {
         for socket in listener.incoming() {
-            answer_all(socket.expect("a connection"));
+            answer_all(socket.expect("accept a connection"));
         }
     });
     let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("build the runtime");
     for body in [16, 1024] {
         runtime.block_on(measure(&address, body));
     }
 }
 
 async fn measure(address: &str, body: usize) {
-    let client = Client::connect(address, WITHIN, &Metrics::new()).await.expect("the peer listens");
+    let client = Client::connect(address, WITHIN, &Metrics::new()).await.expect("connect to the peer");
     let request = send(Bytes::from(vec![b'x'; body]));
     let clock = SystemClock::new();
     let (wall, cpu) = (clock.monotonic(), thread_cpu());
@@ -50,7 +50,7 @@ async fn measure(address: &str, body: usize) {
         }
         let request = Request::Command(request.clone());
         let started = client.start(request, WITHIN, Silence::Ends).await;
-        window.push_back(started.expect("an open connection"));
+        window.push_back(started.expect("send a request"));
     }
     while !window.is_empty() {
         finish(&mut window).await;
@@ -63,7 +63,7 @@ async fn measure(address: &str, body: usize) {
 
 async fn finish(window: &mut VecDeque<rocketmq_timer_proxy::upstream::client::InFlight>) {
     if let Some(in_flight) = window.pop_front() {
-        let answer = in_flight.answer().await.expect("an answer");
+        let answer = in_flight.answer().await.expect("receive a response");
         assert_eq!(answer.header.code, 0);
     }
 }
@@ -86,9 +86,9 @@ fn send(body: Bytes) -> Command {
     Command::request(310, &ext, body)
 }
 
-/// Answers every frame with code 0, a few ext fields and its opaque.
+/// Responds to every frame with code 0, a few ext fields and the request's opaque.
 fn answer_all(mut socket: TcpStream) {
-    socket.set_nodelay(true).expect("a TCP socket");
+    socket.set_nodelay(true).expect("set TCP_NODELAY");
     let mut template = Command::request(0, &[], Bytes::new());
     template.header.flag = 1;
     for (key, value) in
@@ -99,7 +99,7 @@ fn answer_all(mut socket: TcpStream) {
     template.serialize = SerializeType::Json;
     template.header.opaque = 1_000_000_000;
     let template = template.encode();
-    let place = memchr::memmem::find(&template, b"1000000000").expect("the opaque");
+    let place = memchr::memmem::find(&template, b"1000000000").expect("template has an opaque");
     let mut buffer = BytesMut::new();
     let mut chunk = vec![0; 256 * 1024];
     let mut out = Vec::new();
@@ -108,12 +108,12 @@ fn answer_all(mut socket: TcpStream) {
         out.clear();
         while let Some(frame) = Frame::take(&mut buffer).expect("frames") {
             let header = frame.header();
-            let at = memchr::memmem::find(header, b"\"opaque\":").expect("an opaque") + 9;
+            let at = memchr::memmem::find(header, b"\"opaque\":").expect("request has an opaque") + 9;
             let digits = header[at..].iter().take_while(|b| b.is_ascii_digit());
             let opaque: Vec<u8> = digits.copied().collect();
             let start = out.len();
             out.extend_from_slice(&template);
-            // Right-aligned; the blanks before a number are legal JSON.
+            // Right-aligned; JSON allows spaces before a number.
             let field = &mut out[start + place..start + place + 10];
             field.fill(b' ');
             field[10 - opaque.len()..].copy_from_slice(&opaque);

@@ -1,4 +1,4 @@
-//! A client on raw frames.
+//! A minimal test client that sends and receives raw frames.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use super::soon;
 
-/// One connection. Frames that were not asked for are kept until they are.
+/// One client connection. Responses are buffered until the test asks for them.
 pub struct RawClient {
     pub socket: TcpStream,
     buffer: BytesMut,
@@ -26,7 +26,7 @@ impl RawClient {
         Self::over(socket)
     }
 
-    /// The same where the port is about to open.
+    /// Like [`Self::connect`], but retries until the port is open.
     pub async fn connect_when_open(address: std::net::SocketAddr) -> Self {
         soon("the port to open", async {
             loop {
@@ -39,8 +39,7 @@ impl RawClient {
         .await
     }
 
-    /// Connects where nobody is served: that is refused, or ends in a reset, which may come with the
-    /// connection.
+    /// Asserts that a connection is refused, or is reset during or after the connect.
     pub async fn turned_away(address: std::net::SocketAddr) {
         let end = match TcpStream::connect(address).await {
             Ok(mut socket) => soon("a reset", socket.read(&mut [0])).await,
@@ -53,7 +52,7 @@ impl RawClient {
         );
     }
 
-    /// A connection from a loopback address of its own, as another host would have.
+    /// Connects from the given loopback address, to simulate another host.
     pub async fn connect_from(from: [u8; 4], address: std::net::SocketAddr) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((from, 0).into()).unwrap();
@@ -65,7 +64,7 @@ impl RawClient {
         Self { socket, buffer: BytesMut::new(), answers: HashMap::new(), pushed: Vec::new() }
     }
 
-    /// Sends a request under this opaque.
+    /// Sends a request with the given opaque.
     pub async fn send(&mut self, mut request: Command, opaque: i32) {
         request.header.opaque = opaque;
         self.send_bytes(&request.encode()).await;
@@ -75,13 +74,13 @@ impl RawClient {
         self.socket.write_all(bytes).await.unwrap();
     }
 
-    /// The frame that answers `opaque`.
+    /// Waits for the response frame with the given opaque.
     pub async fn answer_frame(&mut self, opaque: i32) -> Frame {
         loop {
             if let Some(frame) = self.answers.get_mut(&opaque).and_then(Vec::pop) {
                 return frame;
             }
-            let frame = self.next_frame().await.expect("closed before the answer");
+            let frame = self.next_frame().await.expect("connection closed before the response");
             let command = Command::decode(&frame).unwrap();
             if command.is_response() {
                 let waiting = self.answers.entry(command.header.opaque).or_default();
@@ -96,24 +95,24 @@ impl RawClient {
         Command::decode(&self.answer_frame(opaque).await).unwrap()
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     pub async fn call(&mut self, request: Command, opaque: i32) -> Command {
         self.send(request, opaque).await;
         self.answer(opaque).await
     }
 
-    /// The next frame, whatever it is; `None` once the other side has closed.
+    /// Reads the next frame of any kind; `None` once the server has closed the connection.
     pub async fn next_frame(&mut self) -> Option<Frame> {
         let (socket, buffer) = (&mut self.socket, &mut self.buffer);
         soon("a frame", super::next_frame(socket, buffer)).await
     }
 
-    /// Waits for the end of the connection; fails when a frame comes first.
+    /// Waits for the connection to close. Panics if a frame arrives first.
     pub async fn closed(&mut self) {
-        assert_eq!(self.next_frame().await, None, "expected the end");
+        assert_eq!(self.next_frame().await, None, "expected the connection to close");
     }
 
-    /// The same, and the end has to be a reset.
+    /// Like [`Self::expect_closed`], but requires a TCP reset.
     pub async fn reset(&mut self) {
         let end = soon("a reset", async {
             loop {
@@ -125,7 +124,7 @@ impl RawClient {
             }
         });
         assert_eq!(end.await, Some(ErrorKind::ConnectionReset));
-        assert_eq!(Frame::take(&mut self.buffer), Ok(None), "a frame before the end");
+        assert_eq!(Frame::take(&mut self.buffer), Ok(None), "unexpected frame before the reset");
     }
 }
 
@@ -149,7 +148,7 @@ pub fn send_v2(topic: &str, queue: i32, properties: &str, body: impl Into<Bytes>
     Command::request(310, &ext, body.into())
 }
 
-/// A send (code 10) with long names.
+/// A send (code 10) with full ext field names.
 pub fn send_v1(topic: &str, queue: i32, properties: &str, body: impl Into<Bytes>) -> Command {
     let queue = queue.to_string();
     let ext = [
@@ -169,7 +168,7 @@ pub fn send_v1(topic: &str, queue: i32, properties: &str, body: impl Into<Bytes>
     Command::request(10, &ext, body.into())
 }
 
-/// The body of a batch: of each message its properties and its text.
+/// Encodes a batch body from (properties, body) pairs.
 pub fn batch(entries: &[(&str, &str)]) -> Bytes {
     let mut body = Vec::new();
     for (properties, text) in entries {

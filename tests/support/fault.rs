@@ -1,4 +1,4 @@
-//! A TCP relay that breaks what passes through it.
+//! A TCP relay that injects network faults.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,37 +10,37 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use super::peer::listen;
 
-/// How connections break. A new fault also strikes the connections that are open.
+/// A network fault. Setting one also affects connections that are already open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
-    /// Nothing is broken.
+    /// No fault.
     #[default]
     Pass,
-    /// The port is closed: connecting fails at once, open connections are reset.
+    /// The port is closed: new connections are refused and open ones are reset.
     Refuse,
-    /// A RST once this many bytes came from the client; 0 at once.
+    /// Sends RST after this many bytes from the client; immediately if 0.
     ResetAfterRequest(usize),
-    /// This many bytes of answers pass, then a FIN to the client.
+    /// Forwards this many response bytes, then sends FIN to the client.
     CutAfter(usize),
-    /// This many bytes of answers pass, then a RST to the client.
+    /// Forwards this many response bytes, then sends RST to the client.
     ResetAfter(usize),
-    /// Nothing passes in either direction, and nobody learns of it; bytes wait.
+    /// Silently stops forwarding in both directions. Data stays buffered.
     Stall,
-    /// As `Stall`, but what is sent is lost, as behind a firewall that forgot the flow.
+    /// Like `Stall`, but discards data, as a firewall does after losing the connection's state.
     BlackHole,
 }
 
-/// The relay. Dropping it closes everything.
+/// A running relay. Dropping it closes its port and all connections.
 pub struct FaultRelay {
     address: SocketAddr,
     fault: Arc<watch::Sender<Fault>>,
-    /// The fault that the port is in.
+    /// The fault currently applied to the listener.
     applied: watch::Receiver<Fault>,
     task: JoinHandle<()>,
 }
 
 impl FaultRelay {
-    /// A relay on a free port to `target`.
+    /// Starts a relay to `target` on a free port.
     pub async fn start(target: impl Into<String>) -> Self {
         let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0)));
         let address = listener.local_addr().unwrap();
@@ -54,13 +54,13 @@ impl FaultRelay {
         self.address.to_string()
     }
 
-    /// Breaks, or mends with [`Fault::Pass`]. After `Refuse` the port is closed when this returns,
-    /// after anything else it is open.
+    /// Sets the fault; [`Fault::Pass`] clears it. On return, the port is closed for `Refuse` and
+    /// open otherwise.
     pub async fn set(&self, fault: Fault) {
         self.fault.send_replace(fault);
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied == fault);
-        drop(super::soon("the relay to change", reached).await.unwrap());
+        drop(super::soon("the relay to apply the fault", reached).await.unwrap());
         if fault == Fault::Refuse {
             super::soon("the relay's port to close", async {
                 while TcpStream::connect(self.address).await.is_ok() {
@@ -78,8 +78,8 @@ impl Drop for FaultRelay {
     }
 }
 
-/// An address on which connecting neither succeeds nor fails, as behind a firewall that drops
-/// packets, for as long as the value lives.
+/// An address where connection attempts hang, as if a firewall dropped the packets, until this
+/// value is dropped.
 pub struct BlackHole {
     address: SocketAddr,
     _listener: std::net::TcpListener,
@@ -90,7 +90,7 @@ impl BlackHole {
     pub fn new() -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        // The kernel drops a SYN while the queue of connections nobody accepts is full.
+        // The kernel drops SYN packets while the accept queue is full.
         let listener = socket.listen(0).unwrap().into_std().unwrap();
         let address = listener.local_addr().unwrap();
         let fill = vec![std::net::TcpStream::connect(address).unwrap()];

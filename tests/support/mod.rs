@@ -1,6 +1,6 @@
-//! What tests talk to and through: a scripted broker or name server, a relay that breaks
-//! connections, and a bare client. Shared by the test binaries through `#[path]`; knows only the
-//! wire, never the parts under test.
+//! Shared test support: a scripted broker or name server, a fault-injecting relay and a raw client.
+//! Test binaries include it with `#[path]`. It relies on the wire protocol, never on the components
+//! under test.
 
 #![allow(
     dead_code,
@@ -8,7 +8,7 @@
     missing_docs,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "each test binary uses its own part of this, and a failure here fails the test"
+    reason = "each test binary uses only part of this module, and a panic here fails the test"
 )]
 
 pub mod client;
@@ -24,34 +24,34 @@ use bytes::{Bytes, BytesMut};
 use rocketmq_timer_proxy::remoting::frame::Frame;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// How long a test waits for what must happen before it fails. Never a measure of speed.
+/// How long a test waits for an expected event before failing. Not a performance target.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Waits for `what`, and fails the test with its name when it does not come.
+/// Awaits `future`. On timeout, panics with `what` as the description.
 pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(PATIENCE, future).await {
         Ok(value) => value,
-        Err(_) => panic!("waited {PATIENCE:?} in vain for {what}"),
+        Err(_) => panic!("timed out after {PATIENCE:?} waiting for {what}"),
     }
 }
 
-/// Waits in real time, for tests whose own clock stands still meanwhile.
-#[expect(clippy::disallowed_methods, reason = "the test's own clock does not move by itself")]
+/// Polls `done` with a real-time timeout, for tests whose clock is paused.
+#[expect(clippy::disallowed_methods, reason = "the test's clock is paused, so this needs real time")]
 pub async fn stands(what: &str, done: impl Fn() -> bool) {
     let started = std::time::Instant::now();
     while !done() {
-        assert!(started.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain for {what}");
+        assert!(started.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting for {what}");
         tokio::task::yield_now().await;
     }
 }
 
-/// The next frame from `socket`; `None` at its end, be it a FIN or a reset.
+/// Reads the next frame from `socket`; `None` after a FIN or a reset.
 pub async fn next_frame(
     socket: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
 ) -> Option<Frame> {
     loop {
-        if let Some(frame) = Frame::take(buffer).expect("the peer sent no frame") {
+        if let Some(frame) = Frame::take(buffer).expect("the peer sent an invalid frame") {
             return Some(frame);
         }
         match socket.read_buf(buffer).await {

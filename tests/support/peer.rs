@@ -1,4 +1,4 @@
-//! A broker or name server that does what a script says, on raw frames.
+//! A scripted mock broker or name server that works on raw frames.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -16,17 +16,17 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// What the proxy asks each broker on its own account.
+/// The request that the proxy itself sends to every broker.
 pub const GET_BROKER_CONFIG: i32 = 26;
 
-/// A request as it arrived.
+/// A request that the peer received.
 #[derive(Debug, Clone)]
 pub struct Seen {
-    /// Which connection it came on: 0 is the first that was accepted.
+    /// The index of its connection, in accept order from 0.
     pub connection: usize,
-    /// How long nothing had come on that connection, by the clock of the runtime.
+    /// How long the connection was idle before this request, by the runtime's clock.
     pub silent: Duration,
-    /// Wall time when the frame was complete.
+    /// The wall-clock time when the frame was fully read.
     pub at_ms: EpochMs,
     pub request: Command,
     /// The frame's bytes.
@@ -44,7 +44,7 @@ impl Seen {
         value.map_or_else(String::new, |v| String::from_utf8_lossy(v).into_owned())
     }
 
-    /// The bodies of the messages in a send: of a batch, each one's. Other requests have none.
+    /// The message bodies in a single or batch send. Empty for other requests.
     pub fn bodies(&self) -> Vec<Bytes> {
         let body = &self.request.body;
         match self.code() {
@@ -55,7 +55,7 @@ impl Seen {
     }
 }
 
-/// What an answer says.
+/// The contents of a scripted response.
 #[derive(Debug, Clone, Default)]
 pub struct Reply {
     pub code: i32,
@@ -73,7 +73,7 @@ impl Reply {
         Self { body: body.into(), ..Self::default() }
     }
 
-    /// What a broker answers to a stored send.
+    /// A broker's response to a successful send.
     pub fn stored(queue: i32, offset: i64) -> Self {
         Self::code(0)
             .with("msgId", "7F000001000078BF0000000000000000")
@@ -93,7 +93,7 @@ impl Reply {
         self
     }
 
-    /// The answer to `request`, as a command.
+    /// Builds the response to `request`.
     pub fn to(&self, request: &Command) -> Command {
         let mut answer = request.reply(self.code, self.remark.as_deref());
         for (key, value) in &self.ext {
@@ -105,44 +105,45 @@ impl Reply {
     }
 }
 
-/// What the peer does about one request.
+/// How the peer handles one request.
 #[derive(Debug, Clone)]
 pub enum Act {
     Reply(Reply),
-    /// After so long; other requests are answered meanwhile.
+    /// Responds after a delay, without blocking other requests.
     Later(Duration, Reply),
-    /// Nothing. The test may still answer with [`ScriptedPeer::answer`].
+    /// Does not respond. The test can do so later with [`ScriptedPeer::respond`].
     Never,
     Twice(Reply),
-    /// Once with an opaque nobody uses, then rightly.
+    /// Responds with an unknown opaque, then with the correct one.
     UnknownOpaqueFirst(Reply),
-    /// Only with an opaque nobody uses.
+    /// Responds only with an unknown opaque.
     UnknownOpaque(Reply),
-    /// Exactly these bytes.
+    /// Writes exactly these bytes.
     Raw(Bytes),
-    /// A FIN.
+    /// Closes the connection with FIN.
     Close,
-    /// A RST.
+    /// Closes the connection with RST.
     Reset,
-    /// Half of the answer's bytes, then a FIN.
+    /// Writes half of the response, then sends FIN.
     HalfThenClose(Reply),
-    /// Half of the answer's bytes, then a RST.
+    /// Writes half of the response, then sends RST.
     HalfThenReset(Reply),
 }
 
 type Script = Arc<dyn Fn(&Seen) -> Act + Send + Sync>;
 
-/// What the peer has seen so far.
+/// The traffic and connections recorded so far.
 #[derive(Debug, Clone, Default)]
 pub struct Log {
     pub requests: Vec<Seen>,
-    /// Answers to what [`ScriptedPeer::push`] sent.
+    /// Responses to requests sent with [`ScriptedPeer::push`].
     pub answers: Vec<Command>,
     pub accepted: usize,
     pub open: usize,
 }
 
-/// A listener on 127.0.0.1 that answers by a script. Dropping it closes everything.
+/// A loopback server that responds according to a script. Dropping it closes its port and all
+/// connections.
 pub struct ScriptedPeer {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -165,13 +166,13 @@ enum Out {
 // === impl ScriptedPeer ===
 
 impl ScriptedPeer {
-    /// A peer on a free port.
+    /// Starts a peer on a free port.
     pub async fn start(script: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> Self {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         Self::start_at(any, script).await
     }
 
-    /// A peer on this address: one that comes back.
+    /// Starts a peer on the given address, for example to simulate a restart.
     pub async fn start_at(
         address: SocketAddr,
         script: impl Fn(&Seen) -> Act + Send + Sync + 'static,
@@ -188,18 +189,19 @@ impl ScriptedPeer {
         Self { address, shared, listening: Some(listening) }
     }
 
-    /// A broker that stores every send and answers everything else with 0.
+    /// Starts a broker that responds to every request with success.
     pub async fn broker() -> Self {
         Self::start(stores).await
     }
 
-    /// The same on a loopback address that no other test uses: on the common one, somebody else may
-    /// listen two ports below, where the broker's VIP port would be.
+    /// Like [`Self::broker`], on a loopback address that no other test uses. On 127.0.0.1, another
+    /// test may occupy the broker's VIP port (its port minus 2).
     pub async fn broker_alone(ip: [u8; 4]) -> Self {
         Self::start_at((ip, 0).into(), stores).await
     }
 
-    /// A name server that answers 105 and 106 with these bodies, 304 and writes with 0.
+    /// Starts a name server that returns these bodies for codes 105 and 106, and success for
+    /// everything else.
     pub async fn name_server(route: &str, cluster: &str) -> Self {
         let (route, cluster) = (route.to_owned(), cluster.to_owned());
         Self::start(move |seen| {
@@ -220,7 +222,7 @@ impl ScriptedPeer {
         self.address
     }
 
-    /// From now on, this script.
+    /// Replaces the script.
     pub fn script(&self, script: impl Fn(&Seen) -> Act + Send + Sync + 'static) {
         *self.shared.script.lock().unwrap() = Arc::new(script);
     }
@@ -229,7 +231,7 @@ impl ScriptedPeer {
         self.shared.log.borrow().clone()
     }
 
-    /// All requests so far, in the order of arrival, but for the question how the broker is configured.
+    /// All requests so far in arrival order, except GET_BROKER_CONFIG.
     pub fn requests(&self) -> Vec<Seen> {
         let mut requests = self.log().requests;
         requests.retain(|seen| seen.code() != GET_BROKER_CONFIG);
@@ -242,17 +244,17 @@ impl ScriptedPeer {
         requests
     }
 
-    /// Drops the requests seen so far: a script of a long run keeps its own account.
+    /// Clears the recorded requests, for long-running tests that track them separately.
     pub fn forget(&self) {
         self.shared.log.send_modify(|log| log.requests.clear());
     }
 
-    /// Waits until the log is as `done` wants it.
+    /// Waits until the log satisfies `done`.
     pub async fn until(&self, what: &str, mut done: impl FnMut(&Log) -> bool) -> Log {
         let mut log = self.shared.log.subscribe();
         super::soon(what, log.wait_for(|log| done(log)))
             .await
-            .expect("the peer lives as long as its log")
+            .expect("the peer keeps the log channel open")
             .clone()
     }
 
@@ -264,12 +266,12 @@ impl ScriptedPeer {
         self.requests_of(code)
     }
 
-    /// Answers a request that the script left unanswered.
+    /// Responds to a request that the script left pending.
     pub fn answer(&self, seen: &Seen, reply: &Reply) {
         self.send_bytes(seen.connection, reply.to(&seen.request).encode());
     }
 
-    /// Sends a request of the peer's own on a connection.
+    /// Sends a server-initiated request on a connection.
     pub fn push(&self, connection: usize, request: &Command) {
         self.send_bytes(connection, request.encode());
     }
@@ -295,7 +297,7 @@ impl ScriptedPeer {
             drop(listening.await);
         }
         self.cut();
-        self.until("the connections to end", |log| log.open == 0).await;
+        self.until("the connections to close", |log| log.open == 0).await;
     }
 }
 
@@ -329,7 +331,7 @@ pub fn stores(seen: &Seen) -> Act {
 impl Shared {
     fn send(&self, connection: usize, out: Out) {
         if let Some(sender) = self.connections.lock().unwrap().get(&connection) {
-            // A connection that just ended takes nothing any more.
+            // The connection may have just closed.
             drop(sender.send(out));
         }
     }
@@ -341,7 +343,7 @@ impl Shared {
     }
 }
 
-/// A listener whose port can be taken again at once.
+/// Binds with `SO_REUSEADDR`, so that the port can be reused immediately.
 pub(super) fn listen(address: SocketAddr) -> TcpListener {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
@@ -380,7 +382,7 @@ async fn serve(
     let mut buffer = BytesMut::new();
     let mut heard = Instant::now();
     loop {
-        while let Some(frame) = Frame::take(&mut buffer).expect("the peer got no frame") {
+        while let Some(frame) = Frame::take(&mut buffer).expect("the peer received an invalid frame") {
             let silent = heard.elapsed();
             heard = Instant::now();
             receive(frame, connection, silent, shared);
@@ -411,7 +413,7 @@ async fn serve(
 }
 
 fn receive(frame: Frame, connection: usize, silent: Duration, shared: &Arc<Shared>) {
-    let command = Command::decode(&frame).expect("the peer got no header");
+    let command = Command::decode(&frame).expect("the peer received an invalid header");
     if command.is_response() {
         shared.log.send_modify(|log| log.answers.push(command));
         return;

@@ -1,5 +1,5 @@
-//! The proxy's own binary as a process that can be killed, stopped in order, and started again in
-//! place. Knows the command line and the ready line, nothing of the library; every call blocks.
+//! Runs the proxy binary as a child process that can be killed, shut down gracefully and restarted.
+//! It uses only the command line and the ready line, not the library. All calls block.
 
 #![allow(
     dead_code,
@@ -7,7 +7,7 @@
     missing_docs,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "each test binary uses its own part of this, and a failure here fails the test"
+    reason = "each test binary uses only part of this module, and a panic here fails the test"
 )]
 
 use std::fs::File;
@@ -19,32 +19,32 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// Bytes of its log that a failing test shows.
+/// How much of the proxy's log a failing test prints.
 const LAST_WORDS: usize = 4000;
-/// Variables that the proxy reads.
+/// The prefix of the environment variables that the proxy reads.
 const PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
-/// How a proxy is started.
+/// Options for starting a proxy.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// This build, unless it is to be another one.
+    /// Defaults to the binary of this build.
     pub binary: PathBuf,
-    /// Real name servers.
+    /// The upstream name servers (`--namesrv`).
     pub upstream: String,
     pub listen: String,
     pub admin: String,
     pub broker_ports: String,
     pub data_dir: PathBuf,
-    /// Tests ask no more of a disk than what they write.
+    /// Defaults to zero, so that tests need no spare disk space.
     pub min_free: String,
-    /// Its stderr is appended to this file.
+    /// The proxy's stderr is appended to this file.
     pub log: PathBuf,
-    /// More flags.
+    /// Additional command-line flags.
     pub flags: Vec<String>,
 }
 
 impl Settings {
-    /// With any free ports of 127.0.0.1, its data and its log in `dir`.
+    /// Uses free ports on 127.0.0.1 and keeps the data and the log in `dir`.
     pub fn new(upstream: impl Into<String>, dir: &Path) -> Self {
         let any = || "127.0.0.1:0".to_owned();
         Self {
@@ -65,7 +65,7 @@ impl Settings {
         self
     }
 
-    /// The command, with nothing of this process's environment that the proxy would read.
+    /// Builds the command, removing inherited environment variables that would affect the proxy.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
         for (name, _) in std::env::vars_os() {
@@ -82,14 +82,14 @@ impl Settings {
     }
 }
 
-/// A running proxy. Killed on drop; a failing test gets the end of its log.
+/// A running proxy. Dropping it kills the process and, if the test is failing, prints the log tail.
 #[derive(Debug)]
 pub struct ProxyProcess {
-    /// Where clients find their name server.
+    /// The name server address for clients.
     pub namesrv: String,
-    /// Health and metrics.
+    /// The address of the admin server.
     pub admin: String,
-    /// What it said then.
+    /// The line that the proxy printed when it became ready.
     pub ready_line: String,
     pub settings: Settings,
     child: Child,
@@ -97,8 +97,8 @@ pub struct ProxyProcess {
 }
 
 impl ProxyProcess {
-    /// Returns once it says that it is ready. From then on the settings name the ports it has, so
-    /// that it comes back on them.
+    /// Starts the proxy and waits until it is ready. The bound ports are saved in the settings, so
+    /// a restart reuses them.
     pub fn start(settings: Settings) -> Self {
         let (child, stdout) = spawn(&settings);
         let (namesrv, admin) = (settings.listen.clone(), settings.admin.clone());
@@ -108,12 +108,12 @@ impl ProxyProcess {
         proxy
     }
 
-    /// Ends it as a crash would: no drain, no goodbye.
+    /// Kills the process with SIGKILL to simulate a crash.
     pub fn kill(&mut self) {
-        self.child.kill().and_then(|()| self.child.wait()).expect("the proxy dies");
+        self.child.kill().and_then(|()| self.child.wait()).expect("kill the proxy");
     }
 
-    /// Starts it again in the place of one that has ended; does not wait until it is ready.
+    /// Starts a new process after the previous one has exited, without waiting until it is ready.
     pub fn spawn(&mut self) {
         (self.child, self.stdout) = spawn(&self.settings);
     }
@@ -122,17 +122,17 @@ impl ProxyProcess {
     pub fn await_ready(&mut self) {
         let line = match self.stdout.recv_timeout(READY_WITHIN) {
             Ok(line) => line,
-            Err(RecvTimeoutError::Timeout) => panic!("not ready within {READY_WITHIN:?}"),
-            Err(RecvTimeoutError::Disconnected) => panic!("ended before it was ready"),
+            Err(RecvTimeoutError::Timeout) => panic!("the proxy was not ready within {READY_WITHIN:?}"),
+            Err(RecvTimeoutError::Disconnected) => panic!("the proxy exited before it was ready"),
         };
         let Some((namesrv, admin)) = parse_ready(&line) else {
-            panic!("not the ready line: {line:?}");
+            panic!("expected the ready line, got {line:?}");
         };
         (self.settings.listen, self.settings.admin) = (namesrv.clone(), admin.clone());
         (self.namesrv, self.admin, self.ready_line) = (namesrv, admin, line);
     }
 
-    /// Kills it and starts it again on the same ports and data; returns once it is ready.
+    /// Kills and restarts the proxy with the same ports and data, and waits until it is ready.
     pub fn restart(&mut self) {
         self.kill();
         self.spawn();
@@ -143,37 +143,37 @@ impl ProxyProcess {
         self.child.id()
     }
 
-    /// What it answers on this path of its admin address, head and body.
+    /// Sends a GET to the admin server, asserts status 200, and returns the headers and body.
     pub fn page(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(&self.admin).expect("the admin port answers");
+        let mut stream = TcpStream::connect(&self.admin).expect("connect to the admin port");
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).expect("the request is written");
-        let answer = std::io::read_to_string(stream).expect("the page is text");
+        stream.write_all(request.as_bytes()).expect("write the request");
+        let answer = std::io::read_to_string(stream).expect("read the response as UTF-8");
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         answer
     }
 
-    /// Asks it to stop in order.
+    /// Requests a graceful shutdown with SIGTERM.
     pub fn terminate(&self) {
         self.signal(rustix::process::Signal::TERM);
     }
 
     pub fn signal(&self, signal: rustix::process::Signal) {
         let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, signal).expect("the proxy lives");
+        rustix::process::kill_process(pid, signal).expect("signal the proxy");
     }
 
-    /// Waits for its end, which shows in its stdout.
+    /// Waits for the process to exit, which is detected by its stdout closing.
     pub fn exit_within(&mut self, limit: Duration) -> ExitStatus {
         match self.stdout.recv_timeout(limit) {
-            Err(RecvTimeoutError::Disconnected) => self.child.wait().expect("a child ends once"),
-            Err(RecvTimeoutError::Timeout) => panic!("it has not ended within {limit:?}"),
-            Ok(line) => panic!("more than the ready line on stdout: {line:?}"),
+            Err(RecvTimeoutError::Disconnected) => self.child.wait().expect("wait for the proxy"),
+            Err(RecvTimeoutError::Timeout) => panic!("the proxy did not exit within {limit:?}"),
+            Ok(line) => panic!("unexpected output after the ready line: {line:?}"),
         }
     }
 
-    /// All of its log, of earlier runs too.
+    /// The complete log, including earlier runs.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.settings.log).unwrap()).into_owned()
     }
@@ -195,19 +195,19 @@ fn spawn(settings: &Settings) -> (Child, Receiver<String>) {
     let mut child = settings
         .command()
         .stdout(Stdio::piped())
-        .stderr(log.expect("the log file opens"))
+        .stderr(log.expect("open the log file"))
         .spawn()
-        .expect("the proxy's binary starts");
+        .expect("start the proxy binary");
     let stdout = child.stdout.take().expect("stdout is piped");
     (child, lines(stdout))
 }
 
-/// Its lines as they come; disconnected at the end.
+/// Streams the lines of `stdout`. The channel disconnects at EOF.
 fn lines(stdout: ChildStdout) -> Receiver<String> {
     let (tell, told) = channel();
     std::thread::spawn(move || {
         let lines = BufReader::new(stdout).lines();
-        // Nobody listens any more once the guard is gone.
+        // Sending fails once the `ProxyProcess` has been dropped.
         lines.map_while(Result::ok).try_for_each(|line| tell.send(line)).unwrap_or_default();
     });
     told

@@ -1,5 +1,5 @@
-//! Certificates of the tests' own making, and tunnels that give the other side of an encrypted connection to whoever
-//! speaks plain frames.
+//! Test certificates, and TLS tunnels that let plaintext test clients and servers use encrypted
+//! connections.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Vouches for certificates; its own stands in a file.
+/// A test certificate authority. `file` contains its certificate.
 pub struct Authority {
     pub file: PathBuf,
     name: String,
@@ -26,7 +26,7 @@ pub struct Authority {
     key: KeyPair,
 }
 
-/// A certificate and its key, as files.
+/// The paths of a certificate and its private key.
 #[derive(Debug, Clone)]
 pub struct Papers {
     pub cert: PathBuf,
@@ -45,12 +45,12 @@ impl Authority {
         Self { file, name: name.to_owned(), cert, key }
     }
 
-    /// For that host.
+    /// Issues a certificate for `host`.
     pub fn papers(&self, host: &str) -> Papers {
         self.vouch(host, host, |_| ())
     }
 
-    /// The same, from long ago.
+    /// Issues an expired certificate for `host`.
     pub fn expired_papers(&self, host: &str) -> Papers {
         self.vouch(&format!("expired-{host}"), host, |params| {
             params.not_before = date_time_ymd(1999, 1, 1);
@@ -76,8 +76,9 @@ impl Authority {
         roots
     }
 
-    /// Plain connections to the address it returns go on to `to`, encrypted, if this authority vouches for it; what
-    /// is shown there are `papers`.
+    /// Starts a tunnel that accepts plaintext and connects to `to` over TLS, and returns its
+    /// address. It trusts only this CA and presents `cert_files`, if given, as its client
+    /// certificate.
     pub async fn encrypting(&self, to: SocketAddr, papers: Option<&Papers>) -> SocketAddr {
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
@@ -99,8 +100,8 @@ impl Authority {
         .await
     }
 
-    /// Encrypted connections to the address it returns go on to `to` in plain frames. With `asks`, peers have to show
-    /// a certificate of this authority.
+    /// Starts a tunnel that accepts TLS and connects to `to` in plaintext, and returns its address.
+    /// With `require_client_cert`, clients must present a certificate issued by this CA.
     pub async fn decrypting(&self, papers: &Papers, asks: bool, to: SocketAddr) -> SocketAddr {
         let provider = Arc::new(default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -139,7 +140,8 @@ async fn join(
     copy_bidirectional(&mut plain, &mut encrypted).await.map(drop)
 }
 
-/// Has `carry` see to each connection; one that fails ends.
+/// Listens on a free port and runs `handler` for each connection. An error closes only that
+/// connection.
 async fn tunnel<F>(carry: impl Fn(TcpStream) -> F + Send + 'static) -> SocketAddr
 where
     F: Future<Output = std::io::Result<()>> + Send + 'static,
