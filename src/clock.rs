@@ -1,7 +1,7 @@
-//! The two clocks: wall time decides what is due, monotonic time measures waits and latencies.
+//! Time sources. Wall time decides what is due; monotonic time measures waits and latencies.
 //!
-//! Nothing else in the crate reads a clock. Tests run on [`ManualClock`], so that hours pass in no
-//! time and a wall clock that jumps is an ordinary input.
+//! No other module reads a clock. Tests use [`ManualClock`] to skip hours instantly and to simulate
+//! wall clock steps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -23,39 +23,39 @@ pub type EpochMs = i64;
 pub trait Clock: Send + Sync + 'static {
     /// Wall time, rounded down to the millisecond: a due time `d` is reached when `d <= wall_ms()`.
     fn wall_ms(&self) -> EpochMs;
-    /// Time since an arbitrary fixed point; never goes back.
+    /// Time since an arbitrary fixed point. Never decreases.
     fn monotonic(&self) -> Duration;
-    /// A new alarm for one thread that waits for wall times.
+    /// Creates an alarm that one thread can wait on.
     fn alarm(&self) -> std::io::Result<Arc<dyn Alarm>>;
 }
 
-/// Lets one thread sleep until a wall time, woken early by [`Alarm::ring`] or a clock that was set.
+/// Lets one thread sleep until a wall time. [`Alarm::ring`] or a clock step wakes it early.
 pub trait Alarm: Send + Sync {
-    /// Returns when the wall clock has reached `until` (`None`: never), when it was set, or when
-    /// [`Alarm::ring`] was called since the last wait. Early returns are allowed; callers look at
-    /// the clock again.
+    /// Blocks until the wall clock reaches `until` (`None`: no deadline), the clock is stepped, or
+    /// [`Alarm::ring`] has been called since the last wait. Spurious wakeups are allowed, so
+    /// callers must check the clock again.
     fn wait(&self, until: Option<EpochMs>);
-    /// Wakes the waiting thread, or makes its next wait return at once.
+    /// Wakes the waiting thread, or makes its next wait return immediately.
     fn ring(&self);
 }
 
 // === SystemClock ===
 
-/// The machine's clocks.
+/// The operating system's clocks.
 #[derive(Debug, Clone)]
 pub struct SystemClock {
     start: Instant,
 }
 
 impl SystemClock {
-    /// A clock whose monotonic time counts from now.
-    #[expect(clippy::disallowed_methods, reason = "the one place that reads the machine's clocks")]
+    /// Creates a clock whose monotonic time starts now.
+    #[expect(clippy::disallowed_methods, reason = "only this module reads the system clocks")]
     pub fn new() -> Self {
         Self { start: Instant::now() }
     }
 
-    /// Wall time in nanoseconds, for measuring: no due time is that fine.
-    #[expect(clippy::disallowed_methods, reason = "the one place that reads the machine's clocks")]
+    /// Wall time in nanoseconds, for measurements. Due times have millisecond precision.
+    #[expect(clippy::disallowed_methods, reason = "only this module reads the system clocks")]
     pub fn wall_ns(&self) -> i64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
@@ -69,11 +69,11 @@ impl Default for SystemClock {
 }
 
 impl Clock for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "the one place that reads the machine's clocks")]
+    #[expect(clippy::disallowed_methods, reason = "only this module reads the system clocks")]
     fn wall_ms(&self) -> EpochMs {
         match SystemTime::now().duration_since(UNIX_EPOCH) {
             Ok(since) => i64::try_from(since.as_millis()).unwrap_or(i64::MAX),
-            // Rounded away from zero: before 1970 too, a millisecond is reached only when complete.
+            // Round away from zero, so that times before 1970 are rounded down too.
             Err(before) => {
                 let ms = before.duration().as_nanos().div_ceil(1_000_000);
                 i64::try_from(ms).map_or(i64::MIN, |ms| -ms)
@@ -90,7 +90,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A `timerfd` on the real-time clock beside an `eventfd`.
+/// A `timerfd` on the real-time clock, plus an `eventfd` for explicit wakeups.
 ///
 /// The kernel fires the timer within tens of microseconds of its absolute time and cancels it when
 /// the wall clock is set, so neither precision nor a clock step needs polling.
@@ -109,9 +109,9 @@ impl SystemAlarm {
         Ok(Self { timer, bell })
     }
 
-    /// False if the clock was set since the last time: it is to be looked at again.
+    /// Sets the deadline. Returns false if the clock was stepped since the last call.
     fn arm(&self, until: Option<EpochMs>) -> std::io::Result<bool> {
-        // A value of zero would disarm the timer, and with it the notice of a clock that was set.
+        // Zero would disarm the timer, which also disables clock step notifications.
         let at = until.unwrap_or(i64::MAX / 2_000_000).max(1);
         let value =
             Timespec { tv_sec: at.div_euclid(1000), tv_nsec: at.rem_euclid(1000) * 1_000_000 };
@@ -142,23 +142,23 @@ impl Alarm for SystemAlarm {
         }
         let mut fds =
             [PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.bell, PollFlags::IN)];
-        // A failed poll (a signal) is an early return, which callers expect.
+        // An interrupted poll is a spurious wakeup, which callers expect.
         if poll(&mut fds, None).is_ok() && !fds[1].revents().is_empty() {
             let mut count = [0; 8];
-            // Only the wake-up matters, not how often the bell was rung.
+            // Resets the counter; its value does not matter.
             let _drained = rustix::io::read(&self.bell, &mut count);
         }
     }
 
     fn ring(&self) {
-        // The only failure is a full counter, and then the bell is already ringing.
+        // Fails only if the counter is full, in which case a wakeup is already pending.
         let _rung = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
     }
 }
 
 // === ManualClock ===
 
-/// A clock that moves only when told to. Cloning gives another hand on the same clock.
+/// A manually controlled clock for tests. Clones share the same time.
 #[derive(Clone)]
 pub struct ManualClock {
     shared: Arc<ManualTime>,
@@ -171,7 +171,7 @@ struct ManualTime {
 }
 
 impl ManualClock {
-    /// A clock that stands at `wall_ms`.
+    /// Creates a clock that is stopped at `wall_ms`.
     pub fn new(wall_ms: EpochMs) -> Self {
         let shared = ManualTime {
             wall_ms: AtomicI64::new(wall_ms),
@@ -181,7 +181,7 @@ impl ManualClock {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Both clocks move on by `by`.
+    /// Advances both wall time and monotonic time.
     pub fn advance(&self, by: Duration) {
         let us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         self.shared.monotonic_us.fetch_add(us, Ordering::SeqCst);
@@ -189,7 +189,7 @@ impl ManualClock {
         self.set_wall(self.wall_ms().saturating_add(ms));
     }
 
-    /// The wall clock is set, forward or back; the monotonic clock does not notice.
+    /// Steps the wall clock forward or backward. Monotonic time is not affected.
     pub fn set_wall(&self, wall_ms: EpochMs) {
         self.shared.wall_ms.store(wall_ms, Ordering::SeqCst);
         for alarm in self.shared.alarms.lock().iter() {

@@ -1,7 +1,7 @@
-//! Every system call that changes the data directory, in one place: with the sync that makes it
-//! last, and a hook before it where tests let it fail, block or kill the process.
+//! All system calls that modify the data directory, with the syncs that make them durable. A fault
+//! injection hook before each call lets tests fail it, block it or kill the process.
 //!
-//! Called by the store, and for the small tables beside it. Blocks: never on an async worker.
+//! Used by the store and for the JSON state files. All calls block: keep them off async workers.
 
 pub(crate) mod filesystem_type;
 pub(crate) mod json_file;
@@ -15,45 +15,45 @@ use std::sync::Arc;
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
-/// Syncs at the same time, of one [`Disk::sync_all`].
+/// Concurrency of one [`Disk::sync_all`] call.
 const SYNCS: usize = 8;
-/// Files that [`Disk::replace_all`] writes before it syncs them: each has a handle meanwhile.
+/// Files that [`Disk::replace_all`] writes before syncing. Each holds a descriptor until then.
 const TOGETHER: usize = 64;
 
-/// What is about to be done to a file.
+/// A file operation, as passed to the fault injection hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DiskOp {
-    /// A new file with all its blocks.
+    /// Creating a preallocated file.
     Allocate,
-    /// A new file that grows.
+    /// Creating an empty file.
     Create,
     /// A positioned write.
     Write,
-    /// The end of a file goes.
+    /// Truncating a file.
     Cut,
     /// `fdatasync` of a file, or `fsync` of a directory.
     Sync,
-    /// A temporary file takes its name.
+    /// Renaming a file to or from its temporary name.
     Rename,
-    /// A file goes.
+    /// Removing a file.
     Unlink,
 }
 
-/// Asked before each operation; an error is returned in the operation's place.
+/// A fault injection hook for disk operations.
 pub trait Fault: Send + Sync {
-    /// May fail, block, or not return at all.
+    /// Called before each operation. It may block, never return, or fail the operation.
     fn before(&self, op: DiskOp, path: &Path) -> io::Result<()>;
 
-    /// Told of the bytes of each write.
+    /// Called with the size of each write.
     fn writes(&self, _path: &Path, _bytes: u64) {}
 
-    /// What is told of a file system that has `free` bytes.
+    /// Returns the free space to report, given the actual number of `free` bytes.
     fn free(&self, free: u64) -> io::Result<u64> {
         Ok(free)
     }
 }
 
-/// Nothing goes wrong on purpose.
+/// A hook that injects no faults.
 #[derive(Debug)]
 pub struct NoFault;
 
@@ -63,7 +63,7 @@ impl Fault for NoFault {
     }
 }
 
-/// The system calls, behind the hook. Clones share it.
+/// File system operations with a fault injection hook. Clones share the hook.
 #[derive(Clone)]
 pub struct Disk {
     fault: Arc<dyn Fault>,
@@ -76,13 +76,13 @@ impl Default for Disk {
 }
 
 impl Disk {
-    /// With this hook before every call.
+    /// Creates a `Disk` that calls `fault` before every operation.
     pub fn new(fault: Arc<dyn Fault>) -> Self {
         Self { fault }
     }
 
-    /// A new file of `len` bytes, its blocks reserved, so that later writes cannot run out of disk.
-    /// Where the file system cannot reserve, zeros are written: a sparse file would break the promise.
+    /// Creates a file of `len` bytes and reserves its blocks, so later writes cannot run out of
+    /// space. Writes zeros if `fallocate` is unsupported, because a sparse file reserves nothing.
     pub fn allocate(&self, path: &Path, len: u64) -> io::Result<File> {
         self.fault.before(DiskOp::Allocate, path)?;
         let file =
@@ -97,41 +97,40 @@ impl Disk {
         }
     }
 
-    /// Bytes that this process may still take of the file system of `dir`.
+    /// Returns the bytes available to this process on the file system of `dir`.
     pub fn free(&self, dir: &Path) -> io::Result<u64> {
         let found = statvfs(dir)?;
         self.fault.free(found.f_bavail.saturating_mul(found.f_frsize))
     }
 
-    /// Writes all of `bytes` from `at`.
+    /// Writes all of `bytes` at `offset`.
     pub fn write_at(&self, file: &File, path: &Path, bytes: &[u8], at: u64) -> io::Result<()> {
         self.fault.before(DiskOp::Write, path)?;
         self.fault.writes(path, bytes.len() as u64);
         file.write_all_at(bytes, at)
     }
 
-    /// Overwrites `len` bytes from `at` with zeros.
+    /// Overwrites `len` bytes at `offset` with zeros.
     pub fn zero(&self, file: &File, path: &Path, at: u64, len: u64) -> io::Result<()> {
         self.fault.before(DiskOp::Write, path)?;
         self.fault.writes(path, len);
         write_zeros(file, at, len)
     }
 
-    /// Cuts off what stands behind `len`; on return it is gone for good.
+    /// Truncates the file to `len` bytes and syncs it.
     pub fn cut(&self, file: &File, path: &Path, len: u64) -> io::Result<()> {
         self.fault.before(DiskOp::Cut, path)?;
         file.set_len(len)?;
         self.sync(file, path)
     }
 
-    /// Makes what was written to a file last.
+    /// Makes the file's data durable (`fdatasync`).
     pub fn sync(&self, file: &File, path: &Path) -> io::Result<()> {
         self.fault.before(DiskOp::Sync, path)?;
         file.sync_data()
     }
 
-    /// Makes what was written to several files last. They are synced side by side, since a journal takes
-    /// what comes together in one go.
+    /// Syncs several files in parallel, so that they can share a file system journal commit.
     pub fn sync_all(&self, files: &[(&File, &Path)]) -> io::Result<()> {
         for (_, path) in files {
             self.fault.before(DiskOp::Sync, path)?;
@@ -143,25 +142,25 @@ impl Disk {
         side_by_side(syncs).map(drop)
     }
 
-    /// Makes names in `dir` last: created, renamed or removed ones.
+    /// Makes file creations, renames and removals in `dir` durable.
     pub fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.fault.before(DiskOp::Sync, dir)?;
         File::open(dir)?.sync_all()
     }
 
-    /// A new, empty file in place of any that has this name.
+    /// Creates an empty file, truncating any existing one.
     pub fn create(&self, path: &Path) -> io::Result<File> {
         self.fault.before(DiskOp::Create, path)?;
         OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
     }
 
-    /// Puts `bytes` into the file at `path`, in place of what it held. After a crash at any moment
-    /// the file holds either the old bytes or the new ones; on return the new ones are on disk.
+    /// Atomically replaces the contents of `path`. After a crash the file has either the old or the
+    /// new contents. The new contents are durable on return.
     pub fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.publish(&self.write_new(path, bytes)?, path)
     }
 
-    /// As [`Disk::replace`] for many files of `dir`, which share their syncs. A file is made when its turn comes.
+    /// Like [`Disk::replace`] for many files in `dir`, with shared syncs. Consumes `files` lazily.
     pub(crate) fn replace_all(
         &self,
         dir: &Path,
@@ -177,7 +176,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A file called [`temporary`] of `path`, with these bytes.
+    /// Writes `bytes` to the [`temporary`] file for `path`.
     fn write_new(&self, path: &Path, bytes: &[u8]) -> io::Result<File> {
         let temporary = temporary(path);
         let file = self.create(&temporary)?;
@@ -185,13 +184,13 @@ impl Disk {
         Ok(file)
     }
 
-    /// Gives a file made as [`temporary`] of `path` that name, in place of what had it; on return it
-    /// is on disk.
+    /// Syncs the [`temporary`] file for `path` and durably renames it to `path`, replacing any
+    /// existing file.
     pub fn publish(&self, file: &File, path: &Path) -> io::Result<()> {
         self.publish_all(dir_of(path), &[(file, path)])
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the place that syncs around a rename")]
+    #[expect(clippy::disallowed_methods, reason = "syncs before and after the rename")]
     fn publish_all(&self, dir: &Path, files: &[(&File, &Path)]) -> io::Result<()> {
         let temporaries: Vec<_> = files.iter().map(|(_, path)| temporary(path)).collect();
         let written = files.iter().zip(&temporaries);
@@ -205,15 +204,15 @@ impl Disk {
         self.sync_dir(dir)
     }
 
-    /// Gives a file the name [`temporary`] of `path`; on return that is on disk.
-    #[expect(clippy::disallowed_methods, reason = "this is the place that syncs behind a rename")]
+    /// Durably renames `old` to the [`temporary`] name for `path`.
+    #[expect(clippy::disallowed_methods, reason = "syncs after the rename")]
     pub fn withdraw(&self, old: &Path, path: &Path) -> io::Result<()> {
         self.fault.before(DiskOp::Rename, old)?;
         std::fs::rename(old, temporary(path))?;
         self.sync_dir(dir_of(path))
     }
 
-    /// Removes a file; one that is gone already is no error.
+    /// Removes a file. A missing file is not an error.
     pub fn unlink(&self, path: &Path) -> io::Result<()> {
         self.fault.before(DiskOp::Unlink, path)?;
         match std::fs::remove_file(path) {
@@ -223,8 +222,8 @@ impl Disk {
     }
 }
 
-/// Does jobs that wait, for the disk mostly, at the same time, the first of them here. All are over when a failure
-/// is told.
+/// Runs blocking jobs in parallel, the first one on the calling thread. Waits for all of them, even
+/// if one fails.
 pub(crate) fn side_by_side<T: Send, E: From<io::Error> + Send>(
     jobs: impl IntoIterator<Item = impl FnOnce() -> Result<T, E> + Send>,
 ) -> Result<Vec<T>, E> {
@@ -240,19 +239,19 @@ pub(crate) fn side_by_side<T: Send, E: From<io::Error> + Send>(
     })
 }
 
-/// What a file is called until it takes its name.
+/// Returns the name that a file has until it is renamed to `path`.
 pub fn temporary(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
-/// Tells the disk what of a file is wanted soon.
+/// Asks the kernel to read a range of the file into the page cache.
 pub(crate) fn want(file: &File, offset: u64, len: u64) {
-    // Advice that is not taken costs time and nothing else.
+    // This is only a hint; a failure just makes the later read slower.
     let advised = fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed);
     advised.unwrap_or_default();
 }
 
-/// Whether an error says that the disk is full.
+/// Whether the error means that the disk is full or a quota is exceeded.
 pub(crate) fn is_full(err: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(err.kind(), StorageFull | QuotaExceeded)
@@ -301,7 +300,7 @@ mod tests {
         impl Fault for Count {
             fn before(&self, _: DiskOp, _: &Path) -> io::Result<()> {
                 match self.0.fetch_add(1, Ordering::Relaxed) {
-                    100.. => Err(io::Error::other("enough")),
+                    100.. => Err(io::Error::other("injected fault")),
                     _ => Ok(()),
                 }
             }
@@ -314,7 +313,7 @@ mod tests {
         }
         assert_eq!(count.0.load(Ordering::Relaxed), 89);
         assert!(disk.sync_all(&[(&file, Path::new("x")); 12]).is_err());
-        // A pipe cannot be synced: the last of them fails alone.
+        // A pipe cannot be synced, so only the last sync fails.
         let (pipe, _other) = io::pipe().unwrap();
         let pipe = File::from(std::os::fd::OwnedFd::from(pipe));
         let files = (0..20).map(|n| (if n == 19 { &pipe } else { &file }, Path::new("x")));

@@ -1,27 +1,26 @@
-//! Whether what is written to a directory lasts longer than whatever runs there.
+//! Detects whether a directory is on persistent storage.
 
 use std::io;
 use std::path::Path;
 
 use rustix::fs::statfs;
 
-/// tmpfs and ramfs.
+/// `statfs` magic numbers of tmpfs and ramfs.
 const MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 const OVERLAY: i64 = 0x794c_7630;
 
-/// Of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Gone when the machine stops.
+    /// Data is lost when the machine stops.
     Memory,
-    /// That of a container: gone with it.
+    /// A container's own file system. Data is lost when the container is removed.
     Overlay,
     Lasting,
 }
 
 impl Kind {
     pub(crate) fn of(dir: &Path) -> io::Result<Self> {
-        #[allow(clippy::useless_conversion, reason = "its type depends on the machine")]
+        #[allow(clippy::useless_conversion, reason = "the type of f_type depends on the platform")]
         let kind = i64::from(statfs(dir)?.f_type);
         Ok(match kind {
             kind if MEMORY.contains(&kind) => Self::Memory,

@@ -1,7 +1,7 @@
-//! Small tables beside the log: what is learnt from others and has to outlive a restart. Each is one file of
-//! JSON, `{"format":1, ...}`, written whole.
+//! Small state files that survive a restart, such as the last known brokers and routes. Each is a
+//! JSON object, `{"format":1, ...}`, and is replaced atomically.
 //!
-//! Called by whoever owns such a table. One that cannot be read costs what it had, never a start.
+//! Use [`read`] for caches, whose loss must not prevent startup, and [`try_read`] otherwise.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,9 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Disk;
 
-/// Format of all of them.
 const FORMAT: u32 = 1;
-/// Longest file. The routes are the largest, with every byte of 16 MiB escaped.
+/// The largest file is the route cache: 16 MiB, in the worst case with every byte escaped.
 const LONGEST: u64 = 160 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -24,19 +23,19 @@ struct OnDisk<T> {
     table: T,
 }
 
-/// The table in a file; `None` where there is none that can be read, and then the log says why.
+/// Reads a cache file. Returns `None` if it is missing or unreadable, and logs the latter.
 pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
-    let log = |err: &io::Error| tracing::error!(%err, "cannot be read: what it had is learnt anew");
+    let log = |err: &io::Error| tracing::error!(%err, "rebuilding an unreadable cache file");
     try_read(file).inspect_err(log).ok()?
 }
 
-/// For tables that cannot be learnt again. `None`: the file does not exist.
+/// Reads state that cannot be rebuilt. Returns `None` if the file does not exist.
 pub(crate) fn try_read<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>> {
     let why = match read_bounded(file) {
         Ok(text) => match serde_json::from_slice::<OnDisk<T>>(&text) {
             Ok(OnDisk { format: FORMAT, table }) => return Ok(Some(table)),
             Ok(OnDisk { format, .. }) => format!("unknown format {format}"),
-            Err(err) => format!("damaged: {err}"),
+            Err(err) => format!("corrupt file: {err}"),
         },
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(err) => err.to_string(),
@@ -50,7 +49,7 @@ fn read_bounded(file: &Path) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Writes a table in place of the one before. Runs to its end though nobody waits for it.
+/// Atomically replaces the file. The write finishes even if the future is dropped.
 pub(crate) async fn write<T>(file: &Path, table: T) -> io::Result<()>
 where
     T: Serialize + Send + 'static,
