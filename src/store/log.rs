@@ -1,4 +1,4 @@
-//! The log on disk: segments of records, the index of each, and what a scan of one says.
+//! The timerlog on disk: records, segments, segment indexes and scanning.
 
 pub(super) mod completions;
 pub(super) mod key_hash;

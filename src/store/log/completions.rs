@@ -1,7 +1,6 @@
-//! Which messages of a segment are pending: those whose end no record names.
+//! Determines which messages of a segment are pending: those without a completion record.
 //!
-//! Segments are met from the youngest to the oldest, so that every end of a message is known before
-//! the message is.
+//! Segments must be visited from newest to oldest, so that a completion is seen before its message.
 
 use std::collections::HashMap;
 
@@ -11,50 +10,50 @@ use super::segment_index::{Contents, Entry};
 use crate::clock::EpochMs;
 use crate::store::message::Lsn;
 
-/// Ends whose message has not been met.
+/// Tracks completions whose message has not been visited yet.
 #[derive(Debug)]
 pub(crate) struct Ends {
     format: Format,
-    /// Older segments are gone: what ended in them is the far levels' affair.
+    /// Older segments have been reclaimed; the far levels track completions of their messages.
     oldest: SegmentSeq,
-    /// Nobody asks for messages from here on.
+    /// Messages at or after this LSN are ignored.
     upto: Lsn,
-    /// With the due time that the record of the end has.
+    /// Maps a message's LSN to the due time in its completion record.
     known: HashMap<Lsn, EpochMs>,
 }
 
-/// The messages of a segment.
+/// The messages of a segment, split by state.
 #[derive(Debug, Default)]
 pub(crate) struct Told<'a> {
     pub(crate) pending: Vec<&'a Entry>,
-    /// With the due time that the record of the end has.
+    /// Each with the due time in its completion record.
     pub(crate) ended: Vec<(&'a Entry, EpochMs)>,
 }
 
 impl Ends {
-    /// For a log whose segments begin with `oldest`.
+    /// `oldest` is the first segment that still exists.
     pub(crate) fn new(format: Format, oldest: SegmentSeq) -> Self {
         Self { format, oldest, upto: Lsn(u64::MAX), known: HashMap::new() }
     }
 
-    /// For the messages before `upto` alone.
+    /// Tracks only messages before `upto`.
     pub(crate) fn before(self, upto: Lsn) -> Self {
         Self { upto, ..self }
     }
 
-    /// Takes in what ended in the next older segment, without asking for its own messages.
+    /// Collects the completions of the next older segment without classifying its messages.
     pub(crate) fn learn(&mut self, contents: &Contents) {
         let ended = contents.ended.iter().copied();
         let counts = |lsn: Lsn| lsn < self.upto && self.format.place(lsn).0 >= self.oldest;
         self.known.extend(ended.filter(|(lsn, _)| counts(*lsn)));
     }
 
-    /// Tells the pending messages of the next older segment from those that have ended.
+    /// Splits the messages of the next older segment into pending and completed ones.
     pub(crate) fn tell<'a>(&mut self, seq: SegmentSeq, contents: &'a Contents) -> Told<'a> {
         self.learn(contents);
         let mut told = Told::default();
         if self.known.is_empty() {
-            // As in most segments of messages that are due later.
+            // Fast path, typical when messages have long delays.
             told.pending = contents.holds.iter().collect();
             return told;
         }
@@ -67,7 +66,7 @@ impl Ends {
         told
     }
 
-    /// Whether the segment of a message is gone.
+    /// Whether the segment that contained `lsn` has been reclaimed.
     pub(crate) fn is_gone(&self, lsn: Lsn) -> bool {
         self.format.place(lsn).0 < self.oldest
     }

@@ -1,4 +1,4 @@
-//! Hashes by which messages are found: of their unique key, and of each word of their keys.
+//! Lookup hashes of a message's unique key and of each of its keys.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -29,7 +29,7 @@ pub(crate) fn word_hash(topic: &[u8], word: &[u8]) -> u64 {
     hash.digest()
 }
 
-/// Keys are separated by blanks.
+/// Splits a space-separated list of keys.
 pub(crate) fn words(keys: &[u8]) -> impl Iterator<Item = &[u8]> {
     keys.split(|byte| *byte == b' ').filter(|word| !word.is_empty())
 }

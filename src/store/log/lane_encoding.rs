@@ -1,14 +1,14 @@
-//! A lane's name in files: `i32 queue │ u16 broker bytes │ u16 topic bytes │ u16 flags │ broker │ topic`.
+//! On-disk encoding of a [`LaneKey`]:
+//! `i32 queue │ u16 broker bytes │ u16 topic bytes │ u16 flags │ broker │ topic`.
 
 use bytes::Bytes;
 
 use super::super::encoding::{u16_at, u32_at};
 use super::super::message::LaneKey;
 
-/// Flag of a HOLD: its lane is ordered. Records of before there were flags have none.
+/// Flag bit for an ordered lane. Records that predate flags have it clear.
 pub(crate) const ORDERED: u16 = 1;
 
-/// Appends a lane's name.
 pub(crate) fn encode_lane(lane: &LaneKey, out: &mut Vec<u8>) {
     out.extend_from_slice(&lane.queue.to_le_bytes());
     for len in [lane.broker.len(), lane.topic.len()] {
@@ -20,7 +20,7 @@ pub(crate) fn encode_lane(lane: &LaneKey, out: &mut Vec<u8>) {
     out.extend_from_slice(&lane.topic);
 }
 
-/// Takes a lane's name off the front of `rest`.
+/// Decodes a lane key and advances `rest` past it.
 pub(crate) fn decode_lane(rest: &mut &[u8]) -> Option<LaneKey> {
     let fixed = take(rest, 10)?;
     let flags = u16_at(fixed, 8)?;

@@ -1,10 +1,10 @@
-//! The guard rails of a data directory: LOCK (one process), FORMAT (version, identity, geometry).
+//! The LOCK file (one process per directory) and FORMAT file (version, store id, segment size).
 //!
-//! `FORMAT` is JSON: `{"format":2,"store":"16 hex digits","segment_bytes":67108864,"first_segment":7}`. It
-//! is written when the directory is new, and read at every start. A newer format is refused as it is.
+//! `FORMAT` is written once and read at every startup. A newer format is rejected and left intact.
+//! Example: `{"format":2,"store":"16 hex digits","segment_bytes":67108864,"first_segment":7}`.
 //!
-//! A message's id is its place in the log. Logs begin at places far from each other, so that no two proxies
-//! give out the same id; those without a `first_segment` began at 0.
+//! A message's id is its position in the log. Each log starts at a random segment, so that proxies
+//! do not issue the same ids. A log without `first_segment` starts at 0.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -18,16 +18,16 @@ use crate::store::error::OpenError;
 /// The format this release reads and writes.
 const KNOWN: u64 = 2;
 
-/// Smallest geometry: the largest frame of a client need not fit, tests need tiny segments.
+/// Tests need tiny segments, so the largest client frame is not required to fit.
 pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
-/// Largest geometry: offsets inside a segment are 32 bits.
+/// Offsets within a segment must fit 32 bits.
 pub(crate) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
-/// Ids have 62 bits: logs begin in the first half of them, and go on for 2^61 bytes at least.
+/// Ids have 62 bits. Starting in the lower half leaves each log at least 2^61 bytes.
 const FIRST_BYTES: u64 = 1 << 61;
-/// Geometry of a new directory.
+/// Default segment size for a new directory.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Number of a segment, without gaps from [`Format::first`] on.
+/// Sequence number of a segment, consecutive from [`Format::first`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct SegmentSeq(pub(crate) u64);
 
@@ -37,14 +37,14 @@ impl SegmentSeq {
     }
 }
 
-/// What FORMAT says.
+/// The contents of the FORMAT file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Format {
-    /// Identity of the store: seeds all checksums.
+    /// Random id of the store; seeds the record checksums.
     pub(crate) store_id: u64,
-    /// Bytes of every segment file.
+    /// Size of every segment file.
     pub(crate) segment_bytes: u64,
-    /// The segment that the log began with.
+    /// The first segment ever created.
     pub(crate) first: SegmentSeq,
 }
 
@@ -57,18 +57,18 @@ struct OnDisk {
     first_segment: u64,
 }
 
-/// Where the log of a data directory lives.
+/// Returns the timerlog's subdirectory.
 pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
     data_dir.join("timerlog")
 }
 
-/// An exclusive hold on a data directory; ends with the process, however it ends.
+/// A lock on a data directory. Released on drop or when the process exits, even by a crash.
 #[derive(Debug)]
 pub(crate) struct Lock {
     _file: File,
 }
 
-/// Takes the directory, making it (mode 0700) if it is not there.
+/// Locks the directory exclusively, creating it with mode 0700 if needed.
 pub(crate) fn lock(dir: &Path) -> Result<Lock, OpenError> {
     DirBuilder::new()
         .recursive(true)
@@ -90,7 +90,7 @@ pub(crate) fn lock(dir: &Path) -> Result<Lock, OpenError> {
     }
 }
 
-/// Keeps a directory from being taken while it is read. One without a LOCK never was taken.
+/// Takes a shared lock for inspection. Returns `None` if there is no LOCK file.
 pub(crate) fn lock_to_read(dir: &Path) -> Result<Option<Lock>, OpenError> {
     let path = dir.join("LOCK");
     let file = match File::open(&path) {
@@ -105,7 +105,7 @@ pub(crate) fn lock_to_read(dir: &Path) -> Result<Option<Lock>, OpenError> {
     }
 }
 
-/// Reads FORMAT of a directory that must be there.
+/// Reads the FORMAT file of an existing store.
 pub(crate) fn read(dir: &Path) -> Result<Format, OpenError> {
     let path = dir.join("FORMAT");
     match std::fs::read(&path) {
@@ -117,12 +117,12 @@ pub(crate) fn read(dir: &Path) -> Result<Format, OpenError> {
     }
 }
 
-/// Refuses a directory whose FORMAT no start could use, before anything in it is touched.
+/// Rejects an invalid or newer FORMAT file before anything in the directory is modified.
 pub(crate) fn refuse_unusable(dir: &Path) -> Result<(), OpenError> {
     let path = dir.join("FORMAT");
     match std::fs::read(&path) {
         Ok(bytes) => parse(&path, &bytes).map(|_| ()),
-        // Whatever else is wrong shows when the directory is taken.
+        // I/O errors are reported later, when the directory is locked and opened.
         Err(_) => Ok(()),
     }
 }
@@ -156,14 +156,14 @@ fn write(path: &Path, format: Format, disk: &Disk) -> Result<(), OpenError> {
     disk.replace(path, &text).map_err(OpenError::io("cannot write", path))
 }
 
-/// A log without FORMAT is somebody's lost file, not a new directory.
+/// A timerlog without FORMAT means that the file was lost, not that the directory is new.
 fn refuse_orphans(dir: &Path, format: &Path) -> Result<(), OpenError> {
     let log: PathBuf = dir_of(dir);
     let is_empty = std::fs::read_dir(&log).map_or(true, |mut entries| entries.next().is_none());
     if is_empty {
         return Ok(());
     }
-    let why = format!("it is missing, but {} is not empty", log.display());
+    let why = format!("the file is missing, but {} is not empty", log.display());
     Err(OpenError::Format { path: format.to_path_buf(), why })
 }
 
@@ -176,16 +176,16 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
         Some(found) if found > KNOWN => {
             return Err(OpenError::Newer { path: path.to_path_buf(), found, known: KNOWN });
         }
-        _ => return Err(refuse("it names no format of a release".into())),
+        _ => return Err(refuse("missing or unsupported format version".into())),
     }
     let on_disk: OnDisk = serde_json::from_value(value).map_err(|err| refuse(err.to_string()))?;
     let store_id = u64::from_str_radix(&on_disk.store, 16)
-        .map_err(|err| refuse(format!("store {:?}: {err}", on_disk.store)))?;
+        .map_err(|err| refuse(format!("invalid store id {:?}: {err}", on_disk.store)))?;
     let segment_bytes = on_disk.segment_bytes;
     if !(MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&segment_bytes)
         || !segment_bytes.is_multiple_of(4096)
     {
-        return Err(refuse(format!("segment_bytes {segment_bytes} is out of bounds")));
+        return Err(refuse(format!("unsupported segment_bytes {segment_bytes}")));
     }
     if on_disk.first_segment >= FIRST_BYTES / segment_bytes {
         return Err(refuse(format!("first_segment {} is out of bounds", on_disk.first_segment)));
@@ -195,12 +195,12 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
 
 #[cfg(test)]
 impl Format {
-    /// Of a log that began at the first place.
+    /// A format whose log starts at segment 0.
     pub(crate) const fn of_test(store_id: u64, segment_bytes: u64) -> Self {
         Self { store_id, segment_bytes, first: SegmentSeq(0) }
     }
 
-    /// Makes a directory whose log begins at the first place, unless somebody has made one there.
+    /// Initializes `dir` with a log that starts at segment 0, unless it already has a store.
     pub(crate) fn begin_at_0(dir: &Path, segment_bytes: u64, disk: &Disk) {
         if !dir_of(dir).exists() && !dir.join("FORMAT").exists() {
             std::fs::create_dir_all(dir).unwrap();
@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(read.segment_bytes, 1 << 20);
         let other = tempfile::tempdir().unwrap();
         let other = read_or_create(other.path(), 1 << 20, &disk()).unwrap();
-        assert_ne!(other.first, made.first, "their ids must not meet");
+        assert_ne!(other.first, made.first, "the id ranges of two stores must not overlap");
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! How far the log has come, and the rule that nothing in it goes back. Owned by the log.
+//! The written and synced positions of the timerlog.
 
 use crate::store::message::Lsn;
 
-/// How far the log has come: `synced <= written`, and neither goes back.
+/// Invariant: `synced <= written`, and neither ever decreases.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Positions {
     pub(crate) written: Lsn,
@@ -10,13 +10,13 @@ pub(crate) struct Positions {
 }
 
 impl Positions {
-    /// A log that was found complete up to `end`.
+    /// Positions of a log recovered up to `end`.
     pub(crate) fn at(end: Lsn) -> Self {
         Self { written: end, synced: end }
     }
 
     pub(crate) fn wrote(&mut self, end: Lsn) {
-        assert!(end >= self.written, "the log went back from {:?} to {end:?}", self.written);
+        assert!(end >= self.written, "write position fell from {:?} to {end:?}", self.written);
         self.written = end;
     }
 

@@ -1,24 +1,24 @@
-//! Layout of the timerlog's records: encode, check, decode. Pure.
+//! Encodes, validates and decodes timerlog records. No I/O.
 //!
-//! All integers little-endian; every record starts at a multiple of 8.
+//! All integers are little-endian. Every record starts at a multiple of 8.
 //!
 //! ```text
 //!  0 u32 length    of the record, header and padding included; a multiple of 8
 //!  4 u32 crc       CRC-32 of the store id, then of bytes 8 to the end
-//!  8 u64 lsn       the record's own place: stale or misplaced bytes never pass
+//!  8 u64 lsn       the record's own position, to detect stale or misplaced bytes
 //! 16 u8  version   1
 //! 17 u8  kind
 //! 18 u16 zero
 //! 20 u32 zero
 //! 24     payload, zero padding
 //!
-//! a HOLD: 24 u64 timer id │ 32 i64 due │ 40 i64 accepted, epoch ms │ 48 i32 queue asked for
-//!         52 u16 each: bytes of broker, topic, unique key, keys, client address
+//! HOLD:   24 u64 timer id │ 32 i64 due │ 40 i64 accepted, epoch ms │ 48 i32 requested queue
+//!         52 u16 each: lengths of broker, topic, unique key, keys, client address
 //!         62 u16 flags: bit 0, the lane is ordered; bits 1 and 2, the level
-//!         64 u32 bytes of the send's header │ 68 u32 of the body │ 72 these seven, one after the other
+//!         64 u32 send header length │ 68 u32 body length │ 72 these seven fields, in order
 //! ```
 //!
-//! What the other kinds have is said at [`Kind`].
+//! [`RecordKind`] documents the other payloads.
 
 use bytes::Bytes;
 
@@ -30,77 +30,74 @@ use crate::store::error::HoldError;
 use crate::store::level::Level;
 use crate::store::message::{Held, Hold, LaneKey, Lsn, Place, TimerId};
 
-/// Bytes before the payload.
+/// Size of the common record header.
 pub(crate) const HEADER_LEN: usize = 24;
 /// Records start at multiples of this.
 pub(crate) const ALIGN: usize = 8;
-/// Version written.
 const VERSION: u8 = 1;
-/// Bytes of a HOLD before its variable part.
+/// Size of a HOLD record without its variable-length fields.
 const HOLD_FIXED: usize = HEADER_LEN + 48;
-/// Where the level stands in the flags of a HOLD: two bits. Records of before there were levels are
-/// near.
+/// Position of the two level bits in a HOLD's flags. Records that predate levels decode as near.
 const LEVEL_SHIFT: u32 = 1;
-/// Bytes of a BATCH record.
+/// Size of a BATCH record.
 pub(crate) const BATCH_LEN: usize = HEADER_LEN + 16;
-/// Most entries in one COMPLETE record.
+/// Maximum number of entries in one COMPLETE record.
 pub(crate) const COMPLETE_MAX: usize = 4096;
 
-/// What a record is.
+/// The type of a record. The discriminant is stored on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Starts a commit batch: `u64` end of what was synced before it, `u32` bytes and `u32` records
-    /// that follow in the batch.
+    /// Starts a commit batch: `u64` synced position before the batch, then `u32` size and `u32`
+    /// count of the records that follow.
     Batch = 1,
-    /// A message; its LSN is its timer's id.
+    /// A held message. Its LSN is the timer id.
     Hold = 2,
-    /// Messages that have ended: `u32` count, `u32` zero, then (`u64` LSN, `i64` due) each; the due time is
-    /// `i64::MIN` where no slot file has had the message.
+    /// Completed messages: `u32` count, `u32` zero, then (`u64` LSN, `i64` due) for each. The due
+    /// time is `i64::MIN` if the message was never in a slot file.
     Complete = 3,
-    /// A message of a timer that had another due time: as a HOLD, and at the very end `u64` LSN and `i64`
-    /// due of the record whose place it takes.
+    /// A rescheduled message: the HOLD layout, followed at the very end by `u64` LSN and `i64` due
+    /// time of the record it replaces.
     Reschedule = 4,
 }
 
-/// The record of a timer before it was rescheduled.
+/// Identifies the record that a RESCHEDULE replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Former {
-    /// The timer.
     pub(crate) id: TimerId,
     pub(crate) place: Place,
 }
 
-/// Why bytes are no record.
+/// Why bytes are not a valid record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Invalid {
-    #[error("zeros where a record could start")]
+    #[error("zeros instead of a record")]
     Empty,
-    #[error("a length that no record has")]
+    #[error("invalid record length")]
     Length,
-    #[error("another place's record")]
+    #[error("record LSN does not match its position")]
     Misplaced,
     #[error("checksum mismatch")]
     Checksum,
-    #[error("a version or kind this release does not know")]
+    #[error("unknown record version or kind")]
     Unknown,
-    #[error("a payload that does not fit its record")]
+    #[error("malformed record payload")]
     Payload,
 }
 
 impl Invalid {
     pub(crate) fn why(self) -> &'static str {
         match self {
-            Self::Empty => "zeros where a record should be",
-            Self::Length => "impossible length",
-            Self::Misplaced => "a record of another place",
+            Self::Empty => "zeros instead of a record",
+            Self::Length => "invalid record length",
+            Self::Misplaced => "record LSN does not match its position",
             Self::Checksum => "checksum mismatch",
-            Self::Unknown => "unknown version or kind",
-            Self::Payload => "payload does not fit",
+            Self::Unknown => "unknown record version or kind",
+            Self::Payload => "malformed record payload",
         }
     }
 }
 
-/// A record whose checksum and place are right.
+/// A record whose checksum and LSN have been verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) kind: Kind,
@@ -108,8 +105,8 @@ pub(crate) struct Record<'a> {
     bytes: &'a [u8],
 }
 
-/// Writes and checks records of one store: its id seeds every checksum, so that the files of
-/// another store never pass.
+/// Encodes and validates the records of one store. The store id seeds every checksum, so records
+/// from another store are invalid.
 #[derive(Debug, Clone)]
 pub(crate) struct Codec {
     seed: crc32fast::Hasher,
@@ -133,7 +130,7 @@ impl Codec {
         hasher.finalize()
     }
 
-    /// The record at the start of `bytes`, which stand at `lsn`.
+    /// Validates the record at the start of `bytes`, which is expected to have this `lsn`.
     pub(crate) fn check<'a>(&self, bytes: &'a [u8], lsn: Lsn) -> Result<Record<'a>, Invalid> {
         let len = u32_at(bytes, 0).ok_or(Invalid::Length)? as usize;
         if len == 0 {
@@ -164,7 +161,7 @@ impl Codec {
         out.resize(out.len() + BATCH_LEN, 0);
     }
 
-    /// Fills in the BATCH record at the front of `batch`, which stands at `lsn`.
+    /// Fills in the BATCH record at the start of `batch`, which will be written at `lsn`.
     pub(crate) fn finish_batch(&self, batch: &mut [u8], lsn: Lsn, synced: Lsn, records: u32) {
         let following = u32_of(batch.len() - BATCH_LEN);
         let record = &mut batch[..BATCH_LEN];
@@ -174,7 +171,7 @@ impl Codec {
         self.seal(record, Kind::Batch, lsn);
     }
 
-    /// Appends a HOLD record that will stand at `lsn`, or a RESCHEDULE of a timer that has a former one.
+    /// Appends a HOLD record for position `lsn`, or a RESCHEDULE record if `replaced` is set.
     pub(crate) fn hold(
         &self,
         hold: &Hold,
@@ -213,7 +210,7 @@ impl Codec {
         self.seal(&mut out[start..], Kind::Reschedule, lsn);
     }
 
-    /// Appends a COMPLETE record that will stand at `lsn`; at most [`COMPLETE_MAX`] entries.
+    /// Appends a COMPLETE record for position `lsn`, with at most [`MAX_COMPLETIONS`] entries.
     pub(crate) fn complete(&self, ended: &[(Lsn, EpochMs)], lsn: Lsn, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + HEADER_LEN, 0);
@@ -247,15 +244,15 @@ fn short_sections(hold: &Hold) -> [&[u8]; 5] {
     ]
 }
 
-/// Bytes of a COMPLETE record with `entries` entries.
+/// Size of a COMPLETE record with `entries` entries.
 pub(crate) fn complete_len(entries: usize) -> usize {
     HEADER_LEN + 8 + 16 * entries
 }
 
-/// Bytes that a RESCHEDULE has more than a HOLD.
+/// Size of the trailer that a RESCHEDULE record adds to the HOLD layout.
 pub(crate) const FORMER_LEN: u64 = 16;
 
-/// Bytes of the HOLD record for `hold`, or which of its parts is too long for the layout.
+/// Returns the size of the HOLD record, or an error that names the field that is too long.
 pub(crate) fn hold_len(hold: &Hold) -> Result<u64, HoldError> {
     const NAMES: [&str; 5] = ["broker name", "topic", "unique key", "keys", "client address"];
     let mut len = HOLD_FIXED as u64;
@@ -269,22 +266,21 @@ pub(crate) fn hold_len(hold: &Hold) -> Result<u64, HoldError> {
 }
 
 impl<'a> Record<'a> {
-    /// As it stands.
+    /// The encoded record, including header and padding.
     pub(crate) fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// How many bytes that are.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The end of what was synced, of a BATCH.
+    /// Decodes the synced position of a BATCH record.
     pub(crate) fn synced_end(&self) -> Result<Lsn, Invalid> {
         u64_at(self.bytes, HEADER_LEN).map(Lsn).ok_or(Invalid::Payload)
     }
 
-    /// What a COMPLETE ends.
+    /// Decodes the entries of a COMPLETE record.
     pub(crate) fn ended(&self) -> Result<Vec<(Lsn, EpochMs)>, Invalid> {
         let count = u32_at(self.bytes, HEADER_LEN).ok_or(Invalid::Payload)? as usize;
         if complete_len(count) != self.bytes.len() {
@@ -297,12 +293,11 @@ impl<'a> Record<'a> {
             .ok_or(Invalid::Payload)
     }
 
-    /// Whether it is a message.
     pub(crate) fn is_message(&self) -> bool {
         matches!(self.kind, Kind::Hold | Kind::Reschedule)
     }
 
-    /// What a RESCHEDULE takes the place of; `None` for a HOLD.
+    /// Returns the record that a RESCHEDULE replaces, or `None` for other kinds.
     pub(crate) fn former(&self) -> Result<Option<Former>, Invalid> {
         if self.kind != Kind::Reschedule {
             return Ok(None);
@@ -315,19 +310,19 @@ impl<'a> Record<'a> {
         read().map(Some).ok_or(Invalid::Payload)
     }
 
-    /// Where the message of a HOLD waits for its time.
+    /// Decodes the level of a message record.
     pub(crate) fn level(&self) -> Result<Level, Invalid> {
         let flags = u16_at(self.bytes, HEADER_LEN + 38).ok_or(Invalid::Payload)?;
         Level::from_number(u64::from(flags >> LEVEL_SHIFT & 3)).ok_or(Invalid::Payload)
     }
 
-    /// The message of a HOLD; its header and body share `within`, which holds the record.
+    /// Decodes the message. Its header and body are slices of `buffer`, which contains the record.
     pub(crate) fn held(&self, within: &Bytes) -> Result<Held, Invalid> {
         self.try_held(within).ok_or(Invalid::Payload)
     }
 
-    /// What the message of a HOLD is looked for by, besides its LSN: the hashes of its keys, and the id of
-    /// a timer that was rescheduled. None of a record that is damaged in a way no checksum shows.
+    /// The values that index this message besides its LSN: its key hashes and, if it was
+    /// rescheduled, its timer id. A malformed payload yields no key hashes.
     pub(crate) fn names(&self) -> impl Iterator<Item = u64> {
         let keys = self
             .sections()
@@ -336,7 +331,7 @@ impl<'a> Record<'a> {
         keys.into_iter().flatten().chain(former.map(|former| former.id.0))
     }
 
-    /// The parts of a HOLD that have no fixed length.
+    /// The variable-length fields of a message record.
     fn sections(&self) -> Option<[&[u8]; 7]> {
         let bytes = self.bytes;
         let at = |offset| HEADER_LEN + offset;

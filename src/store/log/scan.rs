@@ -1,8 +1,8 @@
-//! Reads a segment record by record, telling a torn tail from corruption.
+//! Scans a segment record by record and distinguishes a torn tail from corruption.
 //!
-//! A bad record with a valid one behind it, or in a segment that is not the last, is corruption: it
-//! is reported and stepped over. What is left at the end of the last segment without any valid
-//! record behind it is a torn tail: a write that never finished and was never acknowledged.
+//! An invalid record is corrupt if a valid record follows it or the segment is not the last one; it
+//! is reported and skipped. Invalid bytes at the end of the last segment are a torn tail: an
+//! unfinished write that was never acknowledged.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,20 +18,20 @@ use crate::store::corruption::Damage;
 use crate::store::encoding::{u32_at, u32_of, u64_at};
 use crate::store::message::{LaneId, LaneKey, Lsn};
 
-/// What a scan found.
+/// The result of scanning a segment.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     names: HashMap<LaneKey, LaneId>,
     pub(crate) contents: Contents,
-    /// Corrupt places: offset, bytes stepped over, reason.
+    /// Corrupt ranges that were skipped.
     pub(crate) damaged: Vec<Damage>,
-    /// Bytes of an unfinished record behind the others, up to the last that is not zero.
+    /// Length of the torn tail, up to its last nonzero byte.
     pub(crate) torn: u64,
-    /// Why the segment's header is not what it should be; set by who reads the file.
+    /// Why the segment's header or length is invalid. Set by the caller.
     pub(crate) foreign: Option<&'static str>,
 }
 
-/// Scans `bytes`, the whole of segment `seq`.
+/// Scans `bytes`, the contents of segment `seq`.
 pub(crate) fn scan(bytes: &Bytes, seq: SegmentSeq, format: &Format, codec: &Codec) -> Scan {
     let mut found = Scan::default();
     let mut at = HEADER_LEN as usize;
@@ -59,8 +59,8 @@ pub(crate) fn scan(bytes: &Bytes, seq: SegmentSeq, format: &Format, codec: &Code
     found
 }
 
-/// Bytes of an unfinished record for this place at the front of `rest`. What the segment's former life has
-/// left behind it does not count.
+/// Returns the length of a partially written record for `lsn` at the start of `rest`. Stale data
+/// after it, in a recycled segment, is not counted.
 fn torn(rest: &[u8], lsn: Lsn) -> u64 {
     if rest.iter().take(END).all(|byte| *byte == 0) {
         return 0;
@@ -71,7 +71,7 @@ fn torn(rest: &[u8], lsn: Lsn) -> u64 {
     last.map_or(0, |last| last as u64 + 1)
 }
 
-/// What a segment holds: from its index, or read again where there is none. Up to `end` if it grows.
+/// Reads a segment's index, or scans the segment if it has none. Pass `end` for the open segment.
 pub(crate) fn contents_of(
     log_dir: &Path,
     segment: &Segment,
@@ -95,26 +95,26 @@ impl Scan {
         self.damaged.push(Damage { offset: at as u64, len: len as u64, why });
     }
 
-    /// Whether no record was ever written here; the file may not even have its header.
+    /// Whether no record was ever written. The file may even lack a header.
     pub(crate) fn is_blank(&self) -> bool {
         self.contents.end <= HEADER_LEN && self.torn == 0 && self.damaged.is_empty()
     }
 
-    /// Of a sealed segment whose records were not looked at, since its index is there.
+    /// The result for a sealed segment with a bad header, which has an index and was not scanned.
     pub(crate) fn of_foreign(why: &'static str) -> Self {
         let mut found = Self { foreign: Some(why), ..Self::default() };
         found.nothing_is_torn();
         found
     }
 
-    /// Counts what looks unfinished as damage: for segments that were sealed, where a bad end or
-    /// header cannot be a write cut short.
+    /// Reclassifies a torn tail or a bad header as corruption. In a sealed segment, neither can be
+    /// caused by an interrupted write.
     pub(crate) fn nothing_is_torn(&mut self) {
         if let Some(why) = self.foreign {
             self.damaged.push(Damage { offset: 0, len: HEADER_LEN, why });
         }
         if self.torn > 0 {
-            let why = "bytes behind the last record of a full segment";
+            let why = "unexpected data after the last record of a sealed segment";
             self.damaged.push(Damage { offset: self.contents.end, len: self.torn, why });
             self.torn = 0;
         }
@@ -151,8 +151,8 @@ fn take(
     Ok(())
 }
 
-/// The next place behind `at` where a valid record stands. Its LSN field is what makes this cheap:
-/// eight bytes that must equal the place rule out all but a few candidates.
+/// Finds the next valid record after `offset`. This is cheap because the 8-byte LSN field must
+/// equal the position, which rules out almost every candidate.
 fn next_valid(
     bytes: &[u8],
     at: usize,
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!((scan.damaged[0].len, scan.torn), (5, 0));
     }
 
-    /// Every place in it may be the end of its next life.
+    /// After recycling, the log can end at any offset within the stale data.
     #[test]
     fn nothing_of_a_former_life_counts() {
         let (former, offsets) = sample();
@@ -271,7 +271,7 @@ mod tests {
             let next = SegmentSeq(SEQ.0 + 1);
             let scan = scan(&Bytes::from(bytes), next, &FORMAT, &Codec::new(FORMAT.store_id));
             let found = (scan.contents.holds.len(), scan.damaged.len(), scan.torn);
-            // Whoever makes a segment puts the zeros behind its header.
+            // Recycling writes the end marker directly after the header.
             assert_eq!(found, (0, 0, if end == offsets[0] { 0 } else { END as u64 }), "{end}");
         }
     }

@@ -1,4 +1,4 @@
-//! One preallocated file of the timerlog: its name, its header, its place in the log.
+//! A segment is one preallocated file of the timerlog. Header layout:
 //!
 //! ```text
 //!  0 8 bytes "RMQTIMER"     24 u64 segment number      40 i64 created, epoch ms
@@ -9,9 +9,9 @@
 //!
 //! The header is synced, with its directory entry, before the first record is written.
 //!
-//! A finished segment becomes a later one, as it is: writing to blocks that have been written before costs a
-//! disk half as much, since its journal need not learn of them. What is left of its former life never
-//! passes for a record, which has its own place in it, and behind the last record stand [`END`] zeros.
+//! Reclaimed segments are recycled without being erased: overwriting used blocks needs no file
+//! system journal update and costs about half as much. Stale records are never accepted, because
+//! each record contains its own LSN, and [`END_MARKER_LEN`] zeros follow the last record.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -26,35 +26,33 @@ use crate::disk::{Disk, temporary};
 use crate::store::encoding::{FileKind, Put, u32_at, u64_at};
 use crate::store::message::Lsn;
 
-/// Zeros behind the last record: no record begins so.
+/// Number of zero bytes written after the last record. No record starts with them.
 pub(crate) const END: usize = 8;
-/// Bytes before the first record.
+/// Size of the segment header.
 pub(crate) const HEADER_LEN: u64 = 64;
 const KIND: FileKind = FileKind { magic: b"RMQTIMER", version: 1, header_len: HEADER_LEN as usize };
 
 impl Format {
-    /// Place of a byte in the log.
+    /// Converts a segment and offset to an LSN.
     pub(crate) fn lsn(&self, seq: SegmentSeq, offset: u64) -> Lsn {
         Lsn(seq.0 * self.segment_bytes + offset)
     }
 
-    /// Segment and offset of a place.
+    /// Converts an LSN to a segment and offset.
     pub(crate) fn place(&self, lsn: Lsn) -> (SegmentSeq, u64) {
         (SegmentSeq(lsn.0 / self.segment_bytes), lsn.0 % self.segment_bytes)
     }
 }
 
-/// File of a segment.
 pub(crate) fn log_path(log_dir: &Path, seq: SegmentSeq) -> PathBuf {
     log_dir.join(format!("{:012}.log", seq.0))
 }
 
-/// File of a sealed segment's index.
 pub(crate) fn index_path(log_dir: &Path, seq: SegmentSeq) -> PathBuf {
     log_dir.join(format!("{:012}.idx", seq.0))
 }
 
-/// The segments in a directory, oldest first.
+/// Lists the segments in a directory, oldest first.
 pub(crate) fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(log_dir)? {
@@ -66,28 +64,28 @@ pub(crate) fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
     Ok(found)
 }
 
-/// Whether none of the log's segments has been let go, which none is before there is a checkpoint.
+/// Whether the log still has its first segment. That is always so before the first checkpoint.
 pub(crate) fn are_all(segments: &[SegmentSeq], format: &Format) -> bool {
     segments.first().is_none_or(|first| *first == format.first)
 }
 
-/// The segment that is missing where no `used` ones are left before the first blank one: the last of
-/// them is only let go when something is synced in the next.
+/// Returns the missing segment if no `used` segment precedes the first blank one. The last used
+/// segment is only reclaimed after a record is synced in its successor.
 pub(crate) fn missing_before(used: bool, blank: SegmentSeq, format: &Format) -> Option<SegmentSeq> {
     let is_first = used || blank <= format.first;
     (!is_first).then(|| SegmentSeq(blank.0 - 1))
 }
 
-/// What lies beside the segments.
+/// Files in the timerlog directory that do not belong to a segment.
 #[derive(Debug, Default)]
 pub(crate) struct Beside {
-    /// Indexes whose segment is not there.
+    /// Indexes whose segment is missing.
     pub(crate) orphans: Vec<PathBuf>,
-    /// Files that a crash kept from taking their name.
+    /// Temporary files left by a crash before their rename.
     pub(crate) unnamed: Vec<PathBuf>,
 }
 
-/// Looks for what does not belong to `segments`, which are sorted.
+/// Finds the files that do not belong to `segments`, which must be sorted.
 pub(crate) fn beside(log_dir: &Path, segments: &[SegmentSeq]) -> io::Result<Beside> {
     let mut found = Beside::default();
     for entry in std::fs::read_dir(log_dir)? {
@@ -109,7 +107,7 @@ pub(crate) struct Segment {
     pub(crate) seq: SegmentSeq,
     pub(crate) path: PathBuf,
     pub(crate) file: File,
-    /// Whether it has messages that are not at the place that their ids name.
+    /// Whether it contains RESCHEDULE records, whose timer id differs from their LSN.
     pub(crate) rescheduled: AtomicBool,
 }
 
@@ -118,8 +116,8 @@ impl Segment {
         Self { seq, path, file, rescheduled: AtomicBool::new(false) }
     }
 
-    /// Makes segment `seq`: blocks reserved, header and directory entry synced. A file left by a
-    /// crash in the middle of this is made anew.
+    /// Creates segment `seq`: reserves its blocks, then syncs the header and the directory.
+    /// Replaces a partial file left by a crash.
     pub(crate) fn create(
         log_dir: &Path,
         seq: SegmentSeq,
@@ -138,14 +136,14 @@ impl Segment {
         match made {
             Ok(file) => Ok(Self::new(seq, path, file)),
             Err(err) => {
-                // Half a segment is of no use; the first error is the one to tell.
+                // Remove the partial file and report the original error.
                 drop(disk.unlink(&path));
                 Err(err)
             }
         }
     }
 
-    /// Makes segment `seq` of one that nobody needs any more; its index must be gone.
+    /// Reuses a reclaimed segment as segment `seq`. Its index must already be removed.
     pub(crate) fn recycle(
         self,
         log_dir: &Path,
@@ -170,18 +168,17 @@ impl Segment {
         Ok(Self::new(seq, path, file))
     }
 
-    /// Opens segment `seq` for reading alone.
     pub(crate) fn open_to_read(log_dir: &Path, seq: SegmentSeq) -> io::Result<Self> {
         let path = log_path(log_dir, seq);
         let file = File::open(&path)?;
         Ok(Self::new(seq, path, file))
     }
 
-    /// Whether length and header are what the file's name and the store's FORMAT say; else the
-    /// reason.
+    /// Validates the file's length and header against its name and FORMAT. The inner error
+    /// describes the mismatch.
     pub(crate) fn check(&self, format: &Format) -> io::Result<Result<(), &'static str>> {
         if self.file.metadata()?.len() != format.segment_bytes {
-            return Ok(Err("not as long as a segment"));
+            return Ok(Err("wrong segment file size"));
         }
         let mut bytes = [0; HEADER_LEN as usize];
         self.file.read_exact_at(&mut bytes, 0)?;
@@ -189,14 +186,14 @@ impl Segment {
         let sound = Some(crc32fast::hash(&bytes[..60])) == u32_at(&bytes, 60);
         Ok(match sound {
             false => Err("header checksum mismatch"),
-            true if bytes[..16] != wanted[..16] => Err("not a segment of this version"),
-            true if u64_at(&bytes, 16) != Some(format.store_id) => Err("of another store"),
-            true if bytes[24..40] != wanted[24..40] => Err("of another place"),
+            true if bytes[..16] != wanted[..16] => Err("unsupported segment format"),
+            true if u64_at(&bytes, 16) != Some(format.store_id) => Err("wrong store id"),
+            true if bytes[24..40] != wanted[24..40] => Err("wrong segment number or size"),
             true => Ok(()),
         })
     }
 
-    /// Reads exactly `buffer` from `offset`.
+    /// Fills `buffer` with the bytes at `offset`.
     pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.file.read_exact_at(buffer, offset)
     }
@@ -226,14 +223,14 @@ mod tests {
         assert_eq!(list(dir.path()).unwrap(), [SegmentSeq(3)]);
 
         let other = Format { store_id: 6, ..FORMAT };
-        assert_eq!(made.check(&other).unwrap(), Err("of another store"));
+        assert_eq!(made.check(&other).unwrap(), Err("wrong store id"));
         std::fs::copy(&made.path, log_path(dir.path(), SegmentSeq(4))).unwrap();
         let moved = Segment::open(dir.path(), SegmentSeq(4)).unwrap();
-        assert_eq!(moved.check(&FORMAT).unwrap(), Err("of another place"));
+        assert_eq!(moved.check(&FORMAT).unwrap(), Err("wrong segment number or size"));
         made.file.write_all_at(b"x", 41).unwrap();
         assert_eq!(made.check(&FORMAT).unwrap(), Err("header checksum mismatch"));
         made.file.set_len(10).unwrap();
-        assert_eq!(made.check(&FORMAT).unwrap(), Err("not as long as a segment"));
+        assert_eq!(made.check(&FORMAT).unwrap(), Err("wrong segment file size"));
     }
 
     #[test]

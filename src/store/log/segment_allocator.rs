@@ -1,5 +1,5 @@
-//! The log's chores, on a thread of their own, so that the writer never waits for them: the next
-//! segment is made ahead, full ones get their index, finished ones go.
+//! Segment maintenance on a background thread, so that it does not block the writer: preallocates
+//! segments, writes the indexes of sealed ones, and recycles or removes reclaimed ones.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,21 +16,20 @@ use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::store::thread::spawn;
 
-/// Finished segments that wait to be used again: a checkpoint lets go of several at once, and the next ones
-/// are soon wanted.
+/// Reclaimed segments kept for reuse. A checkpoint releases several at once, and new segments are
+/// usually needed soon afterwards.
 const KEPT: usize = 4;
-/// How long they wait before their room is given back, but for that of the last one: it waits until it is wanted.
+/// Idle time after which reclaimed segments are removed. The last one is kept until it is reused.
 const KEPT_FOR: Duration = Duration::from_secs(45);
 
-/// What the keeper is asked to do.
 enum Chore {
     Prepare(SegmentSeq),
     Seal(SegmentSeq, Box<Contents>),
     Remove(Arc<Segment>),
 }
 
-/// The writer's end. Dropping it waits until all chores are done, so that nothing touches the
-/// directory once the store has ended.
+/// The writer's handle to the thread. Dropping it waits for all queued tasks, so that nothing
+/// modifies the directory after the store has closed.
 pub(crate) struct Keeper {
     chores: Option<Sender<Chore>>,
     spares: Receiver<io::Result<Segment>>,
@@ -41,7 +40,7 @@ impl Drop for Keeper {
     fn drop(&mut self) {
         self.chores = None;
         if let Some(thread) = self.thread.take() {
-            // A panic in it has ended the process.
+            // A panic in the thread would have aborted the process.
             drop(thread.join());
         }
     }
@@ -70,14 +69,14 @@ impl Keeper {
         Ok(Self { chores: Some(chores), spares, thread: Some(thread) })
     }
 
-    /// Asks for segment `seq` ahead of its need; [`Keeper::spare`] hands it over.
+    /// Requests preallocation of segment `seq`. Collect it with [`SegmentAllocator::spare`].
     pub(crate) fn prepare(&self, seq: SegmentSeq) {
         self.send(Chore::Prepare(seq));
     }
 
-    /// The segment last prepared; waits for it where the log grew faster than the disk allots.
+    /// Returns the requested segment, blocking if its allocation has not finished.
     pub(crate) fn spare(&self) -> io::Result<Segment> {
-        self.spares.recv().unwrap_or_else(|_| Err(io::Error::other("the store's keeper has ended")))
+        self.spares.recv().unwrap_or_else(|_| Err(io::Error::other("the segment allocator exited")))
     }
 
     /// Writes the index of a full segment.
@@ -85,23 +84,23 @@ impl Keeper {
         self.send(Chore::Seal(seq, Box::new(contents)));
     }
 
-    /// Removes a finished segment and its index, or makes a new one of it.
+    /// Recycles or removes a reclaimed segment, and removes its index.
     pub(crate) fn remove(&self, segment: Arc<Segment>) {
         self.send(Chore::Remove(segment));
     }
 
     fn send(&self, chore: Chore) {
         if let Some(chores) = &self.chores {
-            // A keeper that ended early shows at the next spare.
+            // If the thread has exited, the next `spare` call reports it.
             drop(chores.send(chore));
         }
     }
 }
 
 impl Chores {
-    /// Removing many files takes long on some disks, and whoever accepts messages waits for the next
-    /// segment: finished ones go one by one, when nothing else is to be done. The last of them wait to be
-    /// the next segments. Never a younger one before an older: it may have the ends of the older one's
+    /// Removing files is slow on some disks and must not delay the next allocation, so reclaimed
+    /// segments are removed one at a time while idle. The newest few are kept for recycling. The
+    /// oldest always goes first, because newer segments may contain the completions of its
     /// messages.
     fn run(&self, incoming: &Receiver<Chore>) {
         let mut finished = VecDeque::new();
@@ -117,7 +116,7 @@ impl Chores {
                 Some(Chore::Remove(segment)) => finished.push_back(segment),
                 None if finished.is_empty() => return,
                 None => {
-                    // The last one is only let go at the end.
+                    // The last segment is removed only at shutdown.
                     let gone = if finished.len() > KEPT { 1 } else { 1.max(finished.len() - 1) };
                     finished.drain(..gone).for_each(|segment| self.remove(segment.seq));
                 }
@@ -125,7 +124,7 @@ impl Chores {
         }
     }
 
-    /// Of the oldest finished segment, unless somebody still reads it.
+    /// Recycles the oldest reclaimed segment that has no readers, or creates a new one.
     fn make(&self, seq: SegmentSeq, finished: &mut VecDeque<Arc<Segment>>) -> io::Result<Segment> {
         let (dir, now_ms) = (&self.log_dir, self.clock.wall_ms());
         while let Some(segment) = finished.pop_front() {
@@ -140,7 +139,7 @@ impl Chores {
         Segment::create(dir, seq, &self.format, now_ms, &self.disk)
     }
 
-    /// A failure costs only a scan at the next start.
+    /// Writes the index. If that fails, the next startup scans the segment instead.
     fn seal(&self, seq: SegmentSeq, mut contents: Contents) {
         contents.settle(seq, &self.format);
         let path = index_path(&self.log_dir, seq);
@@ -149,12 +148,12 @@ impl Chores {
         }
     }
 
-    /// The index goes before its segment: a segment without an index is only slower to read, while
-    /// an index without a segment tells a start that a file was lost.
+    /// Removes the index first. A segment without an index is only slower to read, but recovery
+    /// reports an index without a segment as data loss.
     fn remove(&self, seq: SegmentSeq) {
         for path in [index_path(&self.log_dir, seq), log_path(&self.log_dir, seq)] {
             if let Err(err) = self.disk.unlink(&path) {
-                tracing::warn!(file = %path.display(), %err, "cannot remove a finished file");
+                tracing::warn!(file = %path.display(), %err, "cannot remove an old timerlog file");
             }
         }
         if let Err(err) = self.disk.sync_dir(&self.log_dir) {

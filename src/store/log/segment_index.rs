@@ -1,21 +1,21 @@
-//! The index of a sealed segment: what it holds, sorted by due time, and what its control records
-//! ended, at most 3 % of the segment. Messages that ended before it was full are left out, with their
-//! ends. Recovery reads it in place of the segment.
+//! The index of a sealed segment: its messages sorted by due time, and its completions. It is at
+//! most 3% of the segment's size. Messages completed within the same segment are pruned, along with
+//! their completions. Recovery reads the index instead of the segment.
 //!
 //! ```text
 //!  0 8 bytes "RMQTINDX"        24 u64 segment number     48 u32 lanes
 //!  8 u32 version 3             32 u64 end of records     52 u32 key hashes
-//! 12 u32 header bytes 64       40 u32 holds              56 u32 ended entries
-//! 16 u64 store id              44 u32 whether some are RESCHEDULEs               60 u32 left out
+//! 12 u32 header bytes 64       40 u32 holds              56 u32 completions
+//! 16 u64 store id              44 u32 has RESCHEDULEs    60 u32 pruned holds
 //! 64 holds, 32 bytes each, by (due, LSN):
-//!      i64 due │ u32 offset │ u32 length │ u32 lane │ u32 first key hash │ u32 key hashes │ u32 level
+//!      i64 due │ u32 each: offset, length, lane, first key hash, key hash count, level
 //!    lanes: i32 queue │ u16 broker bytes │ u16 topic bytes │ u16 flags │ broker │ topic
 //!    key hashes: u64 each
-//!    ended: u64 LSN │ i64 due
-//!    u32 CRC-32 of all before
+//!    completions: u64 LSN │ i64 due
+//!    u32 CRC-32 of all preceding bytes
 //! ```
 //!
-//! Derived: a missing or damaged index is built again from its segment.
+//! A missing or corrupt index is rebuilt from its segment.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -34,7 +34,7 @@ use crate::util::background::let_others_go_first;
 const KIND: FileKind = FileKind { magic: b"RMQTINDX", version: 3, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 64;
 const HOLD_LEN: usize = 32;
-/// Messages, and ends, copied from the open segment or read from an index before others have their turn.
+/// Number of entries copied or decoded before yielding to other threads.
 const PIECE: usize = 4 << 10;
 
 /// One message of a segment.
@@ -43,44 +43,43 @@ pub(crate) struct Entry {
     pub(crate) due_ms: EpochMs,
     pub(crate) offset: u32,
     pub(crate) len: u32,
-    /// Position in [`Contents::lanes`].
+    /// Index into [`SegmentContents::lanes`].
     pub(crate) lane: u32,
     first_key: u32,
     keys: u32,
-    /// Where it waits for its time.
     pub(crate) level: Level,
 }
 
-/// What a segment holds. Grows with the open segment; written when it is sealed.
+/// A segment's index in memory. Grows with the open segment and is written when that is sealed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Contents {
     pub(crate) holds: Vec<Entry>,
     pub(crate) lanes: Vec<LaneKey>,
     key_hashes: Vec<u64>,
     pub(crate) ended: Vec<(Lsn, EpochMs)>,
-    /// Whether some of its messages had other due times before.
+    /// Whether the segment contains RESCHEDULE records.
     pub(crate) rescheduled: bool,
-    /// Where the records end, as an offset.
+    /// Offset of the end of the last record.
     pub(crate) end: u64,
-    /// Messages that [`Contents::settle`] has left out.
+    /// Number of messages removed by [`SegmentContents::prune`].
     pub(crate) settled: u64,
     by_id: HashMap<LaneId, u32>,
 }
 
-/// A moment of the log: of the segment that grew then, only what it had counts.
+/// A point-in-time view of the log: the open segment and how much it contained.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cut {
     pub(crate) seq: SegmentSeq,
-    /// Where its records ended, as an offset.
+    /// Offset of the end of its last record.
     pub(crate) end: u64,
-    /// Messages that it had.
+    /// Number of its messages.
     pub(crate) holds: usize,
-    /// Ends that it had.
+    /// Number of its completions.
     pub(crate) ended: usize,
 }
 
 impl Contents {
-    /// Of a segment without records.
+    /// The contents of a segment without records.
     pub(crate) fn empty() -> Self {
         Self { end: super::segment::HEADER_LEN, ..Self::default() }
     }
@@ -89,8 +88,7 @@ impl Contents {
         self.end <= super::segment::HEADER_LEN
     }
 
-    /// Adds the message whose record of `len` bytes stands at `offset`; `id` is what its lane is
-    /// called at present.
+    /// Adds the message whose record has `len` bytes at `offset`. `id` is its current lane id.
     pub(crate) fn add_hold(
         &mut self,
         hold: &Hold,
@@ -103,7 +101,7 @@ impl Contents {
         let lane = self.lane(&hold.lane, id);
         let first_key = u32_of(self.key_hashes.len());
         self.key_hashes.extend(key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys));
-        // Its own place does not say any more whose it is.
+        // A rescheduled message's LSN is no longer its id, so index the id too.
         self.key_hashes.extend(former.map(|former| former.id.0));
         self.rescheduled |= former.is_some();
         let keys = u32_of(self.key_hashes.len()) - first_key;
@@ -111,8 +109,8 @@ impl Contents {
         self.holds.push(Entry { due_ms, offset, len, lane, first_key, keys, level });
     }
 
-    /// Position of a lane in the table. Its id makes that a look-up of four bytes; ids are used
-    /// again for other lanes, so the key decides.
+    /// Returns the lane's index, adding the lane if needed. The id makes the lookup cheap, but ids
+    /// are reused, so the key is compared too.
     fn lane(&mut self, key: &LaneKey, id: LaneId) -> u32 {
         let known = self.by_id.get(&id).copied();
         let same = |lane: &u32| self.lanes.get(*lane as usize) == Some(key);
@@ -124,8 +122,8 @@ impl Contents {
         })
     }
 
-    /// Leaves out the messages of segment `seq` that have ended in it, and their ends: most of them, where
-    /// delays are short. Ends that completed sets may have to know stay.
+    /// Removes the messages that completed within segment `seq`, and their completions. With short
+    /// delays, that is most of them. Completions that the far levels may need are kept.
     pub(crate) fn settle(&mut self, seq: SegmentSeq, format: &Format) {
         let offset_here = |(lsn, due_ms): &(Lsn, EpochMs)| {
             let (of, offset) = format.place(*lsn);
@@ -147,12 +145,12 @@ impl Contents {
         self.settled += (before - self.holds.len()) as u64;
     }
 
-    /// All messages ever held there.
+    /// Number of messages written to the segment, including pruned ones.
     pub(crate) fn held(&self) -> u64 {
         self.settled + self.holds.len() as u64
     }
 
-    /// Whether this, read from an index file, is the index of `scanned`, read from the segment.
+    /// Whether this index, read from its file, matches the result of scanning the segment.
     pub(crate) fn is_of(&self, scanned: &Self) -> bool {
         let mut holds = scanned.holds.clone();
         holds.sort_unstable();
@@ -166,7 +164,7 @@ impl Contents {
             })
     }
 
-    /// Adds what comes next to a copy of what this held at a moment, but for keys.
+    /// Appends the next chunk of the entries in `snapshot` to `copy`, without key hashes.
     pub(crate) fn copy_piece(&self, cut: &Cut, copy: &mut Self) {
         let next = |have: usize, all: usize| have..all.min(have + PIECE);
         let (holds, ended) = (next(copy.holds.len(), cut.holds), next(copy.ended.len(), cut.ended));
@@ -175,14 +173,14 @@ impl Contents {
         copy.lanes.extend_from_slice(self.lanes.get(copy.lanes.len()..).unwrap_or_default());
     }
 
-    /// Leaves out what came behind a moment at which this was the open segment.
+    /// Discards everything added after `snapshot`, which was taken while this segment was open.
     pub(crate) fn as_of(&mut self, cut: &Cut) {
         self.holds.retain(|hold| u64::from(hold.offset) < cut.end);
         self.ended.truncate(cut.ended);
         self.end = cut.end;
     }
 
-    /// Where a message stands, and the hashes of its keys.
+    /// Returns the offset and key hashes of the message at `index`.
     pub(crate) fn keys_of(&self, at: usize) -> (u32, &[u64]) {
         let Some(hold) = self.holds.get(at) else { return (0, &[]) };
         let first = hold.first_key as usize;
@@ -190,7 +188,7 @@ impl Contents {
         (hold.offset, hashes.unwrap_or_default())
     }
 
-    /// The bytes of the index file.
+    /// Encodes the index file.
     pub(crate) fn encode(&self, seq: SegmentSeq, format: &Format) -> Vec<u8> {
         let mut holds = self.holds.clone();
         holds.sort_unstable();
@@ -226,12 +224,12 @@ impl Contents {
         out
     }
 
-    /// The index of segment `seq`, if it is there and sound.
+    /// Reads the index of segment `seq`. Returns `None` if it is missing or corrupt.
     pub(crate) fn read(log_dir: &Path, seq: SegmentSeq, format: &Format) -> Option<Self> {
         Self::decode(&std::fs::read(index_path(log_dir, seq)).ok()?, seq, format)
     }
 
-    /// Reads an index file of segment `seq`; `None` if any of it is not as written.
+    /// Decodes the index file of segment `seq`. Returns `None` if it is invalid.
     pub(crate) fn decode(bytes: &[u8], seq: SegmentSeq, format: &Format) -> Option<Self> {
         let body = unseal(bytes)?;
         if !KIND.begins(body, format.store_id) || u64_at(body, 24)? != seq.0 {
@@ -326,7 +324,7 @@ mod tests {
         assert_eq!(read.lanes.len(), 2);
         let mut again = sample();
         again.add_hold(&hold(30, "t3", ""), None, Level::Near, LaneId(1), 364, 100);
-        assert_eq!(again.lanes.len(), 3, "an id may be used again for another lane");
+        assert_eq!(again.lanes.len(), 3, "a lane id can be reused for another lane");
         assert_eq!(read.ended, contents.ended);
         assert_eq!(read.end, 4000);
         assert_eq!(read.key_hashes, contents.key_hashes);
@@ -334,7 +332,7 @@ mod tests {
         assert_eq!(read.key_hashes[1], read.key_hashes[5], "same topic, same word");
     }
 
-    /// Whoever looks at a moment of the open segment may find it sealed.
+    /// The segment may be sealed between taking a snapshot and reading it.
     #[test]
     fn what_was_there_at_a_moment_is_the_same_once_more_has_come() {
         let segments = Segments::default();

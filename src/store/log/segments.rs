@@ -1,4 +1,4 @@
-//! The segment files of the log, and what the one that grows holds: for all threads that read.
+//! The timerlog's segment files and the open segment's index, shared with reader threads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::util::background::let_others_go_first;
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     files: RwLock<BTreeMap<SegmentSeq, Arc<Segment>>>,
-    /// The one that grows, and what it holds: it has no index yet.
+    /// The open segment and its contents. It has no index file yet.
     open: Mutex<(SegmentSeq, Contents)>,
 }
 
@@ -26,7 +26,6 @@ impl Segments {
         self.files.write().insert(segment.seq, segment);
     }
 
-    /// Hands over all of them.
     pub(crate) fn move_into(&self, other: &Self) {
         let mine = std::mem::take(&mut *self.files.write());
         other.files.write().extend(mine);
@@ -36,15 +35,15 @@ impl Segments {
         self.files.write().remove(&seq)
     }
 
-    /// What the segment that grows holds. The writer waits for whoever looks at it.
+    /// Calls `access` with the open segment's contents. Blocks the writer meanwhile.
     pub(crate) fn with_open<T>(&self, look: impl FnOnce(SegmentSeq, &mut Contents) -> T) -> T {
         let mut open = self.open.lock();
         let (seq, contents) = &mut *open;
         look(*seq, contents)
     }
 
-    /// What the log has now. Only the writer knows when that is whole: between the write of a batch and
-    /// its sync a message that has another time is at neither.
+    /// Takes a snapshot. Only the writer knows when it is consistent: between a batch's write and
+    /// its sync, a rescheduled message appears at neither its old nor its new position.
     pub(crate) fn cut(&self) -> Cut {
         self.with_open(|seq, contents| Cut {
             seq,
@@ -54,14 +53,14 @@ impl Segments {
         })
     }
 
-    /// What the open segment held at a moment, without keys; `None` if it has been sealed since. Copied
-    /// in pieces, since the writer waits for each.
+    /// Copies the open segment's contents as of `snapshot`, without keys, or returns `None` if it
+    /// has been sealed. Works in chunks, because the lock blocks the writer.
     pub(crate) fn copy_open(&self, cut: &Cut) -> Option<Contents> {
         let mut copy = Contents::default();
         copy.holds.reserve(cut.holds);
         copy.ended.reserve(cut.ended);
         while copy.holds.len() < cut.holds || copy.ended.len() < cut.ended {
-            // Whose time is over while it has the lock keeps the writer waiting for its next turn.
+            // Yield first: being preempted while holding the lock would stall the writer.
             let_others_go_first();
             self.with_open(|seq, contents| {
                 (seq == cut.seq).then(|| contents.copy_piece(cut, &mut copy))
@@ -71,13 +70,13 @@ impl Segments {
         Some(copy)
     }
 
-    /// Another one grows from now on; returns what the one before it holds.
+    /// Makes `seq` the open segment and returns the contents of the previous one.
     pub(crate) fn open_next(&self, seq: SegmentSeq, contents: Contents) -> Contents {
         let mut open = self.open.lock();
         std::mem::replace(&mut *open, (seq, contents)).1
     }
 
-    /// Oldest first.
+    /// Sequence numbers of all segments, oldest first.
     pub(crate) fn numbers(&self) -> Vec<SegmentSeq> {
         self.files.read().keys().copied().collect()
     }

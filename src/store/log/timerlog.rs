@@ -1,5 +1,4 @@
-//! The append-only log: batches into the open segment, one after the other, and the positions that
-//! must never overtake each other. Owned by the writer thread.
+//! The append-only log: writes batches, rotates and reclaims segments. Owned by the writer thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -19,50 +18,49 @@ use crate::store::encoding::u32_of;
 use crate::store::level::Level;
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 
-/// Segments made ahead. Messages never take the last of them: it is for control records, so that
-/// what ends messages, and so makes room, finds room on a full disk, too.
+/// Number of preallocated segments. The last one is reserved for control records, so that
+/// completions, which free space, can be written even on a full disk.
 const AHEAD: usize = 2;
-/// Where a segment lasts longer, the next one is not made before half of it is full: by then another may be finished, and
-/// what is written over syncs faster than what is new.
+/// If a segment took longer than this to fill, preallocation waits until the next is half full. By
+/// then an old one may be recyclable, and recycled segments sync faster.
 const SLOWLY_MS: i64 = 60_000;
 
-/// A segment is old when all near messages in it are overdue: they were due before the near boundary,
-/// which is fifteen minutes ahead at most.
+/// After this time a sealed segment's near messages are all overdue, because the near boundary is
+/// at most 15 minutes ahead.
 const OLD_AFTER_MS: i64 = 16 * 60_000;
-/// Old segments that are worth the trouble of emptying them.
+/// Minimum number of old segments that makes compaction worthwhile.
 const OLD_SEGMENTS: usize = 4;
-/// Emptied at once where memory is short: what is moved costs memory until it is given back.
+/// Segments compacted at a time when memory is low; compaction itself needs memory temporarily.
 const JAMMED_SEGMENTS: usize = 4;
 
 impl Format {
-    /// Bytes a segment has for one record.
     pub(crate) fn largest_record(&self) -> u64 {
         self.segment_bytes - HEADER_LEN - record::BATCH_LEN as u64
     }
 }
 
-/// Whether memory is short since brokers take nothing.
+/// Whether memory is low because brokers are not accepting due messages.
 pub(crate) type Jammed = bool;
 
-/// Old segments that few pending messages keep.
+/// The oldest segments, selected for compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Old {
-    /// Where they end.
+    /// End of the selected segments.
     pub(crate) upto: Lsn,
-    /// Where the log ends: ends recorded before are not told of.
+    /// End of the log at selection. Earlier completions are not sent to the far levels.
     pub(crate) end: Lsn,
 }
 
-/// What keeps a segment: messages pending in it, and until when its last end was not synced.
+/// The state that decides when a segment can be reclaimed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Live {
     pub(crate) pending: u64,
-    /// Messages written there.
+    /// Number of messages written to the segment.
     pub(crate) held: u64,
-    /// When it was sealed, epoch ms; 0 if before this run.
+    /// When it was sealed; 0 if before startup.
     pub(crate) sealed_ms: EpochMs,
     pub(crate) finished_at: Lsn,
-    /// Where its last far message, or end of one, stands: both must be in the far levels' files.
+    /// End of its last far message or far completion. A checkpoint must cover this first.
     pub(crate) far_until: Lsn,
 }
 
@@ -72,38 +70,38 @@ pub(crate) struct Timerlog {
     codec: Codec,
     disk: Disk,
     keeper: Keeper,
-    /// Made ahead, oldest first.
+    /// Preallocated segments, oldest first.
     spares: VecDeque<Segment>,
-    /// Whether the keeper is making one more.
+    /// Whether a preallocation is outstanding.
     asked: bool,
     segments: Arc<Segments>,
     open: Arc<Segment>,
-    /// When the log went on to it; 0 if before this run.
+    /// When the open segment was started; 0 if before startup.
     opened_ms: EpochMs,
     /// Offset in the open segment where the next batch starts.
     end: u64,
     positions: Positions,
     live: BTreeMap<SegmentSeq, Live>,
-    /// What the far levels' files have, as far as that will last.
+    /// The far levels have durably stored everything they need before this LSN.
     checkpoint: Lsn,
-    /// Ends of messages before this concern the far levels, which are copying them or have.
+    /// Messages before this LSN are being or were compacted; the far levels get their completions.
     watched: Lsn,
     batch: Batch,
 }
 
-/// The batch being built: bytes, and what they are.
+/// The batch being built.
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
     records: u32,
     ended: Vec<(Lsn, EpochMs)>,
-    /// Those of them whose record is in the log.
+    /// Completed messages whose record is in the timerlog, not in a slot file.
     ended_here: Vec<Lsn>,
-    /// Whether the far levels must know of one.
+    /// Whether the far levels need any of the completions.
     concerns_far: bool,
 }
 
-/// What recovery hands to the writer.
+/// The state that recovery passes to the writer.
 pub(crate) struct Recovered {
     pub(crate) open: Arc<Segment>,
     pub(crate) contents: Contents,
@@ -141,19 +139,18 @@ impl Timerlog {
         log
     }
 
-    /// Asks for one more segment, to stand behind those made ahead.
     fn ask(&mut self) {
         let last = self.spares.back().map_or(self.open.seq, |spare| spare.seq);
         self.keeper.prepare(last.next());
         self.asked = true;
     }
 
-    /// Sees to it that messages may be written: a segment stands ready for what will end them.
+    /// Ensures that a spare segment exists for completions. Required before writing holds.
     pub(crate) fn keep_spare(&mut self) -> io::Result<()> {
         self.stock(1)
     }
 
-    /// Waits until `count` segments are ahead. An error is of a try made now.
+    /// Blocks until `count` spare segments exist. Fails only if a new attempt fails.
     fn stock(&mut self, count: usize) -> io::Result<()> {
         let mut tried = false;
         while self.spares.len() < count {
@@ -165,7 +162,7 @@ impl Timerlog {
             match self.keeper.spare() {
                 Ok(segment) => self.spares.push_back(segment),
                 Err(err) if tried => return Err(err),
-                // Of a while ago: there may be room by now.
+                // A stale failure: space may have been freed since.
                 Err(_) => {}
             }
         }
@@ -176,25 +173,23 @@ impl Timerlog {
         Ok(())
     }
 
-    /// Bytes a segment has for one record.
     pub(crate) fn largest_record(&self) -> u64 {
         self.format.largest_record()
     }
 
-    /// Live segments, the open one included.
+    /// Number of segments, including the open one.
     pub(crate) fn segments(&self) -> usize {
         self.segments.len()
     }
 
-    /// Adds a message's record of `len` bytes to the batch and returns its place; `None` when the
-    /// open segment has no room for it.
+    /// Adds a HOLD record of `len` bytes. Returns its LSN, or `None` if the segment is too full.
     pub(crate) fn add_hold(&mut self, hold: &Hold, level: Level, len: u64) -> Option<Lsn> {
         let lsn = self.begin(len)?;
         self.codec.hold(hold, None, level, lsn, &mut self.batch.bytes);
         Some(lsn)
     }
 
-    /// As [`Timerlog::add_hold`], of a message that was `due` at another time: the same record ends that.
+    /// Like [`Timerlog::add_hold`] for a RESCHEDULE record, which also completes `due`.
     pub(crate) fn add_reschedule(
         &mut self,
         hold: &Hold,
@@ -210,7 +205,7 @@ impl Timerlog {
         Some(lsn)
     }
 
-    /// Adds a COMPLETE record; `None` when the open segment has no room for it.
+    /// Adds a COMPLETE record. Returns its LSN, or `None` if the segment is too full.
     pub(crate) fn add_complete(&mut self, ended: &[Due]) -> Option<Lsn> {
         let lsn = self.begin(record::complete_len(ended.len()) as u64)?;
         let from = self.batch.ended.len();
@@ -219,7 +214,7 @@ impl Timerlog {
         Some(lsn)
     }
 
-    /// What a record says of a message that has ended. No slot file is to look for one that none has had.
+    /// Builds a completion entry. `EpochMs::MIN` marks a message that was never in a slot file.
     fn end_of(&self, due: Due) -> (Lsn, EpochMs) {
         (due.lsn, if self.concerns_far(due) { due.due_ms } else { EpochMs::MIN })
     }
@@ -232,12 +227,11 @@ impl Timerlog {
         self.batch.concerns_far |= ended.iter().any(|due| self.concerns_far(*due));
     }
 
-    /// Where in the open segment the next record of the batch stands.
     fn next(&self) -> u64 {
         self.end + self.batch.bytes.len().max(record::BATCH_LEN) as u64
     }
 
-    /// Bytes that the open segment has for more records of the batch.
+    /// Bytes left in the open segment after the current batch.
     pub(crate) fn room(&self) -> u64 {
         self.format.segment_bytes.saturating_sub(self.next())
     }
@@ -254,13 +248,12 @@ impl Timerlog {
         Some(self.format.lsn(self.open.seq, next))
     }
 
-    /// Bytes in the batch.
     pub(crate) fn batch_len(&self) -> usize {
         self.batch.bytes.len()
     }
 
-    /// Writes the batch. Nothing in memory moves unless the write succeeded, and then nothing of it is to
-    /// come after the next start either.
+    /// Writes the batch. On failure, positions are unchanged and the range is zeroed, so that
+    /// recovery does not find rejected messages.
     pub(crate) fn write(&mut self) -> io::Result<()> {
         if self.batch.bytes.is_empty() {
             return Ok(());
@@ -278,7 +271,7 @@ impl Timerlog {
         self.batch.bytes.resize(self.batch.bytes.len() + end, 0);
         let (file, path) = (&self.open.file, &self.open.path);
         if let Err(err) = self.disk.write_at(file, path, &self.batch.bytes, self.end) {
-            // Whole records may be there all the same. What stopped the write stops this no earlier.
+            // Complete records may have been written. Zeroing gets at least as far as the write.
             drop(self.disk.zero(file, path, self.end, self.batch.bytes.len() as u64));
             return Err(err);
         }
@@ -307,7 +300,7 @@ impl Timerlog {
         Ok(())
     }
 
-    /// A written hold is pending now.
+    /// Registers a written message as pending.
     pub(crate) fn note_hold(
         &mut self,
         hold: &Hold,
@@ -331,7 +324,7 @@ impl Timerlog {
         }
     }
 
-    /// Slot files have so many messages of these segments.
+    /// Subtracts each segment's count of messages that were copied to slot files.
     pub(crate) fn note_materialised(&mut self, by_segment: BTreeMap<SegmentSeq, u64>) {
         for (seq, count) in by_segment {
             if let Some(live) = self.live.get_mut(&seq) {
@@ -341,14 +334,14 @@ impl Timerlog {
         self.reclaim();
     }
 
-    /// Whether the end of a message belongs into a completed set.
+    /// Whether the far levels must record this message's completion.
     pub(crate) fn concerns_far(&self, due: Due) -> bool {
         !due.home.is_log() || due.lsn < self.watched
     }
 
-    /// The oldest segments, if what is pending in them is overdue and no more than half of what they
-    /// hold; ends in them concern the far levels from now on. Everything must be synced. Where memory is
-    /// short since brokers take nothing, some of the oldest that are full, whatever is in them.
+    /// Selects old segments in which at most half of the messages are pending or, if `backlogged`,
+    /// the oldest few sealed ones regardless. Their completions go to the far levels from now on.
+    /// The log must be synced.
     pub(crate) fn watch_old(&mut self, now_ms: EpochMs, jammed: Jammed) -> Option<Old> {
         let is_old = |live: &Live| live.sealed_ms.saturating_add(OLD_AFTER_MS) <= now_ms;
         let sealed = self.live.iter().take_while(|(seq, _)| **seq != self.open.seq);
@@ -369,7 +362,7 @@ impl Timerlog {
         let few = segments >= OLD_SEGMENTS && pending * 2 <= held;
         let worth_it = pending > 0 && (jammed || few);
         let upto = self.format.lsn(last.filter(|_| worth_it)?.next(), 0);
-        // What was copied before and could not be read is not tried again for its own sake.
+        // Do not compact the same segments again just to retry unreadable records.
         if upto <= self.watched {
             return None;
         }
@@ -377,12 +370,11 @@ impl Timerlog {
         Some(Old { upto, end: self.positions.synced })
     }
 
-    /// Pending messages of the segment that grows.
     pub(crate) fn pending_in_open(&self) -> u64 {
         self.live.get(&self.open.seq).map_or(0, |live| live.pending)
     }
 
-    /// The messages before `upto` are in files, but for the `unread`.
+    /// Records that the messages before `upto` are in slot files, except the `unreadable` ones.
     pub(crate) fn note_moved(&mut self, upto: Lsn, unread: &BTreeMap<SegmentSeq, u64>) {
         for (seq, live) in self.live.range_mut(..self.format.place(upto).0) {
             live.pending = unread.get(seq).copied().unwrap_or_default();
@@ -390,40 +382,39 @@ impl Timerlog {
         self.reclaim();
     }
 
-    /// Before `position` nothing is needed for the far levels' sake.
+    /// Records that the far levels need nothing before `position` any more.
     pub(crate) fn note_checkpoint(&mut self, position: Lsn) {
-        assert!(position <= self.positions.synced, "a checkpoint stands before the log's sync");
+        assert!(position <= self.positions.synced, "the checkpoint is past the synced position");
         self.checkpoint = position;
         self.reclaim();
     }
 
-    /// What the log has. Every hold that was written must have been noted.
+    /// Every written hold must have been registered with [`Timerlog::register_hold`] first.
     pub(crate) fn cut(&self) -> Cut {
         self.segments.cut()
     }
 
-    /// Where the next batch starts.
+    /// The LSN of the next batch.
     pub(crate) fn end(&self) -> Lsn {
         self.positions.written
     }
 
-    /// Where the oldest segment starts.
+    /// The first LSN of the oldest segment.
     pub(crate) fn oldest(&self) -> Lsn {
         let oldest = self.live.first_key_value().map_or(self.open.seq, |(seq, _)| *seq);
         self.format.lsn(oldest.min(self.open.seq), 0)
     }
 
-    /// Before this everything is synced.
     pub(crate) fn synced(&self) -> Lsn {
         self.positions.synced
     }
 
-    /// Whether something was written that is not synced.
+    /// Whether there are unsynced writes.
     pub(crate) fn is_dirty(&self) -> bool {
         self.positions.synced < self.positions.written
     }
 
-    /// Syncs the open segment, then lets go of what is finished.
+    /// Syncs the open segment, then reclaims finished segments.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.disk.sync(&self.open.file, &self.open.path)?;
         self.positions.synced(self.positions.written);
@@ -431,20 +422,18 @@ impl Timerlog {
         Ok(())
     }
 
-    /// Goes on to the next segment, for messages: one more stays ahead. On failure the open segment
-    /// stays.
+    /// Opens the next segment for holds, leaving one spare. On failure the open segment is kept.
     pub(crate) fn rotate(&mut self, now_ms: EpochMs) -> io::Result<()> {
         self.stock(AHEAD)?;
         self.open_next(now_ms)
     }
 
-    /// Goes on to the next segment, for control records: they may take the last one.
+    /// Opens the next segment for control records, which may use the last spare.
     pub(crate) fn rotate_for_control(&mut self, now_ms: EpochMs) -> io::Result<()> {
         self.stock(1)?;
         self.open_next(now_ms)
     }
 
-    /// Everything in the open segment must be synced.
     fn open_next(&mut self, now_ms: EpochMs) -> io::Result<()> {
         assert!(!self.is_dirty(), "a segment with unsynced records must stay open");
         let next = self.spares.pop_front().ok_or(io::ErrorKind::NotFound)?;
@@ -466,10 +455,10 @@ impl Timerlog {
         Ok(())
     }
 
-    /// Removes segments from the oldest on while nothing in them is pending, the records that ended
-    /// their messages are synced, and the far levels have what is theirs. A younger finished segment
-    /// waits for the older ones: its control records may be what ended theirs. Something must be synced in
-    /// the open one, so that a log of blank segments shows that others are missing.
+    /// Reclaims segments with no pending messages, once their completions are synced and
+    /// checkpointed. Goes strictly oldest first, because a segment may hold completions for older
+    /// ones. Requires a synced record in the open segment, so that recovery can treat an all-blank
+    /// log as data loss.
     fn reclaim(&mut self) {
         if self.positions.synced <= self.format.lsn(self.open.seq, HEADER_LEN) {
             return;
@@ -490,7 +479,7 @@ impl Timerlog {
     }
 }
 
-/// Record lengths are checked against the segment's size before they come here.
+/// Converts a record length that was already checked against the segment size.
 pub(crate) fn record_len(len: u64) -> u32 {
     u32_of(usize::try_from(len).unwrap_or(usize::MAX))
 }
