@@ -1,14 +1,14 @@
-//! Durable holding of messages: bytes, a due time and an id. Knows nothing of the wire protocol.
+//! Durable storage for held messages: bytes, a due time and an id. Independent of the protocol.
 //!
 //! ```text
-//! hold ─► queues::to_writer ─► writer ─► log (write, sync) ─► receipt
+//! hold ─► queues::to_writer ─► writer ─► log (write, sync) ─► acknowledgment
 //!                              ├─► queues::to_wheel ─► near ─► due channel ─► dispatch
 //!                              └─► queues::to_far ─► far ─► near
 //! dispatch ─► complete ─► queues::to_writer ─► COMPLETE record with the next commit
 //! ```
 //!
-//! [`Store`] is the only type others talk to. Each room imports only those below it, in this order:
-//! `message` and its like, `log`, `near`, `mail`, `far`, `find`, `writer`, `check`, `open`.
+//! [`Store`] is the only entry point. Each submodule imports only earlier ones in this order: basic
+//! types like `message`, `log`, `near`, `queues`, `far`, `query`, `writer`, `check`, `open`.
 
 mod cancel_reschedule;
 mod check;

@@ -1,14 +1,14 @@
-//! Takes a message back before its time.
+//! Cancels or reschedules a pending message by withdrawing it from its current owner.
 //!
 //! ```text
-//! cancel ─► writer ─► far levels ─► wheel ─► whoever sends
-//!             └◄── ends the message ◄──┴─ the one that has it
+//! cancel ─► writer ─► far levels ─► wheel ─► dispatcher
+//!             └◄── completion ◄────────┴─ current owner
 //! ```
 //!
-//! A request follows the way of the message. Each of them owns the messages that it has, looks among
-//! those, and passes on what it does not find behind all that it has passed on before: the message
-//! cannot slip past, and nobody else can have it when one says that it is taken back. Of what the writer has passed on
-//! before it need not be asked.
+//! The request follows the same path as the message. Each stage searches the messages it owns, and
+//! otherwise forwards the request in order with the messages it has already forwarded. So the
+//! request cannot miss the message, and a withdrawn message has no other owner. The writer is
+//! skipped if it has already passed the message on.
 
 use std::sync::Arc;
 
@@ -28,27 +28,27 @@ use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, Ended, Rescheduled};
 use crate::clock::EpochMs;
 
-/// What became of the wish to cancel a message, or to have it at another time.
+/// The outcome of a cancel or reschedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Changed {
-    /// It will not be sent as it was, after a restart either.
+    /// The change is durable: the message will not be delivered at its previous due time.
     Done {
-        /// See [`Withdrawn::Here`].
+        /// Whether a broker may already have the message. See [`Withdrawn::Here`].
         maybe_sent: bool,
     },
-    /// It was delivered or cancelled before.
+    /// The message was already delivered or cancelled.
     TooLate,
-    /// No such message is known: there never was one, or it has ended long ago.
+    /// The message never existed, or it completed and is no longer in the history.
     Unknown,
 }
 
-/// Why nothing was changed, though the message may be pending.
+/// Why a cancel or reschedule failed. The message may still be pending.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ChangeError {
-    /// The index of messages that are due later is being built.
+    /// The key index of far messages is being built.
     #[error(transparent)]
     NotReady(#[from] NotReady),
-    /// The store cannot make it last. The message may stay away until the next start.
+    /// The change cannot be persisted. The message may remain withdrawn until the next restart.
     #[error(transparent)]
     Store(#[from] HoldError),
 }
@@ -86,15 +86,14 @@ impl Rewrite {
     }
 }
 
-/// Of a request to take a message back.
 type Outcome = BoxFuture<'static, Result<Changed, HoldError>>;
 
 impl Store {
-    /// Ends a message that is not under way to its broker; waits for the outcome of a try that is.
+    /// Cancels a message. If a delivery attempt is in flight, waits for its outcome first.
     ///
     /// # Errors
     ///
-    /// See [`ChangeError`]: then it is not known to be cancelled.
+    /// See [`ChangeError`]. After an error, do not assume that the message is cancelled.
     pub async fn cancel(&self, id: TimerId) -> Result<Changed, ChangeError> {
         match self.find(id).await? {
             Some(found) => Ok(self.cancel_found(&found, false).await?),
@@ -102,12 +101,12 @@ impl Store {
         }
     }
 
-    /// As [`Store::cancel`], all messages with this unique key or with it among their keys, `limit` at
-    /// most; returns what became of each that was pending.
+    /// Cancels up to `limit` messages that have `key` as their unique key or as one of their keys.
+    /// Returns the outcome for each message that was pending.
     ///
     /// # Errors
     ///
-    /// As [`Store::cancel`]; some may be cancelled by then.
+    /// Same as [`Store::cancel`]. Some messages may already have been cancelled.
     pub async fn cancel_key(
         &self,
         topic: Option<&[u8]>,
@@ -124,8 +123,8 @@ impl Store {
         Ok(cancelled)
     }
 
-    /// Holds a message for another time that is not under way to its broker; the id stays. Otherwise as
-    /// [`Store::cancel`].
+    /// Changes a message's due time and keeps its id. If a delivery attempt is in flight, waits for
+    /// its outcome first.
     ///
     /// # Errors
     ///
@@ -158,11 +157,11 @@ impl Store {
         Ok(self.ended(id).await?.map_or(Changed::Unknown, |_| Changed::TooLate))
     }
 
-    /// As [`Store::cancel`], for those who have looked for it. The request is on its way when this returns.
+    /// Cancels a message that was already looked up. The request is queued when this returns.
     pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> Outcome {
         let (history, mut identity) = (Arc::clone(&self.shared.history), Identity::of(&found.held));
         let end = move |queue: &CommitQueue, due, maybe_sent, told: Ended| {
-            // Whoever asks again is to be told the same.
+            // Record this in the history, so that a repeated cancel reports it too.
             if maybe_sent {
                 identity.maybe_sent();
             }
@@ -227,7 +226,7 @@ impl Store {
 
     fn route(&self, wanted: Withdrawal) {
         match self.shared.far.upgrade() {
-            // Nobody has to wait for what the writer is at.
+            // Skip the writer, which may be blocked on the disk.
             Some(far) if far.knows(wanted.place.1) => far.withdraw(wanted),
             _ => self.shared.queue.withdraw(wanted),
         }
@@ -248,7 +247,7 @@ impl Store {
             tokio::select! {
                 biased;
                 outcome = outcome => outcome.unwrap_or(Err(HoldError::Closed)),
-                // Nobody is left to answer.
+                // The store has shut down and will never reply.
                 _ = ended.wait_for(|ended| *ended) => Err(HoldError::Closed),
             }
         };

@@ -1,4 +1,4 @@
-//! Reads everything again: for operators, and while the store runs.
+//! Integrity checks: offline inspection and background scrubbing.
 
 pub(super) mod inspect;
 pub(super) mod scrub;

@@ -11,7 +11,7 @@ use super::message::Lsn;
 
 type Waiters = HashMap<Lsn, oneshot::Sender<()>>;
 
-/// The messages that somebody waits for.
+/// The messages whose delivery a caller is waiting for.
 #[derive(Default)]
 pub(super) struct Completions {
     waiters: Mutex<Waiters>,

@@ -1,29 +1,28 @@
-//! A stretch of a file that is not what was written, and how the log tells of it.
+//! Describes and logs corrupt data in store files.
 
 use std::path::Path;
 
-/// See the module.
+/// A corrupt byte range of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Damage {
     pub(super) offset: u64,
-    /// Its length; 0 where the whole file is meant.
+    /// Length in bytes, or 0 if the whole file is affected.
     pub(super) len: u64,
-    /// What does not fit.
     pub(super) why: &'static str,
 }
 
-/// What is done about damage that is met on the way to something else.
-pub(super) const SET_ASIDE: &str = "set aside, what is readable behind it is kept";
+/// The action logged when a reader skips a corrupt range and continues.
+pub(super) const SET_ASIDE: &str = "skipped it and kept the readable data after it";
 
 impl Damage {
-    /// One line, with what is done about it.
+    /// Logs the corruption together with the `action` taken.
     pub(super) fn log(&self, path: &Path, remedy: &str) {
         tracing::error!(
             file = %path.display(),
             offset = self.offset,
             bytes = self.len,
             reason = self.why,
-            "damaged: {remedy}"
+            "corrupt data: {remedy}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! How many messages there are, where, and how many more memory takes.
+//! Counts pending messages and enforces the `--near-memory` budget.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,25 +8,25 @@ use super::error::HoldError;
 use super::topic_counts::Tally;
 use crate::metrics::Metrics;
 
-/// Messages in memory, against the budget of the near level, and messages that only files have.
+/// Pending messages in memory, which count against the budget, and those only in slot files.
 pub(super) struct Counts {
     pending: AtomicU64,
     pub(super) limit: u64,
     far: AtomicU64,
-    /// Of those in memory, how many have been handed over.
+    /// Messages in memory that have been handed to the dispatcher or withdrawn.
     overdue: AtomicU64,
-    /// Whether the disk has no room for another one.
+    /// Whether holds are being rejected for lack of disk space.
     disk_full: AtomicBool,
-    /// All of them.
+    /// All pending messages.
     gauge: Gauge,
-    /// Those in memory.
+    /// Pending messages in memory.
     near_gauge: Gauge,
-    /// By topic and due time.
+    /// Pending messages by topic and due time.
     pub(super) tally: Tally,
 }
 
 impl Counts {
-    /// With room for `limit` messages in memory.
+    /// `limit` is the maximum number of messages in memory.
     pub(super) fn new(limit: u64, metrics: &Metrics) -> Self {
         Self {
             pending: AtomicU64::new(0),
@@ -44,7 +44,7 @@ impl Counts {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// So many more messages, if all of them fit.
+    /// Reserves memory for `count` new messages, all or nothing.
     pub(super) fn reserve(&self, count: u64) -> Result<(), HoldError> {
         let pending = self.pending.fetch_add(count, Ordering::Relaxed);
         if pending + count > self.limit {
@@ -56,12 +56,12 @@ impl Counts {
         Ok(())
     }
 
-    /// Whether one more would be accepted, as far as is known.
+    /// Whether memory and disk appear to have space for another message.
     pub(super) fn has_room(&self) -> bool {
         self.pending() < self.limit && !self.disk_full.load(Ordering::Relaxed)
     }
 
-    /// What one more would be told, if there is no room for it in memory.
+    /// Returns the rejection for a new hold if the memory budget is exhausted.
     pub(super) fn full(&self) -> Option<HoldError> {
         let (pending, limit) = (self.pending(), self.limit);
         (pending >= limit).then_some(HoldError::Full { pending, limit })
@@ -71,7 +71,7 @@ impl Counts {
         self.disk_full.store(full, Ordering::Relaxed);
     }
 
-    /// What recovery found, whether it fits or not.
+    /// Adds the messages found by recovery, even if they exceed the budget.
     pub(super) fn found(&self, count: u64) {
         self.pending.fetch_add(count, Ordering::Relaxed);
         self.gauge.inc_by(signed(count));
@@ -82,21 +82,21 @@ impl Counts {
         self.far.load(Ordering::Relaxed)
     }
 
-    /// So many messages are in files alone. Between two counts these are kept up to date by what memory
-    /// takes and gives, by the same thread.
+    /// Sets the number of messages that are only in slot files. Between calls, the same thread
+    /// keeps it current as it loads and unloads messages.
     pub(super) fn files_have(&self, count: u64) {
         let before = self.far.swap(count, Ordering::Relaxed);
         self.gauge.inc_by(signed(count) - signed(before));
     }
 
-    /// Messages that files have now.
+    /// Accounts for messages that left memory because they are now in slot files.
     pub(super) fn written_out(&self, count: u64) {
         self.far.fetch_add(count, Ordering::Relaxed);
         self.pending.fetch_sub(count, Ordering::Relaxed);
         self.near_gauge.dec_by(signed(count));
     }
 
-    /// Messages that came back from files.
+    /// Accounts for messages loaded from slot files into memory.
     pub(super) fn taken_in(&self, count: u64) {
         self.pending.fetch_add(count, Ordering::Relaxed);
         let less = |far: u64| Some(far.saturating_sub(count));
@@ -104,33 +104,33 @@ impl Counts {
         self.near_gauge.inc_by(signed(count));
     }
 
-    /// How many may come back now ahead of their time: half of the budget is left to new ones and to
-    /// those that are overdue.
+    /// How many messages may be loaded before they are due. Half of the budget is reserved for new
+    /// and overdue messages.
     pub(super) fn room_to_feed(&self) -> u64 {
         (self.limit / 2).saturating_sub(self.pending())
     }
 
-    /// Whether the last quarter of the budget is in use, which is for new ones.
+    /// Whether usage has reached the last quarter of the budget, which is reserved for new holds.
     pub(super) fn is_tight(&self) -> bool {
         self.pending() >= self.limit - self.limit / 4
     }
 
-    /// Whether memory is short since brokers do not take what is due.
+    /// Whether memory is low because brokers are not accepting due messages.
     pub(super) fn is_jammed(&self) -> bool {
         self.is_tight() && self.overdue.load(Ordering::Relaxed) >= self.limit / 4
     }
 
-    /// Messages fell due.
+    /// Accounts for messages that became due or were withdrawn.
     pub(super) fn handed_over(&self, count: u64) {
         self.overdue.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Messages that were handed over have come back.
+    /// Accounts for handed-over messages that were returned to the store.
     pub(super) fn taken_back(&self, count: u64) {
         self.overdue.fetch_sub(count, Ordering::Relaxed);
     }
 
-    /// A message that was handed over has ended.
+    /// Accounts for the completion of a handed-over message.
     pub(super) fn ended(&self) {
         self.taken_back(1);
         self.release(1);

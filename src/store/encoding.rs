@@ -1,24 +1,24 @@
-//! Fields of files and records, little-endian, and the beginning and end that all files share.
+//! Little-endian field encoding, and the header and checksum common to all store files.
 //!
 //! ```text
-//!  0 8 bytes magic │ 8 u32 version │ 12 u32 header bytes │ 16 u64 store id │ the kind's own fields
-//!    u32 CRC-32 of all before, at the end of the header or of the file
+//!  0 8 bytes magic │ 8 u32 version │ 12 u32 header bytes │ 16 u64 store id │ kind-specific fields
+//!    u32 CRC-32 of all preceding bytes, at the end of the header or of the file
 //! ```
 
-/// A kind of file.
+/// Identifies a file format.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FileKind {
     pub(super) magic: &'static [u8; 8],
-    /// The version written.
+    /// The version that this release writes.
     pub(super) version: u32,
-    /// Bytes before what follows the header.
+    /// Total size of the header in bytes.
     pub(super) header_len: usize,
 }
 
 // === impl FileKind ===
 
 impl FileKind {
-    /// The fields that all kinds begin with.
+    /// Encodes the common header fields.
     pub(super) fn begin(&self, store_id: u64) -> Vec<u8> {
         let mut out = self.magic.to_vec();
         out.put_u32s([self.version, u32_of(self.header_len)]);
@@ -26,18 +26,18 @@ impl FileKind {
         out
     }
 
-    /// Whether `bytes` begin as a file of this kind, version and store does.
+    /// Whether `bytes` start with the header for this file kind, version and store.
     pub(super) fn begins(&self, bytes: &[u8], store_id: u64) -> bool {
         bytes.starts_with(&self.begin(store_id))
     }
 }
 
-/// Appends fields.
+/// Appends little-endian fields to a buffer.
 pub(super) trait Put {
     fn put_u32s<const N: usize>(&mut self, fields: [u32; N]);
     fn put_u64s<const N: usize>(&mut self, fields: [u64; N]);
     fn put_i64(&mut self, field: i64);
-    /// Appends the checksum of all there is.
+    /// Appends the CRC-32 of the buffer's contents.
     fn seal(&mut self);
 }
 
@@ -60,7 +60,7 @@ impl Put for Vec<u8> {
     }
 }
 
-/// What stands before the checksum at the end, if that is right.
+/// Verifies the trailing CRC-32 and returns the bytes before it.
 pub(super) fn unseal(bytes: &[u8]) -> Option<&[u8]> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     (u32::from_le_bytes(*crc) == crc32fast::hash(body)).then_some(body)
@@ -82,8 +82,8 @@ pub(super) fn i64_at(bytes: &[u8], at: usize) -> Option<i64> {
     bytes.get(at..)?.first_chunk().map(|b| i64::from_le_bytes(*b))
 }
 
-/// Lengths inside a segment, whose size is checked to fit.
-#[expect(clippy::expect_used, reason = "a segment is under 4 GiB by FORMAT's check")]
+/// Converts a length or offset within a segment, which always fits 32 bits.
+#[expect(clippy::expect_used, reason = "FORMAT validation keeps segments under 4 GiB")]
 pub(super) fn u32_of(len: usize) -> u32 {
     u32::try_from(len).expect("lengths inside a segment fit 32 bits")
 }

@@ -1,4 +1,4 @@
-//! Why the store cannot be opened, and what a single hold or read may meet.
+//! Errors from opening the store, holding a message and reading it back.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,125 +8,126 @@ use crate::config::units;
 /// The store cannot be opened; nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process holds the directory.
+    /// Another process has locked the directory.
     #[error("{} is in use by another process: stop it, or name another --data-dir", .0.display())]
     Locked(PathBuf),
-    /// A directory that is to be read alone is being written by a running proxy.
-    #[error("{} is in use by a running proxy: stop it, or copy the directory and read the copy", .0.display())]
+    /// The directory cannot be inspected because a running proxy is writing to it.
+    #[error("{} is in use by a running proxy: stop it, or inspect a copy", .0.display())]
     Serving(PathBuf),
-    /// Nothing of ours is there.
-    #[error("{} is no data directory: there is no FORMAT file in it", .0.display())]
+    /// The directory does not contain a store.
+    #[error("{} is not a data directory: it has no FORMAT file", .0.display())]
     NoStore(PathBuf),
     /// A later release wrote the directory.
     #[error(
-        "{} was written by a newer release (format {found}, this one knows {known}): start that release",
+        "{} was written by a newer release (format {found}; this release supports {known}): run \
+         the newer release",
         .path.display()
     )]
     Newer {
         /// The FORMAT file.
         path: PathBuf,
-        /// Its format.
+        /// The format version of the directory.
         found: u64,
-        /// The highest we know.
+        /// The highest version that this release supports.
         known: u64,
     },
-    /// The FORMAT file says something no release writes.
-    #[error("{} is not a FORMAT file of this program: {why}", .path.display())]
+    /// The FORMAT file is invalid, or is missing from a directory that has a timerlog.
+    #[error("invalid FORMAT file {}: {why}", .path.display())]
     Format {
         /// The FORMAT file.
         path: PathBuf,
-        /// What does not fit.
+        /// The reason it is invalid.
         why: String,
     },
     /// Both checkpoints of the far levels are unreadable.
     #[error(
-        "{} has no sound checkpoint, without which its files say nothing: put checkpoint.0 or \
-         checkpoint.1 back from a copy made since the last run",
+        "{} has no valid checkpoint, so its slot files cannot be used: restore checkpoint.0 or \
+         checkpoint.1 from a backup taken after the proxy last ran",
         .0.display()
     )]
     NoCheckpoint(PathBuf),
     /// The checkpoints are older than the slot files.
     #[error(
-        "{} has messages that the checkpoints beside it do not know of: those are from an older copy. \
-         Put the newest ones back, or restore the whole directory from one copy",
+        "{} contains messages unknown to the checkpoints, which come from an older copy: restore \
+         the latest checkpoints, or restore the whole directory from a single backup",
         .0.display()
     )]
     OldCheckpoint(PathBuf),
-    /// The system refuses.
+    /// A system call failed.
     #[error("{what} {}", .path.display())]
     Io {
-        /// What was tried.
+        /// The failed operation, for example "cannot read".
         what: &'static str,
-        /// On which file.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's words.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl OpenError {
-    /// Wraps an error of the system, with what was tried on which file.
+    /// Returns a function that adds the operation and path to an I/O error.
     pub(super) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
         move |source| Self::Io { what, path, source }
     }
 }
 
-/// Why a message was not accepted. All of these are "not now": nothing is wrong with the message,
-/// except for [`HoldError::TooLong`] and [`HoldError::TooLarge`].
+/// Why a message was not accepted. Only [`HoldError::TooLong`] and [`HoldError::TooLarge`] are
+/// caused by the message itself; after the others it can be sent again later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HoldError {
-    /// The log was still being read when the time to wait for it was over.
-    #[error("recovering: held messages are being read from disk")]
+    /// The hold timed out while recovery was still reading the timerlog.
+    #[error("recovering: held messages are being read from disk; retry later")]
     Recovering,
-    /// The near level's budget is used up.
-    #[error("full: {pending} messages are pending, --near-memory allows {limit}")]
+    /// The memory budget of the near level is exhausted.
+    #[error("memory full: {pending} of {limit} message entries in use; increase --near-memory")]
     Full {
-        /// Messages pending.
+        /// Number of pending messages in memory.
         pending: u64,
-        /// Messages that fit.
+        /// Maximum number of messages in memory.
         limit: u64,
     },
-    /// The disk has no room for another segment.
+    /// There is no disk space for another segment.
     #[error("disk full: {0}")]
     NoSpace(String),
-    /// The file system has less room than it is to keep.
-    #[error("low on disk: {} MiB are free, --min-free keeps {}", free >> 20, units::Bytes(*min_free))]
+    /// Free disk space is below `--min-free`.
+    #[error("low disk space: {} MiB free, --min-free is {}", free >> 20, units::Bytes(*min_free))]
     LowSpace {
-        /// Bytes free.
+        /// Free space in bytes.
         free: u64,
-        /// Bytes that must be.
+        /// Required free space in bytes.
         min_free: u64,
     },
-    /// The disk has not confirmed a write within 2 s. The message may still be delivered, unless an
-    /// [`super::Outcome`] says that it was refused.
-    #[error("the disk has not confirmed the write within {0} ms")]
+    /// The write timed out (after 2 s by default). The message may still be delivered, unless this
+    /// error is part of [`super::Outcome::Refused`].
+    #[error("the disk write timed out after {0} ms")]
     Stalled(u64),
     /// A write or sync failed; nothing is accepted until a restart.
-    #[error("the store failed and accepts nothing until a restart: {0}")]
+    #[error("the store failed and accepts no messages until the proxy is restarted: {0}")]
     Poisoned(String),
-    /// The process is stopping.
+    /// The store is shutting down.
     #[error("shutting down")]
     Closed,
-    /// The messages in this directory are for another cluster.
+    /// The data directory is bound to a different cluster.
     #[error("{0}")]
     OtherCluster(String),
-    /// A part is too long for the record's layout.
-    #[error("a {part} of {len} bytes is over the limit of {limit}")]
+    /// A field is too long for the record format.
+    #[error("the {part} field is {len} bytes long; the limit is {limit}")]
     TooLong {
-        /// Which part.
+        /// Name of the field.
         part: &'static str,
-        /// Its bytes.
+        /// Its length in bytes.
         len: usize,
-        /// Bytes it may have.
+        /// Its maximum length in bytes.
         limit: u16,
     },
-    /// Larger than a segment can take.
-    #[error("a record of {len} bytes does not fit a segment of {limit}")]
+    /// The record is too large for a segment.
+    #[error("the message needs {len} bytes on disk; a timerlog segment holds at most {limit}")]
     TooLarge {
-        /// Bytes of the record.
+        /// Size of the record in bytes.
         len: u64,
-        /// Bytes a segment has for records.
+        /// Maximum size of a record in bytes.
         limit: u64,
     },
 }
@@ -134,24 +135,24 @@ pub enum HoldError {
 /// Why a held message cannot be read back. The message stays pending and is never dropped.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
-    /// The disk says no.
-    #[error("cannot read {file} at {offset}: {why}")]
+    /// The read failed with an I/O error.
+    #[error("cannot read {file} at offset {offset}: {why}")]
     Io {
-        /// The segment file.
+        /// The segment or slot file.
         file: PathBuf,
         /// Offset of the record.
         offset: u64,
-        /// The system's words.
+        /// The operating system's error message.
         why: String,
     },
-    /// The bytes are not what was written.
-    #[error("damaged record in {file} at {offset}: {why}")]
+    /// The record is corrupt or missing.
+    #[error("corrupt record in {file} at offset {offset}: {why}")]
     Damaged {
-        /// The segment file.
+        /// The segment or slot file.
         file: PathBuf,
         /// Offset of the record.
         offset: u64,
-        /// What does not fit.
+        /// The reason the record is invalid.
         why: &'static str,
     },
 }

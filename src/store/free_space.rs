@@ -1,5 +1,5 @@
-//! The watermark of free space. Below it holds are refused: what has been accepted needs room to be
-//! moved and to end, and a disk that is full to the last byte is nobody's friend.
+//! Rejects holds while free disk space is below `--min-free`. The reserve is needed to copy
+//! accepted messages to slot files and to record their completion.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::options::Options;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
 
-/// The file system is asked this often at most, and only while there is work: in between no more
-/// than some segments' worth can be accepted.
+/// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
+/// this time.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Holds are accepted again with this part of the limit on top, so that they do not flicker.
+/// Hysteresis: holds resume once free space exceeds the threshold by 1/16 of it.
 const MORE_TO_RESUME: u64 = 16;
 
-/// What is known of the free space of the data directory's file system.
+/// The last known free space of the data directory's file system.
 pub(super) struct Space {
     disk: Disk,
     dir: PathBuf,
@@ -35,17 +35,16 @@ struct Last {
 }
 
 impl Space {
-    /// That of a store with these options.
     pub(super) fn of(options: &Options, disk: Disk, metrics: &Metrics) -> Self {
         Self::new(disk, options.dir.clone(), options.min_free, metrics.store_free_bytes.clone())
     }
 
-    /// With `min_free` bytes as the watermark; 0: none.
+    /// `min_free` is the threshold in bytes; 0 disables it.
     pub(super) fn new(disk: Disk, dir: PathBuf, min_free: u64, gauge: Gauge) -> Self {
         Self { disk, dir, min_free, gauge, last: Mutex::default() }
     }
 
-    /// Looks again if it is time to, by the monotonic clock.
+    /// Checks the free space, unless it was checked recently. `now` is monotonic time.
     pub(super) fn look(&self, now: Duration) {
         let mut last = self.last();
         if last.asked.is_some_and(|asked| now.saturating_sub(asked) < ASK_EVERY) {
@@ -59,15 +58,15 @@ impl Space {
                 let resumed = self.min_free.saturating_add(self.min_free / MORE_TO_RESUME);
                 last.low = free < if last.low { resumed } else { self.min_free };
             }
-            // What cannot be known refuses nothing: a disk that is really full still does.
+            // Keep accepting holds. If the disk is really full, segment allocation rejects them.
             Err(err) => {
-                tracing::warn!(dir = %self.dir.display(), %err, "cannot tell the free space");
+                tracing::warn!(dir = %self.dir.display(), %err, "cannot determine free disk space");
                 last.low = false;
             }
         }
     }
 
-    /// Why nothing is accepted, if that is so.
+    /// Returns the rejection for a new hold if free space is low.
     pub(super) fn refusal(&self) -> Option<HoldError> {
         let last = self.last();
         last.low.then_some(HoldError::LowSpace { free: last.free, min_free: self.min_free })
@@ -88,7 +87,7 @@ mod tests {
     use super::*;
     use crate::disk::{DiskOp, Fault};
 
-    /// A file system with as much room as a test says; `u64::MAX` stands for no answer.
+    /// Reports the free space set by the test. `u64::MAX` injects an error.
     struct Room(AtomicU64);
 
     impl Fault for Room {
@@ -98,7 +97,7 @@ mod tests {
 
         fn free(&self, _: u64) -> io::Result<u64> {
             match self.0.load(Ordering::Relaxed) {
-                u64::MAX => Err(io::Error::other("no answer")),
+                u64::MAX => Err(io::Error::other("statvfs failed")),
                 free => Ok(free),
             }
         }
@@ -113,7 +112,7 @@ mod tests {
         let mut at = |free| {
             room.0.store(free, Ordering::Relaxed);
             second += 1;
-            // Too early to look again.
+            // Within the check interval, so this has no effect.
             space.look(Duration::from_millis(second * 1_000 - 1));
             space.look(Duration::from_secs(second));
             space.refusal()
@@ -124,7 +123,7 @@ mod tests {
         assert_eq!(at(1_700), None);
         assert_eq!(at(1_600), None);
         assert_eq!(at(0), Some(HoldError::LowSpace { free: 0, min_free: 1_600 }));
-        assert_eq!(at(u64::MAX), None, "a file system without an answer");
+        assert_eq!(at(u64::MAX), None, "a failed check must not reject holds");
         assert_eq!(gauge.get(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! The handle by which others use the store: what they may ask of it, and how it is opened.
+//! [`Store`], the handle through which other modules hold, look up and complete messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,11 +33,11 @@ use crate::clock::EpochMs;
 
 /// A store that is being opened.
 pub struct Opening {
-    /// The handle. What it is to hold waits until the log has been read, for [`super::Options::stall`] at most.
+    /// The store. Until recovery finishes, holds wait for up to [`super::Options::stall`].
     pub store: Store,
-    /// What falls due.
+    /// Receives due messages and other notices for the dispatcher.
     pub due: UnboundedReceiver<Notice>,
-    /// Tells when the log has been read, or why it cannot be.
+    /// Receives the result of recovery.
     pub recovered: oneshot::Receiver<Result<Recovery, OpenError>>,
 }
 
@@ -50,7 +50,7 @@ pub struct Store {
 pub(super) struct Inner {
     pub(super) queue: Arc<CommitQueue>,
     pub(super) timer: Arc<Timer>,
-    /// What is in it goes with the threads.
+    /// Weak, so that queued requests are dropped when the store's threads exit.
     pub(super) far: Weak<Inbox>,
     pub(super) lanes: Arc<Lanes>,
     pub(super) counts: Arc<Counts>,
@@ -71,13 +71,13 @@ impl Drop for Inner {
 }
 
 impl Store {
-    /// Queues a message for the next commit. The receipt tells the outcome after the sync.
+    /// Queues a message for the next commit. Calls `receipt` with the result after the sync.
     pub fn hold(&self, hold: Hold, receipt: Receipt) {
         self.submit(hold, hold_outcome::tell(receipt));
     }
 
-    /// As [`Store::hold`], for those who have to know whether a message that was not confirmed may be
-    /// stored all the same.
+    /// Like [`Store::hold`], but distinguishes a rejected message from an unconfirmed one that may
+    /// have been stored.
     pub fn submit(&self, hold: Hold, tell: Tell) {
         let limit = self.shared.largest_record;
         match record::hold_len(&hold) {
@@ -87,7 +87,7 @@ impl Store {
         }
     }
 
-    /// As [`Store::submit`], messages that come together: with one sync all of them are held, or none.
+    /// Like [`Store::submit`] for a group of messages: all are committed together, or none.
     pub(crate) fn submit_all(&self, holds: Vec<(Hold, Tell)>) {
         let limit = self.shared.largest_record;
         let lens: Result<Vec<_>, _> =
@@ -107,20 +107,20 @@ impl Store {
         holds.into_iter().for_each(|(_, tell)| tell(Outcome::Refused(refusal.clone())));
     }
 
-    /// Reads records, in file order, on the store's reader threads; answers in the order asked.
+    /// Reads records in file order on the reader threads. Results are in the order of `due`.
     pub async fn read(&self, due: Vec<Due>) -> Vec<(Due, Result<Held, ReadError>)> {
         // The reader threads live as long as this handle.
         self.shared.reader.read(due).await.unwrap_or_default()
     }
 
-    /// Looks for a message that is held, or was until lately: those who have it know whether it has
-    /// ended. `None`: there is none. Needs a runtime with timers.
+    /// Looks up a message by id. It may return a recently completed message, because only the
+    /// current owner knows whether it is still pending. Requires a runtime with timers enabled.
     pub async fn find(&self, id: TimerId) -> Result<Option<Found>, NotReady> {
         Ok(self.shared.finder.find(id).await?)
     }
 
-    /// As [`Store::find`], up to `limit` messages by their unique key or a word of their keys, in order
-    /// of acceptance.
+    /// Like [`Store::find`], but returns up to `limit` messages that have `key` as their unique key
+    /// or as one of their keys, in order of acceptance.
     pub async fn find_key(
         &self,
         topic: Option<&[u8]>,
@@ -130,7 +130,7 @@ impl Store {
         Ok(self.lookup_key(topic, key, limit).await?)
     }
 
-    /// As [`Store::find_key`], with the cause of a failure.
+    /// Like [`Store::find_key`], but preserves the cause of a failure.
     pub(crate) async fn lookup_key(
         &self,
         topic: Option<&[u8]>,
@@ -140,7 +140,7 @@ impl Store {
         self.shared.finder.find_key(topic, key, limit).await
     }
 
-    /// The message with this id, or else those with this unique key.
+    /// Returns the message with this id, or else the messages with this unique key.
     pub(crate) async fn find_named(
         &self,
         id: Option<TimerId>,
@@ -151,8 +151,8 @@ impl Store {
         self.shared.finder.find_named(id, topic, key, limit).await
     }
 
-    /// As [`Store::find`] and [`Store::find_key`], by many names at once: each message with the positions of its names.
-    /// `ids` has those of them that may be ids. All of them, or none if more than `most` have had these names.
+    /// Looks up many keys or ids. Returns each message with the indexes of the `names` it matches.
+    /// `ids[i]` is `names[i]` parsed as an id. Fails if there are more than `limit` matches.
     pub(crate) async fn find_all(
         &self,
         topic: Option<&[u8]>,
@@ -163,7 +163,7 @@ impl Store {
         self.shared.finder.find_all(topic, names, ids, most).await
     }
 
-    /// As [`Store::find`], with the body.
+    /// Like [`Store::find`], but includes the body.
     pub(crate) async fn whole(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
         Ok(self.shared.finder.held(id).await?.map(|(_, held)| held))
     }
@@ -179,17 +179,17 @@ impl Store {
         drop(tokio::task::spawn_blocking(move || history.flush()).await);
     }
 
-    /// By which this directory is told from all others.
+    /// The random id that identifies this data directory.
     pub(crate) fn number(&self) -> u64 {
         self.shared.finder.store_id()
     }
 
-    /// Whether no other store gives out the ids of this one. Those of the first releases do.
+    /// Whether this store's timer ids are unique across stores. False if its log starts at 0.
     pub(crate) fn has_own_ids(&self) -> bool {
         self.shared.finder.has_own_ids()
     }
 
-    /// Why holds are refused now, if they are.
+    /// Returns the reason why holds are currently rejected, if any.
     pub(crate) fn refusal(&self) -> Option<HoldError> {
         let Inner { space, counts, .. } = &*self.shared;
         self.poisoned()
@@ -198,17 +198,18 @@ impl Store {
             .or_else(|| counts.full())
     }
 
-    /// Up to `limit` pending messages in order of (due, LSN), behind `after`: the place of the last one
-    /// seen. Fewer only if there are no more. Has every message that is pending all the while, once, and
-    /// none that had ended before; one that is given another time meanwhile may be missing, and one whose
-    /// record is damaged is. After a failure of the disk it has what would come again.
+    /// Lists up to `limit` pending messages in (due, LSN) order, starting after the cursor `after`.
+    /// A shorter page is the last one.
     ///
-    /// Goes through the indexes of all that is pending: up to 0.4 s for a million messages. Needs a
-    /// runtime.
+    /// A message that stays pending throughout is listed exactly once, and one that completed
+    /// earlier is never listed. Corrupt records are omitted, and a concurrently rescheduled message
+    /// may be. After a disk failure, this lists what a restart would deliver.
+    ///
+    /// Scans the indexes of all pending messages: up to 0.4 s per million. Requires a runtime.
     ///
     /// # Errors
     ///
-    /// The log is still being read, a file cannot be read, or the disk does not answer within 2 s.
+    /// Recovery is in progress, a file cannot be read, or the disk does not respond within 2 s.
     pub async fn list(
         &self,
         filter: &Filter,
@@ -218,7 +219,7 @@ impl Store {
         Ok(self.list_page(filter, after, limit).await?)
     }
 
-    /// As [`Store::list`], with the cause of a failure.
+    /// Like [`Store::list`], but preserves the cause of a failure.
     pub(crate) async fn list_page(
         &self,
         filter: &Filter,
@@ -228,8 +229,8 @@ impl Store {
         self.shared.finder.list(&self.shared.queue, filter, after, limit).await
     }
 
-    /// As [`Store::list`], with all that is in the messages, and fewer of them where they are large. What is made of them
-    /// is made after everything else, too.
+    /// Like [`Store::list`], but includes the bodies and also limits the page's size in bytes.
+    /// `convert` runs on the same low-priority thread as the listing.
     pub(crate) async fn list_whole<T: Send + 'static>(
         &self,
         filter: &Filter,
@@ -240,12 +241,12 @@ impl Store {
         self.shared.finder.list_whole(&self.shared.queue, filter, (after, limit), make).await
     }
 
-    /// How many messages are pending in each lane, with the first and the last due time. Otherwise as
-    /// [`Store::list`].
+    /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost
+    /// are as for [`Store::list`].
     ///
     /// # Errors
     ///
-    /// As [`Store::list`].
+    /// Same as [`Store::list`].
     pub async fn pending_by_lane(
         &self,
         filter: &Filter,
@@ -253,25 +254,25 @@ impl Store {
         Ok(self.shared.finder.pending_by_lane(&self.shared.queue, filter).await?)
     }
 
-    /// Counts what is pending, once the log has been read: from then on [`Store::sums`] knows it. Reads all of it: up
-    /// to 0.4 s for a million messages. Needs a runtime.
+    /// Initializes [`Store::due_histogram`] after recovery by scanning all pending messages, which
+    /// takes up to 0.4 s per million. Requires a runtime.
     pub(crate) async fn count(&self) -> Result<(), LookupError> {
         self.shared.finder.count(&self.shared.queue, &self.shared.counts).await
     }
 
-    /// Looks at how many messages are pending and when they are due. A look holds up the writer.
+    /// Calls `read` with the pending counts by topic and due time. Blocks the writer meanwhile.
     pub(crate) fn sums<T>(&self, look: impl FnOnce(&Sums) -> T) -> Result<T, NotReady> {
         self.shared.counts.tally.read(look).ok_or(NotReady)
     }
 
-    /// The broker has it: a COMPLETE record goes out within 5 ms. Once per message.
+    /// Marks a message as delivered; call it only once. A COMPLETE record is written within 5 ms.
     pub fn complete(&self, due: Due) {
         self.shared.queue.complete(due);
         self.shared.completions.finish(due.lsn);
     }
 
     /// Returns a function that subscribes to the delivery of a new message. Call it from the
-    /// message's [`Tell`], which runs before the message can be delivered.
+    /// message's [`HoldCallback`], which runs before the message can be delivered.
     pub(crate) fn delivery_subscriber(&self) -> impl FnOnce(TimerId) -> Completion + use<> {
         let completions = Arc::clone(&self.shared.completions);
         move |id| completions.subscribe(Lsn(id.0))
@@ -287,18 +288,18 @@ impl Store {
         self.shared.finder.keys.has_failed()
     }
 
-    /// Remembers that a message was delivered, which nobody but [`Store::ended`] needs.
+    /// Records a delivery in the history, for [`Store::ended`].
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.note(identity, End::Delivered);
     }
 
-    /// What became of a message that is held no more, if that is remembered.
+    /// Returns how a message completed, if it is still in the history.
     pub async fn ended(&self, id: TimerId) -> Result<Option<Ending>, NotReady> {
         Ok(self.lives(Wanted::ids([id]), 1).await?.pop().map(|life| life.ending))
     }
 
-    /// As [`Store::ended`], up to `limit` messages that had this unique key or, in `topic`, this word
-    /// among their keys; those that ended last first.
+    /// Like [`Store::ended`] for up to `limit` messages, most recently completed first. `key` is
+    /// matched against the unique key and, within `topic`, against the message keys.
     pub async fn ended_key(
         &self,
         topic: Option<&[u8]>,
@@ -309,7 +310,7 @@ impl Store {
         Ok(lives.into_iter().map(|life| life.ending).collect())
     }
 
-    /// As [`Store::ended`], with all that is known of up to `limit` messages.
+    /// Returns up to `limit` matching history records with all their details.
     pub(crate) async fn lives(
         &self,
         wanted: Wanted,
@@ -320,70 +321,70 @@ impl Store {
         self.shared.finder.in_history(look).await
     }
 
-    /// What a lane id of a pending message stands for.
+    /// Resolves the lane id of a pending message.
     pub fn lane(&self, id: LaneId) -> Option<Arc<LaneKey>> {
         self.shared.lanes.get(id)
     }
 
-    /// Messages accepted and not yet confirmed by a broker.
+    /// Number of messages accepted and not yet completed.
     pub fn pending(&self) -> u64 {
         self.shared.counts.pending() + self.shared.counts.far()
     }
 
-    /// Whether messages of the lane that are due by then are still on their way to the broker, or may be.
-    /// Never while there is no room for another.
+    /// Whether the lane may have messages due by `by_ms` that have not reached the broker yet.
+    /// Always false while the store cannot accept another message.
     pub(crate) fn is_leaving(&self, lane: &LaneKey, by_ms: EpochMs) -> bool {
         let Inner { timer, lanes, counts, .. } = &*self.shared;
-        // In the order in which a message passes them.
+        // Check the stages in the order a message passes through them, so none is missed.
         let may_be = timer.expects(by_ms)
             || (timer.may_owe(by_ms) && lanes.is_leaving(lane).is_some())
             || lanes.is_leaving(lane) == Some(true);
         may_be && counts.has_room() && self.poisoned().is_none()
     }
 
-    /// Says that messages of the lane are leaving, or no more.
+    /// Records whether the dispatcher is currently delivering messages of this lane.
     pub(crate) fn set_leaving(&self, lane: LaneId, leaving: bool) {
         self.shared.lanes.set_leaving(lane, leaving);
     }
 
-    /// Says that a [`Notice::Due`] has been taken in.
+    /// Acknowledges that the dispatcher has processed a [`Notice::Due`].
     pub(crate) fn heard(&self) {
         self.shared.timer.heard();
     }
 
-    /// The earliest due time that has not been handed over; long past only if the wheel is stuck.
+    /// The earliest due time not yet handed to the dispatcher. Long past if the wheel is stuck.
     pub fn next_due(&self) -> Option<EpochMs> {
         self.shared.timer.next_due()
     }
 
-    /// The failure that ended the acceptance of holds, if one did.
+    /// Returns the write or sync failure that made the store stop accepting holds, if any.
     pub fn poisoned(&self) -> Option<String> {
         self.shared.queue.poisoned()
     }
 
-    /// Why the disk has no room for holds, if that is so. May wait for the disk.
+    /// Returns the rejection for a new hold if free space is low. May block on the disk.
     pub(crate) fn no_space(&self, now: Duration) -> Option<HoldError> {
         self.shared.space.look(now);
         self.shared.space.refusal()
     }
 
-    /// Returns when a write or sync fails, which ends the acceptance of holds until a restart.
+    /// Waits until a write or sync fails, after which holds are rejected until a restart.
     pub async fn failed(&self) {
         // The sender lives as long as this handle.
         drop(self.shared.queue.failed().wait_for(|failed| *failed).await);
     }
 
-    /// Lanes with pending messages.
+    /// Number of lanes with pending messages.
     pub fn lanes(&self) -> usize {
         self.shared.lanes.len()
     }
 
-    /// Refuses new holds, finishes what waits, syncs. Messages that have not fallen due stay on disk.
+    /// Rejects new holds, commits queued work and syncs. Undelivered messages stay on disk.
     pub async fn close(&self) {
         self.shared.queue.close();
         self.shared.timer.stop();
         let mut ended = self.shared.ended.clone();
-        // An error means that the threads are gone already.
+        // An error means that the threads have already exited.
         drop(ended.wait_for(|ended| *ended).await);
     }
 }

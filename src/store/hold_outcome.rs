@@ -1,28 +1,28 @@
-//! What whoever wants a message held is told. Says more than a [`Receipt`]: whether the message may be
-//! stored although nothing has confirmed it.
+//! The outcome of a hold. Unlike a [`Receipt`], it distinguishes a rejected message from an
+//! unconfirmed one that may have been stored.
 
 use super::error::HoldError;
 use super::message::{Receipt, TimerId};
 
-/// What became of a message that was to be held.
+/// The outcome of [`super::Store::submit`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// It is held, and as safe as [`super::Options::flush`] says.
+    /// The message is held, with the durability selected by [`super::Options::flush`].
     Held(TimerId),
-    /// The disk has it and has not confirmed it. It leaves at its time, unless the disk fails or the
-    /// process ends first: then it may be gone.
+    /// The write was started but not confirmed. The message is delivered when due, but may be lost
+    /// if the disk fails or the process exits first.
     Unconfirmed {
-        /// Its identity.
+        /// The id assigned to the message.
         id: TimerId,
-        /// What the disk did, or did not do.
+        /// The timeout or sync failure.
         why: HoldError,
     },
-    /// Nothing of it was stored, for certain.
+    /// The message was rejected and is definitely not stored.
     Refused(HoldError),
 }
 
-/// Called once, from the store's threads; must not block.
+/// Receives the outcome of a hold. Called once, possibly on a store thread; must not block.
 pub type Tell = Box<dyn FnOnce(Outcome) + Send>;
 
 impl From<Outcome> for Result<TimerId, HoldError> {
@@ -40,7 +40,7 @@ impl From<Result<TimerId, HoldError>> for Outcome {
     }
 }
 
-/// For those who need no more than a receipt.
+/// Adapts a [`Receipt`], which treats an unconfirmed hold as an error.
 pub(super) fn tell(receipt: Receipt) -> Tell {
     Box::new(move |outcome| receipt(outcome.into()))
 }

@@ -1,5 +1,5 @@
-//! Facts about a message that are stored as extra words in its keys, so that the record format stays
-//! the same. A mark starts with the byte 0x01, which producers cannot write there.
+//! Marks: metadata stored as extra words in a message's keys, so that the record format does not
+//! change. A mark starts with the byte 0x01, which producers cannot put in a key.
 //!
 //! ```text
 //! 0x01 i {id, hex}   the id that its producer got from another store; indexed like an id
@@ -15,7 +15,7 @@ const MAYBE_SENT: &[u8] = b"\x01s";
 const FIRST_UNIQUE_ID: u64 = 1 << 46;
 
 impl TimerId {
-    /// Whether other stores do not issue the same id.
+    /// Whether this id is unique across stores.
     pub(crate) fn is_unique(self) -> bool {
         self.0 >= FIRST_UNIQUE_ID
     }

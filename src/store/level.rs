@@ -1,8 +1,8 @@
-//! Where a message waits, by how far away it is: in memory, or in the file of a slot of ten minutes,
-//! an hour or a day. Pure.
+//! Chooses where a message waits, based on its delay: in memory, or in a slot file that covers ten
+//! minutes, an hour or a day. No I/O.
 //!
-//! The level is chosen once, when a message is accepted, and written into its record: whoever reads
-//! the record again later must come to the same slot, whatever the clock says by then.
+//! The level is chosen once, on acceptance, and stored in the record. Later readers of the record
+//! therefore compute the same slot, regardless of the current time.
 
 use std::fmt;
 
@@ -10,46 +10,45 @@ use super::message::Lsn;
 use crate::clock::EpochMs;
 
 const MINUTE: i64 = 60_000;
-/// All slots begin and end at a multiple of it.
+/// All slot boundaries are multiples of this.
 pub(super) const TEN_MINUTES: i64 = 10 * MINUTE;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 
-/// The near boundary moves on when it is closer than this: time to write out, sort and take in the
-/// slot behind it.
+/// The near boundary advances when it is closer than this, which leaves time to write, sort and
+/// load the next slot.
 const NEAR_AHEAD: i64 = 5 * MINUTE;
-/// What is due within this goes into slots of ten minutes.
+/// Messages due within this time use ten-minute slots.
 const TEN_MINUTES_WITHIN: i64 = 24 * HOUR;
-/// What is due within this goes into slots of an hour; days are split into hours when they come this
-/// close.
+/// Messages due within this time use hour slots. Day slots are split when they get this close.
 const HOURS_WITHIN: i64 = 8 * DAY;
 
-/// The boundaries move back when the clock was set back by more than this. Less costs no memory to speak of.
+/// Boundaries follow a backward clock step only above this size. Smaller ones cost little memory.
 const SET_BACK: i64 = HOUR;
 
-/// A level of the wheel. The number is what records and files say.
+/// A level of the timing wheel. The discriminant is stored in records and files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Level {
-    /// Memory; the record stays in the timerlog.
+    /// In memory; the record stays in the timerlog.
     #[default]
     Near = 0,
-    /// Slots of ten minutes.
+    /// One slot file per ten minutes.
     TenMinutes = 1,
-    /// Slots of an hour.
+    /// One slot file per hour.
     Hour = 2,
-    /// Slots of a day, UTC.
+    /// One slot file per UTC day.
     Day = 3,
 }
 
-/// A stretch of time whose messages share a file.
+/// A range of due times whose messages share a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Slot {
     pub(super) level: Level,
-    /// First millisecond; a multiple of the level's width.
+    /// Inclusive start; a multiple of the level's width.
     pub(super) start_ms: EpochMs,
 }
 
-/// What is due before `near` waits in memory, what is due from `days` on in slots of a day.
+/// Messages due before `near` wait in memory; those due at or after `days` use day slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Boundaries {
     /// A multiple of ten minutes.
@@ -58,7 +57,7 @@ pub(super) struct Boundaries {
     pub(super) days: EpochMs,
 }
 
-/// A far message that is in no file yet.
+/// A far message that has not been copied to a slot file yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fresh {
     pub(super) due: crate::store::message::Due,
@@ -77,7 +76,7 @@ impl fmt::Display for Level {
 }
 
 impl Level {
-    /// As a record or file says it.
+    /// Decodes the on-disk value.
     pub(super) fn from_number(number: u64) -> Option<Self> {
         [Self::Near, Self::TenMinutes, Self::Hour, Self::Day]
             .into_iter()
@@ -86,7 +85,7 @@ impl Level {
 
     fn width_ms(self) -> i64 {
         match self {
-            // Without files; any width does.
+            // The near level has no files, so its width is arbitrary.
             Self::Near | Self::TenMinutes => TEN_MINUTES,
             Self::Hour => HOUR,
             Self::Day => DAY,
@@ -95,26 +94,26 @@ impl Level {
 }
 
 impl Slot {
-    /// The slot of a level in which `due_ms` lies.
+    /// Returns the slot of `level` that contains `due_ms`.
     pub(super) fn of(level: Level, due_ms: EpochMs) -> Self {
         Self { level, start_ms: floor(due_ms, level.width_ms()) }
     }
 
-    /// First millisecond behind it.
+    /// Exclusive end.
     pub(super) fn end_ms(self) -> EpochMs {
         self.start_ms.saturating_add(self.level.width_ms())
     }
 }
 
 impl Boundaries {
-    /// Where they belong at `now_ms`.
+    /// Computes the boundaries for the time `now_ms`.
     pub(super) fn at(now_ms: EpochMs) -> Self {
         let near = next(now_ms.saturating_add(NEAR_AHEAD), TEN_MINUTES);
         Self { near, days: next(now_ms.saturating_add(HOURS_WITHIN), DAY) }
     }
 
-    /// Where they belong now. What lies before them has been taken in, so they move back only when the clock
-    /// has: what comes then for a slot that was closed gets a file of its own.
+    /// Updates the boundaries for `now_ms`. Earlier slots are already loaded, so boundaries go back
+    /// only after a large clock step. New messages for a sealed slot then get a new file.
     pub(super) fn moved_to(self, now_ms: EpochMs) -> Self {
         let now = Self::at(now_ms);
         if now.near.saturating_add(SET_BACK) < self.near {
@@ -123,14 +122,14 @@ impl Boundaries {
         Self { near: self.near.max(now.near), days: self.days.max(now.days) }
     }
 
-    /// When [`Boundaries::moved_to`] gives something new.
+    /// The time at which [`Boundaries::advanced_to`] next changes a boundary.
     pub(super) fn next_move_ms(self) -> EpochMs {
         (self.near - NEAR_AHEAD).min(self.days - HOURS_WITHIN)
     }
 
-    /// Where a message waits that is accepted at `now_ms`.
+    /// Chooses the level for a message accepted at `now_ms`.
     pub(super) fn level_of(self, due_ms: EpochMs, now_ms: EpochMs) -> Level {
-        // Hours that are being taken in get nothing more.
+        // Never add to an hour slot that is already being loaded.
         let hours =
             floor(now_ms.saturating_add(TEN_MINUTES_WITHIN), HOUR).max(ceil(self.near, HOUR));
         if due_ms < self.near {
@@ -146,7 +145,6 @@ impl Boundaries {
 }
 
 impl Fresh {
-    /// The slot whose file it belongs into.
     pub(super) fn slot(&self) -> Slot {
         Slot::of(self.level, self.due.due_ms)
     }
@@ -174,7 +172,7 @@ mod tests {
 
     use super::*;
 
-    /// A whole day since 1970.
+    /// Midnight UTC.
     const NOW: EpochMs = 19_000 * DAY;
 
     #[test]
@@ -189,7 +187,7 @@ mod tests {
         let moves = at.next_move_ms();
         assert_eq!(at.moved_to(moves - 1), at);
         assert_ne!(at.moved_to(moves), at);
-        // An hour is no reason to move back, a day is.
+        // A backward step of an hour is ignored; a step of a day is followed.
         assert_eq!(at.moved_to(NOW - HOUR), at);
         assert_eq!(at.moved_to(NOW - DAY), Boundaries::at(NOW - DAY));
     }
@@ -213,7 +211,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the clock does, nothing is put into a slot that has been taken in or split.
+        /// No clock change can put a message into a slot that is already loaded or split.
         #[test]
         fn no_slot_behind_a_boundary_gets_anything(
             starts in -3_000 * DAY..40_000 * DAY,

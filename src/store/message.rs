@@ -1,4 +1,4 @@
-//! Messages, and what they are called: by those who have them held, and by the threads of the store.
+//! Message types and identifiers, shared by the store and its callers.
 
 use std::collections::BTreeMap;
 
@@ -7,47 +7,47 @@ use bytes::Bytes;
 use super::error::HoldError;
 use crate::clock::EpochMs;
 
-/// By which messages leave.
+/// A message's position in delivery order: due time, then LSN.
 pub type Place = (EpochMs, Lsn);
 
-/// A place in the timerlog: segment number times segment size plus offset.
+/// Log sequence number, a position in the timerlog: segment number times segment size plus offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lsn(pub u64);
 
-/// A timer's identity for life: the LSN of its first HOLD record. Below 2^62.
+/// A message's permanent id: the LSN of its HOLD record. Always below 2^62.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimerId(pub u64);
 
-/// Where a message goes: one broker's queue of one topic.
+/// A message's destination: one queue of one topic on one broker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LaneKey {
     /// Broker name.
     pub broker: String,
     /// Topic, as sent.
     pub topic: Bytes,
-    /// Queue asked for; -1 leaves the choice to the broker.
+    /// The requested queue id; -1 lets the broker choose.
     pub queue: i32,
-    /// Whether its messages are stored one after the other, in order of (due, LSN). Decided when a
-    /// message is accepted: one queue has two lanes where that changes.
+    /// Whether messages must reach the broker in (due, LSN) order. Decided on acceptance, so one
+    /// queue can have both an ordered and an unordered lane.
     pub ordered: bool,
 }
 
-/// Short name of a [`LaneKey`] while the process runs and messages for it are pending.
+/// A compact in-memory id for a [`LaneKey`], valid while the lane has pending messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LaneId(pub u32);
 
 /// A message to hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hold {
-    /// When it may leave.
+    /// The earliest time at which it may be delivered.
     pub due_ms: EpochMs,
     /// When its frame was completely read.
     pub accepted_ms: EpochMs,
-    /// Where it goes.
+    /// Its destination.
     pub lane: LaneKey,
     /// The client's id for it; may be empty and need not be unique.
     pub unique_key: Bytes,
-    /// Index keys, separated by blanks; may be empty.
+    /// Space-separated message keys; may be empty.
     pub keys: Bytes,
     /// Address of the client, for operators.
     pub client: String,
@@ -60,33 +60,33 @@ pub struct Hold {
 /// A message read back from the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
-    /// Identity.
+    /// The timer id.
     pub id: TimerId,
-    /// As it was held; `header` and `body` share one buffer.
+    /// The stored message. `header` and `body` share one buffer.
     pub hold: Hold,
 }
 
-/// One pending message in 32 bytes: when, which, for which lane, and where it is read from.
+/// The 32-byte in-memory entry of a pending message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Due {
-    /// When it may leave.
+    /// The earliest time at which it may be delivered.
     pub due_ms: EpochMs,
-    /// Its HOLD record in the timerlog, which tells it from all others.
+    /// The LSN of its current record, which identifies it uniquely.
     pub lsn: Lsn,
-    /// Bytes of that record.
+    /// Size of that record in bytes.
     pub len: u32,
-    /// Where it goes.
+    /// Its destination.
     pub lane: LaneId,
-    /// The file that has the record now.
+    /// The current location of the record.
     pub home: Home,
 }
 
-/// Where a record is read from: the timerlog, at its LSN, unless a slot file has it.
+/// Where a record is stored: in the timerlog at its LSN (the default), or in a slot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Home {
     /// Number of the slot file, from 1; 0 is the timerlog.
     pub(super) file: u32,
-    /// Place in the slot file, in units of 8 bytes.
+    /// Offset in the slot file, in units of 8 bytes.
     pub(super) at: u32,
 }
 
@@ -103,16 +103,16 @@ impl Home {
 /// Called once, from the store's threads, with the outcome of a hold; must not block.
 pub type Receipt = Box<dyn FnOnce(Result<TimerId, HoldError>) + Send>;
 
-/// The pending messages of a lane or a level.
+/// Totals for the pending messages of a lane or a level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pending {
-    /// How many.
+    /// Number of messages.
     pub count: u64,
-    /// Bytes of their records.
+    /// Total size of their records.
     pub bytes: u64,
-    /// Due time of the first.
+    /// The earliest due time.
     pub first_ms: EpochMs,
-    /// Due time of the last.
+    /// The latest due time.
     pub last_ms: EpochMs,
 }
 
@@ -121,7 +121,7 @@ impl Pending {
         Self { count: 1, bytes: bytes.into(), first_ms: due_ms, last_ms: due_ms }
     }
 
-    /// Adds these to those of a lane.
+    /// Adds these totals to the entry for `lane`.
     pub(super) fn add_to(self, lanes: &mut BTreeMap<LaneKey, Self>, lane: &LaneKey) {
         match lanes.get_mut(lane) {
             Some(all) => *all = all.and(self),
@@ -129,7 +129,7 @@ impl Pending {
         }
     }
 
-    /// Both.
+    /// Returns the combined totals.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! What is due within minutes, in memory, and which of it has to wait for others.
+//! The near level: in-memory scheduling and ordering of messages that are due within minutes.
 
 pub(super) mod lane_ids;
 pub(super) mod order_gate;

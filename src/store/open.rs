@@ -1,4 +1,4 @@
-//! Puts the store's parts together: guard rails first, then recovery and the threads behind it.
+//! Opens the store: locks and validates the directory, runs recovery and starts the threads.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -40,10 +40,10 @@ use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
 use crate::metrics::Metrics;
 
-/// An hour.
+/// Startup warns about messages that are overdue by at least this long: one hour.
 const LONG_OVERDUE_MS: i64 = 3_600_000;
 
-/// What the background thread needs to read the log and then to run it.
+/// Everything the writer thread needs to recover the store and start the other threads.
 struct Engine {
     options: Options,
     format: Format,
@@ -68,8 +68,8 @@ struct Engine {
 }
 
 impl Store {
-    /// Takes the directory and starts reading its log in the background. Fails at once, with
-    /// nothing changed, if the directory is locked, newer, or cannot be written.
+    /// Locks the directory and starts recovery in the background. Fails immediately, without
+    /// changing anything, if the directory is locked, has a newer format or is not writable.
     pub fn open(
         options: Options,
         clock: Arc<dyn Clock>,
@@ -89,7 +89,7 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
     make(&[&log_dir, &far_dir], &dir, &disk)?;
     let counts = Arc::new(Counts::new(options.near_memory / NEAR_BYTES, metrics));
     let cannot_start =
-        |source| OpenError::Io { what: "cannot start the threads of", path: dir, source };
+        |source| OpenError::Io { what: "cannot start threads for", path: dir, source };
     let history = Arc::new(History::new(&options.dir, format.store_id, Arc::clone(&clock)));
     let start = || {
         let queue = CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts));
@@ -152,7 +152,6 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
     start().map_err(cannot_start)
 }
 
-/// The folders of a data directory.
 fn make(folders: &[&Path], dir: &Path, disk: &Disk) -> Result<(), OpenError> {
     for made in folders {
         std::fs::create_dir_all(made).map_err(OpenError::io("cannot create", made))?;
@@ -164,13 +163,13 @@ impl Engine {
     fn run(self, recovered: oneshot::Sender<Result<Recovery, OpenError>>) {
         let path = &self.options.dir;
         let queue = Arc::clone(&self.queue);
-        // Those who come while the log is read wait no longer than others.
+        // Started first, so that holds also time out during recovery.
         let watched = spawn("store-watch", move || queue.watch());
-        let watched = watched.map_err(OpenError::io("cannot start the threads of", path));
+        let watched = watched.map_err(OpenError::io("cannot start threads for", path));
         let outcome = watched.and_then(|_| self.recover()).and_then(|found| {
             let mut report = found.report.clone();
             let start = self.start(found);
-            let start = start.map_err(OpenError::io("cannot start the threads of", path))?;
+            let start = start.map_err(OpenError::io("cannot start threads for", path))?;
             report.pending = self.counts.pending() + self.counts.far();
             Ok((start.0, start.1, report))
         });
@@ -183,12 +182,12 @@ impl Engine {
                 self.keys.stop();
                 self.scrub.stop();
                 self.history.stop();
-                // A panic in one of them has ended the process.
+                // A panic in any of them would have aborted the process.
                 threads.into_iter().for_each(|thread| drop(thread.join()));
             }
             Err(err) => {
                 let queue = Arc::clone(&self.queue);
-                // Whoever hears of it may take or read the directory at once.
+                // Release the directory lock before reporting the error, so callers can reopen it.
                 drop(self);
                 queue.poison(&err.to_string());
                 queue.close();
@@ -218,7 +217,7 @@ impl Engine {
         }
     }
 
-    /// Starts the threads around the writer, and gives the wheel what recovery found.
+    /// Starts the other threads and inserts the recovered messages into the wheel.
     fn start(&self, found: Found) -> std::io::Result<(Writer, Vec<thread::JoinHandle<()>>)> {
         found.segments.move_into(&self.segments);
         self.counts.found(found.dues.len() as u64 + found.far.fresh.len() as u64);
@@ -266,7 +265,7 @@ impl Engine {
         self.timer.insert(found.dues);
         let (timer, clock, due) =
             (Arc::clone(&self.timer), Arc::clone(&self.clock), self.due.clone());
-        // One while another is read: more would come too late.
+        // Queue one prefetch behind the running one; any more would be too late to help.
         let (ahead, coming) = sync_channel(1);
         let source = self.source.clone();
         spawn("store-ahead", move || source.read_ahead(&coming))?;
@@ -342,7 +341,7 @@ impl Engine {
     }
 }
 
-/// A copy of a directory looks like one whose proxy was down for long.
+/// A restored backup is indistinguishable from a long downtime, so this can only warn.
 fn warn_of_overdue(found: &Found, now_ms: EpochMs) {
     let in_memory = found.dues.iter().map(|due| due.due_ms);
     let in_files = found.far.checkpoint.files.iter().map(|state| state.slot.end_ms());
@@ -351,8 +350,8 @@ fn warn_of_overdue(found: &Found, now_ms: EpochMs) {
     if overdue_ms >= LONG_OVERDUE_MS {
         tracing::warn!(
             hours = overdue_ms / LONG_OVERDUE_MS,
-            "messages have been overdue for long and go out now; if this directory is an older copy, \
-             what was delivered since it was made comes again"
+            "delivering messages that are long overdue; if this directory is an older copy, \
+             messages delivered since the copy was made are delivered again as duplicates"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! How a store is opened.
+//! Store configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use super::log::lock_and_format;
 use crate::config::Flush;
 use crate::disk::{Fault, NoFault};
 
-/// Memory of one pending message, by which `--near-memory` is counted.
+/// Bytes that each in-memory message counts against `--near-memory`.
 pub const NEAR_BYTES: u64 = 32;
 
-/// How a store is opened.
+/// Options for opening a store.
 pub struct Options {
     /// The data directory.
     pub dir: PathBuf,
@@ -19,22 +19,22 @@ pub struct Options {
     pub flush: Flush,
     /// Budget of the near level, in bytes: one pending message costs [`NEAR_BYTES`].
     pub near_memory: u64,
-    /// Bytes of a segment, for a new directory.
+    /// Segment size in bytes. Applies only to a new directory.
     pub segment_bytes: u64,
-    /// Bytes a second that are read again to find damage; 0: none.
+    /// Read rate of the background scrub in bytes per second; 0 disables it.
     pub scrub_rate: u64,
-    /// Bytes of the file system that are to stay free: with less, holds are refused.
+    /// Holds are rejected while the file system has fewer free bytes than this.
     pub min_free: u64,
-    /// How long is remembered what became of messages; zero: not at all.
+    /// How long the history of completed messages is kept; zero disables it.
     pub history: Duration,
-    /// How long a hold waits for the log to be read, and for the disk, before it is answered.
+    /// How long a hold may wait for recovery or for the disk before it times out.
     pub stall: Duration,
-    /// What goes wrong on purpose.
+    /// Fault injection hook for tests.
     pub fault: Arc<dyn Fault>,
 }
 
 impl Options {
-    /// The usual geometry and patience, nothing going wrong on purpose.
+    /// Creates options with the default segment size and timeout, and no fault injection.
     pub fn new(dir: PathBuf, flush: Flush, near_memory: u64) -> Self {
         Self {
             dir,

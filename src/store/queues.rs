@@ -1,4 +1,4 @@
-//! The boxes between the threads of the store: to the writer, to the wheel, to the far levels.
+//! Queues between the store's threads: to the writer, the wheel and the far levels.
 
 pub(super) mod holds;
 mod mailbox;

@@ -1,5 +1,5 @@
-//! Reads held messages back, in file order, on threads of its own: with `pread`, so that a bad
-//! sector is an error and not a signal.
+//! Reads held messages in file order on dedicated threads. Uses `pread` instead of `mmap`, so that
+//! a bad sector causes an error and not SIGBUS.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -27,17 +27,17 @@ use super::near::relocated::Moved;
 use super::thread::spawn;
 use crate::disk::want;
 
-/// So few records are read where they are wanted, if they are in memory: to wake a thread costs more than that. With more
-/// at once, whoever wants them has other things to do.
+/// Up to this many cached records are read on the calling thread, which is cheaper than waking a
+/// reader. Larger requests are offloaded, because the caller is busy then.
 const FEW: usize = 4;
-/// Threads that read: one may wait for a cold disk while the other serves what is cached.
+/// One thread can wait for the disk while the other serves cached reads.
 const THREADS: usize = 2;
-/// Records at most this far apart are read with one call.
+/// Records at most this far apart are read with one system call.
 const GAP: u64 = 4 << 10;
-/// Bytes read with one call, unless a single record is larger.
+/// Size limit of one read, unless a single record is larger.
 const RUN: u64 = 256 << 10;
 
-/// Due entries with what was read, in the order asked.
+/// The result for each entry, in request order.
 pub(super) type Outcome = Vec<(Due, Result<Held, ReadError>)>;
 
 struct Job {
@@ -45,7 +45,7 @@ struct Job {
     reply: oneshot::Sender<Outcome>,
 }
 
-/// The askers' end. The threads end when it is dropped.
+/// The handle to the reader threads, which exit when it is dropped.
 pub(super) struct Reader {
     source: Source,
     jobs: Arc<Jobs>,
@@ -58,8 +58,8 @@ impl Drop for Reader {
     }
 }
 
-/// What waits to be read. A channel shared by several receivers would wake one thread for the job
-/// and another for the channel; this wakes one.
+/// Queued reads. This wakes one thread per job; a shared channel receiver would wake two, one for
+/// the job and one for the receiver's lock.
 #[derive(Default)]
 struct Jobs {
     waiting: Mutex<Queue>,
@@ -78,7 +78,7 @@ impl Jobs {
         self.bell.notify_one();
     }
 
-    /// The next job; `None` once nobody can ask any more.
+    /// Waits for the next job. Returns `None` once the queue is closed and empty.
     fn pop(&self) -> Option<Job> {
         let mut waiting = self.waiting.lock();
         loop {
@@ -93,7 +93,7 @@ impl Jobs {
     }
 }
 
-/// What every reading thread needs.
+/// Locates and reads records in segments and slot files.
 #[derive(Clone)]
 pub(super) struct Source {
     pub(super) log_dir: PathBuf,
@@ -101,7 +101,7 @@ pub(super) struct Source {
     pub(super) format: Format,
     pub(super) segments: Arc<Segments>,
     pub(super) moved: Arc<Moved>,
-    /// Counts what is not as it was written.
+    /// Counts corrupt records.
     pub(super) damaged: Counter,
 }
 
@@ -115,7 +115,7 @@ impl Reader {
         Ok(Self { source: source.clone(), jobs })
     }
 
-    /// Reads all of `dues`. `None` once the threads have ended.
+    /// Reads all of `dues`. Returns `None` if the threads have exited.
     pub(super) async fn read(&self, dues: Vec<Due>) -> Option<Outcome> {
         if let Some(cached) = self.source.read_few(&dues) {
             return Some(cached);
@@ -129,12 +129,12 @@ impl Reader {
 impl Source {
     fn run(&self, jobs: &Jobs) {
         while let Some(job) = jobs.pop() {
-            // The asker may have given up.
+            // The caller may have stopped waiting.
             drop(job.reply.send(self.read(job.dues)));
         }
     }
 
-    /// Tells the disk of what falls due soon, so that it is in memory by then.
+    /// Prefetches the records of messages that are due soon into the page cache.
     pub(super) fn read_ahead(&self, coming: &Receiver<Vec<Due>>) {
         for dues in coming {
             let dues: Vec<_> = dues.into_iter().map(|due| self.moved.find(due)).collect();
@@ -147,7 +147,7 @@ impl Source {
         }
     }
 
-    /// What of the log is in memory; waits for no disk.
+    /// Reads a few timerlog records without blocking. Returns `None` unless all are cached.
     fn read_few(&self, dues: &[Due]) -> Option<Outcome> {
         let read = |asked: &Due| {
             let due = self.moved.find(*asked);
@@ -179,7 +179,7 @@ impl Source {
                 None => cold.push((run, open)),
             }
         }
-        // The disk has been told of all of them, and fetches them side by side.
+        // All of these have been prefetched, so the disk reads them in parallel.
         for (run, open) in cold {
             take(&run, &open, open.read(run.start, run.len));
         }
@@ -188,7 +188,7 @@ impl Source {
         asked.into_iter().zip(read).collect()
     }
 
-    /// In which order records are read, and how many with one call.
+    /// Returns the indexes of `dues` in file order, and merges neighboring records into runs.
     fn plan(&self, dues: &[Due]) -> (Vec<usize>, Vec<Run>) {
         let mut order: Vec<usize> = (0..dues.len()).collect();
         order.sort_unstable_by_key(|i| self.place(dues[*i]));
@@ -217,7 +217,7 @@ impl Source {
         }
     }
 
-    /// One record of a run that was read.
+    /// Decodes one record from the result of reading its run.
     fn take(
         &self,
         due: Due,
@@ -229,7 +229,7 @@ impl Source {
         let at = self.place(due).1;
         match bytes {
             Ok(bytes) => self.held(&codec, bytes, at - run.start, due),
-            // One bad sector must not cost its neighbours.
+            // Retry this record alone, so that a bad sector does not fail its neighbors.
             Err(_) => match open.read(at, due.len.into()) {
                 Ok(bytes) => self.held(&codec, &bytes, 0, due),
                 Err(err) => Err(self.io(due, &err)),
@@ -240,7 +240,7 @@ impl Source {
     fn open(&self, file: Body) -> Option<Open> {
         match file {
             Body::Segment(seq) => self.segments.get(seq).map(Open::Segment),
-            // Opened for each run: few are read at a time, and none is kept from being removed.
+            // Not cached: few are read at a time, and an open handle would delay freeing the file.
             Body::Slot(number) => File::open(slot_path(&self.far_dir, number)).ok().map(Open::Slot),
         }
     }
@@ -262,14 +262,14 @@ impl Source {
 
     fn io(&self, due: Due, err: &io::Error) -> ReadError {
         if err.kind() == io::ErrorKind::UnexpectedEof {
-            return self.damaged(due, "the file ends before it");
+            return self.damaged(due, "the file is truncated");
         }
         let (file, offset) = self.place(due);
         ReadError::Io { file: self.path(file), offset, why: err.to_string() }
     }
 
     fn gone(&self, due: Due) -> ReadError {
-        self.damaged(due, "its file is gone")
+        self.damaged(due, "the file is missing or cannot be opened")
     }
 
     fn path(&self, file: Body) -> PathBuf {
@@ -280,23 +280,23 @@ impl Source {
     }
 }
 
-/// Neighbouring records that are read with one call.
+/// Neighboring records that are read with one system call.
 struct Run {
     file: Body,
     start: u64,
     len: u64,
-    /// Which they are, in file order.
+    /// Their indexes in the list sorted by file order.
     of: Range<usize>,
 }
 
 impl Run {
-    /// Whether the next record, in file order, is read with them.
+    /// Whether the next record in file order can join this run.
     fn takes(&self, file: Body, start: u64, end: u64) -> bool {
         file == self.file && start <= self.start + self.len + GAP && end - self.start <= RUN
     }
 }
 
-/// A file with records.
+/// Identifies a file that contains records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Body {
     Segment(SegmentSeq),
@@ -316,7 +316,7 @@ impl Open {
         }
     }
 
-    /// What is in memory; of anything else the disk is told that it is wanted soon.
+    /// Reads from the page cache only. On a miss, starts a prefetch and returns `None`.
     fn read_cached(&self, offset: u64, len: u64) -> Option<Bytes> {
         let mut bytes = BytesMut::zeroed(usize::try_from(len).ok()?);
         let into = &mut [IoSliceMut::new(&mut bytes)];
@@ -345,7 +345,7 @@ mod tests {
 
     use super::*;
 
-    /// On a file system that cannot say what is in memory all of it counts as not there.
+    /// On a file system without `RWF_NOWAIT`, every cached read is a miss.
     #[test]
     fn what_has_left_memory_is_read_from_disk() {
         let file = tempfile::tempfile().unwrap();
@@ -361,7 +361,7 @@ mod tests {
             assert_eq!(open.read(start, len).unwrap(), expected);
             assert!(open.read_cached(start, len).is_none_or(|cached| cached == expected));
         }
-        assert!(open.read_cached(262_143, 2).is_none(), "over the end");
+        assert!(open.read_cached(262_143, 2).is_none(), "read past the end of the file");
         assert!(open.read(262_143, 2).is_err());
     }
 }

@@ -1,7 +1,7 @@
-//! Reads the log of a directory: which messages are pending, and where the next record goes.
+//! Startup recovery: finds the pending messages and the end of the timerlog.
 //!
-//! Sealed segments are read through their index, the open one record by record. Runs before any
-//! thread of the store writes.
+//! Sealed segments are read through their indexes, and the open segment is scanned. Runs before any
+//! store thread writes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,22 +29,22 @@ use super::near::lane_ids::Lanes;
 use crate::clock::Clock;
 use crate::disk::Disk;
 
-/// What a start found on disk.
+/// A summary of startup recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Messages that wait for their time or for their broker.
+    /// Number of pending messages, including overdue ones.
     pub pending: u64,
-    /// Segments of the log.
+    /// Number of timerlog segments.
     pub segments: u64,
-    /// Places that are not what was written; each was logged.
+    /// Number of corrupt ranges and missing files. Each one was logged.
     pub damaged: u64,
-    /// Bytes cut off the end of the log: a write that never finished and was never acknowledged.
+    /// Bytes of an unfinished, unacknowledged write that were discarded from the end of the log.
     pub torn_bytes: u64,
     /// How long the log took to read.
     pub took: Duration,
 }
 
-/// All that the store starts with.
+/// The store's initial state after recovery.
 pub(super) struct Found {
     pub(super) recovered: Recovered,
     pub(super) segments: Segments,
@@ -53,7 +53,7 @@ pub(super) struct Found {
     pub(super) report: Recovery,
 }
 
-/// What a recovery works with.
+/// The inputs of recovery.
 pub(super) struct Recoverer<'a> {
     pub(super) log_dir: &'a Path,
     pub(super) far_dir: &'a Path,
@@ -61,11 +61,11 @@ pub(super) struct Recoverer<'a> {
     pub(super) disk: &'a Disk,
     pub(super) clock: &'a dyn Clock,
     pub(super) lanes: &'a Lanes,
-    /// Whether a start has come to its end here before.
+    /// Whether an earlier startup completed in this directory.
     pub(super) was_used: bool,
 }
 
-/// Segments read so far, and what their younger neighbours said of them.
+/// The state accumulated from the segments read so far.
 #[derive(Default)]
 struct Progress {
     segments: Segments,
@@ -106,7 +106,7 @@ impl Recoverer<'_> {
             segment.rescheduled.store(contents.rescheduled, Ordering::Release);
             progress.segments.insert(Arc::new(segment));
             if done % 64 == 63 {
-                tracing::info!(read = done + 1, of = seqs.len(), "reading the timerlog");
+                tracing::info!(read = done + 1, total = seqs.len(), "reading the timerlog");
             }
         }
         progress.segments.insert(Arc::clone(&open));
@@ -129,9 +129,9 @@ impl Recoverer<'_> {
         seqs: &[SegmentSeq],
         progress: &mut Progress,
     ) -> Result<(), OpenError> {
-        let mut bad = |path: &Path, why: &str| {
+        let mut bad = |path: &Path, reason: &str| {
             progress.report.damaged += 1;
-            tracing::error!(file = %path.display(), why, "damaged: the checkpoint before it is used");
+            tracing::error!(file = %path.display(), reason, "ignoring a corrupt checkpoint");
         };
         let checkpoint = Checkpoint::read(self.far_dir, &self.format, &mut bad)
             .map_err(OpenError::io("cannot read the checkpoints in", self.far_dir))?;
@@ -145,7 +145,7 @@ impl Recoverer<'_> {
         Ok(())
     }
 
-    /// Whether anything is there that a checkpoint must have been written before.
+    /// Whether slot or checkpoint files exist, which proves that a checkpoint was once written.
     fn has_far_files(&self) -> Result<bool, OpenError> {
         let slots = far::unnamed(self.far_dir, &Checkpoint::default())
             .map_err(OpenError::io("cannot list", self.far_dir))?;
@@ -154,7 +154,7 @@ impl Recoverer<'_> {
         Ok(slots.count() > 0 || checkpoints.any(|path| path.exists()))
     }
 
-    /// Reports indexes whose segment is gone, and removes files that never took their name.
+    /// Reports indexes whose segment is missing, and removes leftover temporary files.
     fn look_beside(&self, seqs: &[SegmentSeq], progress: &mut Progress) -> Result<(), OpenError> {
         let beside = segment::beside(self.log_dir, seqs)
             .map_err(OpenError::io("cannot list", self.log_dir))?;
@@ -171,13 +171,13 @@ impl Recoverer<'_> {
         progress.report.damaged += 1;
         tracing::error!(
             file = %path.display(),
-            "missing: the messages in it are lost. A copy of the whole directory has them; the file alone may \
-             come too late from now on"
+            "missing timerlog segment: its messages are lost. To recover them, restore the whole \
+             directory from a backup; restoring only this file may no longer work"
         );
     }
 
-    /// The segment that goes on growing: the last with anything in it, taken off `seqs`, or a new
-    /// one behind it if it was sealed. Blank ones behind it were made ahead and are made anew.
+    /// Returns the segment to append to: the last nonempty one, which is removed from `seqs`, or a
+    /// new one if that is sealed. Blank preallocated segments are deleted.
     fn open_segment(
         &self,
         seqs: &mut Vec<SegmentSeq>,
@@ -191,7 +191,7 @@ impl Recoverer<'_> {
             let segment = self.open(last)?;
             let found = self.scan(&segment)?;
             if found.is_blank() {
-                // Made ahead and never used, or not even made to the end.
+                // Preallocated and never used, or only partially created.
                 let path = log_path(self.log_dir, last);
                 self.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
                 blank = seqs.pop();
@@ -205,7 +205,7 @@ impl Recoverer<'_> {
             self.cut(&segment, &found, progress)?;
             return Ok((Arc::new(segment), found.contents));
         }
-        // A blank one keeps its number: were it not the next, one in between would be missing.
+        // Reuse the blank segment's number, so that a gap before it is still detected.
         let next = blank.or(seqs.last().map(|last| last.next())).unwrap_or(self.format.first);
         let path = log_path(self.log_dir, next);
         let segment =
@@ -214,9 +214,9 @@ impl Recoverer<'_> {
         Ok((Arc::new(segment), Contents::empty()))
     }
 
-    /// A new segment for a log that ends before its checkpoint, be it that files are missing or that
-    /// they are from an older copy. Places must not be given out twice: the next messages would pass
-    /// for those that the slot files have.
+    /// Starts a new segment past the checkpoint when the log ends before it, because files are
+    /// missing or come from an older backup. LSNs must never be reused: new messages would be
+    /// mistaken for those in slot files.
     fn behind_checkpoint(
         &self,
         last: &Segment,
@@ -226,8 +226,8 @@ impl Recoverer<'_> {
         progress.report.damaged += 1;
         tracing::error!(
             file = %last.path.display(),
-            "the log ends before the checkpoint of the far levels: what was accepted behind its end \
-             and before the checkpoint is lost. A copy of the whole directory may have it"
+            "the timerlog ends before the checkpoint; messages accepted in the gap are lost. A \
+             backup of the whole directory may still contain them"
         );
         seqs.push(last.seq);
         let next = self.format.place(progress.far.checkpoint.position).0.next();
@@ -238,7 +238,7 @@ impl Recoverer<'_> {
         Ok((Arc::new(segment), Contents::empty()))
     }
 
-    /// A full segment's contents: from its index, or read again where that is missing or damaged.
+    /// Opens a sealed segment and reads its index, rebuilding it if it is missing or corrupt.
     fn sealed(
         &self,
         seq: SegmentSeq,
@@ -252,7 +252,7 @@ impl Recoverer<'_> {
             }
             return Ok((segment, contents));
         }
-        tracing::warn!(segment = %segment.path.display(), "no index: reading the whole segment");
+        tracing::warn!(segment = %segment.path.display(), "rebuilding a missing or corrupt index");
         let mut found = self.scan(&segment)?;
         found.nothing_is_torn();
         self.report_damage(&segment, &found, progress);
@@ -292,14 +292,14 @@ impl Recoverer<'_> {
     fn report_gaps(&self, seqs: &[SegmentSeq], open: SegmentSeq, progress: &mut Progress) {
         let following = seqs.iter().copied().skip(1).chain([open]);
         for (seq, following) in seqs.iter().zip(following) {
-            // One that left its index has been reported by it.
+            // A missing segment whose index still exists has already been reported.
             if seq.next() != following && !index_path(self.log_dir, seq.next()).exists() {
                 self.report_missing(&log_path(self.log_dir, seq.next()), progress);
             }
         }
     }
 
-    /// Cuts a torn tail, so that nothing of it can ever be taken for a record.
+    /// Zeroes a torn tail, so that it can never be mistaken for a record.
     fn cut(
         &self,
         segment: &Segment,
@@ -314,16 +314,16 @@ impl Recoverer<'_> {
             file = %path.display(),
             offset = found.contents.end,
             bytes = found.torn,
-            "cut an unfinished write off the end of the log"
+            "discarding an unfinished write at the end of the timerlog"
         );
         progress.report.torn_bytes = found.torn;
         self.disk
             .zero(file, path, found.contents.end, found.torn)
             .and_then(|()| self.disk.sync(file, path))
-            .map_err(OpenError::io("cannot cut the end of", path))
+            .map_err(OpenError::io("cannot discard the unfinished write in", path))
     }
 
-    /// Adds a segment's pending messages. Called from the youngest segment to the oldest.
+    /// Adds a segment's pending messages. Must be called from the newest segment to the oldest.
     fn take_pending(
         &self,
         seq: SegmentSeq,
@@ -334,7 +334,7 @@ impl Recoverer<'_> {
         let Told { mut pending, ended } = ends.tell(seq, contents);
         let lsn_of = |offset: u32| self.format.lsn(seq, u64::from(offset));
         let checkpoint = &progress.far.checkpoint;
-        // The slot files have it, unless it could not be written there.
+        // The checkpoint covers the message and does not list it as impossible to copy.
         let is_filed = |hold: &Entry| checkpoint.has(lsn_of(hold.offset), hold.level);
         let end = self.format.lsn(seq, contents.end);
         pending.retain(|hold| !is_filed(hold));
@@ -345,7 +345,7 @@ impl Recoverer<'_> {
         let unfiled = others.into_iter().filter(|(hold, _)| hold.level != Level::Near);
         let unfiled: Vec<_> = unfiled.map(|(hold, _)| lsn_of(hold.offset)).collect();
         if end > checkpoint.position {
-            // Older ones are in the completed sets.
+            // Completions before the checkpoint are already in the completed sets.
             let gone = contents.ended.iter().filter(|(lsn, _)| ends.is_gone(*lsn));
             progress.far.ended.extend(gone.map(|(lsn, due_ms)| (*due_ms, *lsn)));
         }

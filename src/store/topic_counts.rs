@@ -1,8 +1,7 @@
-//! How many messages of each topic are pending, and when they are due: kept while messages come and end, so that
-//! nobody has to read them to know.
+//! Counts pending messages by topic and due time, so that statistics and forecasts read no files.
 //!
-//! The writer adds and takes away. What was there when it began is read once, beside it: a count starts at a place in
-//! the log, and what has changed since is added to what was read.
+//! The writer counts holds and completions incrementally. The baseline is read once in the
+//! background from a log snapshot, and added to the changes made since that snapshot.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -12,33 +11,33 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock::EpochMs;
 
-/// Due times are told apart by so many ms: finely, until there are too many sums.
+/// Bucket widths. The next larger one is used when there are too many buckets.
 const WIDTHS: [i64; 5] = [10_000, 60_000, 600_000, 3_600_000, 86_400_000];
-/// Sums that are kept, at most: who looks through them holds up the writer for 3 ms then.
+/// Scanning this many buckets blocks the writer for about 3 ms.
 const MOST: usize = 100_000;
 
 /// Pending messages by topic and due time.
 #[derive(Debug, Default)]
 pub(crate) struct Sums {
-    /// Index into [`WIDTHS`].
+    /// Index into [`BUCKET_WIDTHS_MS`].
     width: usize,
     topics: HashMap<Bytes, u32>,
-    /// By topic and beginning of the due time. Below zero while what it is to be added to is being read.
+    /// Keyed by topic id and bucket start. May be negative until the baseline is added.
     counts: HashMap<(u32, EpochMs), i64>,
 }
 
-/// What is known of a topic.
+/// The pending messages of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TopicCount {
     pub(crate) topic: Bytes,
     pub(crate) pending: u64,
-    /// Due before the time asked for, as far as it can be told: see [`Sums::width_ms`].
+    /// Messages due before the query time, at a resolution of [`DueHistogram::width_ms`].
     pub(crate) overdue: u64,
-    /// When the first of the others is due, likewise.
+    /// The earliest due time of the remaining messages, at the same resolution.
     pub(crate) next_ms: Option<EpochMs>,
 }
 
-// === impl Sums ===
+// === impl DueHistogram ===
 
 impl Sums {
     pub(crate) fn add(&mut self, topic: &Bytes, due_ms: EpochMs, count: i64) {
@@ -46,7 +45,7 @@ impl Sums {
             Some(known) => *known,
             None => {
                 let next = u32::try_from(self.topics.len()).unwrap_or(u32::MAX);
-                // It shares its memory with a whole message.
+                // Copy the name, because a clone would keep the whole message's buffer alive.
                 self.topics.insert(Bytes::copy_from_slice(topic), next);
                 next
             }
@@ -68,7 +67,7 @@ impl Sums {
         }
     }
 
-    /// How finely due times are told apart.
+    /// The current bucket width.
     pub(crate) fn width_ms(&self) -> i64 {
         WIDTHS[self.width]
     }
@@ -83,7 +82,7 @@ impl Sums {
         }
     }
 
-    /// Topics with pending messages.
+    /// Returns the counts of all topics with pending messages.
     pub(crate) fn topics(&self, now_ms: EpochMs) -> Vec<TopicCount> {
         let mut found = vec![(0, 0, None::<EpochMs>); self.topics.len()];
         for ((topic, due_ms), count) in &self.counts {
@@ -107,7 +106,7 @@ impl Sums {
         topics.collect()
     }
 
-    /// How many are due within each of these times, which follow each other, of one topic or of all.
+    /// Counts the messages due in each of the consecutive ranges, for one topic or for all.
     pub(crate) fn forecast(&self, topic: Option<&[u8]>, times: &[Range<EpochMs>]) -> Vec<u64> {
         let wanted = topic.map(|topic| self.topics.get(topic).copied().unwrap_or(u32::MAX));
         let mut sums = vec![0i64; times.len()];
@@ -122,7 +121,7 @@ impl Sums {
     }
 }
 
-/// The sums of a running store.
+/// The thread-safe [`DueHistogram`] of a running store.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     state: Mutex<State>,
@@ -131,36 +130,36 @@ pub(crate) struct Tally {
 #[derive(Debug, Default)]
 struct State {
     sums: Sums,
-    /// Whether what was there before has been added.
+    /// Whether the baseline has been added.
     is_whole: bool,
 }
 
-// === impl Tally ===
+// === impl TopicCounter ===
 
 impl Tally {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
-    /// Messages have come, or ended where the count is below zero.
+    /// Adds `count` at each due time: positive for holds, negative for completions.
     pub(crate) fn note(&self, topic: &Bytes, dues: impl Iterator<Item = EpochMs>, count: i64) {
         let mut state = self.lock();
         dues.for_each(|due_ms| state.sums.add(topic, due_ms, count));
     }
 
-    /// What is pending now is about to be read.
+    /// Clears the counts. Called when the baseline snapshot is taken.
     pub(crate) fn begin(&self) {
         *self.lock() = State::default();
     }
 
-    /// What was pending at [`Tally::begin`].
+    /// Adds the messages that were pending at [`TopicCounter::reset`].
     pub(crate) fn found(&self, sums: &Sums) {
         let mut state = self.lock();
         state.sums.join(sums);
         state.is_whole = true;
     }
 
-    /// `None` while what is pending is being read.
+    /// Returns `None` until the baseline has been added.
     pub(crate) fn read<T>(&self, look: impl FnOnce(&Sums) -> T) -> Option<T> {
         let state = self.lock();
         state.is_whole.then(|| look(&state.sums))
@@ -183,7 +182,7 @@ mod tests {
         tally.note(&topic("a"), [5 * S].into_iter(), 1);
         assert_eq!(tally.read(|_| ()), None);
         tally.begin();
-        // One that is being read ends, another one comes.
+        // While the baseline is read, one of its messages completes and two new ones arrive.
         tally.note(&topic("a"), [95 * S].into_iter(), -1);
         tally.note(&topic("b"), [10 * S, 3 * S].into_iter(), 1);
         let mut before = Sums::default();

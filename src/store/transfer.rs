@@ -49,7 +49,7 @@ impl Store {
         Ok(receiver.try_recv().ok())
     }
 
-    /// Writes the history entry of [`Taken::transferred_to`] again.
+    /// Writes the history entry of [`WithdrawnMessage::transferred_to`] again.
     pub(crate) fn note_transferred(&self, held: &Held, proxy: &str) {
         let mut identity = Identity::of(held);
         identity.moved_to(proxy);

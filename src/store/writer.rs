@@ -1,5 +1,5 @@
-//! The writer thread: group commit. Takes all that waits, writes it, syncs once, answers everybody,
-//! and only then lets the wheel have the messages.
+//! The writer thread, which implements group commit: it writes all queued holds, syncs once,
+//! acknowledges them, and only then passes the messages to the wheel.
 
 mod reschedule;
 
@@ -31,10 +31,10 @@ const IDLE_SYNC: Duration = Duration::from_secs(1);
 /// `--flush async`: how long an acknowledged message may be unsynced.
 const ASYNC_SYNC: Duration = Duration::from_millis(500);
 
-/// Longest wait of a hold for others to share its sync.
+/// The longest time a hold waits for others to share its sync.
 const GATHER: Duration = Duration::from_millis(1);
 
-/// Everything the writer thread owns.
+/// State of the writer thread.
 pub(super) struct Writer {
     pub(super) queue: Arc<CommitQueue>,
     pub(super) log: Timerlog,
@@ -44,26 +44,24 @@ pub(super) struct Writer {
     pub(super) metrics: Metrics,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) flush: Flush,
-    /// Where the far levels learn of what concerns them.
     pub(super) far: Arc<Inbox>,
     pub(super) boundaries: Boundaries,
-    /// Far messages and ends of far messages that are not synced.
+    /// Far messages and completions to pass to the far thread after the next sync.
     pub(super) fresh: Vec<Fresh>,
     pub(super) far_ended: Vec<Due>,
     /// Monotonic time of the oldest write that is not synced.
     pub(super) dirty_since: Option<Duration>,
-    /// Completions that found no room on a full disk.
+    /// Completions not written yet. They accumulate here while the disk is full.
     pub(super) backlog: Vec<Due>,
-    /// Who waits for ends to last.
+    /// Callbacks waiting for completions to be durable.
     pub(super) ended: Vec<Ended>,
-    /// Holds of the last commit.
+    /// Number of holds in the last commit.
     pub(super) last_batch: usize,
     /// How long the last sync took.
     pub(super) last_sync: Duration,
     pub(super) space: Arc<Space>,
-    /// Where messages are that left the log before their end.
     pub(super) moved: Arc<Moved>,
-    /// Holds refused since there is no room.
+    /// Number of holds rejected since disk space ran low.
     pub(super) refused: u64,
 }
 
@@ -76,8 +74,8 @@ struct Placed {
 }
 
 impl Writer {
-    /// What recovery found may still be the kernel's: it has to last before anything is built on it.
-    /// This also lets go of what had finished by then, since nothing may come for long.
+    /// Syncs the recovered log, whose tail may exist only in the page cache. This also reclaims
+    /// finished segments, which an idle store would otherwise keep.
     pub(super) fn begin(&mut self) {
         if let Err(err) = self.sync() {
             self.poison(&err);
@@ -102,7 +100,7 @@ impl Writer {
         }
     }
 
-    /// How long until what is written must be synced.
+    /// Time left until unsynced writes must be synced.
     fn sync_in(&self) -> Option<Duration> {
         let limit = match self.flush {
             Flush::Sync => IDLE_SYNC,
@@ -112,7 +110,7 @@ impl Writer {
         Some(limit.saturating_sub(waited))
     }
 
-    /// Half a sync is worth waiting for as many as came together last time.
+    /// Waits up to half the last sync's duration for a batch as large as the last one.
     fn gather(&self) -> Gather {
         Gather { holds: self.last_batch, within: (self.last_sync / 2).min(GATHER) }
     }
@@ -158,17 +156,17 @@ impl Writer {
                 }
                 let mut old = self.log.watch_old(self.clock.wall_ms(), jammed);
                 if jammed && old.is_none() && self.log.pending_in_open() >= self.counts.limit / 8 {
-                    // Memory may be full before a segment is.
+                    // Memory can fill up before the open segment does, so seal it early.
                     if self.rotate(Timerlog::rotate)?.is_none() {
                         old = self.log.watch_old(self.clock.wall_ms(), jammed);
                     }
                 }
-                // The far levels wait for it.
+                // The far thread is blocked on this reply.
                 let _told = tell.send(old);
             }
             Order::Fail(why) => return Err(io::Error::other(why)),
             Order::Withdraw(withdrawal) => {
-                // The far levels learn of messages when they are synced.
+                // The far thread only receives messages after they are synced.
                 if withdrawal.place.1 >= self.log.synced() {
                     self.sync()?;
                 }
@@ -181,16 +179,16 @@ impl Writer {
                 if what_for == CutFor::Tally {
                     self.counts.tally.begin();
                 }
-                // Whoever asked may have given up.
+                // The caller may have timed out.
                 let _told = tell.send(self.log.cut());
             }
         }
         Ok(())
     }
 
-    /// Writes the `waiting` holds at the head of the queue, a batch at a time; what comes meanwhile is for
-    /// the next round. Whatever takes long but for the write and the sync themselves is done while they
-    /// are in the queue, where those who wait too long can be refused for certain.
+    /// Writes the first `waiting` holds in batches; later arrivals wait for the next iteration.
+    /// Slow steps other than the write and sync run while the holds are still queued, where a
+    /// timeout can safely reject them.
     fn write_holds(&mut self, mut waiting: usize) -> io::Result<()> {
         while waiting > 0 {
             if let Some(full) = self.no_room()? {
@@ -200,7 +198,7 @@ impl Writer {
             let Some(holds) = self.queue.take_holds(waiting, self.log.room()) else {
                 return Ok(());
             };
-            // Some have lost their patience since they were counted, and others came together.
+            // The count is approximate: holds may have timed out, and groups are taken whole.
             waiting = waiting.saturating_sub(holds.len());
             if !holds.is_empty() {
                 self.commit(holds)?;
@@ -215,7 +213,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Why no message may be written now, if that is so.
+    /// Returns the rejection for new holds if there is not enough disk space.
     fn no_room(&mut self) -> io::Result<Option<HoldError>> {
         match self.space.refusal() {
             None => unless_full(self.log.keep_spare()),
@@ -223,12 +221,12 @@ impl Writer {
         }
     }
 
-    /// Answers the holds that are next. One look at a full disk is enough for all that came together.
-    fn refuse(&mut self, waiting: usize, why: &HoldError) {
+    /// Rejects the next `waiting` holds together, so that a full disk is checked only once.
+    fn refuse(&mut self, waiting: usize, reason: &HoldError) {
         if self.refused == 0 {
-            tracing::error!(%why, "no room for messages: holds are refused");
+            tracing::error!(%reason, "not enough disk space; rejecting new delayed messages");
         }
-        self.refused += self.queue.refuse(waiting, why);
+        self.refused += self.queue.refuse(waiting, reason);
     }
 
     fn take_completes(&mut self, completes: Vec<Due>) {
@@ -238,7 +236,7 @@ impl Writer {
         }
     }
 
-    /// What is known of a message beside its record goes; returns it with its home.
+    /// Drops the message's loaded count and relocation. Returns it with its current location.
     fn leave(&self, due: Due) -> Due {
         if !due.home.is_log() {
             self.lanes.fed_ended(due.lane);
@@ -246,7 +244,7 @@ impl Writer {
         self.moved.take(due)
     }
 
-    /// Puts the completions into the batch. On a full disk they wait for the next round.
+    /// Adds the completions to the batch. On a full disk they wait for the next iteration.
     fn add_completes(&mut self) -> io::Result<()> {
         while !self.backlog.is_empty() {
             let count = self.backlog.len().min(COMPLETE_MAX).min(self.complete_fits());
@@ -270,21 +268,21 @@ impl Writer {
         Ok(())
     }
 
-    /// Its lane is still known.
+    /// Must be called before the message's lane id is released.
     fn uncount(&self, due: Due) {
         if let Some(lane) = self.lanes.get(due.lane) {
             self.counts.tally.note(&lane.topic, [due.due_ms].into_iter(), -1);
         }
     }
 
-    /// Entries of a COMPLETE record that a segment of any size has room for.
+    /// The number of entries in the largest COMPLETE record that fits a segment.
     fn complete_fits(&self) -> usize {
         let room = usize::try_from(self.log.largest_record()).unwrap_or(usize::MAX);
         (room.saturating_sub(HEADER_LEN + 8) / 16).max(1)
     }
 
-    /// Writes the batch with these holds in it, syncs it unless the flush mode says otherwise, answers, and
-    /// hands the messages to the wheel.
+    /// Adds `holds` to the batch, writes it, syncs it if the flush mode requires that, acknowledges
+    /// the holds, and passes them to the wheel.
     fn commit(&mut self, holds: Vec<QueuedHold>) -> io::Result<()> {
         let placed = self.place(holds)?;
         if self.log.batch_len() == 0 {
@@ -306,9 +304,9 @@ impl Writer {
         };
         self.last_batch = placed.len();
         self.metrics.store_commit_records.observe(placed.len() as f64);
-        // Whoever is answered may send at once what has to go behind these.
+        // An acknowledged producer may immediately send a message that must not overtake these.
         self.timer.announce(placed.iter().map(|placed| placed.hold.due_ms).min());
-        // And may look for them.
+        // It may also look them up, so index them before acknowledging.
         let near = self.note(&placed);
         if let Err(err) = &synced {
             let why = HoldError::Poisoned(err.to_string());
@@ -322,14 +320,14 @@ impl Writer {
         synced
     }
 
-    /// Puts holds into the batch, which has room for them, and says so in the queue.
+    /// Encodes holds into the batch, where they must fit, and marks them as in flight.
     fn place(&mut self, holds: Vec<QueuedHold>) -> io::Result<Vec<Placed>> {
         if holds.is_empty() {
             return Ok(Vec::new());
         }
         if self.refused > 0 {
-            let refused = std::mem::take(&mut self.refused);
-            tracing::info!(refused, "there is room again: holds are accepted");
+            let rejected = std::mem::take(&mut self.refused);
+            tracing::info!(rejected, "disk space is available; accepting delayed messages again");
         }
         let mut placed = Vec::with_capacity(holds.len());
         let mut waiters = Vec::with_capacity(holds.len());
@@ -337,7 +335,7 @@ impl Writer {
             let level = self.boundaries.level_of(hold.due_ms, self.clock.wall_ms());
             let lsn = self.log.add_hold(&hold, level, len);
             let lsn =
-                lsn.ok_or_else(|| io::Error::other("a segment has less room than it said"))?;
+                lsn.ok_or_else(|| io::Error::other("a record unexpectedly exceeds its segment"))?;
             waiters.push((TimerId(lsn.0), waiter));
             placed.push(Placed { hold, len, lsn, level });
         }
@@ -345,10 +343,10 @@ impl Writer {
         Ok(placed)
     }
 
-    /// Notes what was written, for the far levels and whoever looks for it. Returns what is the wheel's.
+    /// Indexes and counts written holds, and buffers the far ones. Returns the near ones.
     fn note(&mut self, placed: &[Placed]) -> Vec<Due> {
         let mut dues = Vec::with_capacity(placed.len());
-        // Clients send to one queue for a while: a lane's name is looked up once for all of those.
+        // Consecutive messages often share a lane, so look up its id once per run.
         for run in placed.chunk_by(|a, b| a.hold.lane == b.hold.lane) {
             let Some(first) = run.first() else { continue };
             let lane = self.lanes.take(&first.hold.lane, run.len() as u64);
@@ -367,7 +365,7 @@ impl Writer {
         dues
     }
 
-    /// Goes on to the next segment; answers with the error where the disk is full.
+    /// Opens the next segment. Returns the rejection if the disk is full.
     fn rotate(
         &mut self,
         next: fn(&mut Timerlog, EpochMs) -> io::Result<()>,
@@ -394,9 +392,9 @@ impl Writer {
         Ok(())
     }
 
-    /// What is synced concerns the far levels; what is not may yet be lost, and its place be another
-    /// message's. Every far message in the log must have been noted: the far levels take it that none
-    /// before the end is missing.
+    /// Passes buffered updates to the far thread, but only if they are synced: an unsynced record
+    /// may be lost and its LSN reused. All written far messages must be registered first, because
+    /// the far thread assumes it has everything before the reported position.
     fn tell_far(&mut self) {
         if !self.log.is_dirty() {
             let (position, oldest) = (self.log.end(), self.log.oldest());
@@ -405,22 +403,22 @@ impl Writer {
         }
     }
 
-    /// After a failed write or sync nothing is written any more: what the kernel did with the pages
-    /// is unknown, and a later sync that succeeds would prove nothing.
+    /// Stops all writing after a failed write or sync. The state of the dirty pages is unknown, so
+    /// a later successful sync would not prove durability.
     fn poison(&mut self, err: &io::Error) {
         tracing::error!(
             %err,
-            "the store failed: no holds are accepted until a restart; due messages still go out \
-             and may come again after the restart; relayed traffic is not affected"
+            "the store failed: new delayed messages are rejected until a restart; due messages \
+             are still delivered and may be duplicated after the restart; relaying is unaffected"
         );
         self.metrics.store_poisoned.set(1);
         self.dirty_since = None;
         self.queue.poison(&err.to_string());
-        // No file will have them: they leave from the log, as near ones do.
+        // These will never reach a slot file, so deliver them from the timerlog.
         self.timer.insert(self.fresh.drain(..).map(|fresh| fresh.due).collect());
     }
 
-    /// Completions after the store failed: nothing to write, only to count.
+    /// Handles work after the store has failed: updates the counts, but writes nothing.
     fn deliver_only(&mut self, work: Work) {
         self.ended.extend(work.ended);
         self.ended.extend(work.rescheduled.into_iter().map(|one| one.ended));
@@ -437,7 +435,7 @@ impl Writer {
     }
 }
 
-/// A full disk is no failure of the store.
+/// Turns a disk-full error into a rejection, so that it does not poison the store.
 fn unless_full(outcome: io::Result<()>) -> io::Result<Option<HoldError>> {
     match outcome {
         Ok(()) => Ok(None),

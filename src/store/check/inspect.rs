@@ -1,8 +1,8 @@
-//! Reads a data directory from end to end and changes nothing: for operators, before or after
-//! something went wrong. Says what a start would find, and what it would find wrong.
+//! Read-only inspection of a data directory, for the `inspect` and `verify` commands. Reports the
+//! messages and the problems that recovery would find.
 //!
-//! Files are read in blocks, not mapped: a bad sector is what this looks for, and under a mapping it
-//! would be a signal in place of an offset.
+//! Files are read in blocks, not memory-mapped: with a mapping, a bad sector would raise SIGBUS
+//! instead of an error with an offset.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -22,88 +22,88 @@ use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path
 use crate::store::log::segment_index::Contents;
 use crate::store::message::{LaneKey, Lsn, Pending};
 
-/// Bytes read at once; so many are given up where the disk cannot read one of them.
+/// Size of each read. A read error skips the whole block.
 const BLOCK: usize = 64 << 10;
 
-/// How much is read.
+/// How thoroughly a directory is inspected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
-    /// Of a full segment its index, as at a start.
+    /// Read only the index of each sealed segment, as recovery does.
     Index,
-    /// Every record, with its checksum.
+    /// Read every record and verify its checksum.
     Records,
 }
 
-/// What a directory holds.
+/// The contents and problems of a data directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// Oldest first, without those that were made ahead and are empty.
+    /// Timerlog segments, oldest first, excluding unused preallocated ones.
     pub segments: Vec<SegmentReport>,
-    /// By the time that is due in them.
+    /// Slot files, ordered by the start of their time range.
     pub slots: Vec<SlotReport>,
-    /// Messages not confirmed by a broker.
+    /// Pending messages by lane.
     pub pending: BTreeMap<LaneKey, Pending>,
-    /// The same, by the level they were accepted for or have been moved to.
+    /// Pending messages by their current level.
     pub levels: BTreeMap<Level, Pending>,
-    /// What is not as it was written.
+    /// Corrupt or missing data.
     pub damaged: Vec<Damaged>,
-    /// What is odd and does no harm: an unfinished write at the end, a missing index.
+    /// Harmless anomalies, such as a torn write at the end of the log or a missing index.
     pub notes: Vec<Damaged>,
-    /// Whether a start would refuse the directory as it is.
+    /// Whether the proxy would fail to start with this directory.
     pub refused: bool,
 }
 
-/// One file of the log.
+/// Summary of one timerlog segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReport {
-    /// The file.
+    /// Path of the segment.
     pub file: PathBuf,
-    /// Bytes of records.
+    /// Total size of its records.
     pub bytes: u64,
-    /// Messages written there.
+    /// Number of messages written to this segment.
     pub held: u64,
-    /// Those still pending.
+    /// Number of those messages that are still pending.
     pub pending: u64,
-    /// Messages, there or in older files, whose end is recorded there.
+    /// Number of completions recorded here, for messages in this or older segments.
     pub ended: u64,
 }
 
-/// One slot file.
+/// Summary of one slot file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotReport {
-    /// The file.
+    /// Path of the slot file.
     pub file: PathBuf,
-    /// Its level, which is how much time it covers.
+    /// Its level, which determines the length of its time range.
     pub level: Level,
-    /// First due time that belongs into it.
+    /// Start of its range of due times.
     pub start_ms: EpochMs,
-    /// Bytes that count.
+    /// Valid length of the file, according to the checkpoint.
     pub bytes: u64,
-    /// Messages in them.
+    /// Number of messages in the valid part.
     pub held: u64,
-    /// Those still pending.
+    /// Number of those messages that are still pending.
     pub pending: u64,
 }
 
-/// A stretch of a file.
+/// A problem found in a byte range of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damaged {
-    /// The file.
+    /// Path of the file.
     pub file: PathBuf,
-    /// Where it starts.
+    /// Start of the range.
     pub offset: u64,
-    /// Its length; 0 where the whole file is meant.
+    /// Length of the range, or 0 if the problem concerns the whole file.
     pub bytes: u64,
-    /// What does not fit.
+    /// Description of the problem.
     pub why: String,
 }
 
-/// Surveys `dir`. Calls `progress` with the files done and all of them, before each.
+/// Inspects `dir`. Before each file, calls `progress` with the finished and total file counts.
 ///
 /// # Errors
 ///
-/// The directory is no data directory, is in use, was written by a newer release, or cannot be
-/// listed. What is wrong with a single file is in the [`Survey`].
+/// Fails if `dir` is not a data directory, is in use, was written by a newer release, or cannot be
+/// listed. Problems with individual files are returned in the [`InspectReport`].
 pub fn survey(
     dir: &Path,
     depth: Depth,
@@ -140,7 +140,7 @@ pub fn survey(
     Ok(surveyor.found)
 }
 
-/// Goes from the youngest segment to the oldest.
+/// Visits the segments from newest to oldest.
 struct Surveyor {
     log_dir: PathBuf,
     far_dir: PathBuf,
@@ -149,11 +149,10 @@ struct Surveyor {
     depth: Depth,
     ends: Ends,
     checkpoint: Checkpoint,
-    /// Ends of messages that the slot files have.
+    /// LSNs of completed messages, to be excluded when counting the slot files.
     ended: HashSet<Lsn>,
-    /// Whether the segment that would go on growing is behind us: the others are full.
+    /// Whether the newest nonempty segment has been visited. All older ones are sealed.
     open_met: bool,
-    /// Where the log's records end.
     end: Lsn,
     found: Survey,
 }
@@ -217,8 +216,8 @@ impl Surveyor {
         });
     }
 
-    /// The youngest segment with anything in it goes on growing at `open`, or is full: then the next one
-    /// does.
+    /// Sets the end of the log on the first call: `open_end` in the newest nonempty segment, or the
+    /// start of the next segment if that one is sealed.
     fn log_ends(&mut self, seq: SegmentSeq, open: Option<u64>) {
         if !std::mem::replace(&mut self.open_met, true) {
             self.end = match open {
@@ -240,12 +239,12 @@ impl Surveyor {
         };
         let contents = Contents::decode(&bytes, seq, &self.format);
         if contents.is_none() {
-            self.damaged(path, 0, 0, "no index of this segment: a start would build it again");
+            self.damaged(path, 0, 0, "invalid index; it is rebuilt at the next startup");
         }
         contents
     }
 
-    /// Every record of a segment; what the disk cannot read counts as zeros, and is reported.
+    /// Scans all records of a segment. Unreadable blocks are reported and treated as zeros.
     fn read(&mut self, segment: &Segment) -> Scan {
         let len = usize::try_from(self.format.segment_bytes).unwrap_or(usize::MAX);
         let mut read = |buffer: &mut [u8], at| segment.read_at(buffer, at);
@@ -256,7 +255,7 @@ impl Surveyor {
         scan(&Bytes::from(bytes), segment.seq, &self.format, &self.codec)
     }
 
-    /// What an index says has to be what its segment holds, where all of that can be read.
+    /// Checks that the index exists and, if the segment is intact, that it matches the segment.
     fn note_index(&mut self, seq: SegmentSeq, index: Option<&Contents>, found: &Scan) {
         let path = index_path(&self.log_dir, seq);
         let settled = || {
@@ -266,10 +265,10 @@ impl Surveyor {
         };
         match index {
             Some(index) if found.damaged.is_empty() && !index.is_of(&settled()) => {
-                self.damaged(path, 0, 0, "says other than its segment");
+                self.damaged(path, 0, 0, "the index does not match its segment");
             }
             None if !path.exists() => {
-                let why = "not there: a start would read the whole segment and write it".to_owned();
+                let why = "missing index; it is rebuilt at the next startup".to_owned();
                 self.found.notes.push(Damaged { file: path, offset: 0, bytes: 0, why });
             }
             _ => {}
@@ -282,7 +281,7 @@ impl Surveyor {
                 file: path.to_path_buf(),
                 offset: found.contents.end,
                 bytes: found.torn,
-                why: "a write that never finished and was never acknowledged: a start cuts it off"
+                why: "unfinished write that was never acknowledged; startup discards it"
                     .to_owned(),
             });
         }
@@ -312,17 +311,17 @@ impl Surveyor {
         Ok(())
     }
 
-    /// Whether log and slot files are of one time, as a start wants them.
+    /// Detects a timerlog, checkpoints and slot files that come from different points in time.
     fn compare_ages(&mut self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
         if self.end < self.checkpoint.position {
-            let why = "ends before the checkpoint of the slot files: what was accepted in between is lost";
+            let why = "the timerlog ends before the checkpoint; messages in the gap are lost";
             self.damaged(self.log_dir.clone(), 0, 0, why);
         }
         let oldest = seqs.first().map_or(Lsn(0), |first| self.format.lsn(*first, 0));
         let unknown = far::unknown(&self.far_dir, &self.checkpoint, &self.format, oldest);
         match unknown {
             Ok(Some(path)) => {
-                let why = "has messages that the checkpoints do not know of: those are from an older copy";
+                let why = "has messages unknown to the checkpoints, which are from an older copy";
                 self.damaged(path, 0, 0, why);
                 self.found.refused = true;
             }
@@ -371,18 +370,18 @@ impl Surveyor {
         for file in unnamed {
             match begun {
                 true => {
-                    found.notes.push(whole(&file, "no checkpoint names it: a start removes it"))
+                    found.notes.push(whole(&file, "not in the checkpoint; startup removes it"))
                 }
                 false => {
                     found.refused = true;
-                    found.damaged.push(whole(&file, "there is no checkpoint: no start can use it"))
+                    found.damaged.push(whole(&file, "no checkpoint; the proxy cannot start"))
                 }
             }
         }
         Ok(())
     }
 
-    /// Segments that are not there: between others, or beside an index that is.
+    /// Reports missing segments: gaps in the numbering, and indexes without a segment.
     fn look_for_gaps(&mut self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
         let beside = segment::beside(&self.log_dir, seqs)
             .map_err(OpenError::io("cannot list", &self.log_dir))?;
@@ -405,12 +404,12 @@ impl Surveyor {
                 file,
                 0,
                 0,
-                "missing: the messages in it are lost unless it is put back before the next start",
+                "missing: its messages are lost unless you restore it before the next startup",
             );
         }
         if self.checkpoint.generation == 0 && !segment::are_all(seqs, &self.format) {
             let why =
-                "there is no checkpoint, and the log has let go of segments: no start can use it";
+                "no checkpoint, and old segments were already removed; the proxy cannot start";
             self.damaged(self.far_dir.clone(), 0, 0, why);
             self.found.refused = true;
         }
@@ -429,8 +428,8 @@ fn whole(file: &Path, why: &str) -> Damaged {
     Damaged { file: file.to_path_buf(), offset: 0, bytes: 0, why: why.to_owned() }
 }
 
-/// `len` bytes from `read`, which takes a buffer and an offset; and where it failed, with its words.
-/// A file that is too short ends in zeros, which is not reported here: its length is checked apart.
+/// Reads `len` bytes through `read(buffer, offset)`. Also returns the offset and error of each
+/// failed block. A short file is padded with zeros; its length is checked separately.
 fn read_blocks(
     len: usize,
     read: &mut dyn FnMut(&mut [u8], u64) -> io::Result<()>,

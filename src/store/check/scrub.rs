@@ -1,7 +1,7 @@
-//! Reads what is on disk again, at leisure: a bad sector should be found while there is a copy of it
-//! somewhere, not when its messages fall due. Changes nothing.
+//! Background scrubbing: rereads stored data to find corruption while a backup may still exist,
+//! instead of when the messages are due. Never modifies files.
 //!
-//! One thread, at a rate of its own; it never waits for anybody and nobody waits for it.
+//! Runs on its own rate-limited thread, independent of all others.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -25,14 +25,14 @@ use crate::store::log::segment::{HEADER_LEN, Segment};
 use crate::store::log::segment_index::Contents;
 use crate::store::log::segments::Segments;
 
-/// Bytes read at once, unless a record is larger.
+/// Size of each read, unless a record is larger.
 const BLOCK: usize = 256 << 10;
-/// A pass begins no sooner than this after the last one ended.
+/// Idle time between the end of one pass and the start of the next.
 const REST: Duration = Duration::from_secs(3_600);
-/// Damaged places that are remembered, so that each is told of once.
+/// Limit on the corrupt locations that are remembered to avoid reporting them twice.
 const TOLD: usize = 10_000;
 
-/// Tells the thread to end.
+/// Shutdown signal for the scrub thread.
 #[derive(Debug, Default)]
 pub(crate) struct Stop {
     stopped: Mutex<bool>,
@@ -45,7 +45,7 @@ impl Stop {
         self.bell.notify_all();
     }
 
-    /// Waits; `Err` when it is time to end.
+    /// Sleeps for `time`, or returns `Err` as soon as shutdown is requested.
     fn rest(&self, time: Duration) -> Result<(), Stopped> {
         let mut stopped = self.stopped.lock();
         self.bell.wait_while_for(&mut stopped, |stopped| !*stopped, time);
@@ -53,46 +53,46 @@ impl Stop {
     }
 }
 
-/// Nothing went wrong.
+/// The pass was interrupted by shutdown.
 #[derive(Debug)]
 struct Stopped;
 
-/// What the thread works with.
+/// State of the scrub thread.
 pub(crate) struct Scrubber {
     pub(crate) far_dir: PathBuf,
     pub(crate) format: Format,
     pub(crate) segments: Arc<Segments>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
-    /// Bytes a second.
+    /// Read rate limit in bytes per second.
     pub(crate) rate: u64,
     pub(crate) stop: Arc<Stop>,
     pub(crate) told: HashSet<(PathBuf, u64)>,
-    /// Bytes read since the last rest.
+    /// Bytes read since the last sleep.
     pub(crate) owed: Cell<u64>,
 }
 
 // === impl Scrubber ===
 
 impl Scrubber {
-    /// Pass after pass, until it is stopped.
+    /// Repeats passes until shutdown.
     pub(crate) fn run(mut self) {
         while self.pass().and_then(|()| self.stop.rest(REST)).is_ok() {}
     }
 
     fn pass(&mut self) -> Result<(), Stopped> {
         let mut numbers = self.segments.numbers();
-        // The open one is being written.
+        // Skip the open segment, which is being written.
         numbers.pop();
         for seq in numbers {
             let Some(segment) = self.segments.get(seq) else { continue };
             let found = self.segment(&segment)?;
             self.tell(&segment.path, found);
         }
-        // What is wrong with a checkpoint a start tells.
+        // Corrupt checkpoints are reported by recovery.
         let checkpoint = Checkpoint::read(&self.far_dir, &self.format, &mut |_, _| {});
         for state in checkpoint.ok().flatten().unwrap_or_default().files {
-            // One that has gone since is none of our business.
+            // The file may have been removed since the checkpoint.
             let Ok(file) = SlotFile::open_to_read(&self.far_dir, state.number) else { continue };
             let codec = Codec::new(self.format.store_id);
             let mut found = Vec::new();
@@ -110,7 +110,7 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Reads a sealed segment record by record, and all of it at once only where one is bad.
+    /// Verifies a sealed segment record by record. Falls back to a full scan on any error.
     fn segment(&self, segment: &Segment) -> Result<Vec<Damage>, Stopped> {
         let codec = Codec::new(self.format.store_id);
         let len = self.format.segment_bytes;
@@ -129,7 +129,7 @@ impl Scrubber {
             }
             self.pace(record_len as u64)?;
         }
-        // Behind the last record is what a former life has left.
+        // A recycled segment has stale data after its last record, so check the end by the index.
         let log_dir = segment.path.parent().unwrap_or(Path::new("."));
         let index = Contents::read(log_dir, segment.seq, &self.format);
         if index.is_some_and(|index| index.end == at) {
@@ -139,13 +139,13 @@ impl Scrubber {
         }
     }
 
-    /// Every damaged place of a segment.
+    /// Reads the whole segment into memory and returns all corrupt ranges.
     fn whole(&self, segment: &Segment) -> Result<Vec<Damage>, Stopped> {
         self.pace(self.format.segment_bytes)?;
         let mut bytes = vec![0; usize::try_from(self.format.segment_bytes).unwrap_or_default()];
         if let Err(err) = segment.read_at(&mut bytes, 0) {
-            tracing::error!(file = %segment.path.display(), %err, "cannot be read");
-            let why = "the disk cannot read all of it";
+            tracing::error!(file = %segment.path.display(), %err, "scrub cannot read a segment");
+            let why = "I/O error while reading the segment";
             return Ok(vec![Damage { offset: 0, len: self.format.segment_bytes, why }]);
         }
         let codec = Codec::new(self.format.store_id);
@@ -154,11 +154,11 @@ impl Scrubber {
         Ok(found.damaged)
     }
 
-    /// Takes as long as so many bytes may take.
+    /// Accounts for `bytes` read and sleeps as needed to respect the rate limit.
     fn pace(&self, bytes: u64) -> Result<(), Stopped> {
         self.metrics.store_scrubbed_bytes.inc_by(bytes);
         let owed = self.owed.get() + bytes;
-        // A rest is some 60 us longer than asked for, which counts when there is one for each record.
+        // Each sleep overshoots by about 60 us, so sleep once per block, not per record.
         let (rest, owed) = if owed < BLOCK as u64 { (0, owed) } else { (owed, 0) };
         self.owed.set(owed);
         self.stop.rest(Duration::from_secs_f64(rest as f64 / self.rate as f64))
@@ -168,13 +168,13 @@ impl Scrubber {
         for bad in found {
             if self.told.len() < TOLD && self.told.insert((path.to_path_buf(), bad.offset)) {
                 self.metrics.store_damaged.inc();
-                bad.log(path, "found while reading what is on disk again");
+                bad.log(path, "found by the background scrub");
             }
         }
     }
 }
 
-/// A stretch of a segment.
+/// A read buffer over part of a segment.
 struct Window<'a> {
     segment: &'a Segment,
     len: u64,
@@ -183,7 +183,7 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// `count` bytes from `at`, fewer at the end of the segment.
+    /// Returns `count` bytes at `offset`, or fewer at the end of the segment.
     fn at(&mut self, at: u64, count: usize) -> io::Result<&[u8]> {
         let count = count.min(usize::try_from(self.len - at).unwrap_or(usize::MAX));
         let have = self.start..self.start + self.bytes.len() as u64;

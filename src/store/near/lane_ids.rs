@@ -1,7 +1,7 @@
-//! Short names for lanes, so that a pending message costs 32 bytes and not its strings.
+//! Interns lane keys as small ids, so that a pending message needs only 32 bytes.
 //!
-//! A name lives while messages of its lane are pending. The writer thread takes and gives back; the
-//! dispatcher looks up.
+//! Ids are reference-counted by pending messages. The store's threads acquire and release them; the
+//! dispatcher resolves them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 
 use crate::store::message::{LaneId, LaneKey};
 
-/// The names in use.
+/// The lane ids in use.
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     table: RwLock<Names>,
@@ -27,14 +27,14 @@ struct Names {
 struct Lane {
     key: Arc<LaneKey>,
     pending: u64,
-    /// Of those, how many came from files.
+    /// How many of the pending messages were loaded from slot files.
     fed: u64,
-    /// Whether some of them are due and on their way to the broker.
+    /// Whether the dispatcher is delivering messages of this lane.
     leaving: bool,
 }
 
 impl Lanes {
-    /// The lane's name, for `count` more pending messages.
+    /// Returns the lane's id and adds `count` references to it.
     pub(crate) fn take(&self, key: &LaneKey, count: u64) -> LaneId {
         let mut table = self.table.write();
         let id = match table.ids.get(key) {
@@ -47,33 +47,33 @@ impl Lanes {
         id
     }
 
-    /// As [`Lanes::take`], for messages from files.
+    /// Like [`LaneIds::acquire`], for messages loaded from slot files.
     pub(crate) fn take_fed(&self, key: &LaneKey, count: u64) -> LaneId {
         let id = self.take(key, count);
         self.with(id, |lane| lane.fed += count);
         id
     }
 
-    /// How many messages from files the lane has.
+    /// Number of the lane's messages in memory that were loaded from slot files.
     pub(crate) fn fed(&self, key: &LaneKey) -> u64 {
         let table = self.table.read();
         let lane = table.ids.get(key).and_then(|id| table.lanes.get(id.0 as usize)?.as_ref());
         lane.map_or(0, |lane| lane.fed)
     }
 
-    /// Whether messages of the lane are leaving; `None`: none is pending.
+    /// Returns `None` if the lane has no pending messages.
     pub(crate) fn is_leaving(&self, key: &LaneKey) -> Option<bool> {
         let table = self.table.read();
         let id = table.ids.get(key)?;
         table.lanes.get(id.0 as usize)?.as_ref().map(|lane| lane.leaving)
     }
 
-    /// Said by whoever sends them.
+    /// Called by the dispatcher.
     pub(crate) fn set_leaving(&self, id: LaneId, leaving: bool) {
         self.with(id, |lane| lane.leaving = leaving);
     }
 
-    /// A message from a file has ended; [`Lanes::give_back`] is still to come.
+    /// Decrements the count of loaded messages. The caller must also call [`LaneIds::release`].
     pub(crate) fn fed_ended(&self, id: LaneId) {
         self.with(id, |lane| lane.fed = lane.fed.saturating_sub(1));
     }
@@ -85,7 +85,7 @@ impl Lanes {
         }
     }
 
-    /// `count` messages of the lane are no longer pending.
+    /// Drops `count` references, and frees the id with the last one.
     pub(crate) fn give_back(&self, id: LaneId, count: u64) {
         let mut table = self.table.write();
         let Some(slot) = table.lanes.get_mut(id.0 as usize) else {
@@ -102,14 +102,13 @@ impl Lanes {
         }
     }
 
-    /// What `id` stands for.
     pub(crate) fn get(&self, id: LaneId) -> Option<Arc<LaneKey>> {
         let table = self.table.read();
         let lane = table.lanes.get(id.0 as usize)?.as_ref()?;
         Some(Arc::clone(&lane.key))
     }
 
-    /// Lanes with pending messages.
+    /// Number of lanes with pending messages.
     pub(crate) fn len(&self) -> usize {
         self.table.read().ids.len()
     }

@@ -1,4 +1,4 @@
-//! What the store tells of messages that are due, and which of them have to wait all the same.
+//! Notices from the store to the dispatcher, and the gate that preserves order within a lane.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -8,43 +8,43 @@ use bytes::Bytes;
 use crate::clock::EpochMs;
 use crate::store::message::{Due, LaneKey, Lsn, Place};
 
-/// What the store tells whoever sends its messages, in this order.
+/// A notice from the store to the dispatcher. Notices must be processed in order.
 #[derive(Debug)]
 pub enum Notice {
-    /// They may leave. In order of (due, LSN), among all that are in memory.
+    /// These messages are due. They are sorted by (due, LSN) among the messages in memory.
     Due(Vec<Due>),
-    /// All that is due before this has been told, or waits behind a stop of its lane.
+    /// Every message due before this time has been announced or is behind a stop of its lane.
     Horizon(EpochMs),
-    /// What the lane has from there on waits on disk for room in memory. `None`: not any more.
+    /// The lane's messages from this position on wait on disk for memory. `None` clears the stop.
     Stop(LaneKey, Option<Place>),
-    /// Memory is short: wait for some of them on disk.
+    /// Memory is low: the dispatcher should return part of its backlog to disk.
     Shed(Shed),
-    /// A message is wanted back that nobody has had so far.
+    /// A withdrawal for a message that no earlier stage owns.
     Withdraw(Withdrawal),
 }
 
-/// Asks for messages back that wait for their broker.
+/// Asks the dispatcher to return overdue messages to the store, to free memory.
 pub struct Shed {
-    /// Messages that each lane keeps, the first ones.
+    /// How many of its earliest messages each lane keeps.
     pub keep: usize,
     before: Lsn,
     back: Box<dyn FnOnce(Vec<Due>) + Send>,
 }
 
 impl Shed {
-    /// Files have what stood in the log before `before`. What is given back goes to `back`, which must
-    /// not block.
+    /// Creates a request. Messages with an LSN below `before` have a copy in slot files. `reply`
+    /// receives the returned messages and must not block.
     pub fn new(keep: usize, before: Lsn, back: impl FnOnce(Vec<Due>) + Send + 'static) -> Self {
         Self { keep, before, back: Box::new(back) }
     }
 
-    /// Whether a file has it to come back from.
+    /// Whether the message may be spilled, because it can be reloaded from a slot file.
     pub fn takes(&self, due: &Due) -> bool {
         due.lsn < self.before || !due.home.is_log()
     }
 
-    /// Gives them back. Nothing behind the first of a lane may leave from now on, until a
-    /// [`Notice::Stop`] says otherwise.
+    /// Returns the messages to the store. A lane must not deliver past its first returned message
+    /// until a [`Notice::Stop`] allows it.
     pub fn give(self, dues: Vec<Due>) {
         (self.back)(dues);
     }
@@ -52,12 +52,12 @@ impl Shed {
 
 impl fmt::Debug for Shed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shed").field("keep", &self.keep).finish_non_exhaustive()
+        f.debug_struct("SpillRequest").field("keep", &self.keep).finish_non_exhaustive()
     }
 }
 
-/// Keeps lanes in order while some of their messages are not in memory. That these are being taken in is
-/// waited for in ordered lanes only: a disk that hangs must not hold up the others.
+/// Keeps lanes in order while some of their messages are not in memory. Only ordered lanes wait for
+/// the horizon, so that a stalled disk does not block the others.
 #[derive(Debug)]
 pub struct Stops {
     horizon: EpochMs,
@@ -71,12 +71,12 @@ impl Default for Stops {
 }
 
 impl Stops {
-    /// See [`Notice::Horizon`].
+    /// Applies a [`Notice::Horizon`].
     pub fn set_horizon(&mut self, horizon: EpochMs) {
         self.horizon = horizon;
     }
 
-    /// See [`Notice::Stop`].
+    /// Applies a [`Notice::Stop`].
     pub fn set(&mut self, lane: LaneKey, from: Option<Place>) {
         match from {
             Some(from) => drop(self.lanes.insert(lane, from)),
@@ -84,24 +84,24 @@ impl Stops {
         }
     }
 
-    /// As [`Stops::set`], unless the lane stops earlier.
+    /// Like [`OrderGate::set`], but keeps an existing earlier stop.
     pub fn lower(&mut self, lane: &LaneKey, from: Place) {
         let stop = self.lanes.entry(lane.clone()).or_insert(from);
         *stop = from.min(*stop);
     }
 
-    /// The first place of a lane from which on nothing may leave.
+    /// Returns the first position that the lane must not deliver yet.
     pub fn of(&self, lane: &LaneKey) -> Place {
         let all = (if lane.ordered { self.horizon } else { EpochMs::MAX }, Lsn(0));
         self.lanes.get(lane).map_or(all, |own| all.min(*own))
     }
 }
 
-/// A message is wanted back.
+/// A request to take a message from its current owner, to cancel, reschedule or transfer it.
 pub struct Withdrawal {
-    /// By which it is known: due time and LSN.
+    /// The due time and LSN that identify the message.
     pub place: Place,
-    /// Of the message, for the counts.
+    /// The message's topic, for the per-topic counts.
     pub(crate) topic: Bytes,
     reply: Reply,
 }
@@ -112,22 +112,22 @@ enum Reply {
     Probe(Box<dyn FnOnce(bool) + Send>),
 }
 
-/// What became of a [`Withdrawal`].
+/// The result of a [`Withdrawal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Withdrawn {
-    /// Nobody has it any more but the one who asked.
+    /// The message was withdrawn, and the requester now owns it.
     Here {
         /// The message.
         due: Due,
-        /// Whether a broker may have it all the same: it did not answer when it was sent the message.
+        /// Whether a broker may already have it, because a delivery attempt got no response.
         maybe_sent: bool,
     },
-    /// It has ended before.
+    /// The message has already completed.
     Gone,
 }
 
 impl Withdrawal {
-    /// `found` must not block.
+    /// Creates a request. `reply` receives the result and must not block.
     pub fn new(place: Place, found: impl FnOnce(Withdrawn) + Send + 'static) -> Self {
         Self { place, topic: Bytes::new(), reply: Reply::Withdraw(Box::new(found)) }
     }
@@ -141,7 +141,7 @@ impl Withdrawal {
         matches!(self.reply, Reply::Probe(_))
     }
 
-    /// Ends a probe.
+    /// Replies to a probe.
     pub(crate) fn report(self, is_pending: bool) {
         if let Reply::Probe(reply) = self.reply {
             reply(is_pending);
@@ -152,7 +152,7 @@ impl Withdrawal {
         Self { topic, ..self }
     }
 
-    /// Ends the request.
+    /// Replies to the request.
     pub fn answer(self, found: Withdrawn) {
         match self.reply {
             Reply::Withdraw(reply) => reply(found),

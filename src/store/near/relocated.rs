@@ -1,5 +1,5 @@
-//! Where messages are that left the timerlog before their end: whoever has them in memory still
-//! calls them by their place in the log.
+//! Tracks pending messages that compaction copied from the timerlog to slot files. Their in-memory
+//! entries still point to the timerlog.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,11 +8,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::store::message::{Due, Home, Lsn};
 
-/// Homes by LSN. Has no more entries than there are overdue messages in memory.
+/// New record locations by LSN. Bounded by the number of overdue messages in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Moved {
     homes: Mutex<HashMap<Lsn, Home>>,
-    /// None is at or behind this: most questions end here.
+    /// All relocated LSNs are below this, which lets most lookups skip the lock.
     before: AtomicU64,
 }
 
@@ -23,22 +23,22 @@ impl Moved {
         self.before.fetch_max(last.map_or(0, |last| last + 1), Ordering::AcqRel);
     }
 
-    /// Of what was pending before this in the log, files have a copy.
+    /// Pending messages before this LSN have a copy in slot files.
     pub(crate) fn before(&self) -> Lsn {
         Lsn(self.before.load(Ordering::Acquire))
     }
 
-    /// With the home that its record has now.
+    /// Returns `due` with the current location of its record.
     pub(crate) fn find(&self, due: Due) -> Due {
         self.with_home(due, |homes| homes.get(&due.lsn).copied())
     }
 
-    /// As [`Moved::find`], for one that has ended: nobody will ask again.
+    /// Like [`Relocations::resolve`], but also removes the entry. For completed messages.
     pub(crate) fn take(&self, due: Due) -> Due {
         self.with_home(due, |homes| homes.remove(&due.lsn))
     }
 
-    /// What these files had is gone.
+    /// Removes the entries that point into these slot files.
     pub(crate) fn forget(&self, files: &[u32]) {
         if self.before.load(Ordering::Acquire) > 0 && !files.is_empty() {
             self.lock().retain(|_, home| !files.contains(&home.file));

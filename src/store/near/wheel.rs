@@ -1,10 +1,9 @@
-//! The near level: pending messages by second, sorted just before their second opens. Pure: time is
-//! an argument, so tests run years in no time.
+//! The timing wheel of the near level, with one slot per second. The current time is passed in, so
+//! tests can simulate years instantly.
 //!
-//! A second is a plain list of 32-byte entries. Only the seconds that are about to open are sorted
-//! by (due, LSN), so that an insert costs an append whatever the delay, and messages leave to the
-//! millisecond and in order of acceptance. Empty seconds cost nothing: the next one is looked up,
-//! never walked to.
+//! A slot is an unsorted list of 32-byte entries. It is opened, that is sorted by (due, LSN), just
+//! before it starts. An insert is therefore an append regardless of the delay, while messages are
+//! released with millisecond precision and in order of acceptance. Empty slots are not stored.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -14,13 +13,12 @@ use crate::store::message::{Due, Place};
 
 /// Width of a slot.
 const SLOT_MS: i64 = 1_000;
-/// How long before its start a slot is sorted: sorting a million entries must not make them late.
+/// Slots are sorted this early, so that sorting a million entries does not make them late.
 const OPEN_AHEAD_MS: i64 = 200;
 
-/// How long before its start a slot is read ahead: a slow disk brings hundreds of scattered records in
-/// that time.
+/// Records are prefetched this early. A slow disk reads hundreds of scattered ones in that time.
 const READ_AHEAD_MS: i64 = 2_000;
-/// Bytes of records that are read ahead for one look at the slots: two seconds of a fast broker.
+/// Limit for one prefetch: about two seconds of deliveries to a fast broker.
 const READ_AHEAD: u64 = 256 << 20;
 
 /// Pending messages by due time.
@@ -30,11 +28,11 @@ pub(crate) struct Wheel {
     slots: BTreeMap<i64, Vec<Due>>,
     /// Slots below this number have been opened.
     opened_to: i64,
-    /// Slots below this number have been read ahead.
+    /// Slots below this number have been prefetched.
     ahead_to: i64,
-    /// What opened slots hold, latest first: the next one is taken off the end.
+    /// Messages of the opened slots in descending order, so the next one is popped from the end.
     open: Vec<Due>,
-    /// What was inserted into slots already open.
+    /// Messages inserted after their slot was opened.
     late: BinaryHeap<Reverse<Due>>,
 }
 
@@ -43,7 +41,7 @@ impl Wheel {
         Self { opened_to: i64::MIN, ahead_to: i64::MIN, ..Self::default() }
     }
 
-    /// Adds a message; one whose time has passed leaves with the next [`Wheel::advance`].
+    /// Adds a message. If it is already due, the next [`Wheel::advance`] returns it.
     pub(crate) fn insert(&mut self, due: Due) {
         let slot = due.due_ms.div_euclid(SLOT_MS);
         if slot < self.opened_to {
@@ -53,7 +51,7 @@ impl Wheel {
         }
     }
 
-    /// Takes a message out, if it is here.
+    /// Removes and returns the message, if present.
     pub(crate) fn remove(&mut self, (due_ms, lsn): Place) -> Option<Due> {
         let slot = due_ms.div_euclid(SLOT_MS);
         if slot >= self.opened_to {
@@ -66,7 +64,7 @@ impl Wheel {
             return Some(due);
         }
         let place = |due: &Due| (due.due_ms, due.lsn);
-        // Latest first.
+        // The list is in descending order.
         if let Ok(at) = self.open.binary_search_by(|due| (due_ms, lsn).cmp(&place(due))) {
             return Some(self.open.remove(at));
         }
@@ -84,7 +82,7 @@ impl Wheel {
             || self.late.iter().any(|due| due.0.lsn == lsn)
     }
 
-    /// Appends to `out`, in order of (due, LSN), what is due at `now_ms`.
+    /// Moves the messages due at `now_ms` to `out`, in (due, LSN) order.
     pub(crate) fn advance(&mut self, now_ms: EpochMs, out: &mut Vec<Due>) {
         self.open_slots(now_ms.saturating_add(OPEN_AHEAD_MS).div_euclid(SLOT_MS));
         while let Some(next) = self.first().filter(|next| next.due_ms <= now_ms) {
@@ -97,7 +95,7 @@ impl Wheel {
         }
     }
 
-    /// What is wanted of the disk soon, once for each slot: as much of it as may be in memory.
+    /// Returns the messages to prefetch, once per slot and up to [`READ_AHEAD_BYTES`].
     pub(crate) fn coming(&mut self, now_ms: EpochMs) -> Vec<Due> {
         let end = now_ms.saturating_add(READ_AHEAD_MS).div_euclid(SLOT_MS).saturating_add(1);
         let from = std::mem::replace(&mut self.ahead_to, end);
@@ -110,8 +108,7 @@ impl Wheel {
         coming.take_while(fits).copied().collect()
     }
 
-    /// When [`Wheel::advance`] or [`Wheel::coming`] has something to do next: a message falls due, or a
-    /// slot is to be sorted or read ahead.
+    /// The next time at which a message is due or a slot must be sorted or prefetched.
     pub(crate) fn next_deadline(&self) -> Option<EpochMs> {
         let open = self.first().map(|due| due.due_ms);
         let before = |slot: &i64, ms| slot.saturating_mul(SLOT_MS).saturating_sub(ms);
@@ -158,7 +155,7 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Step {
         Insert(i64),
-        /// Moves the clock, back too.
+        /// Steps the clock forward or backward.
         Clock(i64),
     }
 
@@ -173,7 +170,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a plain ordered set: the same messages, at the same moment, in the same order.
+        /// The wheel must release the same messages as the model, at the same time and in order.
         #[test]
         fn behaves_like_an_ordered_set(steps in steps(), start in -5_000i64..2_000_000_000_000) {
             let mut wheel = Wheel::new();
@@ -198,7 +195,7 @@ mod tests {
                 prop_assert_eq!(out, want);
                 match (wheel.next_deadline(), model.first()) {
                     (None, None) => {}
-                    // May wake early to sort, never late, never in the past without reason.
+                    // The deadline may be early, for sorting, but never late or in the past.
                     (Some(deadline), Some(first)) => {
                         prop_assert!(deadline <= first.due_ms);
                         prop_assert!(deadline > now, "{} at {}", deadline, now);
@@ -219,7 +216,7 @@ mod tests {
         assert_eq!(wheel.coming(8_000), [due(10_500, 1)]);
         assert_eq!(wheel.coming(8_000), []);
         assert_eq!(wheel.next_deadline(), Some(9_800));
-        // A clock that was set back: once more, since nobody knows how long it will be now.
+        // After a backward clock step, prefetch again: the pages may be evicted by then.
         assert_eq!(wheel.coming(2_000), []);
         assert_eq!(wheel.next_deadline(), Some(8_000));
         let large = Due { len: 160 << 20, ..due(10_600, 2) };
@@ -227,7 +224,7 @@ mod tests {
         assert_eq!(wheel.coming(8_500), [due(10_500, 1), large]);
         wheel.coming(2_000);
         wheel.insert(Due { len: 120 << 20, ..due(10_000, 3) });
-        assert_eq!(wheel.coming(8_500).len(), 2, "more than is read ahead");
+        assert_eq!(wheel.coming(8_500).len(), 2, "the third message exceeds the byte limit");
     }
 
     #[test]
@@ -254,7 +251,7 @@ mod tests {
             let mut out = Vec::new();
             for now in 0..at {
                 wheel.advance(now, &mut out);
-                assert!(out.is_empty(), "due {at} left at {now}");
+                assert!(out.is_empty(), "due at {at}, but fired at {now}");
             }
             wheel.advance(at, &mut out);
             assert_eq!(out.len(), 1);

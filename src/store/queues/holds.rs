@@ -1,9 +1,9 @@
-//! Messages that are to be held, and who waits for each: first in the queue, where nothing of them is
-//! stored, then with the disk, where they may be. What those who wait are told depends on that alone.
+//! Holds waiting for their commit. A hold is first queued (definitely not stored), then in flight
+//! (possibly stored). That state decides whether a timeout reports it as rejected or unconfirmed.
 //!
-//! Those that came together stay together: all of them wait, are written with one commit, or are refused.
+//! Holds submitted together form a group, which is committed or rejected as a whole.
 //!
-//! Owned by the commit queue. Returns whom to tell what, since nobody is called under its lock.
+//! Owned by the commit queue. Methods return the callbacks to run after its lock is released.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,28 +14,28 @@ use crate::store::error::HoldError;
 use crate::store::hold_outcome::{Outcome, Tell};
 use crate::store::message::{Hold, TimerId};
 
-/// Bytes written at once: more would only make the first in the batch wait for the last.
+/// Target size of a write. Larger batches would only add latency for their first messages.
 const BATCH_BYTES: u64 = 4 << 20;
 
-/// A message that waits for the commit, with the bytes of its record.
+/// A queued message and the size of its record.
 pub(crate) struct QueuedHold {
     pub(crate) hold: Hold,
     pub(crate) len: u64,
     pub(crate) waiter: Waiter,
-    /// Whether the next one came with it.
+    /// Whether the next hold in the queue belongs to the same group.
     joined: bool,
 }
 
-/// A message with the bytes of its record, and who is told what becomes of it.
+/// A message, the size of its record, and the callback for its outcome.
 pub(crate) type Offered = (Hold, u64, Tell);
 
-/// Who waits for the outcome, and since when by the monotonic clock.
+/// A hold's callback and the monotonic time at which it was queued.
 pub(crate) struct Waiter {
     tell: Tell,
     since: Duration,
 }
 
-/// Outcomes, each with who is to be told.
+/// Callbacks that have not been run yet, with their outcomes.
 #[derive(Default)]
 pub(crate) struct News(Vec<(Tell, Outcome)>);
 
@@ -44,7 +44,7 @@ impl News {
         self.0.push((waiter.tell, outcome));
     }
 
-    /// Not to be called under a lock. Returns how many were told.
+    /// Runs the callbacks and returns their number. Must not be called while holding a lock.
     pub(crate) fn tell(self) -> u64 {
         let count = self.0.len() as u64;
         self.0.into_iter().for_each(|(tell, outcome)| tell(outcome));
@@ -52,13 +52,13 @@ impl News {
     }
 }
 
-/// See the module.
+/// The queued and in-flight holds.
 pub(crate) struct Holds {
     queue: VecDeque<QueuedHold>,
-    /// What the writer has taken, in order; without a waiter where patience ran out.
+    /// Holds being written, in order. The waiter is `None` after a timeout.
     with_disk: VecDeque<(TimerId, Option<Waiter>)>,
-    /// Whether those in the queue count as pending. Until the log has been read nobody knows for how many
-    /// memory has room.
+    /// Whether queued holds have reserved memory. False during recovery, when the remaining budget
+    /// is not known yet.
     counted: bool,
     counts: Arc<Counts>,
 }
@@ -68,12 +68,12 @@ impl Holds {
         Self { queue: VecDeque::new(), with_disk: VecDeque::new(), counted: false, counts }
     }
 
-    /// In the queue.
+    /// Number of queued holds, excluding those in flight.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 
-    /// Queues messages that came together, if memory has room for them.
+    /// Queues a group of holds, or rejects all of them if they exceed the memory budget.
     pub(crate) fn push(
         &mut self,
         offered: impl ExactSizeIterator<Item = Offered>,
@@ -100,7 +100,7 @@ impl Holds {
         news
     }
 
-    /// The log has been read: those who came meanwhile get the room that is left, in their order.
+    /// After recovery, reserves memory for the queued groups in order and rejects the excess.
     pub(crate) fn count(&mut self) -> News {
         let mut news = News::default();
         self.counted = true;
@@ -117,8 +117,8 @@ impl Holds {
         news
     }
 
-    /// Takes the next ones out of the queue, about `most` of them and a batch at most, whose records fit into
-    /// `room` bytes. `None`: there are none; an empty list: the next one needs more room.
+    /// Dequeues whole groups until `max_holds` or the batch size is reached, within `max_bytes`.
+    /// Returns `None` if the queue is empty, and an empty list if the first group does not fit.
     pub(crate) fn take(&mut self, most: usize, room: u64) -> Option<Vec<QueuedHold>> {
         self.queue.front()?;
         let (mut taken, mut bytes) = (Vec::new(), 0);
@@ -133,19 +133,19 @@ impl Holds {
         Some(taken)
     }
 
-    /// From now on these may be stored, whatever happens.
+    /// From now on these holds may be stored, so a timeout can no longer reject them.
     pub(crate) fn give_to_disk(&mut self, taken: impl Iterator<Item = (TimerId, Waiter)>) {
         self.with_disk.extend(taken.map(|(id, waiter)| (id, Some(waiter))));
     }
 
-    /// What became of all that the disk had.
+    /// Assigns an outcome to every in-flight hold.
     pub(crate) fn end(&mut self, outcome: impl Fn(TimerId) -> Outcome) -> News {
         let ended = self.with_disk.drain(..);
         let waiters = ended.filter_map(|(id, waiter)| Some((waiter?.tell, outcome(id))));
         News(waiters.collect())
     }
 
-    /// Refuses the first `most` of the queue, and whatever came together with the last of them.
+    /// Rejects the first `max_holds` queued holds, rounded up to a whole group.
     pub(crate) fn refuse(&mut self, most: usize, why: &HoldError) -> News {
         let last = most.checked_sub(1).map(|last| self.queue.iter().skip(last));
         let more = last.and_then(|mut rest| rest.position(|one| !one.joined));
@@ -157,15 +157,15 @@ impl Holds {
         news
     }
 
-    /// Since when the first has waited.
+    /// The time at which the longest-waiting hold was queued.
     pub(crate) fn oldest(&self) -> Option<Duration> {
         let queued = self.queue.front().map(|one| one.waiter.since);
         let with_disk = self.with_disk.iter().find_map(|(_, waiter)| Some(waiter.as_ref()?.since));
         queued.into_iter().chain(with_disk).min()
     }
 
-    /// Ends the patience of all who have waited since `since` or longer. What is still in the queue
-    /// leaves it.
+    /// Times out the holds queued at or before `since`. Those still queued are rejected; those in
+    /// flight are reported as unconfirmed.
     pub(crate) fn take_impatient(&mut self, since: Duration, stall: Duration) -> News {
         let expired = |waiter: &Waiter| waiter.since <= since;
         let stalled = HoldError::Stalled(u64::try_from(stall.as_millis()).unwrap_or(u64::MAX));
@@ -188,7 +188,7 @@ impl Holds {
     }
 }
 
-/// How many at the head of a queue came together, and the bytes of their records.
+/// Returns the number of holds in the first group and the total size of their records.
 fn first_of(queue: &VecDeque<QueuedHold>) -> Option<(usize, u64)> {
     let last = queue.iter().position(|one| !one.joined)?;
     Some((last + 1, queue.iter().take(last + 1).map(|one| one.len).sum()))
@@ -202,7 +202,7 @@ mod tests {
     use crate::metrics::Metrics;
     use crate::store::tests::hold;
 
-    /// A queue with groups of these sizes, and what those who wait are told.
+    /// Builds a queue with groups of these sizes. The receiver gets `true` for each rejection.
     fn queue(limit: u64, groups: &[usize]) -> (Holds, Receiver<bool>) {
         let mut holds = Holds::new(Arc::new(Counts::new(limit, &Metrics::new())));
         let (told, outcomes) = channel();
@@ -222,12 +222,12 @@ mod tests {
     #[test]
     fn what_came_together_is_taken_and_refused_together() {
         let (mut holds, outcomes) = queue(100, &[1, 3, 2]);
-        // Those who count may have counted others.
+        // The caller's count may be stale and end in the middle of a group.
         assert_eq!(holds.take(2, 1_000).unwrap().len(), 4);
         assert_eq!(holds.refuse(1, &HoldError::Closed).tell(), 2);
         assert_eq!((holds.len(), outcomes.try_iter().collect::<Vec<_>>()), (0, vec![true; 2]));
         let (mut holds, _outcomes) = queue(100, &[1, 3]);
-        assert_eq!(holds.take(9, 8 * 3).unwrap().len(), 1, "three do not fit any more");
+        assert_eq!(holds.take(9, 8 * 3).unwrap().len(), 1, "the group of three does not fit");
         assert_eq!(holds.take(9, 8 * 2).unwrap().len(), 0);
     }
 

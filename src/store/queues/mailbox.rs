@@ -1,4 +1,4 @@
-//! A box that one thread empties. Others put something in, and wake the thread if that is worth it.
+//! A mailbox with many producers and one consumer thread, which is woken only when necessary.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock::{Alarm, EpochMs};
 
-/// See the module.
+/// Shared state and the alarm that its consumer sleeps on.
 pub(super) struct Mailbox<T> {
     inside: Mutex<T>,
     alarm: Arc<dyn Alarm>,
@@ -17,12 +17,11 @@ impl<T> Mailbox<T> {
         Self { inside: Mutex::new(inside), alarm }
     }
 
-    /// What is in it, for a look or to be taken out.
     pub(super) fn lock(&self) -> MutexGuard<'_, T> {
         self.inside.lock()
     }
 
-    /// Puts something in; `put` says whether the thread has to know at once.
+    /// Updates the state, and wakes the consumer if `change` returns true.
     pub(super) fn put(&self, put: impl FnOnce(&mut T) -> bool) {
         let rings = put(&mut self.lock());
         if rings {
@@ -30,13 +29,13 @@ impl<T> Mailbox<T> {
         }
     }
 
-    /// Puts something in that the thread has to know at once.
+    /// Updates the state and always wakes the consumer.
     pub(super) fn tell(&self, put: impl FnOnce(&mut T)) {
         put(&mut self.lock());
         self.alarm.ring();
     }
 
-    /// Sleeps until `until`, or until it is woken.
+    /// Sleeps until the wall time `until`, or until woken.
     pub(super) fn wait(&self, until: Option<EpochMs>) {
         self.alarm.wait(until);
     }

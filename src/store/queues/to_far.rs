@@ -1,5 +1,4 @@
-//! What the writer tells the far levels: new far messages, ends of old ones, and how far the log is
-//! synced.
+//! The inbox of the far thread: new far messages, completions, withdrawals and the synced position.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,50 +10,50 @@ use crate::store::level::Fresh;
 use crate::store::message::{Due, Lsn, Place};
 use crate::store::near::order_gate::Withdrawal;
 
-/// News that do not wait for their time: so many bytes of records, or messages, or as many as a
-/// quarter of what memory takes.
+/// Updates are processed without further delay once they reach this many record bytes, this many
+/// entries, or a quarter of the memory budget.
 const ENOUGH_BYTES: u64 = 64 << 20;
 const ENOUGH: u64 = 256 << 10;
 
-/// The writer's end, and the thread's.
+/// Shared by the writer and the far thread.
 pub(crate) struct Inbox {
     news: Mailbox<News>,
     counts: Arc<Counts>,
 }
 
-/// What has come since the last look.
+/// The updates accumulated since the far thread last took them.
 #[derive(Debug, Default)]
 pub(crate) struct News {
-    /// By LSN.
+    /// New far messages, sorted by LSN.
     pub(crate) fresh: Vec<Fresh>,
     pub(crate) ended: Vec<(EpochMs, Lsn)>,
-    /// All far messages and ends before this have been told.
+    /// All far messages and completions before this LSN have been reported.
     pub(crate) position: Lsn,
-    /// Where the oldest segment of the log begins.
+    /// The first LSN of the oldest segment.
     pub(crate) oldest: Lsn,
     bytes: u64,
-    /// When the first of them came.
+    /// When the oldest update arrived.
     pub(crate) since_ms: Option<EpochMs>,
-    /// Wakes the thread when near messages have ended.
+    /// Whether the far thread must be woken when completions free memory.
     starved: bool,
-    /// Whether the thread knows that memory is short since brokers take nothing.
+    /// Whether the far thread has been notified that a delivery backlog is filling memory.
     jammed: bool,
-    /// Messages that whoever sends them has given back.
+    /// Messages that the dispatcher returned in a spill.
     given: Option<Vec<Due>>,
     withdrawals: Vec<Withdrawal>,
-    /// What was wanted back and is not any more.
+    /// Withdrawn messages that are pending again.
     returned: Vec<Place>,
     pub(crate) stopped: bool,
 }
 
-/// What there is to know of the news before they are taken.
+/// A summary of the waiting updates.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Glance {
-    /// When the first of them came.
+    /// When the oldest update arrived.
     pub(crate) since_ms: Option<EpochMs>,
-    /// They need not wait for more.
+    /// Whether the updates have reached a flush threshold.
     pub(crate) are_enough: bool,
-    /// It is time to end.
+    /// Whether shutdown was requested.
     pub(crate) stopped: bool,
 }
 
@@ -68,12 +67,12 @@ impl Inbox {
         news.bytes >= ENOUGH_BYTES || count >= self.enough() as u64
     }
 
-    /// So many messages do not wait for others.
+    /// The number of updates that triggers an immediate flush.
     pub(crate) fn enough(&self) -> usize {
         ENOUGH.min(self.counts.limit / 4).max(1) as usize
     }
 
-    /// The log is synced up to `position`; these are the far messages and ends since the last call.
+    /// Adds new far messages and completions. The log must be synced up to `position`.
     pub(crate) fn push(
         &self,
         fresh: &mut Vec<Fresh>,
@@ -99,27 +98,26 @@ impl Inbox {
         });
     }
 
-    /// Near messages have ended: there may be room for more.
+    /// Signals that completions have freed memory.
     pub(crate) fn released(&self) {
         self.news.put(|news| std::mem::take(&mut news.starved));
     }
 
-    /// The answer to a [`crate::store::near::order_gate::Shed`].
+    /// Passes on the reply to a [`crate::store::near::order_gate::SpillRequest`].
     pub(crate) fn give(&self, dues: Vec<Due>) {
         self.news.tell(|news| news.given = Some(dues));
     }
 
-    /// That answer, once.
     pub(crate) fn take_given(&self) -> Option<Vec<Due>> {
         self.news.lock().given.take()
     }
 
-    /// Whether the writer has told of the message at `lsn`: it need not be asked for it.
+    /// Whether the writer has already passed on the message at `lsn`, so withdrawals can skip it.
     pub(crate) fn knows(&self, lsn: Lsn) -> bool {
         lsn < self.news.lock().position
     }
 
-    /// A message is wanted back that the writer does not have.
+    /// Queues a withdrawal for a message that the writer no longer owns.
     pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
         self.news.put(|news| {
             news.withdrawals.push(withdrawal);
@@ -127,7 +125,7 @@ impl Inbox {
         });
     }
 
-    /// What is wanted back, and the messages of these that are among the news.
+    /// Takes the queued withdrawals, and those of their messages that are still in the inbox.
     pub(crate) fn take_withdrawals(&self) -> (Vec<Withdrawal>, HashMap<Lsn, Due>) {
         let mut news = self.news.lock();
         let wanted = std::mem::take(&mut news.withdrawals);
@@ -135,27 +133,26 @@ impl Inbox {
         (wanted, found)
     }
 
-    /// Whether a message is among the news.
+    /// Whether the message is still in the inbox.
     pub(crate) fn has_fresh(&self, lsn: Lsn) -> bool {
         self.news.lock().fresh.binary_search_by_key(&lsn, Fresh::lsn).is_ok()
     }
 
-    /// A message that was taken out of a file has not ended.
+    /// Undoes the withdrawal of a message that is in a slot file.
     pub(crate) fn give_back(&self, place: Place) {
         self.news.tell(|news| news.returned.push(place));
     }
 
-    /// Those, once.
     pub(crate) fn take_returned(&self) -> Vec<Place> {
         std::mem::take(&mut self.news.lock().returned)
     }
 
-    /// Ends the thread.
+    /// Stops the far thread.
     pub(crate) fn stop(&self) {
         self.news.tell(|news| news.stopped = true);
     }
 
-    /// Takes the news.
+    /// Takes the new messages and completions. Other requests stay in the inbox.
     pub(crate) fn take(&self) -> News {
         let mut news = self.news.lock();
         let fresh = News {
@@ -177,39 +174,39 @@ impl Inbox {
         Glance { since_ms: news.since_ms, are_enough, stopped: news.stopped }
     }
 
-    /// Whether there are more than enough messages, with so many that have been taken.
+    /// Whether the waiting updates, plus `taken` messages in progress, exceed a flush threshold.
     pub(crate) fn piles_up(&self, taken: usize) -> bool {
         let news = self.news.lock();
         self.is_enough(&news) || taken + news.fresh.len() > self.enough()
     }
 
-    /// Whether memory is short since brokers take nothing.
+    /// Whether memory is low because brokers are not accepting due messages.
     pub(crate) fn is_jammed(&self) -> bool {
         self.news.lock().jammed
     }
 
-    /// Something was done about it: another time is news.
+    /// Marks the backlog as handled, so that the next one wakes the thread again.
     pub(crate) fn relieved(&self) {
         self.news.lock().jammed = false;
     }
 
-    /// The first far message among the news.
+    /// The lowest LSN of the messages in the inbox.
     pub(crate) fn first_fresh(&self) -> Option<Lsn> {
         self.news.lock().fresh.first().map(Fresh::lsn)
     }
 
-    /// From now on [`Inbox::released`] wakes the thread once.
+    /// Makes the next [`FarInbox::memory_released`] wake the thread.
     pub(crate) fn starve(&self) {
         self.news.lock().starved = true;
     }
 
-    /// Sleeps until `until`, or until there is something to look at.
+    /// Sleeps until the wall time `until`, or until there is work.
     pub(crate) fn wait(&self, until: Option<EpochMs>) {
         self.news.wait(until);
     }
 }
 
-/// Takes what is wanted out of messages in order of LSN.
+/// Removes and returns the messages that `withdrawals` ask for. `uncopied` is sorted by LSN.
 pub(crate) fn take_out(fresh: &mut Vec<Fresh>, wanted: &[Withdrawal]) -> HashMap<Lsn, Due> {
     let find = |lsn| fresh.binary_search_by_key(&lsn, Fresh::lsn).ok();
     let wanted = wanted.iter().filter(|wanted| !wanted.is_probe());

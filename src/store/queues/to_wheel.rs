@@ -1,5 +1,5 @@
-//! The wheel's thread: sleeps until the next message falls due, hands over what is due, and takes
-//! new messages in between. Wakes within 0.2 ms of a due time, and never before it.
+//! The wheel thread and its inbox. The thread sleeps until the next due time, then sends the due
+//! messages to the dispatcher: within 0.2 ms of their due time, and never early.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -14,25 +14,25 @@ use crate::store::message::Due;
 use crate::store::near::order_gate::{Notice, Withdrawn};
 use crate::store::near::wheel::Wheel;
 
-/// The inserting threads' end.
+/// The handle through which other threads use the wheel.
 pub(crate) struct Timer {
     inbox: Mailbox<Inbox>,
     counts: Arc<Counts>,
-    /// The earliest due time of what is about to be inserted, or `i64::MAX`.
+    /// The earliest due time of the messages about to be inserted, or `i64::MAX`.
     announced: AtomicI64,
-    /// No message that was inserted and not handed over is due before this.
+    /// A lower bound on the due times of the messages in the inbox and the wheel.
     next_due: AtomicI64,
-    /// Notices of due messages that have not been taken in.
+    /// Number of [`Notice::Due`] that the dispatcher has not acknowledged.
     unheard: AtomicU64,
 }
 
 struct Inbox {
     arrived: Vec<Due>,
-    /// The earliest due time among them, or `i64::MAX`.
+    /// The earliest due time in `arrived`, or `i64::MAX`.
     earliest: EpochMs,
-    /// Set while the thread sleeps: what is due before this must wake it.
+    /// The sleeping thread's deadline. Inserting an earlier message must wake it.
     asleep_until: Option<EpochMs>,
-    /// To be told behind what has arrived before and is due.
+    /// Sent after any due messages that were inserted before them.
     notices: Vec<Notice>,
     stopped: bool,
 }
@@ -55,12 +55,12 @@ impl Timer {
         }
     }
 
-    /// The earliest due time of what is going to be inserted, `None` once it has been.
+    /// Publishes the earliest due time of an upcoming insert. Pass `None` after the insert.
     pub(crate) fn announce(&self, earliest: Option<EpochMs>) {
         self.announced.store(earliest.unwrap_or(i64::MAX), Ordering::SeqCst);
     }
 
-    /// Adds messages; wakes the thread only if one of them is due before it wakes by itself.
+    /// Adds messages. Wakes the thread only if one of them is due before its deadline.
     pub(crate) fn insert(&self, mut dues: Vec<Due>) {
         let earliest = dues.iter().map(|due| due.due_ms).min();
         self.inbox.put(|inbox| {
@@ -73,38 +73,38 @@ impl Timer {
         });
     }
 
-    /// Told at once, behind what was inserted before and is due.
+    /// Sends a notice to the dispatcher, after any due messages that were inserted earlier.
     pub(crate) fn tell(&self, notice: Notice) {
         self.inbox.tell(|inbox| inbox.notices.push(notice));
     }
 
-    /// Ends the thread; what has not fallen due stays on disk.
+    /// Stops the thread. Messages that are not due yet stay on disk.
     pub(crate) fn stop(&self) {
         self.inbox.tell(|inbox| inbox.stopped = true);
     }
 
-    /// The earliest due time that has not been handed over: long past only if the thread is stuck.
+    /// The earliest due time not yet handed to the dispatcher. Long past if the thread is stuck.
     pub(crate) fn next_due(&self) -> Option<EpochMs> {
         Some(self.next_due.load(Ordering::SeqCst)).filter(|due| *due != i64::MAX)
     }
 
-    /// Whether a message is about to be inserted that is due by then.
+    /// Whether a message due by `by_ms` is about to be inserted.
     pub(crate) fn expects(&self, by_ms: EpochMs) -> bool {
         self.announced.load(Ordering::SeqCst) <= by_ms
     }
 
-    /// Whether there may be a message that is due by then, and of which whoever sends them has not heard.
+    /// Whether there may be a message due by `by_ms` that the dispatcher has not seen yet.
     pub(crate) fn may_owe(&self, by_ms: EpochMs) -> bool {
         self.next_due.load(Ordering::SeqCst) <= by_ms || self.unheard.load(Ordering::SeqCst) > 0
     }
 
-    /// A notice of due messages has been taken in.
+    /// Acknowledges that the dispatcher has processed a [`Notice::Due`].
     pub(crate) fn heard(&self) {
         self.unheard.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// The thread's loop; `due` receives what falls due, in order of (due, LSN), and `coming` what will
-    /// soon, unless it has enough to do.
+    /// The thread's main loop. Sends due messages to `due` in (due, LSN) order, and messages that
+    /// are due soon to `prefetch`, unless that channel is full.
     pub(crate) fn run(
         &self,
         clock: &dyn Clock,
@@ -112,7 +112,7 @@ impl Timer {
         coming: &SyncSender<Vec<Due>>,
     ) {
         let mut wheel = Wheel::new();
-        // What waits in files since before the start must be known before anything behind it leaves.
+        // Send the stops from recovery first, so that no message overtakes a backlog on disk.
         if self.take_stops().into_iter().any(|stop| due.send(stop).is_err()) {
             return;
         }
@@ -135,7 +135,7 @@ impl Timer {
             }
             let ahead = wheel.coming(clock.wall_ms());
             if !ahead.is_empty() {
-                // What nobody reads ahead is read when it is due.
+                // Prefetching is optional; the records are read anyway when they are due.
                 drop(coming.try_send(ahead));
             }
             let deadline = wheel.next_deadline();
@@ -155,7 +155,7 @@ impl Timer {
         }
     }
 
-    /// Answers a request for a message that is here; returns every other notice.
+    /// Handles a withdrawal if its message is in the wheel. Otherwise returns the notice.
     fn hand_back(&self, wheel: &mut Wheel, notice: Notice) -> Option<Notice> {
         let Notice::Withdraw(withdrawal) = notice else { return Some(notice) };
         if withdrawal.is_probe() && wheel.contains(withdrawal.place) {
@@ -217,7 +217,7 @@ mod tests {
         };
         assert_eq!(came(), [due(900, 3)]);
         clock.advance(Duration::from_millis(499));
-        // A clock that was set back, and one that is a year ahead.
+        // Step the clock backward, then a year forward.
         clock.set_wall(5);
         timer.insert(vec![due(6, 4)]);
         clock.set_wall(6);
@@ -250,7 +250,7 @@ mod tests {
         timer.stop();
         let (sender, _receiver) = tokio::sync::mpsc::unbounded_channel();
         timer.run(&clock, &sender, &sync_channel(1).0);
-        assert!(timer.may_owe(100), "on its way");
+        assert!(timer.may_owe(100), "sent but not acknowledged");
         timer.heard();
         assert!(!timer.may_owe(i64::MAX - 1));
     }

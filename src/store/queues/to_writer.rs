@@ -1,8 +1,8 @@
-//! The queue in front of the log: what waits for the next commit, and the patience of those who wait.
+//! The commit queue: work waiting for the writer thread, and the watchdog that times out holds.
 //!
-//! Any thread pushes, also while the log is still being read; then the writer thread takes a batch at a
-//! time. A hold that has waited longer than the stall limit is answered: "not now" if it is still queued,
-//! which drops it, and "not confirmed" if the disk has it, since then it may still be delivered.
+//! Any thread may push, even during recovery. The writer takes one batch at a time. A hold that
+//! times out is rejected if it is still queued. If its write has started, it is reported as
+//! unconfirmed, because it may still be delivered.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,76 +25,74 @@ use crate::store::log::timerlog::{Jammed, Old};
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
 
-/// How long a COMPLETE may wait for a commit to go out with.
+/// How long a completion may wait to share a write with other records.
 const COMPLETE_WITHIN: Duration = Duration::from_millis(5);
 
-/// Called once it lasts that a message has ended, or when that has failed; must not block.
+/// Called when a change is durable or has failed. Must not block.
 pub(crate) type Ended = Box<dyn FnOnce(Result<(), HoldError>) + Send>;
 
-/// A message that was taken back to be sent at another time.
+/// A withdrawn message to be stored with a new due time.
 pub(crate) struct Rescheduled {
     pub(crate) id: TimerId,
-    /// As it was.
+    /// The entry being replaced.
     pub(crate) due: Due,
-    /// As it will be, with the bytes of its record.
+    /// The updated message; `len` is the size of its record.
     pub(crate) hold: Hold,
     pub(crate) len: u64,
     pub(crate) ended: Ended,
 }
 
-/// What one round of the writer has to do.
+/// The work for one iteration of the writer.
 #[derive(Default)]
 pub(crate) struct Work {
-    /// How many holds wait.
+    /// Number of queued holds.
     pub(crate) holds: usize,
     pub(crate) completes: Vec<Due>,
     pub(crate) orders: Vec<Order>,
-    /// Who waits for it to last that some of the completes have ended.
+    /// Callbacks waiting for the completions to be durable.
     pub(crate) ended: Vec<Ended>,
     pub(crate) rescheduled: Vec<Rescheduled>,
-    /// Nothing will come after this.
+    /// Whether the queue has closed.
     pub(crate) last: bool,
 }
 
-/// What others than clients want of the writer, before it does anything else of the round.
+/// An internal request to the writer, handled before the other work of an iteration.
 #[derive(Debug)]
 pub(crate) enum Order {
-    /// Holds are told apart by these from now on. Answered when all far messages accepted before are
-    /// in the inbox, by dropping the sender.
+    /// Sets the boundaries for new holds. The sender is dropped once all earlier far messages are
+    /// in the far inbox.
     Boundaries(Boundaries, SyncSender<Infallible>),
-    /// Files have so many messages of these segments.
+    /// Reports how many messages of each segment were copied to slot files.
     Materialised(BTreeMap<SegmentSeq, u64>),
-    /// Before this the far levels need no far message and no end of one.
+    /// Reports that the far levels need no message or completion before this LSN.
     Checkpointed(Lsn),
-    /// Says which old segments are worth emptying, if any are, and tells the far levels of every end
-    /// in them from then on. Of a log that is jammed every full one is worth it.
+    /// Selects old segments for compaction, if worthwhile, and from then on sends their completions
+    /// to the far levels. With a backlog, any sealed segment qualifies.
     Watch(Jammed, SyncSender<Option<Old>>),
-    /// The disk has failed them: nothing more is to be accepted.
+    /// Poisons the store after a disk failure in another thread.
     Fail(String),
-    /// A message is wanted back: the first who may have it is the writer itself.
+    /// Starts a withdrawal at the writer, the first possible owner of a message.
     Withdraw(Withdrawal),
-    /// Files have the messages of the old segments, but for so many that could not be read.
+    /// Reports compaction up to this LSN, with the number of unreadable messages per segment.
     Moved(Lsn, BTreeMap<SegmentSeq, u64>),
-    /// Says what the log has, with all ends that were queued before.
+    /// Takes a snapshot of the log that includes all completions queued earlier.
     Cut(CutFor, SyncSender<Cut>),
 }
 
-/// Why somebody wants to know what the log has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CutFor {
-    /// To look through it.
+    /// Listing or counting pending messages.
     Look,
-    /// To count it: what changes from then on is counted by the writer.
+    /// Initializing the topic counts. The writer counts all changes after the snapshot.
     Tally,
 }
 
-/// How long the first hold may wait for others to share its sync. Those who were answered together
-/// send again one after the other: without this, the first would get a sync of its own each time.
+/// How long the first hold waits for others to share its sync. Producers acknowledged together send
+/// again in quick succession; without lingering, the first would always be synced alone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Gather {
-    /// Enough to go on at once.
+    /// Stop waiting once this many holds are queued.
     pub(crate) holds: usize,
-    /// And this long at most.
     pub(crate) within: Duration,
 }
 
@@ -107,7 +105,7 @@ enum Phase {
 
 struct State {
     phase: Phase,
-    /// A failed write or sync, for good.
+    /// The write or sync error. Never cleared.
     poisoned: Option<String>,
     holds: Holds,
     completes: Vec<Due>,
@@ -115,26 +113,26 @@ struct State {
     ended: Vec<Ended>,
     rescheduled: Vec<Rescheduled>,
     first_complete: Duration,
-    /// A condition variable makes a system call of every notice, so that one is given only to a sleeper, and
-    /// only when it has what it waits for.
+    /// Set while the writer sleeps. Waking it costs a system call, so it is notified only when its
+    /// wake condition is met.
     writer_sleeps: Option<Sleep>,
-    /// When the writer last came for work.
+    /// When the writer last asked for work.
     came: Duration,
-    /// The watch has nothing to wait for and sleeps until it is called.
+    /// Whether the watchdog has no deadline and sleeps until notified.
     watch_sleeps: bool,
 }
 
-/// The writer, asleep.
+/// The wake condition of the sleeping writer.
 #[derive(Debug, Clone, Copy)]
 struct Sleep {
-    /// Until so many holds wait.
+    /// Wake it when this many holds are queued.
     holds: usize,
-    /// It wakes by itself in time for a complete.
+    /// Whether its timeout is short enough that a completion need not wake it.
     is_short: bool,
 }
 
 impl State {
-    /// Wakes the watch if it sleeps: somebody waits whom it may not have seen.
+    /// Wakes an idle watchdog, because there is a new hold to watch.
     fn call_watch(&mut self, bell: &Condvar) {
         if std::mem::take(&mut self.watch_sleeps) {
             bell.notify_one();
@@ -142,8 +140,7 @@ impl State {
     }
 }
 
-/// The queue. Shared by reference; all state is behind one mutex that is never held over a system
-/// call of the disk.
+/// The writer's work queue. One mutex guards all state and is never held during disk I/O.
 pub(crate) struct CommitQueue {
     state: Mutex<State>,
     work: Condvar,
@@ -177,7 +174,7 @@ impl CommitQueue {
         self.state.lock()
     }
 
-    /// Wakes the writer if it sleeps, with the lock given back: it wants it at once.
+    /// Wakes the writer if it sleeps. Unlocks first, because the writer needs the lock right away.
     fn call_writer(&self, mut state: MutexGuard<'_, State>) {
         let sleeps = state.writer_sleeps.take().is_some();
         drop(state);
@@ -186,9 +183,9 @@ impl CommitQueue {
         }
     }
 
-    // === callers' side ===
+    // === Called by other threads ===
 
-    /// Queues messages that came together.
+    /// Queues a group of holds.
     pub(crate) fn push(&self, offered: impl ExactSizeIterator<Item = Offered>) {
         let mut state = self.lock();
         let refusal = match (state.phase, &state.poisoned) {
@@ -221,39 +218,36 @@ impl CommitQueue {
         }
     }
 
-    /// As [`CommitQueue::complete`], for a message that was taken back: `ended` is told.
+    /// Completes a withdrawn message, and calls `on_durable` after the sync.
     pub(crate) fn end(&self, due: Due, ended: Ended) {
         let mut state = self.lock();
         state.completes.push(due);
         state.ended.push(ended);
-        // In front of this nothing waits for others.
+        // A caller is waiting, so skip the batching delay.
         state.first_complete = Duration::ZERO;
         self.call_writer(state);
     }
 
-    /// Calls back when everything written or ended before is durable.
+    /// Calls back when all earlier writes and completions are durable.
     pub(crate) fn sync(&self, done: Ended) {
         let mut state = self.lock();
         state.ended.push(done);
         self.call_writer(state);
     }
 
-    /// Ends a message that was taken back, and holds it anew.
     pub(crate) fn reschedule(&self, one: Rescheduled) {
         let mut state = self.lock();
         state.rescheduled.push(one);
         self.call_writer(state);
     }
 
-    /// Sends a request on its way.
     pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
         self.order(Order::Withdraw(withdrawal));
     }
 
-    /// Whether what messages are to be can be changed, and the change lasts.
+    /// Fails if a cancel or reschedule cannot be persisted now.
     pub(crate) fn takes_changes(&self) -> Result<(), HoldError> {
         if let Some(why) = self.poisoned() {
-            // It could not last.
             return Err(HoldError::Poisoned(why));
         }
         if self.lock().phase == Phase::Recovering {
@@ -262,7 +256,7 @@ impl CommitQueue {
         Ok(())
     }
 
-    /// Returns when the writer tells messages apart by `boundaries`, or when it has ended.
+    /// Blocks until the writer uses the new `boundaries` or has exited.
     pub(crate) fn move_boundaries(&self, boundaries: Boundaries) {
         let (done, applied) = std::sync::mpsc::sync_channel(1);
         self.order(Order::Boundaries(boundaries, done));
@@ -279,12 +273,12 @@ impl CommitQueue {
         self.order(Order::Checkpointed(position));
     }
 
-    /// For other threads than the writer's, which alone knows what it has under way.
+    /// Asks the writer to poison the store. Only the writer can settle its in-flight holds.
     pub(crate) fn fail(&self, why: &str) {
         self.order(Order::Fail(why.to_owned()));
     }
 
-    /// The old segments, if they are worth emptying; see [`Order::Watch`].
+    /// Selects segments for compaction; see [`WriterCommand::SelectOld`].
     pub(crate) fn watch_old(&self, jammed: Jammed) -> Option<Old> {
         let (tell, told) = std::sync::mpsc::sync_channel(1);
         self.order(Order::Watch(jammed, tell));
@@ -295,8 +289,8 @@ impl CommitQueue {
         self.order(Order::Moved(upto, unread));
     }
 
-    /// What the log has once the ends that are queued now are written; `None` if nothing is written any
-    /// more. Waits for the writer, and so for the disk, that long at most.
+    /// Takes a snapshot after the queued completions are written. Waits for the writer for up to
+    /// `timeout`. Returns `None` if the store is closed or poisoned.
     pub(crate) fn cut(
         &self,
         what_for: CutFor,
@@ -318,7 +312,7 @@ impl CommitQueue {
         }
     }
 
-    /// The log has been read: what waits can be written.
+    /// Ends the recovery phase, so that queued holds can be written.
     pub(crate) fn open(&self) {
         let mut state = self.lock();
         if state.phase != Phase::Recovering {
@@ -330,7 +324,7 @@ impl CommitQueue {
         news.tell();
     }
 
-    /// No new holds; the writer finishes what waits and ends. If it has not begun, it has nothing to finish.
+    /// Rejects new holds; the writer drains the queue and exits. In recovery, rejects queued ones.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         let news = match state.phase {
@@ -343,7 +337,7 @@ impl CommitQueue {
         news.tell();
     }
 
-    /// Whether a failed write or sync has ended the acceptance of holds.
+    /// Returns the write or sync failure that made the store stop accepting holds, if any.
     pub(crate) fn poisoned(&self) -> Option<String> {
         self.lock().poisoned.clone()
     }
@@ -353,14 +347,14 @@ impl CommitQueue {
         self.failed.subscribe()
     }
 
-    // === the writer's side ===
+    // === Called by the writer ===
 
-    /// Waits for work: until `gather` says that enough holds wait, 5 ms when only completions do,
-    /// `idle_limit` when nothing does.
+    /// Waits for work. Holds wait according to `linger`, and completions for up to 5 ms. Returns
+    /// after `idle_limit` even if there is no work.
     pub(crate) fn take(&self, idle_limit: Option<Duration>, gather: Gather) -> Work {
         let now = self.clock.monotonic();
         let mut state = self.lock();
-        // While work comes that often, completes go with it, and need not wake anybody.
+        // Under load, sleep only briefly, so that completions never have to wake the writer.
         let mut naps = now.saturating_sub(state.came) < COMPLETE_WITHIN;
         state.came = now;
         let mut gathered = false;
@@ -404,33 +398,32 @@ impl CommitQueue {
         }
     }
 
-    /// Takes holds out of the queue that the writer puts into its batch at once: nobody whose hold it
-    /// has can be refused any more. See [`Holds::take`].
+    /// Dequeues holds, which the writer must add to its batch immediately: a timeout can no longer
+    /// reject them. See [`HoldQueue::take`].
     pub(crate) fn take_holds(&self, most: usize, room: u64) -> Option<Vec<QueuedHold>> {
         self.lock().holds.take(most, room)
     }
 
-    /// These are about to be written, under these ids.
+    /// Registers holds that are about to be written, with their ids.
     pub(crate) fn give_to_disk(&self, taken: impl Iterator<Item = (TimerId, Waiter)>) {
         let mut state = self.lock();
         state.holds.give_to_disk(taken);
         state.call_watch(&self.patience);
     }
 
-    /// Tells those who still wait for what the disk had; returns how many they were.
+    /// Replies to the in-flight holds that have not timed out, and returns their number.
     pub(crate) fn end_holds(&self, outcome: impl Fn(TimerId) -> Outcome) -> u64 {
         let news = self.lock().holds.end(outcome);
         news.tell()
     }
 
-    /// Refuses the next holds of the queue; returns how many waited.
+    /// Rejects holds from the front of the queue, and returns their number.
     pub(crate) fn refuse(&self, most: usize, why: &HoldError) -> u64 {
         let news = self.lock().holds.refuse(most, why);
         news.tell()
     }
 
-    /// The disk failed: nothing is accepted until a restart. What the writer had given to the disk has its
-    /// outcome by then.
+    /// Rejects all queued and future holds. In-flight holds must already have been finished.
     pub(crate) fn poison(&self, why: &str) {
         let mut state = self.lock();
         state.poisoned = Some(why.to_owned());
@@ -440,9 +433,9 @@ impl CommitQueue {
         news.tell();
     }
 
-    // === the watch ===
+    // === Watchdog ===
 
-    /// Answers holds whose wait has passed the stall limit; returns when the queue closes.
+    /// Times out holds that have waited too long. Returns when the queue closes.
     pub(crate) fn watch(&self) {
         let mut state = self.lock();
         while state.phase != Phase::Closing {
@@ -481,7 +474,7 @@ mod tests {
     use crate::store::hold_outcome::Tell;
     use crate::store::tests::hold;
 
-    /// While the writer encodes what it has taken, nobody seems to wait.
+    /// While the writer encodes holds, they are neither queued nor in flight.
     #[test]
     fn a_watch_that_slept_while_holds_were_encoded_sees_them_with_the_disk() {
         let (clock, stall) = (ManualClock::new(0), Duration::from_millis(30));

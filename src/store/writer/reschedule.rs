@@ -1,5 +1,5 @@
-//! Gives messages another due time: one record that ends the old place and has the whole message for the
-//! new one, so that a crash leaves one of both.
+//! Writes RESCHEDULE records. A single record completes the old entry and stores the whole message
+//! with its new due time, so exactly one of the two survives a crash.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use crate::store::message::{Due, Home, Lsn};
 use crate::store::queues::to_writer::Rescheduled;
 
 impl Writer {
-    /// Each has been taken back by its owner; answered once it lasts.
+    /// Reschedules withdrawn messages, and replies to each request once it is durable.
     pub(super) fn reschedule(&mut self, all: Vec<Rescheduled>) -> io::Result<()> {
         let mut added = Vec::new();
         for mut one in all {
@@ -29,7 +29,7 @@ impl Writer {
         self.make_last(&mut added)
     }
 
-    /// Adds the record to the batch. As control records do, it may take the last segment.
+    /// Adds the record to the batch. Like a control record, it may use the last spare segment.
     fn add(
         &mut self,
         one: &Rescheduled,
@@ -49,8 +49,8 @@ impl Writer {
         }
     }
 
-    /// Writes and syncs what was added, and lets the messages begin anew. Until then the far levels must
-    /// not learn how far the log is synced.
+    /// Writes and syncs the added records, then schedules their messages. The far thread must not
+    /// see the new synced position before that.
     fn make_last(&mut self, added: &mut Vec<(Rescheduled, Level, Lsn)>) -> io::Result<()> {
         if added.is_empty() {
             return Ok(());
@@ -64,7 +64,7 @@ impl Writer {
         Ok(())
     }
 
-    /// In memory the message keeps its place in the budget.
+    /// Schedules the new record. The message keeps its reservation in the memory budget.
     fn begin_anew(&mut self, one: Rescheduled, level: Level, lsn: Lsn) {
         let Rescheduled { id, due: old, hold, len, ended } = one;
         let lane = self.lanes.take(&hold.lane, 1);
@@ -86,13 +86,13 @@ impl Writer {
         ended(Ok(()));
     }
 
-    /// Nothing has changed for it.
+    /// Restores a message's old schedule after a failed reschedule.
     fn put_back(&self, due: Due) {
         self.counts.taken_back(1);
         if due.len > 0 {
             self.timer.insert(vec![due]);
         } else {
-            // A file has it.
+            // It was withdrawn directly from a slot file.
             self.lanes.give_back(due.lane, 1);
             self.far.give_back((due.due_ms, due.lsn));
         }
