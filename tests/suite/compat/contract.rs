@@ -1,7 +1,7 @@
-//! What users rely on: the command line, exit codes, the ready line, pages and metrics, and that programs built on
-//! the library still can be. Read off the product, and compared with `snapshots/suite__contract__offered.snap`.
+//! The user-facing contract: command line, exit codes, ready line, endpoints, metrics and library
+//! API. It is extracted from this build and compared with the snapshot in `snapshots/`.
 //!
-//! What is new there is accepted like any snapshot. What is lost never is: whoever means it takes the line out by hand.
+//! Additions are accepted like any snapshot change. Removals require deleting the line manually.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,18 +23,18 @@ use rocketmq_timer_proxy::{cli, clock};
 use crate::compat::Release;
 use crate::support::process::{ProxyProcess, Settings as Start};
 
-/// How the lines begin, and what it means to lose one.
+/// The prefix of each kind of snapshot line, and the impact of removing such a line.
 const KINDS: [(&str, &str); 10] = [
-    ("command", "scripts that call it end with exit code 64"),
-    ("argument", "command lines written for it end with exit code 64, or mean something else"),
-    ("flag", "command lines and unit files with it end with exit code 64"),
-    ("value", "whoever set it cannot start the proxy any more"),
-    ("default", "whoever never set it gets something else after the upgrade"),
-    ("variable", "containers that set it start with the default, and only a warning says so"),
-    ("exit code", "supervisors and scripts take one outcome for another"),
-    ("ready line", "scripts and supervisors wait for it in vain"),
-    ("page", "probes, scrapers and scripts get code 404"),
-    ("metric", "dashboards go empty and alerts fall silent"),
+    ("command", "scripts that call it fail with exit code 64"),
+    ("argument", "command lines that use it fail with exit code 64 or change meaning"),
+    ("flag", "command lines and unit files that use it fail with exit code 64"),
+    ("value", "proxies configured with it no longer start"),
+    ("default", "users who rely on the default get different behavior after the upgrade"),
+    ("variable", "containers that set it fall back to the default, with only a warning"),
+    ("exit code", "supervisors and scripts misinterpret the result"),
+    ("ready line", "scripts and supervisors wait for it forever"),
+    ("page", "probes, scrapers and scripts get HTTP 404"),
+    ("metric", "dashboards show no data and alerts stop firing"),
 ];
 
 #[test]
@@ -45,16 +45,16 @@ fn nothing_that_users_rely_on_is_lost() {
     command_line(&command, "", &mut offered);
     process(&mut offered);
     metrics(&mut offered);
-    assert_eq!(offered.iter().collect::<BTreeSet<_>>().len(), offered.len(), "a line twice");
+    assert_eq!(offered.iter().collect::<BTreeSet<_>>().len(), offered.len(), "duplicate line");
 
-    let file = "tests/suite/snapshots/suite__contract__offered.snap";
+    let file = "tests/suite/compat/snapshots/suite__compat__contract__offered.snap";
     let kept = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
     let kept = kept.unwrap_or_default();
     let kept = kept.splitn(3, "---\n").nth(2).unwrap_or_default().lines();
     // Frozen copies, which accepting or editing the snapshot does not change.
     let released: Vec<_> = Release::all().map(|release| release.read("contract.txt")).collect();
     let kept: BTreeSet<_> = kept.chain(released.iter().flat_map(|text| text.lines())).collect();
-    // What had to be said may be left out now: whoever says it is understood.
+    // Making a required argument optional is backward compatible.
     let serves = |have: &String, line: &str| have == line || have.replace(['[', ']'], "") == line;
     let lost: Vec<_> = kept
         .into_iter()
@@ -66,8 +66,8 @@ fn nothing_that_users_rely_on_is_lost() {
         .collect();
     assert!(
         lost.is_empty(),
-        "the last release offered this, and the program does not:\n{}\nBring it back; or, for a release \
-         that may break this, take the lines out of {file} and tests/suite/compat/*/contract.txt.",
+        "this build removes parts of the released contract:\n{}\nRestore them or, for a breaking \
+         release, delete the lines from {file} and tests/suite/compat/*/contract.txt.",
         lost.join("\n")
     );
     insta::assert_snapshot!("offered", offered.join("\n"));
@@ -114,10 +114,10 @@ fn argument(arg: &Arg, command: &str, offered: &mut Vec<String>) {
 
 fn process(offered: &mut Vec<String>) {
     let mut exits = |code: Option<i32>, when| {
-        offered.push(format!("exit code {} {when}", code.expect("it ends by itself")));
+        offered.push(format!("exit code {} {when}", code.expect("killed by a signal")));
     };
     let dir = tempfile::tempdir().unwrap();
-    // Nobody listens there: the proxy starts all the same.
+    // The proxy starts even though this name server is unreachable.
     let start = Start::new("127.0.0.1:1", dir.path());
     let mut proxy = ProxyProcess::start(start.clone());
     let ready =
@@ -143,7 +143,7 @@ fn process(offered: &mut Vec<String>) {
 
 fn metrics(offered: &mut Vec<String>) {
     let metrics = Metrics::new();
-    // Their reasons appear when they are first counted, and they with them.
+    // A labeled family is only exported once it has a series.
     for family in
         [&metrics.session_rejected, &metrics.dispatch_stored_less, &metrics.dispatch_retries]
     {
@@ -156,7 +156,7 @@ fn metrics(offered: &mut Vec<String>) {
     encode(&mut page, metrics.registry()).unwrap();
     let families = format!("{:?}", metrics.registry()).matches("Descriptor {").count();
     let shown = page.matches("# TYPE ").count();
-    assert_eq!(shown, families, "a family that shows nothing before its first count goes above");
+    assert_eq!(shown, families, "a metric family has no series; create one for it above");
 
     let mut kind = "";
     let mut lines = BTreeSet::new();
@@ -169,7 +169,7 @@ fn metrics(offered: &mut Vec<String>) {
         };
         let (name, labels) = sample.split_once('{').unwrap_or((sample, ""));
         lines.insert(format!("metric {name} {kind}"));
-        // The limits of a histogram's buckets are no names.
+        // Histogram bucket bounds are not part of the contract.
         if !labels.is_empty() && !labels.starts_with("le=") {
             lines.insert(format!("metric {sample}"));
         }
@@ -179,7 +179,7 @@ fn metrics(offered: &mut Vec<String>) {
 
 // === Programs built on the library ===
 
-/// Written as outsiders write it: every field named, and a `Config` given to `run` and to `start`.
+/// Mimics a downstream crate that passes a full `Config` literal to `run` and `start`.
 #[test]
 fn a_program_that_builds_its_configuration_whole_is_served_as_before() {
     let config = Config {
@@ -210,7 +210,7 @@ fn a_program_that_builds_its_configuration_whole_is_served_as_before() {
         admin: ([127, 0, 0, 1], 9878).into(),
     };
     let clock: Arc<dyn clock::Clock> = Arc::new(SystemClock::new());
-    // Never polled: that they take it is the test.
+    // The futures are never polled; the test is that these calls compile.
     drop(app::run(config.clone(), Arc::clone(&clock)));
     drop(App::start(config.clone(), clock));
     assert_eq!(Settings::from(config), Settings::new("10.0.0.1:9876").unwrap());

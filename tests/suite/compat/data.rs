@@ -128,7 +128,7 @@ impl Replay {
             }
         }
         let mut settings = Settings::new(&cluster.name_server.address()).unwrap();
-        // Nobody else has the recorded broker port on this address.
+        // No other test uses this address, so the recorded broker port is free.
         settings.config.listen = ([127, 31, 9, 3], 0).into();
         settings.config.advertise = settings.config.listen.ip().to_string();
         settings.config.admin.set_port(0);

@@ -1,5 +1,5 @@
-//! Data directories of earlier releases open whole: every message is found and comes at its time, and nothing that had
-//! ended does. `formats/N` has one of format N; `formats/make.rs` made it.
+//! Data directories of earlier formats load completely: pending messages are found and delivered on
+//! time, and completed ones are not. `formats/generate.rs` wrote the fixtures in `formats/N`.
 
 mod generate;
 
@@ -21,7 +21,7 @@ use crate::e2e::harness::{Proxy, TestClock, Witness, cluster_body, until};
 use crate::support::bytes;
 use crate::support::peer::ScriptedPeer;
 
-/// All that there are, each unpacked into a folder of its own.
+/// Unpacks each fixture into its own temporary directory.
 fn formats() -> Vec<(Arc<TempDir>, Contents)> {
     let entries = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let formats: Vec<_> = entries.filter(|path| path.is_dir()).map(unpack).collect();
@@ -45,7 +45,7 @@ async fn every_message_of_an_earlier_release_is_found_and_what_had_ended_is_reme
     for (dir, contents) in formats() {
         let metrics = Metrics::new();
         let (store, _due) = open(&dir.path().join("data"), contents.made_ms, &metrics).await;
-        until("the index", || metrics.store_keys_ready.get() == 1).await;
+        until("the key index", || metrics.store_keys_ready.get() == 1).await;
         let pending = contents.messages.iter().filter(|message| message.fate == Fate::Pending);
         assert_eq!(store.pending(), pending.count() as u64);
         for message in &contents.messages {
@@ -58,7 +58,7 @@ async fn every_message_of_an_earlier_release_is_found_and_what_had_ended_is_reme
                 Fate::Cancelled => Some(End::Cancelled),
             };
             assert_eq!(end, expected, "{message:?}");
-            // What has ended may be found for a while.
+            // A lookup may still return a recently completed message.
             let Some(found) = found.filter(|_| end.is_none()) else {
                 assert_ne!(message.fate, Fate::Pending, "{message:?}");
                 continue;
@@ -127,16 +127,16 @@ async fn messages_of_an_earlier_release_are_delivered_as_they_were_sent_and_in_o
     }
 }
 
-/// The tables beside the messages: with no name server to ask, the proxy has nothing else to go by.
+/// With no reachable name server, the proxy has to rely on its JSON state files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_releases_brokers_ports_routes_and_clusters_are_known() {
-    // Nobody else has the port of the broker there.
+    // No other test uses this address, so the recorded broker port is free.
     const OWN: [u8; 4] = [127, 0, 0, 92];
     for (dir, contents) in formats() {
         let clock = TestClock::new();
         clock.set(contents.made_ms);
         let broker = Witness::start(&clock).await;
-        // The broker has another address than when the directory was made.
+        // The broker's address has changed since the fixture was generated.
         let table = dir.path().join("data/brokers.json");
         let mut brokers: Value = serde_json::from_slice(&std::fs::read(&table).unwrap()).unwrap();
         brokers["brokers"][0]["address"] = broker.peer.address().into();

@@ -1,4 +1,4 @@
-//! The description of the API for programs, held against what the pages truly answer.
+//! Validates actual admin API responses against the OpenAPI document.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use crate::e2e::harness::{Proxy, TestClock, hold_all, until};
 use crate::e2e::timer_api::order;
 use crate::support::peer::ScriptedPeer;
 
-/// Why a value is not as a schema has it; as much of JSON Schema as the document uses.
+/// Returns the first schema violation. Supports only the JSON Schema subset that the document uses.
 fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String> {
     if let Some(name) = schema["$ref"].as_str() {
         let schema = &all["components"]["schemas"][name.rsplit('/').next().unwrap()];
-        assert!(schema.is_object(), "no {name}");
+        assert!(schema.is_object(), "undefined schema {name}");
         return wrong(value, schema, all, at);
     }
     if let Some(any) = schema["oneOf"].as_array() {
@@ -37,7 +37,7 @@ fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String>
         one => is(one),
     };
     if !fits || schema["enum"].as_array().is_some_and(|known| !known.contains(value)) {
-        return Some(format!("{at}: {value} is no {schema}"));
+        return Some(format!("{at}: {value} does not match {schema}"));
     }
     if let Value::Array(items) = value {
         return items.iter().find_map(|item| wrong(item, &schema["items"], all, at));
@@ -53,7 +53,7 @@ fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String>
                 None if schema["additionalProperties"].is_object() => {
                     wrong(value, &schema["additionalProperties"], all, &at)
                 }
-                None => Some(format!("{at} is not described")),
+                None => Some(format!("{at} is not in the schema")),
             }
         })
     })
@@ -71,7 +71,7 @@ fn joined(parts: &[Value], all: &Value) -> Value {
     json!({"type": "object", "properties": properties, "required": required})
 }
 
-/// Method, page, query and body.
+/// Method, path, query and body.
 const QUESTIONS: &[(&str, &str, &str, &str)] = &[
     ("get", "/api/v1/timers", "?topic=Orders", ""),
     ("get", "/api/v1/timers", "?state=delivered", ""),
@@ -120,7 +120,7 @@ async fn the_pages_answer_as_their_description_says() {
     until("a delivery", || proxy.metrics.dispatch_delivered.get() == 1).await;
     let (_, all) = proxy.json("/api/v1/openapi.json").await;
 
-    // Each path of the list at `/`, and no other.
+    // The document describes exactly the API paths listed at `/`, except `stats`.
     let (_, index) = proxy.get("/").await;
     let listed = index.lines().filter_map(|line| line.split_whitespace().next());
     let listed: BTreeSet<_> =
@@ -150,7 +150,7 @@ async fn the_pages_answer_as_their_description_says() {
         let schema = &responses[of]["content"][kind]["schema"];
         assert!(schema.is_object(), "{method} {path}: {status} is not described: {answer}");
         assert_eq!(
-            wrong(&answer, schema, &all, "answer"),
+            wrong(&answer, schema, &all, "response"),
             None,
             "{method} {path}{query}: {answer}"
         );

@@ -1,11 +1,11 @@
-//! The rooms of the sources: no two files import each other, by whatever way round, and within the store
-//! each room knows only those below it.
+//! Import rules: there are no import cycles between files, and each submodule of the store imports
+//! only lower layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::lint::sources::{Source, assert_none, sources};
 
-/// From the ground up; each may import what stands before it.
+/// Lowest layer first. Each module may import the ones before it.
 const STORE: [&str; 27] = [
     "error",
     "message",
@@ -36,7 +36,7 @@ const STORE: [&str; 27] = [
     "open",
 ];
 
-/// A path, or a module: its parts.
+/// The segments of an item or module path.
 type Path = Vec<String>;
 
 fn path(text: &str) -> Path {
@@ -48,13 +48,13 @@ fn module(source: &Source) -> Path {
     if name == "lib" { Path::new() } else { path(&name) }
 }
 
-/// The paths in `a::{b, c::{d, e}}`.
+/// Expands a use tree such as `a::{b, c::{d, e}}` into its paths.
 fn leaves(tree: &str, before: &Path, found: &mut Vec<Path>) {
     let Some((prefix, inner)) = tree.split_once('{') else {
         return found.push([before.clone(), path(tree)].concat());
     };
     let before = [before.clone(), path(prefix)].concat();
-    let inner = inner.trim_end().strip_suffix('}').expect("braces in pairs");
+    let inner = inner.trim_end().strip_suffix('}').expect("balanced braces");
     let (mut depth, mut start) = (0, 0);
     for (at, byte) in inner.bytes().chain([b',']).enumerate() {
         match byte {
@@ -72,7 +72,7 @@ fn leaves(tree: &str, before: &Path, found: &mut Vec<Path>) {
     }
 }
 
-/// What a file imports, as paths from the root of the crate.
+/// A file's imports, as paths from the crate root.
 fn imports(source: &Source, own: &Path) -> Vec<Path> {
     let code: Vec<_> = source.statements().collect();
     let mut found = Vec::new();
@@ -96,7 +96,7 @@ fn imports(source: &Source, own: &Path) -> Vec<Path> {
     found.into_iter().filter_map(absolute).collect()
 }
 
-/// Which modules each module imports. One that goes on with its parent's type is part of the parent.
+/// Maps each module to the modules it imports. Ancestors are ignored: children extend their types.
 fn graph() -> BTreeMap<Path, BTreeSet<Path>> {
     let files: Vec<_> = sources("src").into_iter().filter(|source| !source.is_test()).collect();
     let modules: BTreeSet<Path> = files.iter().map(module).collect();
@@ -112,13 +112,13 @@ fn graph() -> BTreeMap<Path, BTreeSet<Path>> {
     edges.collect()
 }
 
-/// A way from `at` back to the first module of `way`.
+/// Extends `chain` until it leads back to its first module. Returns whether there is such a cycle.
 fn circle(
     graph: &BTreeMap<Path, BTreeSet<Path>>,
     way: &mut Vec<Path>,
     seen: &mut BTreeSet<Path>,
 ) -> bool {
-    for next in &graph[way.last().expect("a beginning")] {
+    for next in &graph[way.last().expect("the chain is not empty")] {
         if *next == way[0] {
             return true;
         }
@@ -136,7 +136,7 @@ fn circle(
 #[test]
 fn no_imports_go_in_circles() {
     let graph = graph();
-    assert!(graph.len() > 100 && graph.values().flatten().count() > 400, "imports are not seen");
+    assert!(graph.len() > 100 && graph.values().flatten().count() > 400, "too few imports parsed");
     let circles = graph.keys().filter_map(|from| {
         let mut way = vec![from.clone()];
         circle(&graph, &mut way, &mut BTreeSet::new())
@@ -155,7 +155,7 @@ fn each_room_of_the_store_knows_those_below_it() {
     for (module, others) in graph() {
         let Some((rank, name)) = room(&module) else { continue };
         if rank.is_none() {
-            complaints.push(format!("store::{name}: a room without a rank"));
+            complaints.push(format!("store::{name} is missing from STORE_LAYERS"));
         }
         for (other, its_name) in others.iter().filter_map(room) {
             if other > rank {

@@ -1,10 +1,9 @@
-//! The form of the sources: who imports whom, sizes, headers, words. Behaviour is tested by behaviour, not
-//! here.
+//! Source lints: module layering, file length, header comments and forbidden words.
 
 use std::fs;
 use std::path::Path;
 
-/// Lines a file may have before its tests.
+/// Maximum length of a file, excluding its tests.
 const FILE_LINES: usize = 500;
 
 /// Modules and what they may import. Each row may name only modules of the rows above it.
@@ -56,7 +55,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 /// Other modules may import these without listing them. These list all their own imports.
 const SHARED: &str = "acl api clock config disk metrics net shutdown util";
 
-/// The wire has no clock: whoever decodes is told the time.
+/// Exceptions to `SHARED`. The protocol codec must not read a clock; callers pass the time in.
 const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];
 
 pub(crate) struct Source {
@@ -72,12 +71,12 @@ impl Source {
         &self.text[..end]
     }
 
-    /// The code without comments and the documentation.
+    /// The lines of code, without comment lines.
     pub(crate) fn statements(&self) -> impl Iterator<Item = &str> {
         self.code().lines().filter(|line| !line.trim_start().starts_with("//"))
     }
 
-    /// First part of the path: the module.
+    /// The top-level module.
     fn module(&self) -> &str {
         let first = self.name.split('/').next().unwrap_or_default();
         first.strip_suffix(".rs").unwrap_or(first)
@@ -116,7 +115,7 @@ pub(crate) fn sources(dir: &str) -> Vec<Source> {
     found
 }
 
-/// The pages that people read, but for measured figures.
+/// Names and contents of the documentation pages, except the benchmark results.
 pub(crate) fn documents() -> Vec<(String, String)> {
     let docs = fs::read_dir(root().join("docs")).unwrap();
     let docs = docs.map(|entry| format!("docs/{}", entry.unwrap().file_name().display()));
@@ -126,12 +125,12 @@ pub(crate) fn documents() -> Vec<(String, String)> {
     names.into_iter().map(|name| (name.clone(), read(&name))).collect()
 }
 
-/// Fails with all complaints at once.
+/// Fails if there are violations, and lists all of them.
 pub(crate) fn assert_none(complaints: &[String]) {
     assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
 }
 
-/// Names behind `crate::` in a line, those in braces too.
+/// The module names after `crate::` in a line, including those in braces.
 fn imports(line: &str) -> Vec<&str> {
     let mut names = Vec::new();
     for (at, prefix) in line.match_indices("crate::") {
@@ -161,7 +160,7 @@ fn imports_point_down() {
             continue;
         }
         let Some(own_rank) = rank(module) else {
-            complaints.push(format!("{}: module without a rank", source.name));
+            complaints.push(format!("{}: module is missing from MAY_IMPORT", source.name));
             continue;
         };
         let shared = |name: &str| SHARED.split(' ').any(|n| n == name);
@@ -174,7 +173,7 @@ fn imports_point_down() {
             }
         }
         if module == "remoting" && source.code().contains("tokio::net") {
-            complaints.push(format!("{}: the wire does no I/O", source.name));
+            complaints.push(format!("{}: remoting must not do network I/O", source.name));
         }
     }
     assert_none(&complaints);
@@ -188,11 +187,11 @@ fn files_are_introduced_and_short() {
             let name = &source.name;
             let unit_tests = dir == "src" && source.is_test();
             if !unit_tests && !source.text.starts_with("//! ") {
-                complaints.push(format!("{dir}/{name}: the first line is no `//!`"));
+                complaints.push(format!("{dir}/{name}: the file must start with `//!`"));
             }
             let lines = source.code().lines().count();
             if dir == "src" && !source.is_test() && lines > FILE_LINES {
-                complaints.push(format!("{dir}/{name}: {lines} lines, {FILE_LINES} at most"));
+                complaints.push(format!("{dir}/{name}: {lines} lines, limit {FILE_LINES}"));
             }
         }
     }
@@ -233,8 +232,8 @@ fn nothing_is_left_to_do() {
 
 #[test]
 fn texts_stand_on_their_own() {
-    // Words of how the work was done, which mean nothing to whoever reads the result. Each with a bar
-    // in it, so that this file does not contain them.
+    // References to the development process, which mean nothing to readers. The `|` in each keeps
+    // this file from matching itself.
     let words = " as dis|cussed, as req|uested, this ses|sion, no longer nee|ded,cla|ude,chat|gpt,\
                  fix|me,/wo|rk/,/ro|ot/, see iss|ue,issu|es/";
     let words = words.replace('|', "");

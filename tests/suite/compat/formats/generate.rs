@@ -1,12 +1,13 @@
-//! Makes the data directory that later releases have to open. For a new format, with the last commit that writes it:
+//! Generates the data directory that later releases must be able to open. For a new format, run
+//! this on the last commit that writes it:
 //!
 //! ```text
-//! cargo test --test suite formats::make -- --ignored
+//! cargo test --test suite formats::generate -- --ignored
 //! ```
 //!
-//! That writes `tests/suite/compat/formats/N/` for format N: `data.tar.gz`, a data directory as kill -9 leaves it, and
-//! `messages.json`, what was held in it. In a commit without this file, put it into `tests/suite/whole`, and `mod make;`
-//! into `whole.rs` there.
+//! For format N it creates `tests/suite/compat/formats/N/` with `data.tar.gz`, a data directory as
+//! `kill -9` leaves it, and `messages.json`, the list of its messages. For a commit that lacks this
+//! file, copy it into that commit's test suite and declare it as a module.
 
 use std::path::{Path, PathBuf};
 use std::process::Command as Program;
@@ -31,10 +32,10 @@ const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 
-/// What `messages.json` says of the directory beside it.
+/// The contents of `messages.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Contents {
-    /// When its proxy was killed.
+    /// Wall time at which the directory was archived.
     pub(super) made_ms: i64,
     pub(super) messages: Vec<Message>,
 }
@@ -63,7 +64,7 @@ pub(super) fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat/formats")
 }
 
-/// Name, minutes until it is due, what becomes of it, and for when it is held at first if it gets another time.
+/// Name, delay in minutes, final state and, for a rescheduled message, its initial delay in ms.
 type Plan = (&'static str, i64, Fate, Option<i64>);
 
 const HELD_FIRST: [Plan; 17] = [
@@ -86,12 +87,12 @@ const HELD_FIRST: [Plan; 17] = [
     ("of next year", 300 * 24 * 60, Fate::Pending, None),
 ];
 
-/// These are in no slot file yet when it all ends.
+/// These are only in the timerlog when the directory is archived.
 const HELD_LAST: [Plan; 2] =
     [("near, at the end", 32, Fate::Pending, None), ("far, at the end", 180, Fate::Pending, None)];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "writes into the source tree: see above"]
+#[ignore = "writes into the source tree: see the top of this file"]
 async fn make() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let data = dir.path().join("data");
@@ -106,21 +107,21 @@ async fn make() {
     let mut messages = hold(&proxy, &HELD_FIRST).await;
     clock.advance(2 * MINUTE);
     proxy.delivered(2).await;
-    // Now there are files, and then those of the next minutes are closed and read.
+    // Wait for the slot files, then advance so that the earliest ones are sealed and loaded.
     until("slot files", || proxy.metrics.store_near.get() == 0).await;
     clock.advance(20 * MINUTE);
     proxy.delivered(3).await;
     proxy.pending(14).await;
-    // The next boundary brings a checkpoint, and with it what has ended.
+    // The next boundary triggers a checkpoint, which writes the completed sets.
     clock.advance(4 * MINUTE);
     let has_ended = |path: PathBuf| path.extension().is_some_and(|ext| ext == "done");
     let far = || std::fs::read_dir(data.join("far")).unwrap().map(|entry| entry.unwrap().path());
     until("a completed set", || far().any(has_ended)).await;
-    until("the index", || proxy.metrics.store_keys_ready.get() == 1).await;
+    until("the key index", || proxy.metrics.store_keys_ready.get() == 1).await;
     let kept = ["brokers", "cluster", "endpoints", "order-topics", "routes"];
     let route = Command::request(105, &[("topic", "Orders")], bytes(""));
     assert_eq!(proxy.names_client().await.call(route, 1).await.header.code, 0);
-    until("the tables", || kept.iter().all(|name| data.join(format!("{name}.json")).exists()))
+    until("the state files", || kept.iter().all(|name| data.join(format!("{name}.json")).exists()))
         .await;
     proxy.stop().await;
 
@@ -139,11 +140,11 @@ async fn make() {
     let mut proxy = Proxy::start_in(dir, servers, clock.clone()).await;
     proxy.ready().await;
     messages.extend(hold(&proxy, &HELD_LAST).await);
-    // Nothing moves any more until the clock does, so that the copy is one of a moment.
+    // Nothing is written while the clock is stopped, so the archive is consistent.
     let format = std::fs::read(data.join("FORMAT")).unwrap();
     let format: serde_json::Value = serde_json::from_slice(&format).unwrap();
     let place = folder().join(format["format"].to_string());
-    std::fs::create_dir(&place).expect("a format is written once");
+    std::fs::create_dir(&place).expect("the fixture for this format must not exist yet");
     let mut tar = Program::new("tar");
     tar.args([
         "--sort=name",
@@ -160,14 +161,14 @@ async fn make() {
     proxy.stop().await;
 }
 
-/// The store without a proxy around it, all of it sound. It lives as long as somebody has what falls due.
+/// Opens just the store and asserts that it is intact. Keep the receiver, or its wheel stops.
 pub(super) async fn open(
     data: &Path,
     now_ms: i64,
     metrics: &Metrics,
 ) -> (Store, UnboundedReceiver<Notice>) {
     let mut options = Options::new(data.to_path_buf(), Flush::Sync, 1 << 20);
-    // Of a new directory: segments that a few messages fill.
+    // Small segments, so that a few messages fill one. Applies only to a new directory.
     options.segment_bytes = 8 << 10;
     options.history = Duration::from_secs(3 * 86_400);
     let opening = Store::open(options, Arc::new(ManualClock::new(now_ms)), metrics).unwrap();
@@ -176,7 +177,7 @@ pub(super) async fn open(
     (opening.store, opening.due)
 }
 
-/// Knows `broker-a` and a topic with an order configuration.
+/// A name server with `broker-a` and one ordered topic.
 async fn name_server(broker: &str) -> ScriptedPeer {
     let cluster = cluster_body(&[("broker-a", 0, broker)], "");
     let route = route_body(broker);
@@ -191,7 +192,7 @@ async fn name_server(broker: &str) -> ScriptedPeer {
     .await
 }
 
-/// Sends them through the proxy and notes what they were.
+/// Sends the planned messages through the proxy and returns their manifest entries.
 async fn hold(proxy: &Proxy, held: &[Plan]) -> Vec<Message> {
     let mut client: RawClient = proxy.client().await;
     let mut messages = Vec::new();
@@ -220,10 +221,10 @@ async fn hold(proxy: &Proxy, held: &[Plan]) -> Vec<Message> {
         let send = send_v2(&message.topic, message.queue, &properties, message.body.clone());
         let answer = client.call(send, opaque).await;
         assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
-        // Bit 62 says that the proxy holds it; the others are the timer's id.
+        // Bit 62 marks a message held by the proxy; the lower bits are the timer id.
         let id = answer.header.ext.get("msgId").unwrap();
         let id = u64::from_str_radix(std::str::from_utf8(&id[16..]).unwrap(), 16).unwrap();
-        assert_eq!(id >> 62, 1, "relayed");
+        assert_eq!(id >> 62, 1, "the message was relayed, not held");
         messages.push(Message { id: id ^ 1 << 62, ..message });
     }
     messages
