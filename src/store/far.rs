@@ -1,15 +1,15 @@
-//! The far levels: messages that are due later than the near boundary wait in the files of their
-//! slots, and come back to memory when their time is near.
+//! The far levels. Messages due after the near boundary are stored in slot files and loaded back
+//! into memory shortly before they are due.
 //!
 //! ```text
-//! writer ─► inbox ─► round: records from the timerlog into slot files ─► checkpoint ─► the log may go
-//!                    day files are split into hours
-//! boundary moves ──► files are closed: sorted index ─► feed: entries to the wheel, in due order
-//! ends ────► inbox ─► completed sets, with the next checkpoint ─► finished files go
+//! writer ─► inbox ─► round: copy timerlog records to slot files ─► checkpoint ─► free segments
+//!                    split day files into hour files
+//! boundary advances ─► seal files (sorted index) ─► load entries into the wheel, in due order
+//! completions ─► inbox ─► completed sets, at the next checkpoint ─► remove finished files
 //! ```
 //!
-//! One thread owns all of it. What a checkpoint does not name does not exist, so a crash between any
-//! two steps leaves either the old state or the new one.
+//! A single thread owns this state. Data is valid only once a checkpoint references it, so a crash
+//! between any two steps leaves either the old state or the new one.
 
 mod backlog;
 mod bitset;
@@ -69,33 +69,33 @@ use crate::clock::{Clock, EpochMs};
 use crate::disk::{Disk, is_full};
 use crate::metrics::Metrics;
 
-/// How long news may wait for a round.
+/// Maximum time that updates wait in the inbox before a round starts.
 const ROUND_WITHIN_MS: i64 = 15_000;
-/// How long a full disk is left alone: holds are refused until a round finds room.
+/// Retry interval while the disk is full. Holds are rejected until a round finds free space.
 const TRY_FULL_AFTER_MS: i64 = 3_000;
 
-/// Where the slot files of a data directory live.
+/// Returns the directory that contains the slot files.
 pub(super) fn dir_of(data_dir: &Path) -> PathBuf {
     data_dir.join("far")
 }
 
-/// What recovery hands over.
+/// The state of the far levels as found by recovery.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) checkpoint: Checkpoint,
-    /// Pending far messages that no file has, by LSN.
+    /// Pending far messages not yet copied to a slot file, in LSN order.
     pub(super) fresh: Vec<Fresh>,
-    /// Ends that the completed sets may not know.
+    /// Completions that may be missing from the completed sets.
     pub(super) ended: Vec<(EpochMs, Lsn)>,
-    /// Far messages that ended before a file had them.
+    /// Far messages that completed before they were copied to a slot file.
     pub(super) unfiled: Vec<Lsn>,
-    /// Where the log ends.
+    /// The end of the timerlog.
     pub(super) position: Lsn,
-    /// Where it begins.
+    /// The start of the timerlog.
     pub(super) oldest: Lsn,
 }
 
-/// What the thread works with.
+/// Dependencies of the far thread.
 pub(super) struct Parts {
     pub(super) dir: PathBuf,
     pub(super) log_dir: PathBuf,
@@ -110,45 +110,45 @@ pub(super) struct Parts {
     pub(super) counts: Arc<Counts>,
     pub(super) segments: Arc<Segments>,
     pub(super) moved: Arc<Moved>,
-    /// Told of each checkpoint before anything that its files have leaves the timerlog.
+    /// Called with each checkpoint, before the messages it covers are removed from the timerlog.
     pub(super) follower: Box<dyn Fn(&Checkpoint) + Send>,
     pub(super) boundaries: Boundaries,
 }
 
-/// The thread's state.
+/// State of the far thread.
 pub(super) struct Far {
     parts: Parts,
     catalog: Catalog,
     feed: Feed,
     boundaries: Boundaries,
-    /// Before this, files are taken in from wherever something is due.
+    /// The loader knows every file with messages due before this time.
     reached: EpochMs,
-    /// What was last told of it, see [`Notice::Horizon`].
+    /// The last value sent as [`Notice::Horizon`].
     horizon: EpochMs,
-    /// Far messages that no file has yet.
+    /// Far messages not yet copied to a slot file.
     fresh: Vec<Fresh>,
     position: Lsn,
     oldest: Lsn,
-    /// When a round is due that nothing else asks for.
+    /// When to run the next round if nothing triggers one earlier.
     round_at: Option<EpochMs>,
-    /// The disk had no room for the last round.
+    /// Whether the last round failed because the disk was full.
     full: bool,
-    /// A write or sync of the far levels has failed.
+    /// Whether a write or sync of the far levels has failed.
     failed: bool,
-    /// Not before this may memory be relieved again.
+    /// The earliest time for the next spill.
     relieve_at: EpochMs,
-    /// Messages have been asked for that are not here yet.
+    /// Whether a spill request to the dispatcher is in flight.
     sheds: bool,
-    /// What the files have has changed other than by what memory takes and gives.
+    /// Whether the on-disk message count has changed other than by loading or spilling.
     recount: bool,
-    /// What the next checkpoint lets go of.
+    /// Compacted segments that the next checkpoint releases.
     emptied: Option<Emptied>,
 }
 
 // === impl Far ===
 
 impl Far {
-    /// Takes what recovery found. Files that no checkpoint names go.
+    /// Resumes from the recovered state and removes files that the checkpoint does not reference.
     pub(super) fn new(parts: Parts, found: Found) -> io::Result<Self> {
         let mut catalog =
             Catalog::open(parts.dir.clone(), parts.format, parts.disk.clone(), found.checkpoint)?;
@@ -156,9 +156,9 @@ impl Far {
         let mut note = noting(&parts.metrics);
         catalog.reopen(&mut note)?;
         catalog.note_ends(&found.ended);
-        // Nobody may take them for messages in the files of their time.
+        // Otherwise they would be assumed to be in the slot files for their due times.
         catalog.keep(found.unfiled);
-        // What has ended must not be taken in.
+        // Completed messages must not be loaded.
         catalog.mark()?;
         let mut feed = Feed::new(Backlog::new(&parts));
         feed.start(&catalog);
@@ -171,7 +171,7 @@ impl Far {
             fresh: found.fresh,
             position: found.position,
             oldest: found.oldest,
-            // The first one tells the log what the files have.
+            // The first round reports to the timerlog which messages are in slot files.
             round_at: Some(EpochMs::MIN),
             full: false,
             failed: false,
@@ -185,10 +185,10 @@ impl Far {
         Ok(far)
     }
 
-    /// Takes in what is before the near boundary. Until it returns nothing may leave the wheel: what
-    /// is overdue by then has to leave in the order of its times, whichever level it was on.
+    /// Loads the messages due before the near boundary. The wheel must release nothing until this
+    /// returns, so that overdue messages from all levels are delivered in due order.
     pub(super) fn catch_up(&mut self) {
-        // Copying what was accepted last may take long, and nobody need wait for it.
+        // Copying recently accepted messages can be slow, so leave it to the first round.
         self.keep_due();
         let outcome = self.pass(0);
         if outcome.is_ok() {
@@ -198,8 +198,8 @@ impl Far {
         self.round_at = Some(EpochMs::MIN);
     }
 
-    /// The thread's loop. A failure other than a full disk ends the acceptance of holds; what is in
-    /// the files still comes.
+    /// Runs the far thread. After any failure other than a full disk the store rejects new holds,
+    /// but messages in slot files are still delivered.
     pub(super) fn run(mut self) {
         loop {
             if self.failed || self.parts.queue.poisoned().is_some() {
@@ -229,42 +229,42 @@ impl Far {
         }
     }
 
-    /// Brings the files up to where the boundaries are.
+    /// Copies, seals and splits until the slot files match the current boundaries.
     fn advance(&mut self) -> io::Result<()> {
         loop {
             self.round()?;
-            self.feed();
+            self.load_wheel();
             if !self.split()? {
                 self.reached = self.boundaries.near;
                 return Ok(());
             }
             while self.split()? {
-                self.feed();
+                self.load_wheel();
             }
-            // Of the hours some may be before the near boundary.
+            // Repeat, because some of the new hour files may be before the near boundary.
         }
     }
 
-    /// Deals with what came of some work.
+    /// Handles the result of a job, then loads the wheel.
     fn take(&mut self, outcome: io::Result<()>) {
         match outcome {
             Ok(()) => {}
             Err(err) if is_full(&err) => self.note_full(&err),
             Err(err) => {
                 self.failed = true;
-                self.parts.queue.fail(&format!("the far levels: {err}"));
+                self.parts.queue.fail(&format!("cannot update slot files: {err}"));
                 self.keep_near();
             }
         }
-        self.feed();
+        self.load_wheel();
     }
 
-    fn feed(&mut self) {
+    fn load_wheel(&mut self) {
         if let Some(dues) = self.parts.inbox.take_given() {
             self.sheds = false;
             self.put_back(dues);
         }
-        // A stop must not move on while another may be on its way.
+        // No refill during a spill: a lane's stop must not advance while the spill may lower it.
         let near = self.boundaries.near;
         self.feed.run(&self.parts, &mut self.catalog, near, !self.sheds);
         self.count();
@@ -276,11 +276,11 @@ impl Far {
         }
     }
 
-    /// Writes out what is new, closes what the near boundary has reached, and makes both last.
+    /// Copies new messages, seals the files that the near boundary has reached, and commits both.
     fn round(&mut self) -> io::Result<()> {
         self.take_news();
         loop {
-            // A disk that was full has hardly more room than that.
+            // A disk that was just full probably has little free space.
             let most = if self.full { PIECE_BYTES } else { PASS_BYTES };
             let count = fitting(&self.fresh, most).min(self.parts.inbox.enough()).max(1);
             let count = count.min(self.fresh.len());
@@ -288,22 +288,22 @@ impl Far {
             if self.fresh.is_empty() {
                 break;
             }
-            // Nobody waits for all of them.
+            // Withdrawals should not have to wait for the whole round.
             self.withdraw();
         }
-        // A burst may have made it large.
+        // Release the capacity left over from a burst.
         self.fresh.shrink_to_fit();
         self.full = false;
         Ok(())
     }
 
-    /// As [`Far::round`], with the first `count` of the new messages.
+    /// Like [`Far::round`], but copies only the first `count` uncopied messages.
     fn pass(&mut self, count: usize) -> io::Result<()> {
         let position = self.fresh.get(count).map_or(self.position, Fresh::lsn);
         let mut new = Vec::new();
         let written = self.refile(position, |far, changes| {
             let written = far.copy(changes, &far.fresh[..count])?;
-            let reached = far.reached(changes);
+            let reached = far.files_to_seal(changes);
             new.extend(reached.iter().filter(|number| !far.catalog.is_closed(**number)));
             Ok((reached, written))
         })?;
@@ -312,14 +312,14 @@ impl Far {
         Ok(())
     }
 
-    /// Files that the near boundary has reached and that nothing is taken in from yet.
-    fn reached(&self, changes: &Changes) -> Vec<u32> {
-        let reached =
+    /// Returns the unsealed files that the near boundary has reached.
+    fn files_to_seal(&self, changes: &Changes) -> Vec<u32> {
+        let is_reached =
             |state: &FileState| !state.closed && state.slot.start_ms < self.boundaries.near;
-        self.catalog.all(changes).iter().filter(|s| reached(s)).map(|s| s.number).collect()
+        self.catalog.all(changes).iter().filter(|s| is_reached(s)).map(|s| s.number).collect()
     }
 
-    /// The checkpoint names them: the timerlog and the memory need them no more.
+    /// Releases checkpointed messages from memory and from their timerlog segments.
     fn hand_to_files(&mut self, written: Written) {
         let (unread, taken): (Vec<_>, Vec<_>) = self
             .fresh
@@ -334,11 +334,11 @@ impl Far {
         self.parts.queue.materialised(written.by_segment);
     }
 
-    /// Counts what the files have. What no disk gives back is not pending any more.
+    /// Updates the on-disk message count. Unreadable messages no longer count as pending.
     fn count(&mut self) {
         let lost = self.catalog.take_lost();
         if lost > 0 {
-            tracing::error!(lost, "messages in damaged slot files cannot be read");
+            tracing::error!(lost, "cannot read messages from corrupt slot files");
         }
         if std::mem::take(&mut self.recount) || lost > 0 {
             self.parts.counts.files_have(self.catalog.waiting());
@@ -354,10 +354,11 @@ impl Far {
         }
     }
 
-    /// There is no room for slot files: what falls due soon comes from the timerlog, the rest waits.
+    /// Handles a full disk: messages due soon are delivered from the timerlog, the rest wait there.
     fn note_full(&mut self, err: &io::Error) {
         if !self.full {
-            tracing::error!(%err, "no room for slot files: far messages stay in the timerlog");
+            tracing::error!(%err, "no disk space for slot files; far messages stay in the timerlog until space is \
+                 freed");
         }
         self.full = true;
         self.keep_near();
@@ -368,7 +369,8 @@ impl Far {
         self.round_at = Some(self.parts.clock.wall_ms().saturating_add(TRY_FULL_AFTER_MS));
     }
 
-    /// Fresh messages before the near boundary come from the timerlog.
+    /// Puts uncopied messages due before the near boundary into the wheel. Their records are
+    /// retained in the timerlog.
     fn keep_due(&mut self) {
         let near = self.boundaries.near;
         let kept: Vec<_> = self.fresh.extract_if(.., |one| one.due.due_ms < near).collect();
@@ -376,8 +378,8 @@ impl Far {
         self.parts.timer.insert(kept.into_iter().map(|one| one.due).collect());
     }
 
-    /// Without writing anything: fresh messages before the near boundary go to the wheel as they are
-    /// and stay in the timerlog, and files are taken in without an index on disk.
+    /// Makes everything before the near boundary deliverable without writing to disk. Uncopied
+    /// messages stay in the timerlog, and slot files are indexed in memory.
     fn keep_near(&mut self) {
         self.keep_due();
         let near = self.boundaries.near;
@@ -390,14 +392,14 @@ impl Far {
                         self.recount = true;
                         self.feed.open(&self.catalog, number);
                     }
-                    Err(err) => tracing::error!(%err, number, "a slot file cannot be read"),
+                    Err(err) => tracing::error!(%err, number, "cannot read slot file"),
                 }
             }
         }
         self.reached = near;
     }
 
-    /// After a failure of the disk: nothing is written any more, and everything still comes.
+    /// Runs after a disk failure: keeps delivering messages but writes nothing.
     fn deliver_only(mut self) {
         loop {
             self.withdraw();
@@ -408,7 +410,7 @@ impl Far {
             let now = self.parts.clock.wall_ms();
             self.boundaries = self.boundaries.moved_to(now);
             self.keep_near();
-            self.feed();
+            self.load_wheel();
             let next = self.fresh.iter().map(|one| one.due.due_ms).min();
             let moves = self.boundaries.next_move_ms();
             let deadlines = [next.map(|_| moves), self.feed.next_ms()];
@@ -425,9 +427,10 @@ impl Far {
         self.catalog.files().filter(ripe)
     }
 
-    /// Leaves the disk to those who wait for an answer, as long as the last syncs took; not while messages
-    /// come faster than files take them: those who send them would wait for that in the end. `left` are still to be
-    /// written of those that came before.
+    /// Yields the disk to timerlog commits by sleeping as long as the last syncs took, up to 20 ms.
+    /// Does not sleep while messages arrive faster than they are copied, because that would
+    /// eventually block producers. `remaining` is the number of messages taken from the inbox but
+    /// not yet copied.
     fn pace(parts: &Parts, left: usize, since: &mut Duration) {
         if !parts.inbox.piles_up(left) {
             let took = parts.clock.monotonic().saturating_sub(*since);
@@ -437,7 +440,7 @@ impl Far {
     }
 }
 
-/// Tells of damage: once in the log, and in the count.
+/// Returns a callback that logs corruption and counts it in the metrics.
 fn noting(metrics: &Metrics) -> impl FnMut(&Path, Damage) + use<> {
     let damaged = metrics.store_damaged.clone();
     move |path, bad| {

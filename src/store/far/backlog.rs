@@ -1,5 +1,5 @@
-//! Lanes that have had their share of memory: what is overdue for a broker that takes nothing, or more
-//! than it takes, waits in the files until the lane has room again.
+//! Limits the memory used by overdue messages. When a broker is unavailable or too slow, messages
+//! beyond a lane's share stay in the slot files until the lane has capacity again.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use crate::store::near::lane_ids::Lanes;
 use crate::store::near::order_gate::Notice;
 use crate::store::queues::to_wheel::Timer;
 
-/// Messages from files that a lane may have in memory while that is short.
+/// Maximum number of messages loaded per lane while memory is low.
 const FEW: u64 = 256;
 
-/// See the module.
+/// The lanes that have overdue messages waiting on disk.
 pub(super) struct Backlog {
     lanes: Arc<Lanes>,
     counts: Arc<Counts>,
     timer: Arc<Timer>,
     metrics: Metrics,
-    /// The first message of each that waits.
+    /// The first message on disk of each such lane.
     from: HashMap<LaneKey, Place>,
 }
 
-// === impl Backlog ===
+// === impl DiskBacklog ===
 
 impl Backlog {
     pub(super) fn new(parts: &Parts) -> Self {
@@ -46,13 +46,13 @@ impl Backlog {
         self.from.contains_key(lane)
     }
 
-    /// How many messages may be taken in for a lane that is overdue. A quarter of the budget is for
-    /// all of them, in equal shares.
+    /// Returns how many more messages may be loaded for an overdue lane.
     pub(super) fn room(&self, lane: &LaneKey) -> u64 {
         self.room_of_each().saturating_sub(self.lanes.fed(lane))
     }
 
-    /// Messages that each overdue lane may have in memory.
+    /// Returns how many messages each overdue lane may have in memory: an equal share of a quarter
+    /// of the budget.
     pub(super) fn share(&self) -> u64 {
         let lanes = (self.lanes.len() + self.from.len()).max(1) as u64;
         (self.counts.limit / 4 / lanes).max(1)
@@ -62,7 +62,7 @@ impl Backlog {
         if self.counts.is_tight() { self.share().min(FEW) } else { self.share() }
     }
 
-    /// From `place` on the lane's messages wait.
+    /// Records that the lane's messages from `key` onward wait on disk.
     pub(super) fn hold_back(&mut self, lane: &LaneKey, place: Place) {
         match self.from.get_mut(lane) {
             Some(from) if *from <= place => return,
@@ -72,25 +72,26 @@ impl Backlog {
         self.tell(lane);
     }
 
-    /// What waited before `place` has been taken in.
+    /// Records that the lane's messages before `key` have been loaded.
     pub(super) fn put_off(&mut self, lane: &LaneKey, place: Place) {
         self.from.insert(lane.clone(), place);
         self.tell(lane);
     }
 
-    /// Nothing of the lane waits.
+    /// Records that the lane has no more messages waiting on disk.
     pub(super) fn release(&mut self, lane: &LaneKey) {
         self.from.remove(lane);
         self.tell(lane);
     }
 
-    /// Says from where on the lane waits.
+    /// Publishes the lane's stop: the first message that waits on disk, if any.
     pub(super) fn tell(&self, lane: &LaneKey) {
         self.metrics.store_backlog_lanes.set(self.from.len() as i64);
         self.timer.tell(Notice::Stop(lane.clone(), self.from.get(lane).copied()));
     }
 
-    /// The lanes that have used up half of their share, and the first message of them that waits.
+    /// Returns the lanes that have drained to half of their limit, and their earliest message on
+    /// disk.
     pub(super) fn with_room(&self) -> (Vec<LaneKey>, Option<Place>) {
         let room = self.room_of_each();
         let ready = self.from.iter().filter(|(lane, _)| self.lanes.fed(lane) <= room / 2);

@@ -1,21 +1,21 @@
-//! A set of ordinals below a limit, one bit each.
+//! A fixed-size bit set.
 
-/// See the module. Setting and clearing are idempotent.
+/// A set of ordinals, one bit each. Setting and clearing are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Bits {
     words: Vec<u64>,
     count: u64,
 }
 
-// === impl Bits ===
+// === impl BitSet ===
 
 impl Bits {
-    /// None of `len` ordinals.
+    /// Creates a set with `len` cleared bits.
     pub(super) fn none_of(len: u64) -> Self {
         Self::from_words(vec![0; words_of(len)])
     }
 
-    /// Each of `len` ordinals.
+    /// Creates a set that contains `0..len`.
     pub(super) fn all_of(len: u64) -> Self {
         let mut all = Self::none_of(len);
         for ordinal in 0..len {
@@ -29,12 +29,12 @@ impl Bits {
         Self { words, count }
     }
 
-    /// Lowest ordinal first, from the lowest bit on.
+    /// Returns the backing words. Ordinal 0 is the least significant bit of the first word.
     pub(super) fn words(&self) -> &[u64] {
         &self.words
     }
 
-    /// Whether it was not in the set.
+    /// Returns `true` if the ordinal was newly added.
     pub(super) fn set(&mut self, ordinal: u64) -> bool {
         let Some(word) = self.words.get_mut((ordinal / 64) as usize) else {
             return false;
@@ -46,7 +46,7 @@ impl Bits {
         new
     }
 
-    /// Whether it was in the set.
+    /// Returns `true` if the ordinal was present.
     pub(super) fn clear(&mut self, ordinal: u64) -> bool {
         let there = self.contains(ordinal);
         if there && let Some(word) = self.words.get_mut((ordinal / 64) as usize) {
@@ -60,25 +60,24 @@ impl Bits {
         self.words.get((ordinal / 64) as usize).is_some_and(|word| word >> (ordinal % 64) & 1 == 1)
     }
 
-    /// Adds what is in `other`.
     pub(super) fn join(&mut self, other: &Self) {
         self.words.iter_mut().zip(&other.words).for_each(|(mine, its)| *mine |= its);
         *self = Self::from_words(std::mem::take(&mut self.words));
     }
 
-    /// How many are in this set or in `other`.
+    /// Returns the size of the union with `other`.
     pub(super) fn count_with(&self, other: &Self) -> u64 {
         let both = self.words.iter().zip(&other.words);
         both.map(|(mine, its)| u64::from((mine | its).count_ones())).sum()
     }
 
-    /// How many are in the set.
+    /// Returns the number of set bits.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
 }
 
-/// Words for `len` ordinals.
+/// Returns the number of words needed for `len` bits.
 pub(super) fn words_of(len: u64) -> usize {
     usize::try_from(len.div_ceil(64)).unwrap_or(usize::MAX)
 }

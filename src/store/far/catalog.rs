@@ -1,4 +1,4 @@
-//! The slot files there are, and the changes that the next checkpoint makes all at once.
+//! Tracks the slot files and commits changes to them atomically through checkpoints.
 
 mod completions;
 
@@ -24,39 +24,37 @@ use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::Codec;
 use crate::store::message::{Lsn, Place};
 
-/// Bytes between two syncs: whoever waits for the log's sync waits for one of these at most.
+/// Bytes written between syncs. Bounds how long a timerlog sync can be delayed by slot file writes.
 const SLICE: usize = 2 << 20;
 
-/// Files that are open at the same time.
+/// Maximum number of files kept open while appending.
 const OPEN_FILES: usize = 64;
 
-/// How long after its time a missing file is waited for: a month.
+/// How long a missing file stays in the checkpoint after its slot has ended: 30 days.
 const MISSED_MS: i64 = 30 * 86_400_000;
 
-/// The files, as the last checkpoint has them.
+/// The slot files as of the last checkpoint.
 pub(super) struct Catalog {
     pub(super) dir: PathBuf,
     pub(super) format: Format,
     pub(super) disk: Disk,
     files: BTreeMap<u32, FileState>,
-    /// The file of a slot that is appended to.
+    /// For each slot, the file that accepts appends.
     open: HashMap<Slot, u32>,
     closed: BTreeMap<u32, Closed>,
-    /// Ends that no completed set has yet.
+    /// Completions not yet applied to a completed set.
     marks: Marks,
-    /// The last one.
     pub(super) checkpoint: Checkpoint,
-    /// Files that the last checkpoint does not name and the one before it does.
+    /// Files referenced by the previous checkpoint but not by the latest.
     leaving: Vec<u32>,
     kept: BTreeSet<Lsn>,
-    /// Messages that turned out to be unreadable since [`Catalog::take_lost`].
     lost: u64,
-    /// As of the last look at the clock.
+    /// Wall-clock time, updated before each commit.
     pub(super) now_ms: EpochMs,
 }
 
 impl Catalog {
-    /// The files that `checkpoint` names; everything else in the directory goes.
+    /// Opens the catalog at `checkpoint` and removes all data that it does not reference.
     pub(super) fn open(
         dir: PathBuf,
         format: Format,
@@ -85,23 +83,24 @@ impl Catalog {
         catalog.remove_unnamed()?;
         catalog.cut_void()?;
         if catalog.checkpoint.generation == 0 {
-            // From now on there is one: slot files beside none are somebody's lost files.
+            // Write one now, so that slot files without a checkpoint always indicate data loss.
             catalog.checkpoint.generation = 1;
             catalog.checkpoint.write(&catalog.dir, &catalog.format, &catalog.disk)?;
         }
         Ok(catalog)
     }
 
-    /// Files that no checkpoint came to name: what was begun is begun again.
+    /// Removes files left by an interrupted round. Its work is redone.
     fn remove_unnamed(&self) -> io::Result<()> {
         for path in unnamed(&self.dir, &self.checkpoint)? {
-            tracing::debug!(file = %path.display(), "removed: no checkpoint names it");
+            tracing::debug!(file = %path.display(), "removing unreferenced file");
             self.disk.unlink(&path)?;
         }
         Ok(())
     }
 
-    /// Cuts off what no checkpoint came to count: it must not look like something that a later one forgot.
+    /// Truncates files to their checkpointed lengths, so that leftover bytes cannot make a later
+    /// checkpoint look stale.
     pub(super) fn cut_void(&self) -> io::Result<()> {
         for state in self.files.values() {
             let path = slot_path(&self.dir, state.number);
@@ -113,7 +112,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Where the last checkpoint stands: far messages before it are in the files.
+    /// Returns the checkpoint position. Far messages before it are in slot files.
     pub(super) fn position(&self) -> Lsn {
         self.checkpoint.position
     }
@@ -122,12 +121,12 @@ impl Catalog {
         self.files.get(&number)
     }
 
-    /// A file as it will be.
+    /// Returns the state of a file with `delta` applied.
     pub(super) fn state(&self, changes: &Changes, number: u32) -> Option<FileState> {
         changes.states.get(&number).or_else(|| self.get(number)).copied()
     }
 
-    /// Every file as it will be.
+    /// Returns the state of all files with `delta` applied.
     pub(super) fn all(&self, changes: &Changes) -> Vec<FileState> {
         let mut files = self.files.clone();
         files.extend(&changes.states);
@@ -139,16 +138,15 @@ impl Catalog {
     }
 
     pub(super) fn begin(&self) -> Changes {
-        // 0 stands for the timerlog.
+        // File number 0 is reserved for the timerlog.
         Changes { next_number: self.checkpoint.next_number.max(1), ..Changes::default() }
     }
 
-    /// A file, to be read or appended to.
     pub(super) fn file(&self, number: u32) -> io::Result<SlotFile> {
         SlotFile::open(&self.dir, number)
     }
 
-    /// Appends a block to each slot's file and syncs them, a [`SLICE`] of bytes at a time.
+    /// Appends each block to its slot's file, syncing every [`SYNC_INTERVAL_BYTES`] and at the end.
     pub(super) fn append(
         &self,
         changes: &mut Changes,
@@ -197,7 +195,7 @@ impl Catalog {
         let known = self.open.get(&slot).and_then(|number| self.state(changes, *number));
         if let Some(state) = begun.copied().or(known.filter(takes_more)) {
             match self.file(state.number) {
-                // That it is missing is told when its time comes.
+                // Start a new file. The missing one is reported when it is sealed.
                 Err(err) if err.kind() == io::ErrorKind::NotFound => {}
                 file => return Ok((file?, state)),
             }
@@ -210,7 +208,7 @@ impl Catalog {
         Ok((file, FileState { number, slot, len, messages: 0, split: 0, closed: false }))
     }
 
-    /// Closes a file: its index is written, and nothing is appended any more.
+    /// Seals a file: writes its index and allows no further appends.
     pub(super) fn close(
         &mut self,
         changes: &mut Changes,
@@ -234,7 +232,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// As [`Catalog::close`] on a disk that takes nothing: for this run of the process only.
+    /// Like [`Catalog::seal`], for an unwritable disk. The result does not survive a restart.
     pub(super) fn close_in_memory(
         &mut self,
         number: u32,
@@ -252,7 +250,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Messages that have turned out to be unreadable since the last call.
+    /// Returns the number of messages found unreadable since the last call.
     pub(super) fn take_lost(&mut self) -> u64 {
         std::mem::take(&mut self.lost)
     }
@@ -262,7 +260,7 @@ impl Catalog {
         self.closed.insert(number, closed);
     }
 
-    /// What a checkpoint has counted and an index does not have is lost.
+    /// Counts messages as lost if the checkpoint has more of them than the index.
     fn note_entries(&mut self, number: u32, entries: u64) {
         if let Some(state) = self.files.get_mut(&number) {
             self.lost += state.messages.saturating_sub(entries);
@@ -273,7 +271,7 @@ impl Catalog {
     fn index(&self, state: &FileState, bad: &mut dyn FnMut(&Path, Damage)) -> io::Result<Sorted> {
         let file = match SlotFile::open_to_read(&self.dir, state.number) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                let why = "missing: the messages in it come after a start with the file put back";
+                let why = "slot file is missing; restore it and restart to deliver its messages";
                 bad(&slot_path(&self.dir, state.number), Damage { offset: 0, len: 0, why });
                 return Ok(Sorted::empty());
             }
@@ -286,8 +284,8 @@ impl Catalog {
         Sorted::build(&self.dir, &file, state, &self.format, &self.disk, &mut note)
     }
 
-    /// What a start knows of the files: the indexes of those that were closed, made again where they are
-    /// not as written, and what has ended in all of them.
+    /// Loads the indexes of sealed files and the completions of all files at startup. Rebuilds
+    /// missing or corrupt indexes.
     pub(super) fn reopen(&mut self, bad: &mut dyn FnMut(&Path, Damage)) -> io::Result<()> {
         for state in self.files.values().copied().collect::<Vec<_>>() {
             let number = state.number;
@@ -301,7 +299,7 @@ impl Catalog {
                 Some(sorted) => sorted,
                 None => {
                     let file = index_path(&self.dir, number);
-                    tracing::warn!(file = %file.display(), "no index: made again");
+                    tracing::warn!(file = %file.display(), "slot index is missing or corrupt; rebuilding it");
                     self.index(&state, bad)?
                 }
             };
@@ -314,7 +312,6 @@ impl Catalog {
         Ok(())
     }
 
-    /// The files that are closed.
     pub(super) fn closed(&self) -> Vec<u32> {
         self.closed.keys().copied().collect()
     }
@@ -323,8 +320,8 @@ impl Catalog {
         self.closed.contains_key(&number)
     }
 
-    /// The entries of one chunk of a closed file's index that neither have ended nor are in memory, with
-    /// their ordinals; `None` behind the last.
+    /// Returns the entries of an index chunk that are neither completed nor loaded, with their
+    /// ordinals. Returns `None` past the last chunk.
     pub(super) fn waiting_in(&mut self, number: u32, chunk: u64) -> Option<Numbered> {
         let closed = self.closed.get(&number)?;
         if chunk >= closed.sorted.chunks() {
@@ -337,21 +334,20 @@ impl Catalog {
         Some(self.closed.get(&number)?.waiting(chunk, entries))
     }
 
-    /// A chunk before which nothing stands that is at or behind `key`.
+    /// Returns the chunk at which to start scanning for entries at or after `key`.
     pub(super) fn chunk_of(&self, number: u32, key: Place) -> Option<u64> {
         let closed = self.closed.get(&number)?;
         Some(closed.sorted.chunk_before(key).unwrap_or_default())
     }
 
-    /// A closed file.
     pub(super) fn closed_file(&mut self, number: u32) -> Option<&mut Closed> {
         self.closed.get_mut(&number)
     }
 
-    /// A chunk of an index that is damaged: the slot file still has all of it.
+    /// Rebuilds a corrupt index from its slot file and returns the requested chunk.
     fn read_again(&mut self, number: u32, chunk: u64) -> Vec<Entry> {
         let file = index_path(&self.dir, number);
-        tracing::error!(file = %file.display(), chunk, "damaged: read from the slot file again");
+        tracing::error!(file = %file.display(), chunk, "slot index is corrupt; rebuilding it");
         let Some(state) = self.files.get(&number).copied() else {
             return Vec::new();
         };
@@ -361,25 +357,26 @@ impl Catalog {
                 self.note_entries(number, sorted.entries);
                 let closed = self.closed.get_mut(&number);
                 if closed.is_some_and(|closed| !closed.reindexed(sorted)) {
-                    let why = "damaged in two places: what is not in memory comes after a restart";
-                    tracing::error!(file = %file.display(), why);
+                    let why = "slot file and index are both corrupt; restart to deliver the messages \
+                         that are not yet loaded";
+                    tracing::error!(file = %file.display(), "{why}");
                 }
                 entries
             }
             Err(err) => {
-                tracing::error!(file = %file.display(), %err, "cannot be made again");
+                tracing::error!(file = %file.display(), %err, "cannot rebuild slot index");
                 Vec::new()
             }
         }
     }
 
-    /// These stay in the timerlog, though the next checkpoint stands behind them.
+    /// Retains these messages in the timerlog although the next checkpoint position is past them.
     pub(super) fn keep(&mut self, lsns: impl IntoIterator<Item = Lsn>) {
         self.kept.extend(lsns);
     }
 
-    /// Makes the changes last: on return the checkpoint says so. Returns the position up to which
-    /// the far levels need nothing of the log.
+    /// Persists `delta` in a new checkpoint. Returns the position before which the far levels no
+    /// longer need the timerlog.
     pub(super) fn commit(
         &mut self,
         changes: Changes,
@@ -398,7 +395,7 @@ impl Catalog {
         Ok(before.position)
     }
 
-    /// What the next checkpoint says, and which files it lets go of.
+    /// Builds the next checkpoint. Also returns the finished files that it omits.
     fn next(&self, changes: &Changes, position: Lsn, oldest: Lsn) -> (Checkpoint, Vec<u32>) {
         let finished = |state: &FileState| {
             let closed = self.closed.get(&state.number);
@@ -420,7 +417,7 @@ impl Catalog {
         (next, gone.into_iter().map(|state| state.number).collect())
     }
 
-    /// Takes over what the last checkpoint has made so, and removes what the one before it needed.
+    /// Applies the new checkpoint in memory and removes files that neither checkpoint references.
     fn follow_checkpoint(&mut self, changes: Changes, gone: Vec<u32>) {
         self.files = self.checkpoint.files.iter().map(|state| (state.number, *state)).collect();
         self.kept = self.checkpoint.kept.iter().copied().collect();
@@ -441,25 +438,23 @@ impl Catalog {
         self.remove(&leaving);
     }
 
-    /// Whether a file is missing that somebody may still put back. For so long checkpoints name it, and each
-    /// start tells of it.
+    /// Whether the file is missing and an operator may still restore it. Meanwhile it stays in the
+    /// checkpoint and is reported at every startup.
     fn may_come_back(&self, closed: &Closed, state: &FileState) -> bool {
         closed.sorted.entries == 0
             && !slot_path(&self.dir, state.number).exists()
             && state.slot.end_ms().saturating_add(MISSED_MS) > self.now_ms
     }
 
-    /// Files that the next checkpoint lets go.
     pub(super) fn leaving(&self) -> &[u32] {
         &self.leaving
     }
 
-    /// See [`Checkpoint::has`].
     pub(super) fn has(&self, lsn: Lsn, level: Level) -> bool {
         self.checkpoint.has(lsn, level)
     }
 
-    /// A failure costs room until the next start.
+    /// Removes finished files. A failure only wastes disk space until the next startup.
     fn remove(&self, numbers: &[u32]) {
         for number in numbers {
             let paths = [
@@ -470,14 +465,14 @@ impl Catalog {
             ];
             for path in paths {
                 if let Err(err) = self.disk.unlink(&path) {
-                    tracing::warn!(file = %path.display(), %err, "cannot remove a finished file");
+                    tracing::warn!(file = %path.display(), %err, "cannot remove finished file");
                 }
             }
         }
     }
 }
 
-/// Files that were written to.
+/// Files written since the last sync.
 #[derive(Default)]
 struct Unsynced {
     files: Vec<Rc<SlotFile>>,

@@ -1,19 +1,19 @@
-//! What of the far levels exists: which slot files, how much of each, and up to where the timerlog's
-//! far messages and ends are in them. The next append, split or removal is void until a checkpoint
-//! names it, so that every change of several files happens at once or not at all.
+//! The checkpoint lists the valid slot files, their lengths, and the timerlog position up to which
+//! they contain all far messages and completions. An append, split or removal takes effect only
+//! when a checkpoint records it, which makes changes to several files atomic.
 //!
 //! ```text
-//!  0 8 bytes "RMQTCKPT"     16 u64 store id       32 u64 position, an LSN
-//!  8 u32 version 1          24 u64 generation     40 u32 next number │ 44 u32 files │ 48 u32 kept │ 52 u32 zero
-//! 12 u32 header bytes 64   56 u64 moved before, an LSN
-//! 64 files, 48 bytes each: i64 start │ u64 bytes │ u64 messages │ u64 bytes split off │ u32 number │ u32 level
-//!                          │ u32 closed │ u32 zero
-//!    kept: u64 LSN each
-//!    u32 CRC-32 of all before
+//!  0 8 bytes "RMQTCKPT" │ 8 u32 version 1 │ 12 u32 header bytes 64 │ 16 u64 store id
+//! 24 u64 generation │ 32 u64 position (LSN) │ 40 u32 next file number │ 44 u32 file count
+//! 48 u32 retained count │ 52 u32 zero │ 56 u64 compacted before (LSN)
+//! 64 files, 48 bytes each: i64 slot start │ u64 bytes │ u64 messages │ u64 bytes split off
+//!                          │ u32 number │ u32 level │ u32 sealed │ u32 zero
+//!    retained messages: u64 LSN each
+//!    u32 CRC-32 of all preceding bytes
 //! ```
 //!
-//! Two files take turns. What the older one needs is removed only after the next one is written: a
-//! damaged checkpoint costs nothing.
+//! Checkpoints alternate between two files. Data that the older one needs is removed only after the
+//! next one is written, so one corrupt checkpoint loses nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,51 +28,50 @@ const KIND: FileKind = FileKind { magic: b"RMQTCKPT", version: 1, header_len: HE
 const HEADER_LEN: usize = 64;
 const FILE_LEN: usize = 48;
 
-/// What the checkpoint says of one slot file.
+/// The checkpointed state of one slot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) struct FileState {
-    /// Its name; never used again.
+    /// The number in the file name. Never reused.
     pub(in super::super) number: u32,
     pub(in super::super) slot: Slot,
-    /// Bytes of it that count.
+    /// The committed length in bytes.
     pub(in super::super) len: u64,
-    /// Messages in them.
+    /// The number of committed messages.
     pub(in super::super) messages: u64,
-    /// Bytes that have been copied into finer slots: what lies before is void.
+    /// Data before this offset has been copied to hour files and is obsolete.
     pub(in super::super) split: u64,
-    /// Whether its index is final: nothing is appended any more.
+    /// Whether the index has been written and appends have ended.
     pub(in super::super) closed: bool,
 }
 
-/// See the module.
+/// The committed state of the far levels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in super::super) struct Checkpoint {
     pub(in super::super) generation: u64,
-    /// Far messages whose records stand before this are in the files, and ends recorded before it in
-    /// the completed sets.
+    /// Far messages and completions recorded before this LSN are in the slot files and completed
+    /// sets.
     pub(in super::super) position: Lsn,
     pub(in super::super) next_number: u32,
     pub(in super::super) files: Vec<FileState>,
-    /// Before this nothing at all is the timerlog's any more: near messages that were still pending
-    /// are in the files, too.
+    /// Before this LSN, pending near messages have been copied to slot files too.
     pub(in super::super) moved: Lsn,
-    /// Messages before these two that stayed in the timerlog all the same, in order.
+    /// Exceptions to both positions: messages that remain only in the timerlog. Sorted.
     pub(in super::super) kept: Vec<Lsn>,
 }
 
-/// One of the two files.
+/// Returns which of the two checkpoint files stores `generation`.
 fn path_of(far_dir: &Path, generation: u64) -> PathBuf {
     far_dir.join(format!("checkpoint.{}", generation % 2))
 }
 
 impl Checkpoint {
-    /// Whether the slot files have the message at `lsn`, accepted for `level`.
+    /// Whether the slot files contain the message at `lsn`, which was accepted at `level`.
     pub(in super::super) fn has(&self, lsn: Lsn, level: Level) -> bool {
         let before = if level == Level::Near { self.moved } else { self.moved.max(self.position) };
         lsn < before && self.kept.binary_search(&lsn).is_err()
     }
 
-    /// Messages in all files.
+    /// Returns the number of messages in all files.
     pub(in super::super) fn messages(&self) -> u64 {
         self.files.iter().map(|state| state.messages).sum()
     }
@@ -90,13 +89,12 @@ impl Checkpoint {
         })
     }
 
-    /// Both files that could be checkpoints.
+    /// Returns the paths of both checkpoint files.
     pub(in super::super) fn paths(far_dir: &Path) -> [PathBuf; 2] {
         [0, 1].map(|generation| path_of(far_dir, generation))
     }
 
-    /// The newer of the two that can be read; `None` where there is neither. The other one is told
-    /// to `bad` if it is there and is none.
+    /// Reads the newest valid checkpoint, if any. Reports invalid files to `on_corruption`.
     pub(in super::super) fn read(
         far_dir: &Path,
         format: &Format,
@@ -114,13 +112,13 @@ impl Checkpoint {
                     let newer = newest.as_ref().is_none_or(|n| n.generation < found.generation);
                     newest = if newer { Some(found) } else { newest };
                 }
-                None => bad(&path, "no checkpoint of this store"),
+                None => bad(&path, "checkpoint is corrupt or belongs to another store"),
             }
         }
         Ok(newest)
     }
 
-    /// Puts this in place of the older of the two.
+    /// Atomically replaces the older checkpoint file.
     pub(super) fn write(&self, far_dir: &Path, format: &Format, disk: &Disk) -> io::Result<()> {
         disk.replace(&path_of(far_dir, self.generation), &self.encode(format))
     }
@@ -161,7 +159,7 @@ impl Checkpoint {
     }
 }
 
-/// Files of ours beside those that a checkpoint names; a start removes them.
+/// Lists the store's files that `checkpoint` does not reference. They are removed at startup.
 pub(in super::super) fn unnamed(
     far_dir: &Path,
     checkpoint: &Checkpoint,
@@ -225,7 +223,7 @@ mod tests {
     #[test]
     fn the_newer_one_counts_and_a_damaged_one_costs_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let mut none = |_: &Path, _: &str| panic!("nothing is damaged");
+        let mut none = |_: &Path, _: &str| panic!("unexpected corruption");
         assert_eq!(Checkpoint::read(dir.path(), &FORMAT, &mut none).unwrap(), None);
         for generation in 1..5 {
             sample(generation).write(dir.path(), &FORMAT, &Disk::default()).unwrap();

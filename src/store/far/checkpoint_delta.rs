@@ -1,4 +1,4 @@
-//! What the next checkpoint will say of the slot files.
+//! Uncommitted changes to the slot files.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::checkpoint::FileState;
 use super::sealed_slot::Closed;
 use crate::store::message::Lsn;
 
-/// Changes that happen all at once. Dropping them undoes everything.
+/// Changes that the next checkpoint commits atomically. Dropping the value discards them.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     pub(super) states: BTreeMap<u32, FileState>,
@@ -14,16 +14,16 @@ pub(super) struct Changes {
     pub(super) next_number: u32,
     pub(super) created: bool,
     pub(super) kept: Vec<Lsn>,
-    /// Of messages before this only those kept are the timerlog's.
+    /// Messages before this LSN are in slot files, except the retained ones.
     pub(super) moved: Lsn,
     /// Bytes appended to slot files.
     pub(super) bytes: u64,
-    /// Messages that a checkpoint has counted and that cannot be read.
+    /// The number of checkpointed messages found unreadable.
     pub(super) lost: u64,
 }
 
 impl Changes {
-    /// The files that were appended to.
+    /// Returns the numbers of the modified files.
     pub(super) fn touched(&self) -> Vec<u32> {
         self.states.keys().copied().collect()
     }

@@ -1,5 +1,5 @@
-//! Moves what is still pending out of the oldest segments, so that they can go: messages that are
-//! overdue, for a broker that takes nothing or parked. Each is copied once at most.
+//! Timerlog compaction. Copies stragglers (overdue or parked messages) from the oldest segments to
+//! slot files, so that the segments can be removed. Each message is copied at most once.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,21 +15,21 @@ use crate::store::log::segment_index::Contents;
 use crate::store::log::timerlog::{Jammed, Old};
 use crate::store::message::{Due, Home, Lsn};
 
-/// What the segments are told once it cannot be undone.
+/// The result of a compaction, reported to the timerlog once both checkpoints include it.
 #[derive(Debug)]
 pub(super) struct Emptied {
     pub(super) upto: Lsn,
-    /// Messages that could not be read, and so keep their segments.
+    /// The number of unreadable messages per segment. They keep their segments alive.
     pub(super) unread: BTreeMap<SegmentSeq, u64>,
 }
 
 impl Far {
-    /// Copies stragglers into files that are closed at once. They stay in memory, where they are.
+    /// Copies stragglers to slot files and seals these. The in-memory entries are unchanged.
     pub(super) fn evacuate(&mut self, jammed: Jammed) -> io::Result<()> {
         let Some(old) = self.parts.queue.watch_old(jammed) else {
             return Ok(());
         };
-        // What has not been copied yet, for want of room or since the clock was set, is no straggler.
+        // Far messages still uncopied after a full disk or a clock step are not stragglers.
         let fresh = self.fresh.first().map(Fresh::lsn).into_iter();
         let fresh = fresh.chain(self.parts.inbox.first_fresh());
         if self.full || fresh.min().is_some_and(|lsn| lsn < old.upto) {
@@ -55,12 +55,12 @@ impl Far {
         let count = places.len();
         self.parts.moved.add(places);
         self.parts.metrics.store_moved.inc_by(count as u64);
-        tracing::info!(messages = count, "moved overdue messages out of the oldest segments");
+        tracing::info!(messages = count, "compacted the oldest segments: copied overdue messages to slot files");
         self.emptied = Some(Emptied { upto: old.upto, unread });
         Ok(())
     }
 
-    /// Returns how many of each segment cannot be read.
+    /// Copies messages to slot files. Returns the number of unreadable ones per segment.
     fn copy_all(
         &self,
         changes: &mut Changes,
@@ -73,7 +73,8 @@ impl Far {
         Ok(unread)
     }
 
-    /// The pending messages before `old.upto`, by LSN. Their ends behind `old.end` come with the news.
+    /// Returns the pending messages in the segments to compact, in LSN order. Completions recorded
+    /// after `range.end` arrive through the inbox.
     fn stragglers(&self, old: Old) -> io::Result<Vec<Fresh>> {
         let format = &self.parts.format;
         let (last, rest) = format.place(old.end);
@@ -104,9 +105,9 @@ impl Far {
         Ok(found)
     }
 
-    /// What a segment holds, up to an offset if it is the open one.
+    /// Reads the contents of a segment. `end` limits the scan of the active segment.
     fn contents(&self, seq: SegmentSeq, end: Option<u64>) -> io::Result<Contents> {
-        let gone = || io::Error::other("a segment went while its messages were looked for");
+        let gone = || io::Error::other("segment was removed during compaction");
         let segment = self.parts.segments.get(seq).ok_or_else(gone)?;
         contents_of(&self.parts.log_dir, &segment, end, &self.parts.format)
     }

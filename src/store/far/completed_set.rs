@@ -1,9 +1,9 @@
 //! The completed set of a slot file: one bit for each entry of its index, by ordinal.
 //!
 //! ```text
-//!  0 8 bytes "RMQTDONE"     16 u64 store id     32 u64 entries
-//!  8 u32 version 1          24 u32 number       40 u64 each: bits, lowest first
-//! 12 u32 header bytes 40    28 u32 zero            u32 CRC-32 of all before
+//!  0 8 bytes "RMQTDONE"     16 u64 store id     32 u64 entry count
+//!  8 u32 version 1          24 u32 file number  40 u64 words, least significant bit first
+//! 12 u32 header bytes 40    28 u32 zero            u32 CRC-32 of all preceding bytes
 //! ```
 
 use std::io;
@@ -17,12 +17,11 @@ use crate::store::log::lock_and_format::Format;
 const KIND: FileKind = FileKind { magic: b"RMQTDONE", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;
 
-/// File of a completed set.
 pub(in super::super) fn done_path(far_dir: &Path, number: u32) -> PathBuf {
     far_dir.join(format!("{number:010}.done"))
 }
 
-/// Which entries have ended. Marking is idempotent.
+/// The ordinals of the completed entries. Marking is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct Done {
     bits: Bits,
@@ -30,12 +29,11 @@ pub(in super::super) struct Done {
 }
 
 impl Done {
-    /// None of `entries`.
     pub(super) fn none_of(entries: u64) -> Self {
         Self { bits: Bits::none_of(entries), entries }
     }
 
-    /// The entry has ended; false if that was known.
+    /// Marks an entry as completed. Returns `false` if it already was.
     pub(super) fn mark(&mut self, ordinal: u64) -> bool {
         self.bits.set(ordinal)
     }
@@ -48,12 +46,12 @@ impl Done {
         &self.bits
     }
 
-    /// Adds what is known of the same entries.
+    /// Adds the completions of another set for the same index.
     pub(super) fn join(&mut self, other: &Self) {
         self.bits.join(&other.bits);
     }
 
-    /// Entries that have ended.
+    /// Returns the number of completed entries.
     pub(super) fn count(&self) -> u64 {
         self.bits.count()
     }
@@ -74,8 +72,8 @@ impl Done {
         out
     }
 
-    /// The completed set of a file with `entries` entries, where there is none nothing has ended; and
-    /// what is wrong with it.
+    /// Reads the completed set for an index with `entries` entries. A missing or corrupt file
+    /// yields an empty set; corruption is returned with it.
     pub(super) fn read(
         far_dir: &Path,
         number: u32,
@@ -92,14 +90,14 @@ impl Done {
         Ok(match Self::decode(&bytes, number, entries, format) {
             Some(done) => (done, None),
             None => {
-                let why = "no completed set: what it named comes again";
+                let why = "completed set is corrupt; completed messages may be delivered again";
                 let damage = Damage { offset: 0, len: 0, why };
                 (Self::none_of(entries), Some(damage))
             }
         })
     }
 
-    /// Reads the completed set of a file with `entries` entries; `None` if it is not one.
+    /// Returns `None` if the bytes are corrupt or belong to another slot file.
     fn decode(bytes: &[u8], number: u32, entries: u64, format: &Format) -> Option<Self> {
         let body = unseal(bytes)?;
         let ours = KIND.begins(body, format.store_id)

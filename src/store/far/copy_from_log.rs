@@ -1,4 +1,4 @@
-//! Copies far messages from the timerlog into the files of their slots.
+//! Copies far messages from the timerlog to their slot files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,37 +13,36 @@ use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segments::Segments;
 use crate::store::message::Lsn;
 
-/// Bytes of records that a disk without room is tried with.
+/// Maximum record bytes per pass after the disk was full.
 pub(super) const PIECE_BYTES: u64 = 64 << 20;
-/// Bytes of records in memory before they are written. Few enough that the next ones find their pages still there: new ones
-/// cost more than the copy.
+/// Record bytes buffered per block. Small enough that the next block reuses the same memory pages,
+/// because faulting in new pages costs more than the copy.
 const BLOCK_BYTES: u64 = 4 << 20;
-/// Bytes of records between two checkpoints. The more there are, the fewer syncs each costs.
+/// Maximum record bytes between two checkpoints. Larger passes need fewer syncs per record.
 pub(super) const PASS_BYTES: u64 = 256 << 20;
-/// Records at most this far apart are read with one call.
+/// Records at most this many bytes apart are read with one call.
 const GAP: u64 = 2 << 10;
-/// Bytes read with one call, unless a single record is larger.
+/// Maximum bytes per read call, unless a single record is larger.
 const RUN: u64 = 1 << 20;
 
-/// What was copied.
+/// The result of copying messages to slot files.
 #[derive(Debug, Default)]
 pub(super) struct Written {
-    /// Of the fresh messages, so many from the front.
+    /// The number of messages processed, including unreadable ones.
     pub(super) taken: usize,
-    /// Those that could not be read.
     pub(super) unread: Vec<Lsn>,
-    /// Messages that no longer need their segment.
+    /// The number of copied messages per segment.
     pub(super) by_segment: BTreeMap<SegmentSeq, u64>,
 }
 
 impl Far {
-    /// Copies messages into the files of their slots; those that cannot be read are kept.
+    /// Copies messages to their slot files. Unreadable ones are retained in the timerlog.
     pub(super) fn copy(&self, changes: &mut Changes, piece: &[Fresh]) -> io::Result<Written> {
         let mut slots: BTreeMap<Slot, Vec<Fresh>> = BTreeMap::new();
         for one in piece {
             slots.entry(one.slot()).or_default().push(*one);
         }
-        // A file is written and synced once for all of its messages, and only these are in memory.
+        // Go slot by slot to minimize syncs. Blocks are built lazily to bound memory.
         let parts: Vec<_> = slots
             .iter()
             .flat_map(|(slot, all)| pieces(all).map(move |part| (*slot, part)))
@@ -54,12 +53,12 @@ impl Far {
         self.catalog.append(changes, blocks, &mut || Self::pace(&self.parts, left, &mut since))?;
         changes.kept.extend(&written.unread);
         for lsn in &written.unread {
-            tracing::error!(lsn = lsn.0, "a message cannot be read: it stays in the timerlog");
+            tracing::error!(lsn = lsn.0, "cannot read message to copy it to a slot file; it stays in the timerlog");
         }
         Ok(written)
     }
 
-    /// Messages of one slot, as the timerlog has them.
+    /// Builds a block from the timerlog records of messages in one slot.
     fn block(&self, messages: &[Fresh], written: &mut Written) -> Block {
         let log = Log { format: &self.parts.format, segments: &self.parts.segments };
         let bytes: u64 = messages.iter().map(|one| u64::from(one.due.len)).sum();
@@ -79,7 +78,7 @@ impl Far {
     }
 }
 
-/// Messages in pieces of bounded size. A single record larger than a piece is a piece.
+/// Splits messages into chunks of at most [`MAX_BLOCK_BYTES`]. A larger record gets its own chunk.
 fn pieces(all: &[Fresh]) -> impl Iterator<Item = &[Fresh]> {
     let mut rest = all;
     std::iter::from_fn(move || {
@@ -90,7 +89,7 @@ fn pieces(all: &[Fresh]) -> impl Iterator<Item = &[Fresh]> {
     })
 }
 
-/// How many from the front have no more than so many bytes.
+/// Returns how many leading messages fit into `max_bytes`.
 pub(super) fn fitting(all: &[Fresh], most: u64) -> usize {
     let mut bytes = 0;
     let fit = all.iter().take_while(|one| {
@@ -100,14 +99,14 @@ pub(super) fn fitting(all: &[Fresh], most: u64) -> usize {
     fit.count()
 }
 
-/// The timerlog, for reading.
+/// Reads timerlog records, coalescing nearby reads.
 struct Log<'a> {
     format: &'a Format,
     segments: &'a Segments,
 }
 
 impl Log<'_> {
-    /// Calls `each` with every message's record, in order of LSN; `None` for what is not as written.
+    /// Calls `visit` with each message's record in LSN order, or with `None` if it is unreadable.
     fn read(&self, fresh: &[Fresh], each: &mut dyn FnMut(&Fresh, Option<Record<'_>>)) {
         let codec = Codec::new(self.format.store_id);
         let mut rest = fresh;
@@ -126,7 +125,7 @@ impl Log<'_> {
             rest = behind;
             let bytes = self.bytes(first.lsn(), end);
             for one in run {
-                // One bad sector must not cost its neighbours.
+                // If the combined read failed, read one by one to isolate the bad sector.
                 let own;
                 let record = match &bytes {
                     Some(bytes) => bytes.get((one.lsn().0 - first.lsn().0) as usize..),

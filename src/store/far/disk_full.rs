@@ -1,6 +1,6 @@
-//! Room on a full disk. What a round took before it failed is void, and a small checkpoint lets go of
-//! the files and segments that only the one before it needs: without it none would ever go while there
-//! is no room for the next messages.
+//! Reclaims space on a full disk. Discards what the failed round wrote, then writes a small
+//! checkpoint. Files and segments are only released by a new checkpoint, so without one a full disk
+//! would never recover.
 
 use std::io;
 
@@ -9,8 +9,8 @@ use super::copy_from_log::{PIECE_BYTES, fitting};
 use crate::disk::is_full;
 
 impl Far {
-    /// Gives back what is void, and makes a checkpoint: with as many messages as half of the room takes,
-    /// so that their segments can go and there is more of it, or at least with none.
+    /// Removes uncommitted data and writes a checkpoint. Copies as many messages as fit into half
+    /// of the free space, so that their segments can be removed, or none if that fails.
     pub(super) fn make_room(&mut self) -> io::Result<()> {
         self.remove_void()?;
         let room = self.catalog.disk.free(&self.catalog.dir)? / 2;
@@ -23,8 +23,7 @@ impl Far {
         }
     }
 
-    /// Removes files that neither the last checkpoint names nor the one before it, and cuts off what no
-    /// checkpoint counts.
+    /// Removes files that neither checkpoint references, and truncates uncommitted appends.
     fn remove_void(&self) -> io::Result<()> {
         self.catalog.cut_void()?;
         let disk = &self.catalog.disk;

@@ -1,13 +1,13 @@
-//! Ends of far messages that no completed set has yet. For a closed file that is until their ordinals
-//! are looked up, for many at once. The others have no ordinals before they are closed: for as long,
-//! what was withdrawn from them is in a file of its own.
+//! Completions of far messages that are not yet in a completed set. For a sealed file they are
+//! buffered until their ordinals are looked up in bulk. An unsealed file has no ordinals, so its
+//! completions are persisted in a completion list (`.ends`) until it is sealed.
 //!
 //! ```text
-//!  0 8 bytes "RMQTENDS"     16 u64 store id    24 u32 number │ 28 u32 zero
-//!  8 u32 version 1          32 u64 ends
+//!  0 8 bytes "RMQTENDS"     16 u64 store id    24 u32 file number │ 28 u32 zero
+//!  8 u32 version 1          32 u64 completion count
 //! 12 u32 header bytes 40
-//! 40 ends by (due, LSN): i64 due │ u64 LSN
-//!    u32 CRC-32 of all before
+//! 40 completions sorted by (due, LSN): i64 due │ u64 LSN
+//!    u32 CRC-32 of all preceding bytes
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,31 +23,31 @@ use crate::store::message::{Lsn, Place};
 const KIND: FileKind = FileKind { magic: b"RMQTENDS", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;
 
-/// File of the ends in a file that is not closed.
+/// Returns the path of an unsealed file's completion list.
 pub(in super::super) fn ends_path(far_dir: &Path, number: u32) -> PathBuf {
     far_dir.join(format!("{number:010}.ends"))
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    /// By file.
+    /// Keyed by file number.
     files: BTreeMap<u32, Ends>,
-    /// Those taken back whose end the timerlog has yet to make last: after a crash they are there again, so that no
-    /// file may say that they have ended.
+    /// Withdrawn messages whose completion is not yet durable in the timerlog. They must be pending
+    /// again after a crash, so they must not be written to a completion list.
     unsure: BTreeSet<Place>,
 }
 
 #[derive(Debug, Default)]
 struct Ends {
     places: BTreeSet<Place>,
-    /// Whether some are in no file.
+    /// Whether some completions are not yet persisted.
     dirty: bool,
 }
 
-// === impl Marks ===
+// === impl EarlyCompletions ===
 
 impl Marks {
-    /// These have ended; whether any of that is news.
+    /// Records completions. Returns `true` if any of them is new.
     pub(super) fn note(&mut self, number: u32, ends: impl IntoIterator<Item = Place>) -> bool {
         let mut ends = ends.into_iter().peekable();
         if ends.peek().is_none() {
@@ -61,7 +61,7 @@ impl Marks {
         news
     }
 
-    /// As [`Marks::note`], for one that somebody takes back and may yet end.
+    /// Like [`EarlyCompletions::record`], but unconfirmed: the withdrawal may still be undone.
     pub(super) fn take_out(&mut self, number: u32, place: Place) -> bool {
         let news = self.note(number, [place]);
         if news {
@@ -70,14 +70,15 @@ impl Marks {
         news
     }
 
-    /// The timerlog has made these ends last.
+    /// Marks completions as durable in the timerlog.
     pub(super) fn confirm(&mut self, ends: &[Place]) {
         for place in ends {
             self.unsure.remove(place);
         }
     }
 
-    /// It was taken back and has not ended; whether it waits in its file again.
+    /// Undoes an unconfirmed withdrawal. Returns `true` if the message is pending in its file
+    /// again.
     pub(super) fn give_back(&mut self, place: Place) -> bool {
         let mut gone = false;
         if self.unsure.remove(&place) {
@@ -96,14 +97,14 @@ impl Marks {
         self.files.get(&number).map_or(0, |ends| ends.places.len() as u64)
     }
 
-    /// In any of these files, in order; one end may be noted for several.
+    /// Returns the completions of these files, sorted and deduplicated.
     pub(super) fn distinct<'a>(&self, files: impl Iterator<Item = &'a u32>) -> Vec<Place> {
         let ends = files.filter_map(|number| self.files.get(number));
         let distinct: BTreeSet<_> = ends.flat_map(|ends| &ends.places).copied().collect();
         distinct.into_iter().collect()
     }
 
-    /// Those that have ended, and those that may yet, each in order.
+    /// Returns the confirmed and the unconfirmed completions of a file, both sorted.
     pub(super) fn of(&self, number: u32) -> (Vec<Place>, Vec<Place>) {
         let ends = self.files.get(&number).into_iter().flat_map(|ends| &ends.places);
         ends.copied().partition(|place| !self.unsure.contains(place))
@@ -113,7 +114,7 @@ impl Marks {
         self.files.remove(&number);
     }
 
-    /// Makes those last whose file is not `closed`.
+    /// Persists the confirmed completions of unsealed files.
     pub(super) fn write(
         &mut self,
         closed: impl Fn(u32) -> bool,
@@ -132,7 +133,7 @@ impl Marks {
         Ok(())
     }
 
-    /// Reads those of a file; answers what is wrong with them.
+    /// Loads the completion list of a file. Returns the corruption found, if any.
     pub(super) fn read(
         &mut self,
         far_dir: &Path,
@@ -148,7 +149,8 @@ impl Marks {
                 None
             }
             None => {
-                let why = "no list of ends: what was withdrawn comes all the same";
+                let why = "completion list is corrupt; cancelled or rescheduled messages may be \
+                     delivered at their original time";
                 Some(Damage { offset: 0, len: 0, why })
             }
         })
@@ -168,7 +170,7 @@ fn encode(ends: &[Place], number: u32, format: &Format) -> Vec<u8> {
     out
 }
 
-/// The ends in a file that is not closed; `None` if there is a file of them that is none.
+/// Reads the completion list of an unsealed file. Returns `None` if it is corrupt.
 pub(super) fn read(
     far_dir: &Path,
     number: u32,

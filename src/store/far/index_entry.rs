@@ -1,9 +1,9 @@
-//! One far message in 32 bytes, as the blocks and the indexes of slot files have it, and the table
-//! that its lane is a position in.
+//! The 32-byte entry that describes a far message in block headers and slot indexes, and the lane
+//! table that it refers to.
 //!
 //! ```text
-//! entry: i64 due │ u64 LSN │ u32 place in the slot file, in units of 8 bytes │ u32 length │ u32 lane │ u32 names
-//! lane:  as in the index of a segment
+//! entry: i64 due │ u64 LSN │ u32 record offset / 8 │ u32 length │ u32 lane │ u32 hash count
+//! lane:  same encoding as in a segment index
 //! ```
 
 use std::collections::HashMap;
@@ -15,41 +15,41 @@ use crate::store::log::lane_encoding::{decode_lane, encode_lane};
 use crate::store::log::record::ALIGN;
 use crate::store::message::{LaneKey, Lsn};
 
-/// Bytes of an entry.
+/// Encoded size of an entry in bytes.
 pub(in super::super) const ENTRY_LEN: usize = 32;
 
-/// See the module. Ordered as messages leave: by (due, LSN).
+/// Describes one message in a slot file. Sorts in delivery order: by (due, LSN).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) struct Entry {
     pub(in super::super) due_ms: EpochMs,
     pub(in super::super) lsn: Lsn,
-    /// Place of its record, divided by [`ALIGN`].
+    /// The record's file offset, divided by [`ALIGN`].
     pub(in super::super) at: u32,
-    /// Bytes of its record.
+    /// The record's length in bytes.
     pub(in super::super) len: u32,
-    /// Position in the lane table beside it.
+    /// Index into the accompanying lane table.
     pub(in super::super) lane: u32,
-    /// How many of the names in its block are its own.
+    /// How many of the block's key hashes belong to this message.
     pub(in super::super) names: u32,
 }
 
 impl Entry {
-    /// Offset of its record.
+    /// Returns the record's file offset in bytes.
     pub(in super::super) fn offset(&self) -> u64 {
         u64::from(self.at) * ALIGN as u64
     }
 
-    /// By which messages leave.
+    /// Returns the key that defines delivery order.
     pub(in super::super) fn key(&self) -> (EpochMs, Lsn) {
         (self.due_ms, self.lsn)
     }
 
-    /// Its record, where that is not as written.
+    /// Returns a corruption report for this entry's record.
     pub(super) fn bad(&self) -> Damage {
         Damage {
             offset: self.offset(),
             len: self.len.into(),
-            why: "not the record that was written",
+            why: "record is corrupt or unreadable",
         }
     }
 
@@ -59,7 +59,7 @@ impl Entry {
         out.put_u32s([self.at, self.len, self.lane, self.names]);
     }
 
-    /// Of at least [`ENTRY_LEN`] bytes.
+    /// Returns `None` if `bytes` is shorter than [`ENTRY_LEN`].
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self {
             due_ms: i64_at(bytes, 0)?,
@@ -72,7 +72,7 @@ impl Entry {
     }
 }
 
-/// Lanes by position.
+/// Maps lanes to the positions stored in entries.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(in super::super) struct LaneTable {
     lanes: Vec<LaneKey>,
@@ -80,7 +80,7 @@ pub(in super::super) struct LaneTable {
 }
 
 impl LaneTable {
-    /// The position of a lane, which is added if it is new.
+    /// Returns the position of a lane, adding the lane if it is new.
     pub(super) fn position(&mut self, key: &LaneKey) -> u32 {
         if let Some(position) = self.positions.get(key) {
             return *position;
@@ -91,7 +91,7 @@ impl LaneTable {
         position
     }
 
-    /// By position.
+    /// Returns the lanes, indexed by position.
     pub(in super::super) fn lanes(&self) -> &[LaneKey] {
         &self.lanes
     }
@@ -102,7 +102,7 @@ impl LaneTable {
         }
     }
 
-    /// `count` lanes from the front of `bytes`.
+    /// Decodes `count` lanes from the start of `bytes`.
     pub(super) fn decode(bytes: &[u8], count: usize) -> Option<Self> {
         let mut rest = bytes;
         let mut table = Self::default();

@@ -1,4 +1,4 @@
-//! What the far thread does next: first the choice, which changes nothing, then the work.
+//! Chooses and runs the far thread's next job. Choosing has no side effects.
 
 use std::io;
 
@@ -7,23 +7,23 @@ use crate::clock::EpochMs;
 use crate::store::level::Boundaries;
 use crate::store::queues::to_far::Glance;
 
-/// What the thread does next.
+/// A unit of work for the far thread.
 pub(super) enum Job {
-    /// The boundaries have moved on.
+    /// Apply new level boundaries.
     Move(Boundaries),
-    /// Memory is short since brokers take nothing.
+    /// Free memory that is filled with overdue messages.
     Relieve,
-    /// Messages are to get their files.
+    /// Copy new messages to slot files.
     Advance,
-    /// Only the wheel may want more.
+    /// Only load messages into the wheel.
     Feed,
 }
 
 impl Far {
-    /// What is most pressing.
+    /// Returns the most urgent job.
     pub(super) fn next_job(&self, now: EpochMs, news: Glance) -> Job {
         let due = |at: EpochMs| at <= now;
-        // The clock may have been set back since they came.
+        // `since > now` means that the clock was set back after the updates arrived.
         let news_due = news
             .since_ms
             .is_some_and(|since| due(since.saturating_add(ROUND_WITHIN_MS)) || since > now);
@@ -50,7 +50,7 @@ impl Far {
             Job::Relieve => self.relieve(now),
             Job::Advance => self.advance(),
             Job::Feed => {
-                self.feed();
+                self.load_wheel();
                 Ok(())
             }
         }

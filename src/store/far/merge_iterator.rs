@@ -1,5 +1,4 @@
-//! The entries of several closed files that wait to be taken in, one after the other in order of
-//! (due, LSN).
+//! Merges the unloaded entries of several sealed slot files in (due, LSN) order.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -8,35 +7,35 @@ use super::index_entry::{Entry, Numbered};
 use crate::clock::EpochMs;
 use crate::store::message::{Lsn, Place};
 
-/// See the module.
+/// A k-way merge over slot indexes.
 #[derive(Debug, Default)]
 pub(super) struct Merge {
     cursors: HashMap<u32, Cursor>,
-    /// What each file has next, or before which it has nothing: a file is looked into when its turn
-    /// comes.
+    /// The next key of each file, or a lower bound for it. A file is read only when it reaches the
+    /// front.
     order: BTreeSet<(Place, u32)>,
 }
 
-/// A place in one file.
+/// The read position in one file.
 #[derive(Debug)]
 struct Cursor {
     from: Place,
-    /// Entries read and not taken yet.
+    /// Entries read but not yet returned.
     buffer: VecDeque<(u64, Entry)>,
     next_chunk: Option<u64>,
 }
 
-// === impl Merge ===
+// === impl MergeIterator ===
 
 impl Merge {
-    /// Adds a file, from `from` on. It has nothing before `start_ms`.
+    /// Adds a file, skipping entries before `from`. `start_ms` is a lower bound of its due times.
     pub(super) fn add(&mut self, number: u32, from: Place, start_ms: EpochMs) {
         let cursor = Cursor { from, buffer: VecDeque::new(), next_chunk: None };
         self.cursors.insert(number, cursor);
         self.order.insert((from.max((start_ms, Lsn(0))), number));
     }
 
-    /// What is next.
+    /// Returns the smallest remaining key.
     pub(super) fn first(&mut self, catalog: &mut Catalog) -> Option<Place> {
         loop {
             let (key, number) = self.order.first().copied()?;
@@ -52,8 +51,8 @@ impl Merge {
         }
     }
 
-    /// Takes from the file that is next what comes before any other's and before `end`, about `count`
-    /// at most and at least one.
+    /// Takes a run of entries from the file with the smallest key. The run stops before `end`,
+    /// before the next key of any other file, or after about `count` entries.
     pub(super) fn take(
         &mut self,
         catalog: &mut Catalog,
@@ -65,7 +64,7 @@ impl Merge {
         let end = self.order.first().map_or(end, |(other, _)| end.min(*other));
         let cursor = self.cursors.get_mut(&number)?;
         let mut taken = Vec::new();
-        // Of the same message in two files the other one would be first for ever.
+        // Take at least one, or a message present in two files would stall the merge forever.
         let mut next = cursor.peek(catalog, number);
         while next.is_some_and(|next| next < end || taken.is_empty()) && taken.len() < count {
             let fitting = cursor.buffer.iter().take_while(|(_, entry)| entry.key() < end).count();
@@ -81,7 +80,7 @@ impl Merge {
 }
 
 impl Cursor {
-    /// The next entry that waits.
+    /// Returns the key of the next unloaded entry.
     fn peek(&mut self, catalog: &mut Catalog, number: u32) -> Option<Place> {
         while self.buffer.is_empty() {
             let chunk = match self.next_chunk {

@@ -1,6 +1,6 @@
-//! Reads from its files alone what of a slot has not ended: by the index and the completed set where the
-//! file is closed, by the tables of its blocks and the list of ends where it is not. Changes nothing,
-//! and needs nothing of the thread that owns the files.
+//! Reads the pending messages of a slot file from disk, read-only and without the far thread. Uses
+//! the index and completed set of a sealed file, or the block headers and completion list of an
+//! unsealed one.
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
@@ -16,17 +16,17 @@ use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::Codec;
 use crate::store::message::{LaneKey, Lsn, Place};
 
-/// Looks into slot files that a checkpoint names.
+/// Reads pending entries from checkpointed slot files.
 pub(in super::super) struct Unended<'a> {
     pub(in super::super) dir: &'a Path,
     pub(in super::super) format: &'a Format,
-    /// Ends in the timerlog that the files need not have yet.
+    /// Completions in the timerlog that may be missing from the files.
     pub(in super::super) ended: &'a HashSet<Lsn>,
-    /// Messages from here on in the log are left out.
+    /// Messages at or after this LSN are skipped.
     pub(in super::super) before: Lsn,
 }
 
-/// Of a chunk of an index, the entries that have not ended.
+/// Returns the pending entries of an index chunk.
 pub(super) fn of_chunk<'a>(
     (chunk, entries): (u64, &'a [Entry]),
     done: &'a Done,
@@ -37,7 +37,7 @@ pub(super) fn of_chunk<'a>(
     entries.iter().zip(chunk * CHUNK..).filter(waits).map(|(entry, _)| entry)
 }
 
-/// Of a block of a file without an index, the entries that have not ended.
+/// Returns the pending entries of a block in an unsealed file.
 pub(super) fn of_block<'a>(
     head: &'a Head,
     listed: &'a BTreeSet<Place>,
@@ -47,12 +47,12 @@ pub(super) fn of_block<'a>(
     head.entries.iter().filter(waits)
 }
 
-// === impl Unended ===
+// === impl PendingReader ===
 
 impl Unended<'_> {
-    /// Calls `each` with what is left of a file from `from` on, some at a time, and with the table that
-    /// their lanes are positions in. A closed file is read in order, while `each` says so. One that is
-    /// not there has nothing.
+    /// Calls `visit` with batches of pending entries at or after `from`, and their lane table. A
+    /// sealed file is read in order until `visit` returns `false`. A missing file is treated as
+    /// empty.
     pub(in super::super) fn read(
         &self,
         state: &FileState,
@@ -67,7 +67,7 @@ impl Unended<'_> {
         if state.closed {
             return self.read_index(&file, state, from, &codec, each);
         }
-        // A damaged list names nothing, as at a start.
+        // Treat a corrupt list as empty, as recovery does.
         let listed =
             early_completions::read(self.dir, state.number, self.format)?.unwrap_or_default();
         let mut block = |head: Head| {
@@ -92,7 +92,7 @@ impl Unended<'_> {
         codec: &Codec,
         each: &mut dyn FnMut(&[LaneKey], &[Entry]) -> bool,
     ) -> io::Result<()> {
-        // Made again, an index has the same ordinals.
+        // A rebuilt index has the same ordinals.
         let again = || Sorted::in_memory(file, state, codec, &mut |_| {});
         let mut index = match Sorted::open(self.dir, state.number, state.len, self.format)? {
             Some(index) => index,

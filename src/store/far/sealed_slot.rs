@@ -1,5 +1,4 @@
-//! A slot file that nothing is appended to any more: its index, what of it has ended, and what memory
-//! has of it.
+//! In-memory state of a sealed slot file, which accepts no more appends.
 
 use std::io;
 
@@ -9,21 +8,22 @@ use super::index_entry::{Entry, Numbered};
 use super::slot_index::{CHUNK, Sorted};
 use crate::store::message::{Home, Lsn, Place};
 
-/// See the module.
+/// The index of a sealed file, and which of its entries are completed or loaded.
 #[derive(Debug)]
 pub(super) struct Closed {
     pub(super) sorted: Sorted,
     pub(super) done: Done,
-    /// What is in memory is not taken in again, whoever looks.
+    /// Entries that are in memory and must not be loaded again.
     out: Bits,
     /// Whether the completed set has changed since it was written.
     pub(super) dirty: bool,
 }
 
-// === impl Closed ===
+// === impl SealedSlot ===
 
 impl Closed {
-    /// Just closed. Some have ended, and some were taken out and may yet end, each in order.
+    /// Creates the state of a newly sealed file from its completions and unconfirmed withdrawals,
+    /// both sorted.
     pub(super) fn new(
         sorted: Sorted,
         (ended, taken): (Vec<Place>, Vec<Place>),
@@ -37,12 +37,12 @@ impl Closed {
         Ok(closed)
     }
 
-    /// As it was written. None of it is in memory.
+    /// Creates the state of a file read from disk, with no entries loaded.
     pub(super) fn reopened(sorted: Sorted, done: Done) -> Self {
         Self { out: Bits::none_of(sorted.entries), sorted, done, dirty: false }
     }
 
-    /// What was closed in memory, while the disk was full, and is now on disk.
+    /// Carries over the state of the same file, sealed in memory while the disk was full.
     pub(super) fn take_over(&mut self, known: &Self) {
         if self.sorted.entries == known.sorted.entries {
             self.done.join(&known.done);
@@ -50,11 +50,11 @@ impl Closed {
         }
     }
 
-    /// As before, with an index that was made again; false if that has other messages.
+    /// Installs a rebuilt index. Returns `false` if its entry count differs.
     pub(super) fn reindexed(&mut self, sorted: Sorted) -> bool {
         let same = self.sorted.entries == sorted.entries;
         if !same {
-            // Their ordinals are others' now.
+            // The old ordinals now refer to different messages.
             self.done = Done::none_of(sorted.entries);
             self.out = match self.out.count() {
                 0 => Bits::none_of(sorted.entries),
@@ -65,18 +65,18 @@ impl Closed {
         same
     }
 
-    /// Of the entries of a chunk those that neither have ended nor are in memory, with their ordinals.
+    /// Returns the chunk's entries that are neither completed nor loaded, with their ordinals.
     pub(super) fn waiting(&self, chunk: u64, entries: Vec<Entry>) -> Numbered {
         let waits = |ordinal| !self.done.contains(ordinal) && !self.out.contains(ordinal);
         (chunk * CHUNK..).zip(entries).filter(|(ordinal, _)| waits(*ordinal)).collect()
     }
 
-    /// How many neither have ended nor are in memory.
+    /// Counts the entries that are neither completed nor loaded.
     pub(super) fn count_waiting(&self) -> u64 {
         self.sorted.entries.saturating_sub(self.out.count_with(self.done.bits()))
     }
 
-    /// Where each message is.
+    /// Returns the location of each message's record.
     pub(super) fn places(&self, number: u32) -> io::Result<Vec<(Lsn, Home)>> {
         let mut places = Vec::new();
         for chunk in 0..self.sorted.chunks() {
@@ -86,14 +86,14 @@ impl Closed {
         Ok(places)
     }
 
-    /// The ordinal of a message, if it is one of these.
+    /// Returns the ordinal of a message if it is in this file.
     pub(super) fn ordinal(&self, place: Place) -> io::Result<Option<u64>> {
         let mut found = None;
         self.sorted.ordinals(&[place], &mut |ordinal| found = Some(ordinal))?;
         Ok(found)
     }
 
-    /// These have ended; `places` must be in order.
+    /// Marks messages as completed. `keys` must be sorted.
     pub(super) fn mark(&mut self, places: &[Place]) -> io::Result<()> {
         let Self { sorted, done, dirty, .. } = self;
         sorted.ordinals(places, &mut |ordinal| *dirty |= done.mark(ordinal))
@@ -103,15 +103,14 @@ impl Closed {
         self.out.contains(ordinal)
     }
 
-    /// Memory has these now.
     pub(super) fn take_out(&mut self, ordinals: impl IntoIterator<Item = u64>) {
         for ordinal in ordinals {
             self.out.set(ordinal);
         }
     }
 
-    /// Memory has these no more; false if they are not all here, which changes nothing. `places` must be
-    /// in order.
+    /// Marks messages as no longer in memory. `keys` must be sorted. Returns `false` and changes
+    /// nothing unless all of them are in this file.
     pub(super) fn put_back(&mut self, places: &[Place]) -> bool {
         let mut ordinals = Vec::with_capacity(places.len());
         let read = self.sorted.ordinals(places, &mut |ordinal| ordinals.push(ordinal));

@@ -1,21 +1,21 @@
-//! The file of a slot: whole records, copied as they stand in the timerlog, in blocks that begin with
-//! a table of what is in them.
+//! The slot file format: blocks of records copied verbatim from the timerlog. Each block starts
+//! with a header that lists its records.
 //!
 //! ```text
 //!  0 8 bytes "RMQTSLOT"     16 u64 store id    32 i64 start of the slot, epoch ms
-//!  8 u32 version 1          24 u32 number      40 20 zero bytes
+//!  8 u32 version 1          24 u32 file number 40 20 zero bytes
 //! 12 u32 header bytes 64    28 u32 level       60 u32 CRC-32 of bytes 0 to 60
-//! 64 blocks, each:
-//!      u32 "BLCK" │ u32 crc │ u64 offset in the file │ u32 entries │ u32 lanes │ u32 bytes of this head │
-//!      u32 names │ u64 bytes of records │ entries │ names │ lanes │ zeros to a multiple of 8 │ records
+//! 64 blocks, each: u32 "BLCK" │ u32 crc │ u64 file offset │ u32 entry count │ u32 lane count
+//!      │ u32 block header bytes │ u32 hash count │ u64 record bytes
+//!      │ entries │ key hashes │ lanes │ zero padding to a multiple of 8 │ records
 //! ```
 //!
-//! A block's crc covers the store id and its head behind the crc. The records have their own; their
-//! LSNs are those of the timerlog. What the checkpoint does not name of a file does not exist: it is
-//! written over by the next append.
+//! A block's CRC covers the store id and the block header after the CRC. Records keep their own
+//! CRCs and timerlog LSNs. Bytes past the checkpointed length are ignored, and overwritten by the
+//! next append.
 //!
-//! A message's names are u64 each: what it is looked for by, besides its LSN. They stand in the order of
-//! the entries, so that an index of all messages needs no record.
+//! Key hashes (u64 each) are what a message is looked up by, besides its LSN. They are stored in
+//! entry order, so that the key index can be built without reading any record.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -38,29 +38,28 @@ use crate::store::message::{Held, LaneKey, Lsn};
 pub(super) const HEADER_LEN: u64 = 64;
 const KIND: FileKind = FileKind { magic: b"RMQTSLOT", version: 1, header_len: HEADER_LEN as usize };
 const BLOCK_MAGIC: u32 = u32::from_le_bytes(*b"BLCK");
-/// Bytes of a block before its entries.
+/// Size of the fixed part of a block header.
 const BLOCK_FIXED: usize = 40;
-/// Most bytes of a file: places are 32 bits, in units of [`ALIGN`].
+/// Maximum file size. Entries store offsets in 32 bits, in units of [`ALIGN`].
 pub(super) const MAX_LEN: u64 = 16 << 30;
-/// Bytes of records read at once.
+/// Maximum record bytes per combined read.
 const BODY: u64 = 4 << 20;
-/// No record is larger than a segment of the log.
+/// A record is never larger than a timerlog segment.
 const LARGEST: u64 = 64 << 20;
-/// Bytes of most records.
+/// Bytes read for a record of unknown length. Enough for most records.
 const USUAL: u64 = 4096;
-/// Bytes between two records that are read with them.
+/// Records at most this many bytes apart are read with one call.
 const GAP: u64 = 64 << 10;
-/// So many times the bytes of the records wanted are read rather than each record alone.
+/// Records are read one by one if a combined read would exceed their size by this factor.
 const SPARSE: u64 = 4;
-/// What is given up where the disk cannot read.
+/// Bytes skipped after a read error.
 const SECTOR: u64 = 4096;
 
-/// File of a slot.
 pub(in super::super) fn slot_path(far_dir: &Path, number: u32) -> PathBuf {
     far_dir.join(format!("{number:010}.slot"))
 }
 
-/// One slot file, open.
+/// An open slot file.
 #[derive(Debug)]
 pub(in super::super) struct SlotFile {
     pub(super) number: u32,
@@ -68,19 +67,19 @@ pub(in super::super) struct SlotFile {
     pub(super) file: File,
 }
 
-/// What a block says of itself.
+/// A decoded block header.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct Head {
     pub(super) entries: Vec<Entry>,
-    /// Those of all entries, one after the other.
+    /// The key hashes of all entries, in entry order.
     names: Vec<u64>,
     pub(in super::super) lanes: LaneTable,
-    /// Offset behind the block.
+    /// The file offset at which the block ends.
     pub(in super::super) end: u64,
 }
 
 impl Head {
-    /// Its messages, each with its names.
+    /// Returns each entry with its key hashes.
     pub(in super::super) fn named(&self) -> impl Iterator<Item = (&Entry, &[u64])> {
         let mut names = self.names.as_slice();
         self.entries.iter().map(move |entry| {
@@ -94,7 +93,7 @@ impl Head {
 // === impl SlotFile ===
 
 impl SlotFile {
-    /// A new file with its header. Neither it nor its name is synced.
+    /// Creates a file and writes its header. Syncs neither the file nor the directory.
     pub(super) fn create(
         far_dir: &Path,
         number: u32,
@@ -120,7 +119,7 @@ impl SlotFile {
         Ok(Self { number, path, file })
     }
 
-    /// Whether its header is that of this slot; the inner error says what does not fit.
+    /// Checks that the file header matches `slot`. The inner error describes the mismatch.
     pub(super) fn check(
         &self,
         slot: Slot,
@@ -129,27 +128,26 @@ impl SlotFile {
         let mut found = [0; HEADER_LEN as usize];
         match self.file.read_exact_at(&mut found, 0) {
             Ok(()) if found == *header(self.number, slot, format) => Ok(Ok(())),
-            Ok(()) => Ok(Err("another file's header")),
-            Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Ok(Err("no header")),
+            Ok(()) => Ok(Err("header is corrupt or belongs to another file")),
+            Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Ok(Err("header is missing or truncated")),
             Err(err) => Err(err),
         }
     }
 
-    /// Bytes at an offset.
     pub(in super::super) fn read(&self, offset: u64, len: u64) -> io::Result<Bytes> {
         let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
     }
 
-    /// Calls `each` with the records of messages that stand at these offsets, which are in order.
+    /// Calls `visit` with the records at `locations`, which must be sorted by offset.
     pub(in super::super) fn records_at(
         &self,
         places: &[(u64, Lsn)],
         file_len: u64,
         each: &mut dyn FnMut(Lsn, Bytes),
     ) {
-        // What lies between neighbours is read sooner than left out.
+        // Reading across a small gap is cheaper than a second read.
         let near = |(offset, _): &(u64, Lsn), (next, _): &(u64, Lsn)| {
             next - offset <= GAP && next / BODY == offset / BODY
         };
@@ -162,7 +160,7 @@ impl SlotFile {
             })
             .collect();
         if runs.len() > 1 {
-            // The disk finds them all at once.
+            // Prefetch, so that the disk serves the reads in parallel.
             runs.iter().for_each(|(_, start, len)| want(&self.file, *start, *len));
         }
         for (run, start, len) in runs {
@@ -170,7 +168,7 @@ impl SlotFile {
             for (offset, lsn) in run {
                 let here = bytes.slice((offset - start) as usize..);
                 let len = u32_at(&here, 0).map(u64::from).unwrap_or_default();
-                // After a day was split something else stands there.
+                // The offset is stale if the day file has been split.
                 if u64_at(&here, 8) != Some(lsn.0) {
                     continue;
                 }
@@ -185,8 +183,7 @@ impl SlotFile {
         }
     }
 
-    /// Calls `each` with every entry of a block and its record; `None` where that is not as it was
-    /// written.
+    /// Calls `visit` with each entry of a block and its record, or `None` if that is unreadable.
     pub(super) fn records(
         &self,
         head: &Head,
@@ -198,12 +195,13 @@ impl SlotFile {
         let wanted: u64 = head.entries.iter().map(|entry| u64::from(entry.len)).sum();
         let is_sparse = len > SPARSE * wanted;
         if is_sparse {
-            // The disk finds them all at once.
+            // Prefetch, so that the disk serves the reads in parallel.
             head.entries
                 .iter()
                 .for_each(|entry| want(&self.file, entry.offset(), entry.len.into()));
         }
-        // One bad sector must not cost its neighbours, nor a file without tables all memory.
+        // Fall back to single reads to isolate a bad sector, and to bound memory for a large
+        // salvaged block.
         let body = if len <= BODY && !is_sparse { self.read(start, len).ok() } else { None };
         for entry in &head.entries {
             let own;
@@ -219,8 +217,7 @@ impl SlotFile {
         }
     }
 
-    /// Reads the block at `offset`, or the header and the first block from 0; returns where it ends,
-    /// and what is not as it was written.
+    /// Verifies the block at `offset` (0 means the first). Returns its end and any corruption.
     pub(in super::super) fn check_block(
         &self,
         offset: u64,
@@ -237,12 +234,12 @@ impl SlotFile {
         let offset = offset.max(HEADER_LEN);
         let end = self.walk(offset, offset + 1, len, codec, &mut block, &mut |b| damaged.push(b));
         bad.append(&mut damaged);
-        // No more than one error can come of it: what could not be read at all.
+        // After an error, skip the rest of the file.
         (end.unwrap_or(len), bad)
     }
 
-    /// Calls `each` with the records of `wanted` messages in the block at `offset`, or behind the header
-    /// from 0; returns where it ends.
+    /// Calls `visit` with the `wanted` records of the block at `offset` (0 means the first).
+    /// Returns the end of the block.
     pub(in super::super) fn read_block(
         &self,
         offset: u64,
@@ -264,7 +261,7 @@ impl SlotFile {
         end
     }
 
-    /// What the block at `offset`, or behind the header from 0, says of itself.
+    /// Reads the header of the block at `offset` (0 means the first), salvaging it if corrupt.
     pub(in super::super) fn read_head(
         &self,
         offset: u64,
@@ -281,7 +278,7 @@ impl SlotFile {
         Ok(found)
     }
 
-    /// The block at `offset` of a file that has `len` bytes.
+    /// Reads the block header at `offset` in a file of `len` bytes. Returns `None` if invalid.
     pub(super) fn head(&self, offset: u64, len: u64, codec: &Codec) -> io::Result<Option<Head>> {
         if offset + BLOCK_FIXED as u64 > len {
             return Ok(None);
@@ -294,9 +291,9 @@ impl SlotFile {
         Ok(decode_head(&bytes, offset, len, codec))
     }
 
-    /// Calls `block` for every block from `offset` to `len`, and `bad` for what is none, until one
-    /// ends at or behind `stop`; returns where. Where a table is damaged, the records behind it still
-    /// say what they are.
+    /// Calls `on_block` for each block from `offset` until one ends at or after `stop` or `len`,
+    /// and returns that end offset. A corrupt block header is reported to `on_corruption` and
+    /// reconstructed from the records.
     pub(super) fn walk(
         &self,
         mut offset: u64,
@@ -322,14 +319,14 @@ impl SlotFile {
         Ok(offset)
     }
 
-    /// What can be read from `offset` to the next block, record by record.
+    /// Builds a block header by scanning for valid records from `from` to the next valid block.
     fn salvage(&self, from: u64, len: u64, codec: &Codec, bad: &mut dyn FnMut(Damage)) -> Head {
         let mut found = Head { end: len, ..Head::default() };
         let mut offset = from;
         let mut damaged = from;
         let mut note = |from: u64, to: u64| {
             if to > from {
-                bad(Damage { offset: from, len: to - from, why: "neither a block nor a record" });
+                bad(Damage { offset: from, len: to - from, why: "no valid block or record" });
             }
         };
         while offset < len {
@@ -347,7 +344,7 @@ impl SlotFile {
                     damaged = offset;
                 }
                 Ok(None) => offset += ALIGN as u64,
-                // A bad sector.
+                // Skip the bad sector.
                 Err(_) => offset = (offset + 1).next_multiple_of(SECTOR),
             }
         }
@@ -355,7 +352,7 @@ impl SlotFile {
         found
     }
 
-    /// The message whose record stands at `offset`, its lane and its names.
+    /// Returns the entry, lane and key hashes of the record at `offset`, if it is valid.
     fn record(
         &self,
         offset: u64,
@@ -382,7 +379,7 @@ impl SlotFile {
     }
 }
 
-/// Bytes of the head that starts with `fixed`, if it can be one.
+/// Returns the length of the block header that starts with `fixed`, if it is plausible.
 fn block_head_len(fixed: &[u8], offset: u64, len: u64) -> Option<u64> {
     let head_len = u64::from(u32_at(fixed, 24)?);
     let fits = u32_at(fixed, 0)? == BLOCK_MAGIC
@@ -422,23 +419,23 @@ fn place(offset: u64) -> u32 {
     u32_of(usize::try_from(offset / ALIGN as u64).unwrap_or(usize::MAX))
 }
 
-/// A block that is being put together.
+/// A block under construction.
 #[derive(Debug, Default)]
 pub(super) struct Block {
     lanes: LaneTable,
-    /// Places count from the first record until the block's own place is known.
+    /// Offsets are relative to the first record until the block is encoded.
     entries: Vec<Entry>,
     names: Vec<u64>,
     records: Vec<u8>,
 }
 
 impl Block {
-    /// With room for so many bytes of records: it would be copied as it grows.
+    /// Preallocates `bytes` for records, to avoid copying as the block grows.
     pub(super) fn with_room(bytes: usize) -> Self {
         Self { records: Vec::with_capacity(bytes), ..Self::default() }
     }
 
-    /// Adds a record as it stands in the log.
+    /// Appends a timerlog record verbatim.
     pub(super) fn add(&mut self, due_ms: EpochMs, lane: &LaneKey, record: Record<'_>) {
         let (lane, at) = (self.lanes.position(lane), place(self.records.len() as u64));
         let before = self.names.len();
@@ -456,7 +453,7 @@ impl Block {
         self.entries.len() as u64
     }
 
-    /// The bytes of the block for `offset`: its head, and the records behind that.
+    /// Encodes the block for writing at `offset`. Returns its header and its records.
     pub(super) fn encode(self, offset: u64, codec: &Codec) -> [Vec<u8>; 2] {
         let Self { lanes, entries, names, records } = self;
         let mut lane_bytes = Vec::new();

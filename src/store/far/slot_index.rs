@@ -1,15 +1,15 @@
-//! The index of a slot file: its entries by (due, LSN), written once, when nothing more is appended.
+//! The index of a slot file: its entries sorted by (due, LSN), written when the file is sealed.
 //!
 //! ```text
-//!  0 8 bytes "RMQTFIDX"     16 u64 store id              32 u32 number     40 u64 entries
-//!  8 u32 version 1          24 u64 bytes of slot file    36 u32 lanes      48 u64 bytes of lanes
-//! 12 u32 header bytes 64                                 56 u32 zero │ 60 u32 CRC-32 of 0 to 60 and the lanes
-//! 64 lanes, zeros to a multiple of 8 that count as theirs
-//!    chunks of 1,024 entries, the last one shorter, each followed by its crc as u64
+//!  0 8 bytes "RMQTFIDX" │ 8 u32 version 1 │ 12 u32 header bytes 64 │ 16 u64 store id
+//! 24 u64 slot file bytes │ 32 u32 file number │ 36 u32 lane count │ 40 u64 entry count
+//! 48 u64 lane table bytes │ 56 u32 zero │ 60 u32 CRC-32 of bytes 0 to 60 and the lane table
+//! 64 lane table, including zero padding to a multiple of 8
+//!    chunks of 1,024 entries (the last may be shorter), each followed by its CRC as u64
 //! ```
 //!
-//! Derived: a missing or damaged index is built again from the blocks' tables. Building takes memory
-//! for a million entries, however many there are: sorted runs go through files and are merged.
+//! A missing or corrupt index is rebuilt from the block headers. Building uses an external merge
+//! sort, which keeps about a million entries in memory at most.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -31,18 +31,17 @@ use crate::store::message::Lsn;
 
 const KIND: FileKind = FileKind { magic: b"RMQTFIDX", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 64;
-/// Entries read and checked at once.
+/// Entries per chunk, the unit of reading and checksumming.
 pub(super) const CHUNK: u64 = 1024;
 const CHUNK_BYTES: u64 = CHUNK * ENTRY_LEN as u64 + 8;
-/// Entries sorted in memory.
+/// Maximum number of entries sorted in memory.
 const RUN: usize = 1 << 20;
 
-/// File of an index.
 pub(in super::super) fn index_path(far_dir: &Path, number: u32) -> PathBuf {
     far_dir.join(format!("{number:010}.idx"))
 }
 
-/// An index, open.
+/// An open slot index.
 #[derive(Debug)]
 pub(in super::super) struct Sorted {
     chunks: Chunks,
@@ -52,18 +51,18 @@ pub(in super::super) struct Sorted {
 
 #[derive(Debug)]
 enum Chunks {
-    /// `base` is the offset of the first chunk. Opened for each look: of files whose messages are
-    /// overdue there may be many.
+    /// `base` is the offset of the first chunk. The file is opened for each read, because a backlog
+    /// can span many files.
     File { path: PathBuf, codec: Codec, base: u64 },
-    /// Where the disk takes no index.
+    /// Used when the index cannot be written.
     Memory(Vec<Entry>),
 }
 
-// === impl Sorted ===
+// === impl SlotIndex ===
 
 impl Sorted {
-    /// The index of the first `len` bytes of a slot file; `None` if there is none, or it is of
-    /// something else, or damaged.
+    /// Opens the index for the first `len` bytes of a slot file. Returns `None` if it is missing,
+    /// corrupt or does not match.
     pub(in super::super) fn open(
         far_dir: &Path,
         number: u32,
@@ -103,7 +102,7 @@ impl Sorted {
         Ok(Some(Self { chunks, entries, lanes }))
     }
 
-    /// Builds the index of what counts of a slot file. What is damaged in it is told to `bad`.
+    /// Builds and writes the index for the committed part of a slot file.
     pub(super) fn build(
         far_dir: &Path,
         slot: &SlotFile,
@@ -119,15 +118,15 @@ impl Sorted {
         let header = header_of(slot.number, state.len, format, &lanes, runs.entries);
         write(&path, &header, runs, &codec, disk)?;
         let built = Self::open(far_dir, slot.number, state.len, format)?;
-        built.ok_or_else(|| io::Error::other(format!("{} is not as written", path.display())))
+        built.ok_or_else(|| io::Error::other(format!("slot index {} is corrupt immediately after writing", path.display())))
     }
 
-    /// Of a slot file that is not there.
+    /// Returns an empty index, used for a missing slot file.
     pub(super) fn empty() -> Self {
         Self { chunks: Chunks::Memory(Vec::new()), entries: 0, lanes: LaneTable::default() }
     }
 
-    /// As [`Sorted::build`], for a disk that takes nothing: costs [`ENTRY_LEN`] bytes a message.
+    /// Like [`SlotIndex::build`], but in memory. Uses [`ENTRY_LEN`] bytes per message.
     pub(super) fn in_memory(
         slot: &SlotFile,
         state: &FileState,
@@ -144,7 +143,7 @@ impl Sorted {
         Ok(Self { entries: all.len() as u64, chunks: Chunks::Memory(all), lanes })
     }
 
-    /// The entries from ordinal `chunk` x [`CHUNK`] on; `None` if they are damaged.
+    /// Reads the chunk that starts at ordinal `chunk` x [`CHUNK_ENTRIES`]; `None` if it is corrupt.
     pub(super) fn chunk(&self, chunk: u64) -> io::Result<Option<Vec<Entry>>> {
         let count = self.entries.saturating_sub(chunk * CHUNK).min(CHUNK);
         let (path, codec, base) = match &self.chunks {
@@ -170,13 +169,13 @@ impl Sorted {
         Ok(entries.chunks_exact(ENTRY_LEN).map(Entry::decode).collect())
     }
 
-    /// How many chunks there are.
+    /// Returns the number of chunks.
     pub(super) fn chunks(&self) -> u64 {
         self.entries.div_ceil(CHUNK)
     }
 
-    /// Calls `found` with the ordinal of each of `wanted`, which must be sorted by (due, LSN); those
-    /// that are not here are passed over.
+    /// Calls `found` with the ordinal of each key in `wanted`, which must be sorted. Skips keys
+    /// that are not in the index.
     pub(super) fn ordinals(
         &self,
         wanted: &[(EpochMs, Lsn)],
@@ -202,7 +201,7 @@ impl Sorted {
         Ok(())
     }
 
-    /// The last chunk that begins at or before a message.
+    /// Returns the last chunk that starts at or before `wanted`.
     fn chunk_of(&self, wanted: (EpochMs, Lsn)) -> io::Result<u64> {
         let (mut low, mut high) = (0, self.chunks());
         while low + 1 < high {
@@ -217,8 +216,8 @@ impl Sorted {
         Ok(low)
     }
 
-    /// A chunk that begins before `wanted`, or the first one. Reads whole chunks: a damaged one must not
-    /// lead astray.
+    /// Returns the last chunk that starts before `wanted`, or the first chunk. Reads and verifies
+    /// whole chunks, so that corruption cannot misdirect the search.
     pub(super) fn chunk_before(&self, wanted: (EpochMs, Lsn)) -> io::Result<u64> {
         let (mut low, mut high) = (0, self.chunks());
         while low + 1 < high {
@@ -245,7 +244,7 @@ impl Sorted {
     }
 }
 
-/// Calls `add` with every entry that counts of a slot file; returns the lanes they are of.
+/// Calls `add` with each committed entry of a slot file. Returns their lane table.
 fn gather(
     slot: &SlotFile,
     state: &FileState,
@@ -273,7 +272,7 @@ fn header_crc(header: &[u8], lanes: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// The header with the lanes behind it, up to the first chunk.
+/// Encodes the header and the lane table.
 fn header_of(number: u32, len: u64, format: &Format, lanes: &LaneTable, entries: u64) -> Vec<u8> {
     let mut lane_bytes = Vec::new();
     lanes.encode(&mut lane_bytes);
@@ -318,7 +317,7 @@ fn write(path: &Path, header: &[u8], runs: Runs<'_>, codec: &Codec, disk: &Disk)
 
 // === external sort ===
 
-/// Entries on their way through a sort of bounded memory. Its files go when it is dropped.
+/// An external merge sort of entries. Removes its temporary files when dropped.
 struct Runs<'a> {
     far_dir: &'a Path,
     number: u32,
@@ -380,17 +379,17 @@ impl<'a> Runs<'a> {
 impl Drop for Runs<'_> {
     fn drop(&mut self) {
         for (path, _, _) in &self.files {
-            // A start removes what stays.
+            // Leftover files are removed at startup.
             drop(self.disk.unlink(path));
         }
     }
 }
 
-/// Reads one run.
+/// Reads one sorted run.
 struct Cursor<'a> {
     file: Option<&'a File>,
     at: u64,
-    /// Entries not in the buffer yet.
+    /// Entries not yet read into the buffer.
     left: u64,
     buffer: Vec<Entry>,
     next: usize,

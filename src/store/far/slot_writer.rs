@@ -1,5 +1,5 @@
-//! The one way of waiting messages into slot files, wherever they come from: written, closed where nothing
-//! more will come, and made last by a checkpoint. Only behind that may their source let go of them.
+//! The single write path to slot files, shared by copying, splitting and compaction: append, seal,
+//! then commit a checkpoint. The source may release its messages only after the commit.
 
 use std::io;
 
@@ -9,8 +9,8 @@ use super::{Far, ROUND_WITHIN_MS, noting};
 use crate::store::message::Lsn;
 
 impl Far {
-    /// Has `fill` append messages and name the files to close, and commits that with the log's new position.
-    /// If any of it fails, all is as it was.
+    /// Calls `fill`, which appends messages and returns the files to seal, then commits with the
+    /// new timerlog `position`. Nothing takes effect if a step fails.
     pub(super) fn refile<T>(
         &mut self,
         position: Lsn,
@@ -39,7 +39,7 @@ impl Far {
         self.parts.moved.forget(self.catalog.leaving());
         self.parts.metrics.store_checkpoints.inc();
         self.parts.metrics.store_slot_files.set(self.catalog.files().count() as i64);
-        // Only the next checkpoint lets go of what this one has made needless.
+        // Data made obsolete by this checkpoint is only released by the next, so schedule one.
         let again = changed || !self.catalog.leaving().is_empty();
         self.round_at = again.then(|| self.parts.clock.wall_ms().saturating_add(ROUND_WITHIN_MS));
         Ok(())

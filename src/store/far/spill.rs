@@ -1,5 +1,5 @@
-//! Gives memory back that is full of messages whose brokers take nothing: these wait on disk, as far ones
-//! do, behind the first ones of their lane.
+//! Spills overdue messages to disk when they fill memory because brokers are not accepting them.
+//! The first messages of each lane stay in memory; the rest wait in slot files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,13 +10,14 @@ use crate::clock::EpochMs;
 use crate::store::message::{Due, LaneKey};
 use crate::store::near::order_gate::{Notice, Shed};
 
-/// Between two times, where the last one did not help enough.
+/// Minimum interval between spills.
 const AGAIN_AFTER_MS: i64 = 5_000;
 
 impl Far {
-    /// Copies some of the oldest messages into files, then asks for what each lane has beyond its share.
+    /// Compacts the oldest segments, then asks the dispatcher for messages beyond each lane's
+    /// share.
     pub(super) fn relieve(&mut self, now: EpochMs) -> io::Result<()> {
-        // What has no file yet must not be taken for a straggler.
+        // Copy far messages first, so that compaction does not mistake them for stragglers.
         self.advance()?;
         self.evacuate(true)?;
         let keep = usize::try_from(self.feed.share()).unwrap_or(usize::MAX);
@@ -29,17 +30,17 @@ impl Far {
         Ok(())
     }
 
-    /// Whether there is something to do about memory that is short.
+    /// Whether memory is low and a spill can start.
     pub(super) fn is_jammed(&self) -> bool {
         self.parts.inbox.is_jammed() && !self.sheds && !self.full
     }
 
-    /// The files have these alone again. What cannot be found there stays in memory.
+    /// Drops spilled messages from memory. Those not found in a slot file return to the wheel.
     pub(super) fn put_back(&mut self, dues: Vec<Due>) {
         if !dues.is_empty() {
             tracing::info!(
                 messages = dues.len(),
-                "overdue messages wait on disk for room in memory"
+                "memory is low; spilling overdue messages to disk"
             );
         }
         self.parts.counts.taken_back(dues.len() as u64);

@@ -1,5 +1,5 @@
-//! Splits day files into hours: in one sequential pass, a stretch at a time, each made last by a
-//! checkpoint that names the hours' new length and how much of the day is void.
+//! Splits day files into hour files in one sequential pass. After each step, a checkpoint commits
+//! the new lengths of the hour files together with the split offset of the day file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,21 +9,21 @@ use super::{Far, noting};
 use crate::store::level::{Level, Slot};
 use crate::store::log::record::Codec;
 
-/// Bytes of a day file between two checkpoints.
+/// Bytes of a day file that are split per checkpoint.
 const STRETCH: u64 = 64 << 20;
 
 impl Far {
-    /// Splits one stretch of the first day file that is ripe; false if there is none.
+    /// Runs one step on the first day file that needs splitting. Returns `false` if there is none.
     pub(super) fn split(&mut self) -> io::Result<bool> {
         let Some(mut state) = self.days_to_split().next().copied() else {
             return Ok(false);
         };
-        // The log's position stays: fresh messages may be waiting.
+        // Keep the checkpoint position, because there may be uncopied messages.
         let position = self.catalog.position();
         let codec = Codec::new(self.parts.format.store_id);
         let file = match self.catalog.file(state.number) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                // Closing it tells of its messages.
+                // Sealing reports the missing file and its messages.
                 self.refile(position, |_, _| Ok((vec![state.number], ())))?;
                 return Ok(true);
             }
@@ -41,7 +41,7 @@ impl Far {
                 };
                 let slot = Slot::of(Level::Hour, entry.due_ms);
                 if self.catalog.has_ended(state.number, entry.key()) {
-                    // It goes on counting, as an end of the hour.
+                    // Carry the completion over to the hour file.
                     ended.push((slot, entry.key()));
                 }
                 let hour = blocks.entry(slot).or_default();
@@ -69,7 +69,7 @@ impl Far {
             changes.set(state);
             Ok((Vec::new(), ()))
         })?;
-        tracing::debug!(day_ms = state.slot.start_ms, bytes = end, of = state.len, "day split");
+        tracing::debug!(day_ms = state.slot.start_ms, bytes = end, total = state.len, "split day file");
         Ok(true)
     }
 }

@@ -1,5 +1,5 @@
-//! Sees that a checkpoint is not older than the slot files beside it: a start removes what it does not
-//! name, and an interrupted round leaves nothing there that is not elsewhere, too.
+//! Detects a checkpoint that is older than the slot files. Startup removes unreferenced data, which
+//! is safe only if it came from an interrupted round and so still exists elsewhere.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,8 @@ use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::Codec;
 use crate::store::message::Lsn;
 
-/// A slot file with a message that neither `checkpoint` knows of nor the log has, which begins at
-/// `oldest`.
+/// Returns a slot file with a message that is neither covered by `checkpoint` nor in the timerlog,
+/// which starts at `oldest`.
 pub(in super::super) fn unknown(
     far_dir: &Path,
     checkpoint: &Checkpoint,
@@ -22,13 +22,13 @@ pub(in super::super) fn unknown(
 ) -> io::Result<Option<PathBuf>> {
     let begun = unnamed(far_dir, checkpoint)?.into_iter().filter_map(|path| {
         let number = path.file_name()?.to_str()?.strip_suffix(".slot")?.parse().ok()?;
-        // Others were let go when all in them had ended.
+        // Files with lower numbers were dropped after all their messages completed.
         (number >= checkpoint.next_number).then_some((number, slot_file::HEADER_LEN))
     });
     let begun: Vec<(u32, u64)> = begun.collect();
     let named = checkpoint.files.iter().map(|state| (state.number, state.len));
     let codec = Codec::new(format.store_id);
-    // Hours are made of a day that counts until they do.
+    // After an interrupted split, the day file still contains the messages of its hour files.
     let in_a_day = |entry: &Entry| {
         let day = Slot::of(Level::Day, entry.due_ms);
         checkpoint.files.iter().any(|state| state.slot == day)
@@ -37,7 +37,7 @@ pub(in super::super) fn unknown(
         let file = match SlotFile::open_to_read(far_dir, number) {
             Ok(file) => file,
             Err(err) if err.kind() == io::ErrorKind::NotFound => match begun.first() {
-                // One that is named has gone since, and others have come.
+                // A referenced file is gone and newer files exist, so the checkpoint is stale.
                 Some((newer, _)) => return Ok(Some(slot_path(far_dir, *newer))),
                 None => continue,
             },

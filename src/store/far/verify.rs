@@ -1,5 +1,4 @@
-//! Reads the slot files that a checkpoint names and changes nothing: what is pending in them, and
-//! what is not as it was written.
+//! Read-only verification of checkpointed slot files. Reports pending messages and corruption.
 
 use std::collections::HashSet;
 use std::io;
@@ -19,26 +18,26 @@ use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::Codec;
 use crate::store::message::{LaneKey, Lsn};
 
-/// What the auditor tells.
+/// A result reported by [`SlotVerifier`].
 pub(in super::super) enum Finding<'a> {
-    /// A message of the file that is looked at, by its lane.
+    /// A pending message and its lane.
     Pending(&'a LaneKey, &'a Entry),
     Damaged(&'a Path, Damage),
-    /// Odd and harmless.
+    /// An unusual but harmless condition.
     Note(&'a Path, &'static str),
 }
 
-/// Looks at slot files.
+/// Verifies slot files with their indexes and completions.
 pub(in super::super) struct Auditor<'a> {
     pub(in super::super) dir: &'a Path,
     pub(in super::super) format: &'a Format,
-    /// Ends in the timerlog that completed sets need not have yet.
+    /// Completions in the timerlog that may be missing from the completed sets.
     pub(in super::super) ended: &'a HashSet<Lsn>,
-    /// Whether every record is read, or only the tables.
+    /// Whether to read every record, or only indexes and block headers.
     pub(in super::super) records: bool,
 }
 
-/// Tells lists of entries apart, whatever their order.
+/// An order-independent digest of entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Sum {
     entries: u64,
@@ -47,7 +46,7 @@ struct Sum {
 
 impl Sum {
     fn add(&mut self, entry: &Entry) {
-        // Lanes are numbered by block here, by file there.
+        // Ignore the lane: block headers and indexes number lanes differently.
         let mut bytes = Vec::new();
         Entry { lane: 0, ..*entry }.encode(&mut bytes);
         self.entries += 1;
@@ -55,10 +54,10 @@ impl Sum {
     }
 }
 
-// === impl Auditor ===
+// === impl SlotVerifier ===
 
 impl Auditor<'_> {
-    /// Looks at one file; returns how many messages it holds.
+    /// Verifies one file. Returns the number of messages in it.
     pub(in super::super) fn look_at(
         &self,
         state: &FileState,
@@ -68,7 +67,7 @@ impl Auditor<'_> {
         match self.try_look_at(state, &path, tell) {
             Ok(held) => held,
             Err(_) => {
-                let why = "cannot be read: the messages in it are lost unless it is put back";
+                let why = "cannot read slot file; its messages are lost unless it is restored";
                 tell(Finding::Damaged(&path, Damage { offset: 0, len: 0, why }));
                 0
             }
@@ -84,7 +83,7 @@ impl Auditor<'_> {
         let file = SlotFile::open_to_read(self.dir, state.number)?;
         let len = file.file.metadata()?.len();
         if len < state.len {
-            let why = "shorter than the checkpoint says";
+            let why = "slot file is shorter than its checkpointed length";
             tell(Finding::Damaged(path, Damage { offset: len, len: state.len - len, why }));
         }
         if let Err(why) = file.check(state.slot, self.format)? {
@@ -99,7 +98,7 @@ impl Auditor<'_> {
             if let Some(index) = &index
                 && sum_of(index)? != sum
             {
-                let why = "says other than its slot file";
+                let why = "index does not match its slot file";
                 let path = index_path(self.dir, state.number);
                 tell(Finding::Damaged(&path, Damage { offset: 0, len: 0, why }));
             }
@@ -107,7 +106,7 @@ impl Auditor<'_> {
         Ok(index.map_or(state.messages, |index| index.entries))
     }
 
-    /// The index of a closed file, if all of it can be used.
+    /// Returns the index of a sealed file if it is fully intact.
     fn index(
         &self,
         state: &FileState,
@@ -115,7 +114,7 @@ impl Auditor<'_> {
     ) -> io::Result<Option<Sorted>> {
         let path = index_path(self.dir, state.number);
         if !path.exists() {
-            tell(Finding::Note(&path, "not there: a start would read the slot file and write it"));
+            tell(Finding::Note(&path, "index is missing; the proxy rebuilds it at startup"));
             return Ok(None);
         }
         let index = Sorted::open(self.dir, state.number, state.len, self.format)?;
@@ -124,7 +123,7 @@ impl Auditor<'_> {
         };
         let index = index.filter(is_whole);
         if index.is_none() {
-            let why = "no index of this slot file: a start would build it again";
+            let why = "index is corrupt or belongs to another slot file; the proxy rebuilds it";
             tell(Finding::Damaged(&path, Damage { offset: 0, len: 0, why }));
         }
         Ok(index)
@@ -151,7 +150,7 @@ impl Auditor<'_> {
         Ok(())
     }
 
-    /// Goes through the blocks; tells what is pending if nothing else has.
+    /// Scans all blocks. Also reports the pending messages if `report_pending` is set.
     fn walk(
         &self,
         file: &SlotFile,
@@ -164,7 +163,7 @@ impl Auditor<'_> {
         let mut bad = Vec::new();
         let withdrawn = early_completions::read(self.dir, state.number, self.format)?;
         if withdrawn.is_none() && !state.closed {
-            let damage = Damage { offset: 0, len: 0, why: "no list of ends" };
+            let damage = Damage { offset: 0, len: 0, why: "completion list is corrupt" };
             tell(Finding::Damaged(&ends_path(self.dir, state.number), damage));
         }
         let withdrawn = withdrawn.unwrap_or_default();

@@ -1,6 +1,6 @@
-//! Takes messages from the files that the near boundary has reached into the wheel, in due order: as
-//! many as the budget of the near level allows, and always those that are due within seconds, up to
-//! the share of their lane.
+//! Loads messages from sealed slot files into the wheel, in due order, as far as the near memory
+//! budget allows. Messages due within seconds are loaded regardless of the budget, up to their
+//! lane's share.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,71 +13,70 @@ use super::slot_index::CHUNK;
 use crate::clock::EpochMs;
 use crate::store::message::{Due, Home, LaneKey, Lsn, Place};
 
-/// What is due within this is taken in though the budget is used up.
+/// Messages due within this time are loaded even if the budget is exhausted.
 const AT_ONCE_MS: i64 = 3_000;
-/// Taken in with one look.
+/// Maximum number of entries loaded per step.
 const MOST: u64 = 64 << 10;
 
-/// How far the files have been taken in.
+/// Tracks how far the slot files have been loaded.
 pub(super) struct Feed {
     ahead: Merge,
-    /// Whatever comes before this is in memory or waits in the backlog, unless it is still ahead.
+    /// Messages before this key are in memory or in the backlog, unless still in `unscanned`.
     reached: Place,
     backlog: Backlog,
-    /// When something must be taken in that had no room.
+    /// When the first message that did not fit into the budget must be loaded anyway.
     waits_until: Option<EpochMs>,
 }
 
-// === impl Feed ===
+// === impl WheelLoader ===
 
 impl Feed {
-    /// Nothing is taken in yet.
     pub(super) fn new(backlog: Backlog) -> Self {
         let reached = (EpochMs::MIN, Lsn(0));
         Self { ahead: Merge::default(), reached, backlog, waits_until: None }
     }
 
-    /// See [`Backlog::share`].
+    /// See [`DiskBacklog::share`].
     pub(super) fn share(&self) -> u64 {
         self.backlog.share()
     }
 
-    /// A message of the lane waits, and so does what is behind it.
+    /// Records that the lane's messages at and after `from` wait on disk.
     pub(super) fn hold_back(&mut self, lane: &LaneKey, from: Place) {
         self.reached = self.reached.max(behind(from));
         self.backlog.hold_back(lane, from);
     }
 
-    /// Says anew from where on the lane waits.
+    /// See [`DiskBacklog::publish_stop`].
     pub(super) fn tell(&self, lane: &LaneKey) {
         self.backlog.tell(lane);
     }
 
-    /// Begins with every file that was closed before the start.
+    /// Adds all files that were already sealed at startup.
     pub(super) fn start(&mut self, catalog: &Catalog) {
         for number in catalog.closed() {
             self.open(catalog, number);
         }
     }
 
-    /// Adds a file that has just been closed.
+    /// Adds a sealed file.
     pub(super) fn open(&mut self, catalog: &Catalog, number: u32) {
         if let Some(state) = catalog.get(number) {
             self.ahead.add(number, (EpochMs::MIN, Lsn(0)), state.slot.start_ms);
         }
     }
 
-    /// When [`Feed::run`] has something to do that nothing else tells.
+    /// Returns when [`WheelLoader::run`] must be called even without a notification.
     pub(super) fn next_ms(&self) -> Option<EpochMs> {
         self.waits_until
     }
 
-    /// What comes next of what no look has come to yet.
+    /// Returns the key of the first message not yet scanned.
     pub(super) fn next_ahead(&mut self, catalog: &mut Catalog) -> Option<Place> {
         self.ahead.first(catalog)
     }
 
-    /// Takes in what there is room for; of lanes that wait, only if `refills`.
+    /// Loads as many messages as fit. Backlogged lanes are refilled only if `refill` is set.
     pub(super) fn run(
         &mut self,
         parts: &Parts,
@@ -87,7 +86,7 @@ impl Feed {
     ) {
         let mut watches = false;
         loop {
-            // Before the look: an end between the two rings.
+            // Request the wakeup before loading, so that no completion in between is missed.
             watches |= !self.backlog.is_empty();
             if watches {
                 parts.inbox.starve();
@@ -102,7 +101,7 @@ impl Feed {
         }
     }
 
-    /// Takes in what no look has come to yet.
+    /// Loads messages that have not been scanned yet.
     fn go_ahead(&mut self, parts: &Parts, catalog: &mut Catalog, near: EpochMs) {
         self.waits_until = None;
         while let Some((due_ms, _)) = self.ahead.first(catalog).filter(|first| first.0 < near) {
@@ -134,7 +133,7 @@ impl Feed {
         }
     }
 
-    /// Takes in what waits of lanes that have room again.
+    /// Loads the backlog of lanes that have capacity again.
     fn refill(&mut self, parts: &Parts, catalog: &mut Catalog) {
         let (lanes, Some(from)) = self.backlog.with_room() else {
             return;
@@ -169,8 +168,8 @@ fn behind((due_ms, lsn): Place) -> Place {
     (due_ms, Lsn(lsn.0 + 1))
 }
 
-/// Gives messages to the wheel, of each lane as many as `may` says; returns the first of each lane that
-/// had to stay.
+/// Inserts messages into the wheel, up to the `quota` of each lane. Returns the first message of
+/// each lane that stays on disk.
 fn hand_over(
     parts: &Parts,
     catalog: &mut Catalog,
@@ -181,7 +180,7 @@ fn hand_over(
     let Some(closed) = catalog.closed_file(number) else {
         return HashMap::new();
     };
-    // Another look may have been first.
+    // Another scan may have loaded some of them already.
     taken.retain(|(ordinal, _)| !closed.is_out(*ordinal));
     let mut dues = Vec::with_capacity(taken.len());
     let mut ordinals = Vec::with_capacity(taken.len());

@@ -1,4 +1,4 @@
-//! Gives messages back that are wanted before their time, as far as the far levels have them.
+//! Withdraws messages from the far levels for a cancel, reschedule or transfer.
 
 use bytes::Bytes;
 
@@ -10,13 +10,14 @@ use crate::store::near::order_gate::{Notice, Withdrawal, Withdrawn};
 use crate::store::queues::to_far::take_out;
 
 impl Far {
-    /// Answers the requests for what is here, and passes the others on.
+    /// Handles withdrawals of messages in the far levels and forwards the rest to the wheel.
     pub(super) fn withdraw(&mut self) {
         for place in self.parts.inbox.take_returned() {
             self.recount = true;
             if !self.catalog.give_back(place) {
                 let lsn = place.1.0;
-                tracing::error!(lsn, "on a full disk a message comes after the next start only");
+                tracing::error!(lsn, "cannot undo a withdrawal on a full disk; restart the proxy to deliver the \
+                     message");
             }
         }
         let (all, mut new) = self.parts.inbox.take_withdrawals();
@@ -28,7 +29,7 @@ impl Far {
                 continue;
             }
             if let Some(due) = new.remove(&wanted.place.1) {
-                // No file will have it, and the next checkpoint must not say so.
+                // It will never be copied, so the next checkpoint must not claim to cover it.
                 self.catalog.keep([due.lsn]);
                 self.give(wanted, due);
                 continue;
@@ -46,8 +47,8 @@ impl Far {
                 Ok(Whereabouts::Elsewhere) => {
                     self.parts.timer.tell(Notice::Withdraw(wanted));
                 }
-                // Dropped without an answer: nobody knows.
-                Err(err) => tracing::error!(%err, "cannot look for a message that is wanted back"),
+                // Drop the request without a response: the message's state is unknown.
+                Err(err) => tracing::error!(%err, "cannot read slot index to withdraw a message"),
             }
         }
     }
@@ -62,7 +63,7 @@ impl Far {
     }
 }
 
-/// For a message that goes nowhere any more.
+/// Returns a lane for a withdrawn message, of which only the topic matters.
 fn nobody(topic: Bytes) -> LaneKey {
     LaneKey { broker: String::new(), topic, queue: 0, ordered: false }
 }

@@ -1,4 +1,4 @@
-//! What has ended in the files, before their time or after it.
+//! Records completions and withdrawals of messages in slot files.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,19 +12,20 @@ use crate::store::far::sealed_slot::Closed;
 use crate::store::level::Slot;
 use crate::store::message::{Lsn, Place};
 
-/// What the files know of a message.
+/// The result of withdrawing a message from the slot files.
 #[derive(Debug, PartialEq, Eq)]
 pub(in super::super) enum Whereabouts {
-    /// Only this file had it; now nobody does.
+    /// The message was only in this file. Unless probing, the caller now owns it.
     File(u32),
     Ended,
-    /// Memory has it, or had.
+    /// The message is in memory, or was until it completed.
     Elsewhere,
 }
 
 impl Catalog {
-    /// Takes a message out of the file that has it. Where that has no index yet, one that was accepted for
-    /// its time and is not known to have ended must be in it. A probe changes nothing.
+    /// Withdraws a message from its slot file. An unsealed file has no index, so it is assumed to
+    /// contain every message due in its slot that is not known to be completed. A probe changes
+    /// nothing.
     pub(in super::super) fn take_out_one(
         &mut self,
         place: Place,
@@ -40,7 +41,7 @@ impl Catalog {
         let mut open = None;
         for number in numbers {
             let Some(closed) = self.closed.get_mut(&number) else {
-                // Which of several it is in shows when they are closed.
+                // Mark it in every candidate file; sealing reveals which one contains it.
                 let news = match is_probe {
                     true => !self.marks.contains(number, place),
                     false => self.marks.take_out(number, place),
@@ -61,13 +62,13 @@ impl Catalog {
         Ok(open.unwrap_or(Whereabouts::Elsewhere))
     }
 
-    /// One that was taken out has not ended; whether it comes without a restart.
+    /// Undoes a withdrawal. Returns `false` if the message is only delivered after a restart.
     pub(in super::super) fn give_back(&mut self, place: Place) -> bool {
         self.marks.give_back(place)
     }
 
-    /// Messages that only the files have. Of a file that is not closed it is not known whether what ended
-    /// in its time was in it, so there may be some more.
+    /// Counts the pending messages that are only on disk. May undercount, because a completion in
+    /// the time range of an unsealed file is assumed to belong to that file.
     pub(in super::super) fn waiting(&self) -> u64 {
         let open = self.files.keys().filter(|number| !self.closed.contains_key(number));
         let mut ended = self.marks.distinct(open);
@@ -78,7 +79,7 @@ impl Catalog {
                 continue;
             };
             all += closed.count_waiting();
-            // What a closed file has was in no other.
+            // A message found in a sealed file cannot be in an unsealed one.
             ended.retain(|place| {
                 let covers = (state.slot.start_ms..state.slot.end_ms()).contains(&place.0);
                 !covers || !matches!(closed.ordinal(*place), Ok(Some(_)))
@@ -87,12 +88,12 @@ impl Catalog {
         all.saturating_sub(ended.len() as u64)
     }
 
-    /// Whether a message in a file that is not closed has ended.
+    /// Whether a message in an unsealed file has completed.
     pub(in super::super) fn has_ended(&self, number: u32, place: Place) -> bool {
         self.marks.contains(number, place)
     }
 
-    /// A message that is being copied into the file of a slot has ended.
+    /// Records the completion of a message that is being copied to the file of `slot`.
     pub(in super::super) fn note_end_in(&mut self, changes: &Changes, slot: Slot, place: Place) {
         let file = changes.states.values().find(|state| state.slot == slot && !state.closed);
         if let Some(state) = file {
@@ -100,8 +101,8 @@ impl Catalog {
         }
     }
 
-    /// Notes ends. Which of the files of that time a message is in is looked up later, for many at
-    /// once.
+    /// Records each completion for every file that covers its due time. The actual file is resolved
+    /// later, in bulk.
     pub(in super::super) fn note_ends(&mut self, ends: &[(EpochMs, Lsn)]) {
         self.marks.confirm(ends);
         for state in self.files.values() {
@@ -111,7 +112,7 @@ impl Catalog {
         }
     }
 
-    /// Marks the ends noted in the completed sets.
+    /// Applies the recorded completions to the completed sets of sealed files.
     pub(in super::super) fn mark(&mut self) -> io::Result<()> {
         for (number, closed) in &mut self.closed {
             if self.marks.count(*number) > 0 {
@@ -122,7 +123,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Writes what has ended in closed files, and in the others.
+    /// Persists the completions of sealed and unsealed files.
     pub(super) fn write_ends(&mut self) -> io::Result<()> {
         let changed =
             self.closed.iter().filter_map(|(number, closed)| self.done_file(*number, closed));
@@ -132,7 +133,7 @@ impl Catalog {
         self.marks.write(is_closed, (&self.dir, &self.format, &self.disk))
     }
 
-    /// Writes a completed set that has changed.
+    /// Writes a completed set if it has changed.
     pub(super) fn write_done(&self, number: u32, closed: &mut Closed) -> io::Result<()> {
         if let Some((path, bytes)) = self.done_file(number, closed) {
             self.disk.replace(&path, &bytes)?;
@@ -141,7 +142,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// The file of a completed set that has changed.
+    /// Returns the path and contents of a completed set if it has changed.
     fn done_file(&self, number: u32, closed: &Closed) -> Option<(PathBuf, Vec<u8>)> {
         let changed = closed.dirty && closed.done.count() > 0;
         changed.then(|| (done_path(&self.dir, number), closed.done.encode(number, &self.format)))
