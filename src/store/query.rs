@@ -1,7 +1,8 @@
-//! Finds held messages by id and by key, wherever they wait: in the timerlog by their places and the
-//! hashes that its segments' indexes have, in slot files by the index of far messages.
+//! Looks up held messages by id or key. The timerlog is searched by LSN and by the key hashes in
+//! its segment indexes; slot files are searched through the key index.
 //!
-//! Says what a message is called and where it is. Whether it has ended meanwhile its owner knows.
+//! A lookup only finds the record. Whether the message is still pending is known by the thread that
+//! owns it.
 
 mod bulk_lookup;
 pub(super) mod history;
@@ -29,7 +30,6 @@ use super::log::segment::Segment;
 use super::message::{Held, Lsn, TimerId};
 use super::reader::Source;
 
-/// Lookups at the same time.
 const LOOKUPS: usize = 8;
 
 /// Why a lookup has no result.
@@ -59,10 +59,10 @@ impl From<LookupError> for NotReady {
     }
 }
 
-/// A held message that was looked for.
+/// A held message returned by a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// Its record in the timerlog, by which its owner knows it.
+    /// The LSN of the message's latest record, which identifies it to the owning thread.
     pub lsn: Lsn,
     /// The message, without its body.
     pub held: Held,
@@ -70,27 +70,27 @@ pub struct Found {
 
 impl Found {
     fn new(mut held: Held, lsn: Lsn) -> Self {
-        // It shares its memory with the body.
+        // Copy the header, which would otherwise keep the body's buffer alive.
         held.hold.header = Bytes::copy_from_slice(&held.hold.header);
         held.hold.body = Bytes::new();
         Self { lsn, held }
     }
 }
 
-/// What is looked for.
+/// The criteria of a lookup.
 #[derive(Debug, Clone)]
 enum Wanted {
     Id(TimerId),
-    /// A unique key, or a word of the keys; of all topics if none is given.
+    /// A unique key or one of the message keys, in the given topic or in all topics.
     Key(Option<Bytes>, Bytes),
-    /// An id, or else a unique key.
+    /// An id, with a unique key as fallback.
     Named(Option<TimerId>, Option<Bytes>, Bytes),
-    /// Any of these.
+    /// Any of a set of ids and keys.
     Many(Arc<Many>),
 }
 
 impl Wanted {
-    /// What an index has it under. The hash of a word is that of its topic, too.
+    /// Returns the hashes to search the indexes for. Message keys are hashed with their topic.
     fn names<'a>(&self, topics: impl Iterator<Item = &'a [u8]>) -> BTreeSet<u64> {
         match self {
             Self::Id(id) => BTreeSet::from([id.0]),
@@ -112,7 +112,7 @@ impl Wanted {
         }
     }
 
-    /// Hashes may be equal where keys are not.
+    /// Compares the actual ids and keys, because hashes can collide.
     fn is(&self, held: &Held) -> bool {
         let hold = &held.hold;
         let is_of =
@@ -131,8 +131,8 @@ impl Wanted {
     }
 }
 
-/// Looks for messages. Each lookup blocks: it has a thread of the runtime's pool, a few at a time. So has
-/// each look into the history, one at a time: these may take seconds, as lists do.
+/// Runs queries on the runtime's blocking pool. Several lookups may run concurrently. History
+/// queries and listings can take seconds, so each of these kinds runs one at a time.
 #[derive(Clone)]
 pub(super) struct Finder {
     files: Source,
@@ -147,7 +147,6 @@ pub(super) struct Finder {
 // === impl Finder ===
 
 impl Finder {
-    /// Looks where messages are read from.
     pub(super) fn new(files: Source, keys: Arc<Keys>) -> Self {
         let turns = |count| Arc::new(Semaphore::new(count));
         Self {
@@ -165,15 +164,15 @@ impl Finder {
         Ok(self.held(id).await?.map(|(lsn, held)| Found::new(held, lsn)))
     }
 
-    /// A message with its contents, and its place in the log.
+    /// Returns a message, including its body, and its LSN.
     pub(super) async fn held(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
-        // What is in the log needs no index.
+        // Try the timerlog first, which does not need the key index.
         let in_log = self.blocking(move |finder| finder.by_id(id)).await?;
         if in_log.is_some() {
             return Ok(in_log);
         }
         self.keys.caught_up().await?;
-        // The last place is where it is now.
+        // The record with the highest LSN is the current one.
         self.blocking(move |finder| {
             let wanted = Wanted::Id(id);
             let names = wanted.names(std::iter::empty());
@@ -211,7 +210,7 @@ impl Finder {
     }
 
     async fn look(&self, wanted: Wanted, limit: usize) -> Result<Vec<Found>, LookupError> {
-        // Until there is one the log is being read.
+        // Fails until recovery has published the first checkpoint.
         self.keys.latest()?;
         let everywhere = wanted.clone();
         let (mut found, in_files) = self
@@ -221,12 +220,12 @@ impl Finder {
                     && let Some((lsn, held)) = finder.by_id(id)?
                 {
                     add(&mut in_log, Found::new(held, lsn));
-                    // Files can only have a copy that came back from another proxy.
+                    // Slot files can only add a copy transferred back from another proxy.
                     if !finder.keys.has_caught_up() {
                         return Ok((in_log, Some(BTreeMap::new())));
                     }
                 }
-                // What has left the log since it was looked through is in the files.
+                // Messages removed from the timerlog during the search are in slot files.
                 let is_there = finder.keys.has_caught_up();
                 let in_files = is_there.then(|| finder.in_files(&everywhere, limit));
                 Ok((in_log, in_files.transpose()?))
@@ -252,12 +251,12 @@ impl Finder {
         self.files.format.store_id
     }
 
-    /// Whether no other store gives out the ids of this one.
+    /// Whether this store's ids are distinct from those of other stores.
     pub(super) fn has_own_ids(&self) -> bool {
         self.files.format.first.0 > 0
     }
 
-    /// Looks on a thread that may wait for the disk, one look at a time.
+    /// Runs `query` on the blocking pool once a lookup permit is available.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
@@ -265,7 +264,8 @@ impl Finder {
         self.in_turn(&self.turn, look).await
     }
 
-    /// As [`Finder::blocking`], into what became of messages; nobody who looks for a held one waits for it.
+    /// Like [`Finder::blocking`], but with a separate permit, so history queries never delay
+    /// lookups.
     pub(super) async fn in_history<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
@@ -279,7 +279,7 @@ impl Finder {
         look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
         let finder = self.clone();
-        // Neither is ever closed but by the end of the runtime.
+        // The semaphore is never closed, and the task is only cancelled at runtime shutdown.
         let turn = Arc::clone(turn).acquire_owned().await.map_err(|_| LookupError::Busy)?;
         let looked = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -290,7 +290,7 @@ impl Finder {
 
     // === the timerlog ===
 
-    /// The last record of a timer. Its first one is where its id says, and goes before all others.
+    /// Returns the latest timerlog record of a message. Its id is the LSN of its first record.
     fn by_id(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
         let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
         let mut last = self.at(Lsn(id.0)).map(|held| (Lsn(id.0), held));
@@ -301,7 +301,7 @@ impl Finder {
         Ok(last)
     }
 
-    /// The message whose record stands at `lsn`.
+    /// Reads the message whose record starts at `lsn`.
     fn at(&self, lsn: Lsn) -> Option<Held> {
         let (seq, offset) = self.files.format.place(lsn);
         let segment = self.files.segments.get(seq)?;
@@ -333,20 +333,20 @@ impl Finder {
         Ok(found)
     }
 
-    /// Calls `each` with what is wanted of the segments that `are` looked into, in order of LSN, while it
-    /// says so.
+    /// Calls `visit` with the matches in the segments selected by `include`, in LSN order, until it
+    /// returns `false`.
     fn each_hit(
         &self,
         wanted: &Wanted,
         are: &dyn Fn(&Segment) -> bool,
         each: &mut dyn FnMut(Lsn, Held) -> bool,
     ) -> Result<(), LookupError> {
-        // The one that grows comes first: what is full meanwhile has been looked at then.
+        // Search the active segment first, so that a concurrent rollover hides no message.
         let names = |topics: &[Bytes]| wanted.names(topics.iter().map(|topic| &topic[..]));
         let (open, last) =
             self.growing.find(&self.files.segments, |topics| names(topics).into_iter().collect());
         for seq in self.files.segments.numbers().into_iter().filter(|seq| *seq <= open) {
-            // One that has gone since is in files.
+            // If the segment has just been removed, its pending messages are in slot files.
             let Some(segment) = self.files.segments.get(seq).filter(|segment| are(segment)) else {
                 continue;
             };
@@ -367,7 +367,7 @@ impl Finder {
         Ok(())
     }
 
-    /// The keys in a full segment.
+    /// Returns the key hashes of a sealed segment.
     fn names_in(&self, segment: &Segment) -> Result<Arc<Names>, LookupError> {
         if let Some(names) = self.full.get(segment.seq) {
             return Ok(names);
@@ -379,7 +379,7 @@ impl Finder {
     }
 }
 
-/// Of several places of one message the last is where it is now.
+/// Inserts a match, keeping only the latest record of each message.
 fn add(found: &mut BTreeMap<TimerId, Found>, one: Found) {
     let known = found.get(&one.held.id).is_some_and(|known| known.lsn >= one.lsn);
     if !known {
@@ -388,6 +388,6 @@ fn add(found: &mut BTreeMap<TimerId, Found>, one: Found) {
 }
 
 pub(super) fn unreadable(err: &io::Error) -> LookupError {
-    tracing::error!(%err, "cannot look for a message");
+    tracing::error!(%err, "message lookup failed");
     LookupError::Io(err.to_string())
 }

@@ -1,4 +1,4 @@
-//! Finds messages by thousands of names at once: each place is looked into once for all of them.
+//! Looks up thousands of ids and keys in a single pass over each index.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,27 +9,27 @@ use super::{Finder, Found, LookupError, Wanted, add};
 use crate::store::log::key_hash::{unique_hash, word_hash, words};
 use crate::store::message::{Held, TimerId};
 
-/// Names, each with its position among those asked for.
+/// The requested ids and keys, each with its position in the request.
 #[derive(Debug)]
 pub(super) struct Many {
-    /// For words of the keys; without one, keys are unique ones only.
+    /// Needed to match message keys. Without a topic, only unique keys match.
     topic: Option<Bytes>,
     keys: HashMap<Bytes, usize>,
     pub(super) ids: HashMap<TimerId, usize>,
 }
 
 impl Many {
-    /// What an index has them under.
+    /// Returns the hashes to search the indexes for.
     pub(super) fn names(&self) -> impl Iterator<Item = u64> {
         let topic = self.topic.iter();
         let words = topic.flat_map(|topic| self.keys.keys().map(|key| word_hash(topic, key)));
-        // No property has this byte in it: such a word was put among the keys.
+        // No property can contain this byte, so it denotes an internal mark, not a unique key.
         let own = self.keys.keys().filter(|key| !key.starts_with(b"\x01"));
         let unique = own.map(|key| unique_hash(key));
         unique.chain(words).chain(self.ids.keys().map(|id| id.0))
     }
 
-    /// Which of the names a message has, by those that [`Many::names`] looks for.
+    /// Returns the request positions of the ids and keys that match `held`.
     pub(super) fn positions(&self, held: &Held) -> BTreeSet<usize> {
         let hold = &held.hold;
         let (unique, words) = match &self.topic {
@@ -45,8 +45,9 @@ impl Many {
 }
 
 impl Finder {
-    /// As [`Finder::find`] and [`Finder::find_key`] for many names at once: each message with the positions of
-    /// its names. `ids` has those that may be ids. All of them, or none if more than `most` have had these names.
+    /// The bulk form of [`Finder::find`] and [`Finder::find_key`]. Returns each message with the
+    /// positions of the `names` that it matches. `ids` contains the names that parse as ids. Fails
+    /// if more than `limit` messages match, including completed ones.
     pub(in crate::store) async fn find_all(
         &self,
         topic: Option<&[u8]>,
@@ -54,7 +55,7 @@ impl Finder {
         ids: &[Option<TimerId>],
         most: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        // Until there is one the log is being read.
+        // Fails until recovery has published the first checkpoint.
         self.keys.latest()?;
         let keys = names.iter().enumerate().map(|(at, name)| (Bytes::copy_from_slice(name), at));
         let ids = ids.iter().enumerate().filter_map(|(at, id)| Some(((*id)?, at)));
@@ -72,7 +73,7 @@ impl Finder {
                 Ok(found)
             })
             .await?;
-        // What has left the log since it was looked through is in the files.
+        // Messages removed from the timerlog during the search are in slot files.
         self.keys.caught_up().await?;
         let in_files = self.blocking(move |finder| {
             let names = wanted.names(std::iter::empty());

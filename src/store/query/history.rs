@@ -1,15 +1,15 @@
-//! What became of messages that have ended, for whoever asks later: files that only grow, a new one each
-//! hour and at each start.
+//! The history records how messages completed. Its files are append-only; a new one is started
+//! every hour and at startup.
 //!
 //! ```text
-//! history/{number}.hist, numbers grow
-//!  0 8 bytes "RMQTHIST" │ 8 u32 version 2 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 i64 begun, epoch ms
-//! 32 blocks: u32 bytes │ u32 CRC-32 of them │ i64 begun, epoch ms, not in version 1 │ messages, see `life`
-//! history/{number}.names: which ids and keys a full one has, see `names`
+//! history/{number}.hist, numbered in ascending order; times are epoch ms
+//!  0 "RMQTHIST" │ 8 u32 version 2 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 i64 start time
+//! 32 blocks: u32 data bytes │ u32 data CRC-32 │ i64 base time (not in v1) │ data, see `record`
+//! history/{number}.names: Bloom filter of the ids and keys in a sealed file, see `bloom`
 //! ```
 //!
-//! Nothing is synced and nobody waits for it: a crash may cost the last second, a loss of power the last half
-//! minute. On a disk that is short of room it goes first.
+//! Writes are asynchronous and never synced: a crash may lose the last second, a power failure the
+//! last 30 seconds. History files are the first to be removed when disk space is low.
 
 mod bloom;
 mod record;
@@ -39,33 +39,33 @@ use crate::store::log::key_hash::{key_hashes, unique_hash, word_hash, words};
 use crate::store::message::{Held, TimerId};
 
 const KIND: FileKind = FileKind { magic: b"RMQTHIST", version: 2, header_len: HEADER_LEN };
-/// Of releases before, read as ever.
+/// The previous format, which is still readable.
 const KIND_1: FileKind = FileKind { version: 1, ..KIND };
 const HEADER_LEN: usize = 32;
 const BLOCK_HEADER_LEN: usize = 16;
-/// So many bytes are written without waiting for more.
+/// A block of this size is written immediately.
 const BLOCK: usize = 256 << 10;
-/// Names that a file usually has at most.
+/// The number of hashes that the Bloom filter of the active file is sized for.
 const ROOM: usize = 2_000_000;
-/// Bytes that may wait for the disk; what comes then is left out.
+/// Records are dropped while this many bytes are waiting to be written.
 const WAITING: usize = 8 << 20;
-/// How long the first of them waits for others.
+/// How long a batch waits for more records.
 const GATHER: Duration = Duration::from_secs(1);
 
-/// In place of a topic. No message has this one.
+/// Stands for any topic in key hashes. No real topic is empty.
 const ANY: &[u8] = b"";
 
-/// By what a message is asked for, and what is told of it then.
+/// The id, keys and details that the history records for a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     id: TimerId,
-    /// Hashes of its unique key and of each word of its keys: with its topic, and for who does not know that.
+    /// Hashes of the unique key and of each message key, the latter with and without the topic.
     keys: Vec<u64>,
     story: Box<Story>,
 }
 
 impl Identity {
-    /// Of a message that was read.
+    /// Extracts the history data from a held message.
     pub fn of(held: &Held) -> Self {
         let hold = &held.hold;
         Self {
@@ -89,18 +89,18 @@ impl Identity {
         }
     }
 
-    /// A broker was sent it, and has not answered.
+    /// Records that a delivery attempt got no response, so the broker may have the message.
     pub(crate) fn maybe_sent(&mut self) {
         self.story.maybe_sent = true;
     }
 
-    /// Another proxy holds it.
+    /// Records that the message was transferred to `proxy`.
     pub(crate) fn moved_to(&mut self, proxy: &str) {
         self.story.moved = true;
         self.story.broker = Bytes::copy_from_slice(proxy.as_bytes());
     }
 
-    /// Where a broker has put it, after how many refusals.
+    /// Records the broker, queue and offset of the delivery, and the number of earlier rejections.
     pub(crate) fn delivered_to(&mut self, broker: &str, at: Option<(i32, u64)>, refusals: u32) {
         if self.story.broker != broker {
             self.story.broker = Bytes::copy_from_slice(broker.as_bytes());
@@ -112,23 +112,23 @@ impl Identity {
     }
 }
 
-/// What is looked for: messages with one of these ids, or with one of these keys; or the last ones.
+/// Selects history records by id or key, or selects the most recent ones.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     ids: BTreeSet<TimerId>,
-    /// As an [`Identity`] has them.
+    /// Key hashes, as in [`Identity`].
     keys: BTreeSet<u64>,
     last: Option<Last>,
 }
 
-/// The last messages that ended so.
+/// Selects the most recent records with a given kind of completion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Last {
     pub(crate) end: End,
     pub(crate) topic: Option<Bytes>,
-    /// When they ended.
+    /// The range of completion times.
     pub(crate) at_ms: Range<EpochMs>,
-    /// Before this one.
+    /// Pagination cursor: only earlier records match.
     pub(crate) before: Option<(EpochMs, TimerId)>,
 }
 
@@ -149,7 +149,7 @@ impl Wanted {
         Self { ids: ids.into_iter().collect(), ..Self::default() }
     }
 
-    /// By ids, and by what [`Wanted::names_of`] keys says.
+    /// Matches any of `ids`, or any of the hashes from [`HistoryQuery::hashes_of`].
     pub(crate) fn new(
         ids: impl IntoIterator<Item = TimerId>,
         keys: impl IntoIterator<Item = u64>,
@@ -161,25 +161,25 @@ impl Wanted {
         Self { last: Some(last), ..Self::default() }
     }
 
-    /// What an [`Identity`] has of a key, as a unique one and as a word of the keys in this topic.
+    /// Returns the hashes of `key` as a unique key and as a message key in `topic`.
     pub(crate) fn names_of(topic: Option<&[u8]>, key: &[u8]) -> impl Iterator<Item = u64> {
         [unique_hash(key)].into_iter().chain(topic.map(|topic| word_hash(topic, key)))
     }
 
-    /// Besides, a unique key, or a word of the keys in this topic.
+    /// Also matches `key` as a unique key or as a message key in `topic`.
     pub(crate) fn or_key(mut self, topic: Option<&[u8]>, key: &[u8]) -> Self {
         self.keys.extend(Self::names_of(topic, key));
         self
     }
 
-    /// Also the messages that have this local or original id.
+    /// Also matches the messages that have this local or original id.
     pub(crate) fn or_id(mut self, id: TimerId) -> Self {
         self.ids.insert(id);
         self.keys.insert(id.0);
         self
     }
 
-    /// Besides, a word of the keys in any topic. Of messages that ended under the first releases that is not known.
+    /// Also matches a message key in any topic. Records from early releases lack this hash.
     pub(crate) fn or_word(mut self, word: &[u8]) -> Self {
         self.keys.insert(word_hash(ANY, word));
         self
@@ -190,17 +190,17 @@ impl Wanted {
         self.last.is_some() || self.ids.contains(&id) || keys.chunks(8).any(has)
     }
 
-    /// As a filter has them.
+    /// Returns the hashes to test Bloom filters with.
     fn names(&self) -> Vec<u64> {
         self.ids.iter().map(|id| bloom::of_id(*id)).chain(self.keys.iter().copied()).collect()
     }
 }
 
-/// What has been found.
+/// Collects the `limit` most recent matches.
 struct Lives<'a> {
     wanted: &'a Wanted,
     limit: usize,
-    /// By when they ended.
+    /// Ordered by completion time.
     known: BTreeMap<(EpochMs, TimerId), Life>,
 }
 
@@ -214,13 +214,12 @@ impl Lives<'_> {
         }
     }
 
-    /// Those that ended last first.
     fn into_last(self) -> Vec<Life> {
         self.known.into_values().rev().collect()
     }
 }
 
-/// The end of all others: takes notes and answers.
+/// The shared handle that records completions and serves history queries.
 pub(crate) struct History {
     dir: PathBuf,
     store_id: u64,
@@ -231,10 +230,10 @@ pub(crate) struct History {
     growing: Mutex<Names>,
 }
 
-/// What the file that grows has.
+/// The Bloom filter of the file being written.
 #[derive(Default)]
 struct Names {
-    /// Of the file; 0 is none.
+    /// The file number, or 0 if there is no file.
     number: u64,
     filter: Option<Filter>,
 }
@@ -244,7 +243,7 @@ impl Names {
         self.filter.get_or_insert_with(|| Filter::new(ROOM, store_id)).add(names);
     }
 
-    /// `None` of another file.
+    /// Returns `None` if `number` is not the active file.
     fn may_have(&self, number: u64, names: &[u64]) -> Option<bool> {
         let has = || self.filter.as_ref().is_some_and(|filter| filter.may_have(names));
         (self.number == number).then(has)
@@ -253,26 +252,26 @@ impl Names {
 
 #[derive(Default)]
 struct Unwritten {
-    /// Whether anybody writes them.
+    /// Whether the writer thread accepts records.
     kept: bool,
     batch: Batch,
-    /// What is being written.
+    /// The batch being written.
     under_way: Arc<Batch>,
 }
 
-/// Messages that are written together.
+/// Records that are written as one block.
 #[derive(Default)]
 struct Batch {
     begun_ms: EpochMs,
     block: Block,
-    /// A caller waits until it is written.
+    /// Whether a caller is waiting in [`History::flush`].
     is_awaited: bool,
 }
 
 // === impl History ===
 
 impl History {
-    /// Nothing is kept before [`History::start`].
+    /// Creates a history that discards records until [`History::start`] is called.
     pub(crate) fn new(data_dir: &Path, store_id: u64, clock: Arc<dyn Clock>) -> Self {
         let dir = data_dir.join("history");
         Self {
@@ -298,13 +297,13 @@ impl History {
         self.lock().kept = true;
     }
 
-    /// The thread writes what it has, and ends.
+    /// Makes the writer thread write the buffered records and exit.
     pub(crate) fn stop(&self) {
         self.lock().kept = false;
         self.bell.notify_one();
     }
 
-    /// It has ended just now.
+    /// Records that a message has just completed.
     pub(crate) fn note(&self, identity: &Identity, end: End) {
         let ending = Ending { id: identity.id, at_ms: self.clock.wall_ms(), end };
         let mut waiting = self.lock();
@@ -324,7 +323,7 @@ impl History {
         }
     }
 
-    /// Blocks until everything noted so far is written, for a second at most.
+    /// Blocks until all buffered records are written, for at most one second.
     pub(crate) fn flush(&self) {
         let mut waiting = self.lock();
         waiting.batch.is_awaited = !waiting.batch.block.is_empty();
@@ -334,7 +333,7 @@ impl History {
         self.written.wait_while_for(&mut waiting, is_unwritten, GATHER);
     }
 
-    /// What is to be written next, once there is enough or it has waited long enough; `None` at the end.
+    /// Waits until a batch is large or old enough to write. Returns `None` after shutdown.
     fn next(&self) -> Option<Arc<Batch>> {
         let mut waiting = self.lock();
         waiting.under_way = Arc::default();
@@ -353,10 +352,10 @@ impl History {
         Some(Arc::clone(&waiting.under_way))
     }
 
-    /// Up to `limit` messages, those that ended last first. Reads the files that have them.
+    /// Returns up to `limit` matching records, newest first. Blocks on disk reads.
     pub(crate) fn find(&self, wanted: &Wanted, limit: usize) -> io::Result<Vec<Life>> {
         let has = |id, keys: &[u8]| wanted.has(id, keys);
-        // What leaves memory after this look is in the files by then.
+        // Search memory first: a batch is only dropped from memory once it is in a file.
         let waiting = self.lock();
         let in_memory = [&waiting.batch, &*waiting.under_way].map(|batch| {
             let block = (!batch.block.is_empty()).then(|| batch.block.bytes());
@@ -381,7 +380,7 @@ impl History {
         Ok(found.into_last())
     }
 
-    /// Shows the wanted messages of a file up to the first block that is not sound.
+    /// Calls `visit` with the matching records of a file, up to the first corrupt block.
     fn read(
         &self,
         path: &Path,
@@ -389,7 +388,7 @@ impl History {
         each: &mut dyn FnMut(Life),
     ) -> io::Result<()> {
         let mut file = match File::open(path) {
-            // It was let go meanwhile.
+            // Retention has just removed the file.
             Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
             file => BufReader::with_capacity(BLOCK, file?),
         };
@@ -420,7 +419,7 @@ impl History {
     }
 }
 
-/// What a filter has of the messages that `read` shows.
+/// Runs `read` and collects the Bloom filter hashes of all records that it scans.
 fn names_shown<T>(read: impl FnOnce(IsWanted<'_>) -> T) -> (T, Vec<u64>) {
     let names = RefCell::new(Vec::new());
     let note = |id, keys: &[u8]| {

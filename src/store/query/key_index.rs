@@ -1,12 +1,11 @@
-//! Where far messages are, by id and by key: an index on disk of what is in the slot files.
+//! The key index: an on-disk index that locates messages in slot files by id and by key.
 //!
 //! ```text
-//! far levels ─ each checkpoint ─► follower ─ what is new in the files it names ─► table (RocksDB)
-//!                                                                                   └─► lookups
+//! far levels ─ checkpoints ─► indexer ─ new slot file entries ─► RocksDB ─► lookups
 //! ```
 //!
-//! It follows the files, and so needs nothing of the timerlog: where it is missing, damaged or behind,
-//! it reads on from where it was. Nobody waits for it but those who look for a message.
+//! It is derived from the slot files alone and does not depend on the timerlog. If it is behind, it
+//! catches up; if it is missing or corrupt, it is rebuilt. Only lookups ever wait for it.
 
 mod database;
 mod directory;
@@ -29,56 +28,54 @@ use crate::disk::side_by_side;
 use crate::store::far::Checkpoint;
 use crate::store::message::{Lsn, TimerId};
 
-/// Threads that look for thousands of names, and so few that one does it alone.
+/// A bulk lookup is split across threads only if it has enough keys.
 const LOOKERS: usize = 4;
 const FEW: usize = 4_096;
-/// How long a lookup waits for what has just left the timerlog, or for the writer.
+/// How long a query waits for the index to catch up, or for the timerlog writer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
-/// A start has better things to do than to open the table, unless somebody asks for it.
+/// Delay before opening the database, to keep startup fast. A lookup ends it early.
 const SETTLED: Duration = Duration::from_secs(1);
-/// Under load one checkpoint follows the other. What is new in several of them is taken in at once, unless somebody
-/// looks for a message: so many messages, or what there is after this time. Few large tables are merged less often.
+/// Under load, several checkpoints are indexed together, because a few large SST files need less
+/// compaction. The indexer waits for this many messages, for the linger time, or for a lookup.
 const MANY: u64 = 1 << 17;
 const GATHER: Duration = Duration::from_secs(3);
 
-/// Where the index of a data directory lives. It may be removed while no process runs.
+/// Returns the directory of the key index. It may be deleted while the proxy is stopped.
 pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
     data_dir.join("keys")
 }
 
-/// Far messages cannot be looked for now: their index is being built, or rebuilt after a failure.
+/// Far messages cannot be looked up now, because the key index is being built or rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not ready: the index of messages that are due later is being built")]
+#[error("not ready: the key index is being built; retry later")]
 pub struct NotReady;
 
-/// What the far levels, the follower and lookups share.
+/// State shared by the far thread, the indexer and lookups.
 pub(crate) struct Keys {
     news: Mutex<News>,
     bell: Condvar,
     progress: watch::Sender<Progress>,
-    /// There once it has all that the files had at the start.
+    /// Set once the index has caught up after startup or a rebuild.
     table: RwLock<Option<Arc<KeyTable>>>,
 }
 
 #[derive(Default)]
 struct News {
-    /// The last checkpoint.
     latest: Option<Arc<Checkpoint>>,
-    /// The generation that a lookup waits for.
+    /// The highest checkpoint generation that a lookup has waited for.
     wanted: u64,
     stopped: bool,
-    /// Somebody has looked for a message.
+    /// Whether any lookup has been requested.
     asked: bool,
-    /// The follower may have the table open.
+    /// Whether the indexer may have the database open.
     at_work: bool,
-    /// What a lookup found wrong with the table.
+    /// A database error encountered by a lookup.
     broken: Option<io::Error>,
 }
 
-/// How far the follower has come.
 #[derive(Debug, Clone, Copy, Default)]
 struct Progress {
-    /// Of the checkpoint whose files the table has.
+    /// The generation of the last fully indexed checkpoint.
     generation: u64,
     failed: bool,
 }
@@ -95,16 +92,16 @@ impl Default for Keys {
 }
 
 impl Keys {
-    // === the far levels' side ===
+    // === called by the far thread ===
 
-    /// These are the slot files from now on. Before anything that they have leaves the timerlog.
+    /// Publishes a checkpoint. Must be called before its messages are removed from the timerlog.
     pub(crate) fn follow(&self, checkpoint: &Checkpoint) {
         self.lock().latest = Some(Arc::new(checkpoint.clone()));
         self.bell.notify_all();
     }
 
-    /// Ends the follower, and returns when the table is closed: RocksDB aborts a process that exits
-    /// while it works.
+    /// Stops the indexer and waits until the database is closed. RocksDB aborts if the process
+    /// exits during background work.
     pub(crate) fn stop(&self) {
         let mut news = self.lock();
         news.stopped = true;
@@ -114,9 +111,9 @@ impl Keys {
         }
     }
 
-    // === the follower's side ===
+    // === called by the indexer ===
 
-    /// The first checkpoint; [`Keys::rest`] must follow.
+    /// Waits for the first checkpoint. The caller must call [`KeyIndex::mark_closed`] when done.
     fn begin(&self) -> Option<Arc<Checkpoint>> {
         let idle = |news: &mut News| !news.asked && !news.stopped;
         self.bell.wait_while_for(&mut self.lock(), idle, SETTLED);
@@ -126,14 +123,14 @@ impl Keys {
         news.at_work.then_some(first)
     }
 
-    /// The table is closed.
+    /// Signals that the database is closed.
     fn rest(&self) {
         self.lock().at_work = false;
         self.bell.notify_all();
     }
 
-    /// Waits for a checkpoint later than `generation`, whose files had so many messages, and for what is worth taking in;
-    /// `None` once stopped.
+    /// Waits for a checkpoint newer than `generation`, which had `messages` messages, then lingers
+    /// for more work. Returns `None` once stopped.
     fn next(&self, generation: u64, messages: u64) -> io::Result<Option<Arc<Checkpoint>>> {
         let latest =
             |news: &News| news.latest.as_ref().map_or((0, 0), |it| (it.generation, it.messages()));
@@ -153,7 +150,7 @@ impl Keys {
     }
 
     /// Waits out a backoff and returns the checkpoint to rebuild from; `None` once stopped. The
-    /// failed table must have been withdrawn, so that no lookup reports its errors any more.
+    /// failed database must have been unpublished, so that no lookup reports its errors any more.
     fn wait_to_rebuild(&self, backoff: Duration) -> Option<Arc<Checkpoint>> {
         let mut news = self.lock();
         self.bell.wait_while_for(&mut news, |news| !news.stopped, backoff);
@@ -165,14 +162,14 @@ impl Keys {
         self.lock().stopped
     }
 
-    /// The table has what is in the files of that checkpoint.
+    /// Makes the database available to lookups, indexed up to checkpoint `generation`.
     fn caught_up_with(&self, generation: u64, table: &Arc<KeyTable>) {
         *self.table.write() = Some(Arc::clone(table));
         let news = self.lock();
         self.progress.send_replace(Progress { generation, failed: news.broken.is_some() });
     }
 
-    /// Returns when no lookup has the table any more.
+    /// Makes the database unavailable and waits for running lookups to finish.
     fn withdraw(&self, failed: bool) {
         *self.table.write() = None;
         self.progress.send_modify(|progress| progress.failed |= failed);
@@ -180,15 +177,15 @@ impl Keys {
 
     // === lookups ===
 
-    /// The last checkpoint, once the far levels run.
+    /// Returns the latest checkpoint. Fails until the far levels have started.
     pub(crate) fn latest(&self) -> Result<Arc<Checkpoint>, NotReady> {
         self.lock().latest.clone().ok_or(NotReady)
     }
 
-    /// Returns when the table has everything that has left the timerlog by now: of messages that only the files
-    /// of the last checkpoint have, the log still has the segments.
+    /// Waits until every message removed from the timerlog is indexed. The previous checkpoint is
+    /// enough, because the timerlog still contains the messages added by the latest one.
     pub(crate) async fn caught_up(&self) -> Result<(), NotReady> {
-        // At least the first one, so that a lookup waits while the table is opened.
+        // At least generation 1, so that a lookup waits while the database is being opened.
         let wanted = self.latest()?.generation.saturating_sub(1).max(1);
         self.ask_for(wanted);
         let mut progress = self.progress.subscribe();
@@ -199,7 +196,7 @@ impl Keys {
         }
     }
 
-    /// As [`Keys::caught_up`], without waiting for it.
+    /// The non-waiting form of [`KeyIndex::wait_caught_up`].
     pub(crate) fn has_caught_up(&self) -> bool {
         let progress = *self.progress.borrow();
         let wanted = self.latest().map(|latest| latest.generation.saturating_sub(1));
@@ -221,7 +218,7 @@ impl Keys {
         }
     }
 
-    /// Up to `limit` places behind `after` that a name stands for, in order of LSN.
+    /// Returns up to `limit` locations for `hash` that follow `after`, in LSN order.
     pub(crate) fn places(
         &self,
         name: u64,
@@ -234,7 +231,7 @@ impl Keys {
         })
     }
 
-    /// Up to `limit` places that these names stand for, and those of the messages with these ids.
+    /// Returns up to `limit` locations for any of `hashes` and `ids`.
     pub(crate) fn places_of_all(
         &self,
         names: &BTreeSet<u64>,
@@ -262,7 +259,7 @@ impl Keys {
         })
     }
 
-    /// Topics of far messages.
+    /// Returns the topics of far messages.
     pub(crate) fn topics(&self) -> Result<Vec<Vec<u8>>, NotReady> {
         self.ask(KeyTable::topics)
     }
@@ -306,14 +303,14 @@ mod tests {
             (next.generation, clock.monotonic() >= GATHER)
         };
         keys.follow(&checkpoint(1, 5));
-        assert_eq!(next(0, 0), (1, false), "a start");
+        assert_eq!(next(0, 0), (1, false), "first checkpoint");
         keys.follow(&checkpoint(2, 5 + MANY));
-        assert_eq!(next(1, 5), (2, false), "many");
+        assert_eq!(next(1, 5), (2, false), "large batch");
         keys.follow(&checkpoint(3, 5 + MANY));
         keys.ask_for(2);
-        assert_eq!(next(2, 5 + MANY), (3, false), "wanted");
+        assert_eq!(next(2, 5 + MANY), (3, false), "waiting lookup");
         keys.progress.send_modify(|progress| progress.generation = 3);
         keys.follow(&checkpoint(4, 6 + MANY));
-        assert_eq!(next(3, 5 + MANY), (4, true), "few");
+        assert_eq!(next(3, 5 + MANY), (4, true), "small batch");
     }
 }

@@ -1,12 +1,13 @@
-//! Lists what is pending, and counts it, while the store accepts and delivers.
+//! Lists and counts pending messages while the store keeps accepting and delivering.
 //!
 //! ```text
-//! writer ─► cut: what the log has now
-//! segments up to the cut, youngest first ─► pending there │ ends that completed sets need not have
-//! slot files of the last checkpoint, by time ─► pending there
+//! writer ─► cut: a snapshot of the current end of the timerlog
+//! segments up to the cut, newest first ─► pending messages │ completions not yet checkpointed
+//! slot files of the latest checkpoint, by due time ─► pending messages
 //! ```
 //!
-//! Each message is in one of both, as the checkpoint says. Nothing is kept but what is asked for.
+//! The checkpoint assigns each message to exactly one of the two sources. Only the requested page
+//! or totals are kept in memory.
 
 pub(crate) mod with_bodies;
 
@@ -33,27 +34,28 @@ use crate::store::reader::Source;
 use crate::store::topic_counts::Sums;
 use crate::util::background::{aside, let_others_go_first};
 
-/// How often files may go while they are read: each time the next checkpoint says where to look.
+/// A scan restarts from the latest checkpoint if a file is removed while it runs.
 const TRIES: usize = 5;
 
-/// Which pending messages are meant.
+/// Selects pending messages by topic and due time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {
-    /// Of one topic; of all if there is none.
+    /// The topic, or `None` for all topics.
     pub topic: Option<Bytes>,
-    /// When they are due, epoch ms; the end is left out.
+    /// The range of due times in epoch milliseconds, excluding the end.
     pub due_ms: Range<EpochMs>,
 }
 
 impl Default for Filter {
-    /// All messages.
+    /// Matches all messages.
     fn default() -> Self {
         Self { topic: None, due_ms: EpochMs::MIN..EpochMs::MAX }
     }
 }
 
 impl Finder {
-    /// Looks one at a time and on a thread of its own, after everything else: these looks may take seconds.
+    /// Runs a scan on a dedicated low-priority thread. Scans can take seconds and run one at a
+    /// time.
     async fn in_background<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
@@ -128,23 +130,23 @@ impl Filter {
     }
 }
 
-/// Who is told of pending messages.
+/// Receives the pending messages found by a scan.
 trait Taker {
-    /// From here on nothing is wanted.
+    /// The scan may skip messages at or after this key.
     fn until(&self) -> Place;
 
-    /// Messages of a slot file, or of the timerlog, which is 0. Their lanes are positions in `lanes`.
+    /// Receives entries from a slot file, or from the timerlog if `file` is 0, with their lanes.
     fn take(&mut self, file: u32, lanes: &[LaneKey], pending: &[Entry]);
 }
 
-/// The first messages that meet a filter.
+/// Collects the first `limit` messages that match a filter.
 struct Page<'a> {
     filter: &'a Filter,
     limit: usize,
     first: BinaryHeap<Listed>,
 }
 
-/// Where a pending message is.
+/// The sort key and record location of a pending message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Listed {
     place: Place,
@@ -188,7 +190,7 @@ impl Taker for Sums {
     }
 }
 
-/// Messages that meet a filter, summed up by lane.
+/// Totals per lane of the messages that match a filter.
 struct ByLane<'a> {
     filter: &'a Filter,
     lanes: BTreeMap<LaneKey, Pending>,
@@ -200,7 +202,7 @@ impl Taker for ByLane<'_> {
     }
 
     fn take(&mut self, _file: u32, lanes: &[LaneKey], pending: &[Entry]) {
-        // A position is found faster than a name.
+        // Aggregate by lane position first, which is cheaper than by lane key.
         let mut sums = HashMap::<u32, Pending>::new();
         for entry in pending {
             let lane = lanes.get(entry.lane as usize);
@@ -228,7 +230,7 @@ impl Finder {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         let mut found = Vec::new();
-        // What cannot be read leaves room for others.
+        // Unreadable messages are skipped, so repeat until the page is full.
         while found.len() < limit {
             let limit = limit - found.len();
             let (more, last) = self.try_often(queue, CutFor::Look, &|cut| {
@@ -257,15 +259,15 @@ impl Finder {
         })
     }
 
-    /// Looks at the log as it is now, and again where a file has gone meanwhile: what was in it has ended,
-    /// or is in others.
+    /// Runs `scan` on a snapshot of the timerlog. Retries if a file is removed meanwhile, because
+    /// its messages may now be in other files.
     fn try_often<T>(
         &self,
         queue: &CommitQueue,
         what_for: CutFor,
         look: &dyn Fn(&Cut) -> io::Result<T>,
     ) -> Result<T, LookupError> {
-        // Until there is a checkpoint the log is being read.
+        // Fails until recovery has published the first checkpoint.
         self.keys.latest()?;
         for _ in 0..TRIES {
             let cut = queue.cut(what_for, PATIENCE).map_err(|_| LookupError::Busy)?;
@@ -277,18 +279,18 @@ impl Finder {
         Err(LookupError::Busy)
     }
 
-    /// Tells of every message from `from` on that is pending at the cut.
+    /// Visits every message at or after `from` that is pending at the cut.
     fn tell_pending(&self, cut: &Cut, from: Place, taker: &mut dyn Taker) -> io::Result<()> {
         let segments = &self.files.segments;
         let numbers = segments.numbers().into_iter().filter(|seq| *seq <= cut.seq);
         let log: Vec<_> = numbers.filter_map(|seq| segments.get(seq)).collect();
-        // After the segments: what was in those that are gone, its files have.
+        // Get the checkpoint after the segments, so that it covers all removed segments.
         let checkpoint = self.keys.latest().map_err(io::Error::other)?;
         let ended = self.tell_log(cut, &log, &checkpoint, from, taker)?;
         self.tell_files(cut, &checkpoint, &ended, from, taker)
     }
 
-    /// Returns the ends that completed sets need not have yet.
+    /// Scans the timerlog. Returns the completions that may be missing from the completed sets.
     fn tell_log(
         &self,
         cut: &Cut,
@@ -304,7 +306,7 @@ impl Finder {
             let contents = self.contents(segment, cut)?;
             let_others_go_first();
             if format.lsn(segment.seq, contents.end) > checkpoint.position {
-                // No slot file has had those without a due time.
+                // A completion without a due time is for a message that was never in a slot file.
                 let filed = contents.ended.iter().filter(|(_, due_ms)| *due_ms > EpochMs::MIN);
                 recent.extend(filed.map(|(lsn, _)| *lsn));
             }
@@ -322,7 +324,7 @@ impl Finder {
         Ok(recent)
     }
 
-    /// What a segment holds at the cut.
+    /// Returns the contents of a segment as of the cut.
     fn contents(&self, segment: &Segment, cut: &Cut) -> io::Result<Contents> {
         let of_cut = segment.seq == cut.seq;
         if of_cut && let Some(contents) = self.files.segments.copy_open(cut) {
@@ -356,7 +358,8 @@ impl Finder {
                 let_others_go_first();
                 entries.last().is_none_or(|last| last.key() < taker.until())
             })?;
-            // Files go when two checkpoints do without them. Of one that was going, parts may have gone.
+            // A file that is no longer in the checkpoint may have been partly removed during the
+            // read.
             let last = self.keys.latest().map_err(io::Error::other)?;
             if last.files.iter().all(|other| other.number != state.number) {
                 return Err(io::ErrorKind::NotFound.into());
@@ -365,7 +368,7 @@ impl Finder {
         Ok(())
     }
 
-    /// Reads messages, but for those whose records are damaged.
+    /// Reads the listed messages, skipping corrupt records.
     fn read_listed<T>(
         &self,
         listed: &[Listed],
@@ -381,7 +384,7 @@ impl Finder {
                 let segment = self.files.segments.get(self.files.format.place(lsn).0);
                 self.read(&*segment.ok_or(io::ErrorKind::NotFound)?, lsn, len)
             } else {
-                // Neighbours in time are in the same file.
+                // Reuse the open file: consecutive messages are usually in the same one.
                 let file = match open.take() {
                     Some((known, file)) if known == number => file,
                     _ => SlotFile::open_to_read(&self.files.far_dir, number)?,
@@ -396,7 +399,7 @@ impl Finder {
     }
 }
 
-/// The first place after another.
+/// Returns the smallest key greater than the given one.
 fn behind((due_ms, lsn): Place) -> Place {
     (due_ms, Lsn(lsn.0.saturating_add(1)))
 }

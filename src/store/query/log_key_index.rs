@@ -1,5 +1,5 @@
-//! Where in the timerlog the messages with a key are, for whoever looks for them. Made by the first who does, since few
-//! directories are ever asked.
+//! In-memory indexes from key hash to offset for timerlog segments. Built on the first lookup,
+//! because most stores are never queried.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segment_index::Contents;
 use crate::store::log::segments::Segments;
 
-/// Messages taken in at once from the segment that grows, while its writer waits.
+/// Messages of the active segment indexed per lock acquisition, which blocks the writer.
 const PIECE: usize = 4_096;
 
-/// So much of a hash is enough: whoever is found is read. Ids are their own hashes, and those of one store differ
-/// in their last bits alone.
+/// Reduces a hash to 32 bits, which is enough because every hit is verified. Mixes the bits first:
+/// ids are their own hashes and differ only in the low bits.
 fn short(hash: u64) -> u32 {
     (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
 }
 
-/// Of a full segment: 8 bytes for each key of a message.
+/// The index of a sealed segment. Uses 8 bytes per key.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     pub(crate) topics: Vec<Bytes>,
-    /// Hash and offset, in order.
+    /// Sorted pairs of short hash and offset.
     places: Vec<(u32, u32)>,
 }
 
@@ -39,7 +39,7 @@ impl Names {
         Self { topics: topics(contents, 0), places }
     }
 
-    /// Offsets of messages that may have a key with one of these hashes.
+    /// Returns the sorted offsets of the messages that may match any of `hashes`.
     pub(crate) fn find(&self, hashes: impl Iterator<Item = u64>) -> Vec<u32> {
         let mut found = Vec::new();
         for hash in hashes.map(short) {
@@ -53,7 +53,7 @@ impl Names {
     }
 }
 
-/// Of the full segments that were looked into.
+/// Caches the indexes of the sealed segments that have been searched.
 #[derive(Debug, Default)]
 pub(crate) struct Full(Mutex<HashMap<SegmentSeq, Arc<Names>>>);
 
@@ -62,7 +62,7 @@ impl Full {
         self.0.lock().get(&seq).cloned()
     }
 
-    /// Keeps the names of a segment for as long as it `is_there`.
+    /// Caches a segment's index and evicts those of removed segments.
     pub(crate) fn keep(
         &self,
         seq: SegmentSeq,
@@ -85,7 +85,7 @@ fn topics(contents: &Contents, from: usize) -> Vec<Bytes> {
     topics
 }
 
-/// Of the segment that grows, as far as somebody has looked.
+/// The index of the active segment, brought up to date by each lookup.
 #[derive(Debug, Default)]
 pub(crate) struct Growing(Mutex<Known>);
 
@@ -99,8 +99,8 @@ struct Known {
 }
 
 impl Growing {
-    /// The number of the segment that grows, and offsets in it as [`Names::find`] has them. `hashes` is told its
-    /// topics.
+    /// Returns the active segment's number and the candidate offsets in it. `hashes` computes the
+    /// hashes to search for from the segment's topics.
     pub(crate) fn find(
         &self,
         segments: &Segments,
@@ -118,7 +118,7 @@ impl Growing {
 }
 
 impl Known {
-    /// Takes in some of what is new; returns whether there is more.
+    /// Indexes the next batch of new messages. Returns `true` if more remain.
     fn follow(&mut self, seq: SegmentSeq, contents: &Contents) -> bool {
         if seq != self.seq || contents.holds.len() < self.holds {
             *self = Self { seq, ..Self::default() };

@@ -1,4 +1,4 @@
-//! Looks for messages in slot files, at the places that the index of far messages names.
+//! Reads messages from slot files at the locations returned by the key index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,12 +13,12 @@ use crate::store::far::{FileState, SlotFile};
 use crate::store::log::record::Codec;
 use crate::store::message::{Held, Lsn, TimerId};
 
-/// Places asked for at once.
+/// Locations fetched from the key index per request.
 const PLACES: usize = 1024;
-/// Files read at the same time when messages are in many: a disk that is asked one thing at a time is idle mostly.
+/// Files read in parallel when many are involved. Serial reads leave the disk mostly idle.
 const AT_ONCE: usize = 8;
 
-/// A file, and what is to be read of it.
+/// A file and the locations to read in it.
 type Job<'a> = (&'a FileState, &'a [Place]);
 
 impl Finder {
@@ -59,21 +59,21 @@ impl Finder {
         Ok(found)
     }
 
-    /// Reads the messages at those places, but for those whose files have gone since they ended, and answers with what
-    /// `take` makes of each: thousands of bodies need not be in memory together.
+    /// Reads the messages at the given locations, skipping those whose files were removed. Applies
+    /// `convert` to each immediately, so that the bodies are not all in memory at once.
     pub(super) fn read_places<T: Send>(
         &self,
         mut left: Vec<Place>,
         take: impl Fn(Held, Lsn) -> T + Sync,
     ) -> Result<BTreeMap<Lsn, T>, LookupError> {
         left.sort_unstable_by_key(|place| (place.ten_minutes, place.lsn));
-        // Two names may stand for one message.
+        // Two hashes may refer to the same message.
         left.dedup_by_key(|place| place.lsn);
         let mut found = BTreeMap::new();
         let mut read = None;
         while !left.is_empty() {
             let checkpoint = self.keys.latest()?;
-            // The second look is for a day that was split amid the first.
+            // Retry only with a new checkpoint: a day file may have been split during the read.
             if read.replace(checkpoint.generation) == Some(checkpoint.generation) {
                 break;
             }
@@ -127,7 +127,7 @@ impl Finder {
                 left.remove(&lsn);
             }
         });
-        // These came from the file of a day, or are in another one.
+        // Scan for the rest: a split changed their offsets, or they are in another file.
         let mut offset = 0;
         while offset < state.len && !left.is_empty() {
             let (mut found, is_left) = (Vec::new(), |lsn| left.contains(&lsn));

@@ -1,9 +1,8 @@
-//! Which files may tell of a message, without reading them: beside each full one stands a filter of the ids and keys in
-//! it.
+//! Bloom filters of the ids and keys in each history file, so that a query can skip most files.
 //!
 //! ```text
 //! history/{number}.names
-//!  0 8 bytes "RMQTNAME" │ 8 u32 version 1 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 u64 blocks
+//!  0 "RMQTNAME" │ 8 u32 version 1 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 u64 block count
 //! 32 blocks of 32 bytes: a split block Bloom filter, as in Parquet files
 //! ```
 
@@ -20,9 +19,9 @@ use crate::store::message::TimerId;
 const KIND: FileKind = FileKind { magic: b"RMQTNAME", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 32;
 const BLOCK: usize = 32;
-/// Names for each block: one of 200 that are not there seems to be.
+/// Gives a false positive rate of about 1 in 200.
 const NAMES: usize = 21;
-/// One bit in each word of a block is found by these.
+/// Multipliers that select one bit in each word of a block.
 const SALT: [u32; 8] = [
     0x47b6_137b,
     0x4497_4d91,
@@ -34,7 +33,6 @@ const SALT: [u32; 8] = [
     0x5c6b_fb31,
 ];
 
-/// The name of an id.
 pub(super) fn of_id(id: TimerId) -> u64 {
     xxh3_64(&id.0.to_le_bytes())
 }
@@ -47,20 +45,19 @@ fn bits(name: u64) -> [u32; 8] {
     SALT.map(|salt| 1 << ((name as u32).wrapping_mul(salt) >> 27))
 }
 
-/// Whether a block has a name.
 fn has(block: &[u8], name: u64) -> bool {
     let mut words = block.chunks_exact(4).zip(bits(name));
     words.all(|(word, bit)| word.iter().zip(bit.to_le_bytes()).all(|(a, b)| a & b == b))
 }
 
-/// A filter in memory: the bytes of its file.
+/// An in-memory Bloom filter, kept in its file encoding.
 pub(super) struct Filter {
     pub(super) bytes: Vec<u8>,
     blocks: u64,
 }
 
 impl Filter {
-    /// An empty one. With more names than `room` it takes ever more others for them.
+    /// Creates an empty filter. The false positive rate rises beyond `capacity` hashes.
     pub(super) fn new(room: usize, store_id: u64) -> Self {
         let blocks = room.div_ceil(NAMES).max(1);
         let mut bytes = KIND.begin(store_id);
@@ -69,7 +66,7 @@ impl Filter {
         Self { bytes, blocks: blocks as u64 }
     }
 
-    /// Where the block of a name is.
+    /// Returns the byte range of the block for `hash`.
     fn block(&self, name: u64) -> Range<usize> {
         let start = HEADER_LEN + place(name, self.blocks) as usize * BLOCK;
         start..start + BLOCK
@@ -85,13 +82,13 @@ impl Filter {
         }
     }
 
-    /// As [`may_have`].
+    /// Whether the filter may contain any of `hashes`.
     pub(super) fn may_have(&self, names: &[u64]) -> bool {
         names.iter().any(|name| has(&self.bytes[self.block(*name)], *name))
     }
 }
 
-/// Whether one of the names may be in the file beside the filter at `path`. Without a filter it may.
+/// Whether the filter at `path` may contain any of `hashes`. True if it is missing or invalid.
 pub(super) fn may_have(path: &Path, names: &[u64], store_id: u64) -> bool {
     let look = || {
         let file = File::open(path).ok()?;
@@ -120,7 +117,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.names");
         let names: Vec<_> = (0..20_000).map(|id| of_id(TimerId(id))).collect();
-        assert!(may_have(&path, &names[..1], 5), "nobody knows");
+        assert!(may_have(&path, &names[..1], 5), "a missing filter matches everything");
         for count in [0, 1, 20_000] {
             let mut filter = Filter::new(count, 5);
             filter.add(&names[..count]);
@@ -132,9 +129,9 @@ mod tests {
             }));
             let others = (100_000..110_000).map(|id| of_id(TimerId(id)));
             let seem = others.filter(|name| may_have(&path, &[*name], 5)).count();
-            assert!(seem < 100, "{seem} of 10000");
+            assert!(seem < 100, "{seem} false positives in 10000");
         }
-        assert!(may_have(&path, &[1, 2, names[7]], 5), "one of them is");
-        assert!(may_have(&path, &[1], 6), "of another store");
+        assert!(may_have(&path, &[1, 2, names[7]], 5), "one matching hash is enough");
+        assert!(may_have(&path, &[1], 6), "another store's filter matches everything");
     }
 }

@@ -1,16 +1,17 @@
-//! What is kept of a message that has ended, and the blocks that such messages are written in.
+//! History records of completed messages, and their block encoding.
 //!
 //! ```text
-//! version 2: u32 bytes of the messages │ messages │ texts: each varint bytes, then the bytes
-//!   message, all varints but for the hashes: id less the one before │ when it ended, ms since the file began
-//!     │ its due time before that │ its acceptance before its due time │ 1 if it was cancelled, 2 if a
-//!     broker may have it all the same, 3 if another proxy has it
-//!     │ topic, client, broker: positions among the texts │ queue │ offset + 1 │ refusals
-//!     │ number of keys │ u64 each: hashes of its keys
-//! version 1, only read: messages: u64 id │ u48 epoch ms, u15 keys, u1 cancelled │ u64 each: hashes of its keys
+//! version 2: u32 record bytes │ records │ string table: varint length and bytes of each string
+//!   record (varints, except for the hashes): id - previous id
+//!     │ completion time - block base time │ completion time - due time │ due time - accept time
+//!     │ state: 0 delivered, 1 cancelled, 2 cancelled but possibly delivered, 3 transferred
+//!     │ topic, client, broker: string table indexes │ queue │ offset + 1 │ rejections
+//!     │ key count │ u64 hash of each key
+//! version 1 (read-only), each record:
+//!   u64 id │ u48 epoch ms, u15 key count, u1 cancelled │ u64 hash of each key
 //! ```
 //!
-//! Varints are as in protocol buffers, signed ones in zigzag.
+//! Times are in milliseconds. Varints are as in Protocol Buffers; signed ones use zigzag encoding.
 
 use std::collections::HashMap;
 
@@ -23,33 +24,33 @@ use crate::store::message::TimerId;
 /// The keys of an imported message end with this value and its original id.
 pub(super) const ORIGINAL_ID: u64 = u64::MAX;
 
-/// How a message ended.
+/// How a message completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// A broker has it.
+    /// A broker stored the message.
     Delivered,
-    /// An operator took it back.
+    /// The message was cancelled, recalled or transferred to another proxy.
     Cancelled,
 }
 
-/// A message that has ended.
+/// The completion of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ending {
-    /// Identity.
+    /// The message's id.
     pub id: TimerId,
-    /// When.
+    /// The completion time, in epoch milliseconds.
     pub at_ms: EpochMs,
-    /// How.
+    /// How the message completed.
     pub end: End,
 }
 
-/// An ended message, with what is known of it beside its end.
+/// The history of one completed message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Life {
     pub(crate) ending: Ending,
-    /// Hashes of its keys.
+    /// Key hashes.
     pub(crate) keys: Vec<u64>,
-    /// What releases before did not keep.
+    /// `None` for version 1 records.
     pub(crate) story: Option<Story>,
 }
 
@@ -62,34 +63,34 @@ impl Life {
         }
     }
 
-    /// Whether another proxy holds it.
+    /// Whether the message was transferred to another proxy.
     pub(crate) fn is_moved(&self) -> bool {
         self.story.as_ref().is_some_and(|story| story.moved)
     }
 }
 
-/// How a message came and went.
+/// The origin, schedule and destination of a completed message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Story {
     pub(crate) due_ms: EpochMs,
     pub(crate) accepted_ms: EpochMs,
     pub(crate) topic: Bytes,
     pub(crate) client: Bytes,
-    /// The broker that it was for, or that has it.
+    /// The broker that stored the message, or else the intended one.
     pub(crate) broker: Bytes,
-    /// The queue that it was for, or where it is.
+    /// The queue that the message was stored in, or else the intended one.
     pub(crate) queue: i32,
-    /// Where in the queue it is; `None`: the broker did not say, or has not got it.
+    /// The queue offset. `None` if the message was not delivered or the broker reported none.
     pub(crate) offset: Option<u64>,
-    /// How often a broker had refused it.
+    /// How many times a broker rejected the message.
     pub(crate) refusals: u32,
-    /// It was cancelled after a broker had been sent it and had not answered.
+    /// Whether it was cancelled after a delivery attempt that got no response.
     pub(crate) maybe_sent: bool,
-    /// It is held by another proxy now, whose address stands for the broker.
+    /// Whether it was transferred. If so, `broker` is the address of the target proxy.
     pub(crate) moved: bool,
 }
 
-/// A block being filled.
+/// A block of records under construction.
 #[derive(Default)]
 pub(super) struct Block {
     messages: Vec<u8>,
@@ -98,7 +99,7 @@ pub(super) struct Block {
     last: u64,
 }
 
-// === impl Block ===
+// === impl HistoryBlock ===
 
 impl Block {
     pub(super) fn len(&self) -> usize {
@@ -109,7 +110,7 @@ impl Block {
         self.messages.is_empty()
     }
 
-    /// Adds a message that ended so long after `begun_ms`.
+    /// Appends a record. Its completion time is stored relative to `base_ms`.
     pub(super) fn add(&mut self, ending: Ending, story: &Story, keys: &[u64], begun_ms: EpochMs) {
         let texts = [&story.topic, &story.client, &story.broker].map(|text| self.text(text));
         let out = &mut self.messages;
@@ -135,7 +136,7 @@ impl Block {
         keys.iter().for_each(|key| out.put_u64s([*key]));
     }
 
-    /// The position of a text.
+    /// Returns the index of `text` in the string table, adding it if it is new.
     fn text(&mut self, text: &Bytes) -> u64 {
         if let Some(known) = self.known.get(text) {
             return *known;
@@ -143,12 +144,11 @@ impl Block {
         let position = self.known.len() as u64;
         put(&mut self.texts, text.len() as u64);
         self.texts.extend(text);
-        // The text shares its memory with a whole message.
+        // Copy it, because `text` would keep the buffer of a whole message alive.
         self.known.insert(Bytes::copy_from_slice(text), position);
         position
     }
 
-    /// As it is written.
     pub(super) fn bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(4 + self.len());
         out.put_u32s([u32_of(self.messages.len())]);
@@ -199,10 +199,10 @@ pub(super) fn hashes(keys: &[u8]) -> Vec<u64> {
     keys.chunks(8).filter_map(|key| u64_at(key, 0)).collect()
 }
 
-/// Which messages are wanted, by identity and the bytes of the hashes of their keys.
+/// Selects records by id and encoded key hashes.
 pub(super) type IsWanted<'a> = &'a dyn Fn(TimerId, &[u8]) -> bool;
 
-/// Shows the wanted messages of a block, as far as it is sound.
+/// Calls `visit` with the matching records of a block. Returns `None` at the first malformed one.
 pub(super) fn read(
     block: &[u8],
     begun_ms: EpochMs,
@@ -252,7 +252,7 @@ pub(super) fn read(
     Some(())
 }
 
-/// As [`read`], of version 1.
+/// Like [`read`], for version 1 blocks.
 pub(super) fn read_v1(
     mut rest: &[u8],
     is_wanted: IsWanted<'_>,
@@ -321,7 +321,7 @@ mod tests {
         let begun_ms = 1_700_000_000_000;
         read(&bytes, begun_ms, &|_, _| true, &mut |life| found.push(life)).unwrap();
         assert_eq!(found, lives());
-        // Torn anywhere it is no life that never was.
+        // A truncated block never yields a wrong record.
         for end in 0..bytes.len() {
             let mut found = 0;
             let _torn = read(&bytes[..end], begun_ms, &|_, _| true, &mut |life| {

@@ -1,4 +1,4 @@
-//! The thread that writes what became of messages, and lets go of what is too old.
+//! The thread that writes history files and enforces their retention.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -15,9 +15,9 @@ use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::store::encoding::{Put, i64_at, u32_of};
 
-/// Bytes of all files: three days at 1,000 messages a second take 11.6 GiB.
+/// Maximum size of all files. Three days at 1,000 messages per second take 11.6 GiB.
 const ALL_BYTES: u64 = 12 << 30;
-/// Bytes of a file: as much goes at once.
+/// The size at which a file is rolled. Retention removes whole files.
 const FILE_BYTES: u64 = 32 << 20;
 const FILE_MS: i64 = 3_600_000;
 
@@ -25,12 +25,12 @@ pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}.hist"))
 }
 
-/// See [`super::bloom`].
+/// Returns the path of a file's Bloom filter.
 pub(super) fn names_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}.names"))
 }
 
-/// The files by number, with their lengths.
+/// Returns the length of each history file, by file number.
 pub(super) fn files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
     let entries = match std::fs::read_dir(dir) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -41,7 +41,7 @@ pub(super) fn files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
         let entry = entry?;
         let name = entry.file_name();
         let number = name.to_str().and_then(|name| name.strip_suffix(".hist")?.parse().ok());
-        // One that has just been let go has no length.
+        // Skip a file that has just been removed.
         if let (Some(number), Ok(meta)) = (number, entry.metadata()) {
             found.insert(number, meta.len());
         }
@@ -49,18 +49,18 @@ pub(super) fn files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
     Ok(found)
 }
 
-/// What the thread works with.
+/// State of the history thread.
 pub(crate) struct Chronicler {
     pub(crate) history: Arc<History>,
     pub(crate) disk: Disk,
-    /// How long the end of a message is remembered.
+    /// How long records are kept.
     pub(crate) keep: Duration,
-    /// Bytes that are to stay free.
+    /// Below this many free bytes, new records are dropped and old files are removed.
     pub(crate) min_free: u64,
     pub(crate) gauge: Gauge,
 }
 
-/// The file that grows.
+/// The file being appended to.
 struct Growing {
     file: File,
     path: PathBuf,
@@ -68,22 +68,22 @@ struct Growing {
     begun_ms: EpochMs,
 }
 
-// === impl Chronicler ===
+// === impl HistoryWriter ===
 
 impl Chronicler {
-    /// The thread's loop.
+    /// Writes batches until the history is stopped.
     pub(crate) fn run(self) {
-        // What the last run left.
+        // The last file of the previous run has no filter yet.
         self.name_full();
         let mut growing = None;
         let mut fails = false;
         while let Some(batch) = self.history.next() {
             match self.write(&batch, &mut growing) {
                 Ok(()) => fails = false,
-                // What comes next is written over what there is of this.
+                // The next batch overwrites any partial write.
                 Err(err) if !std::mem::replace(&mut fails, true) => {
                     let dir = self.history.dir.display();
-                    tracing::warn!(%dir, %err, "cannot note what became of messages");
+                    tracing::warn!(%dir, %err, "cannot write message history; new completions are missing from it");
                 }
                 Err(_) => {}
             }
@@ -107,7 +107,7 @@ impl Chronicler {
         }
         let Some(file) = growing else { return Ok(()) };
         let messages = batch.block.bytes();
-        // Before it leaves the memory of those who look for it.
+        // Update the filter while queries can still find the batch in memory.
         let (_, names) =
             names_shown(|note| record::read(&messages, batch.begun_ms, note, &mut |_| {}));
         self.history.names().add(&names, self.history.store_id);
@@ -132,7 +132,7 @@ impl Chronicler {
         Ok(Growing { file: self.disk.create(&path)?, path, len: 0, begun_ms: now_ms })
     }
 
-    /// Files that nothing is written to any more get their filter.
+    /// Writes the missing Bloom filters. Call only while no file is active.
     fn name_full(&self) {
         let dir = &self.history.dir;
         let name = |number| {
@@ -147,18 +147,18 @@ impl Chronicler {
             self.disk.replace(&path, &filter.bytes)
         };
         if let Err(err) = files(dir).and_then(|files| files.into_keys().try_for_each(name)) {
-            tracing::warn!(%err, "looking for ended messages takes longer: no filter for a file");
+            tracing::warn!(%err, "cannot write a history Bloom filter; history lookups will be slower");
         }
     }
 
-    /// Removes files that are too old, and the oldest while all are too large.
+    /// Removes expired files, and the oldest files while the total size is over the limit.
     fn let_go(&self, now_ms: EpochMs) -> io::Result<()> {
         let files = files(&self.history.dir)?;
         let mut bytes: u64 = files.values().sum();
         let keep_ms = i64::try_from(self.keep.as_millis()).unwrap_or(i64::MAX);
         let mut numbers: VecDeque<_> = files.into_iter().collect();
         while let Some((number, len)) = numbers.pop_front() {
-            // The next one begins where this one ends.
+            // A file's time range ends where the next file's starts.
             let ended = numbers.front().and_then(|(next, _)| self.begun(*next));
             let is_old = ended.is_some_and(|ended| ended < now_ms.saturating_sub(keep_ms));
             if !is_old && bytes <= ALL_BYTES - FILE_BYTES {
@@ -182,7 +182,7 @@ impl Chronicler {
         i64_at(&header, 24)
     }
 
-    /// Makes room for those who need it more. The file that grows stays.
+    /// Frees disk space by removing the oldest file, unless it is the only one.
     fn let_first_go(&self) -> io::Result<()> {
         let files = files(&self.history.dir)?;
         match files.first_key_value().filter(|_| files.len() > 1) {

@@ -1,5 +1,6 @@
-//! The index itself, in RocksDB; [`super::entries`] says what stands in it. Derived: whatever is wrong with it, it is made
-//! again. There is no write-ahead log: after a crash the table is as of its last flush, what it has applied included.
+//! The RocksDB database of the key index; [`super::entries`] describes its contents. It is derived
+//! data and is rebuilt after any failure. There is no write-ahead log: after a crash, both the
+//! entries and the recorded progress are as of the last flush.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -25,29 +26,28 @@ use crate::store::encoding::u16_at;
 use crate::store::far::FileState;
 use crate::store::message::Lsn;
 
-/// So many become a file of their own; fewer go into the sorted list in memory, which costs twice as much for each.
+/// Batches with this many entries are ingested as an SST file. Smaller ones go through the
+/// memtable, which costs twice as much per entry.
 const FILE: usize = 1 << 13;
-/// Memory for what is not written yet; there may be two of them.
+/// Size of a memtable. There can be two at a time.
 const BUFFER: usize = 8 << 20;
-/// Memory for what has been read, the tables' own indexes included.
+/// Size of the block cache, which includes index and filter blocks.
 const CACHE: usize = 8 << 20;
-/// Bytes that are read for one name.
+/// SST block size: the bytes read to look up one hash.
 const BLOCK: usize = 4 << 10;
-/// Files open at once.
 const OPEN_FILES: i32 = 64;
-/// Tables that are merged into one: more of them cost lookups a little, and spare writing each entry
-/// again and again.
+/// SST files per compaction. A higher value slows lookups slightly but lowers write amplification.
 const MERGED: i32 = 8;
-/// Bytes a second that it writes at most: the timerlog shares the disk.
+/// Write rate limit, because the timerlog shares the disk.
 const RATE: i64 = 48 << 20;
 
-/// Filters and indexes stand behind the entries, and take less than one part in so many.
+/// Filter and index blocks are at the end of an SST file and take less than 1/8 of it.
 const FILTERS: u64 = 8;
 
-/// A file of names that is being written. What a crash leaves of it is written over.
+/// The SST file being prepared for ingestion. One left by a crash is overwritten.
 const NEXT: &str = "next";
 
-/// The times that there are slot files for. What is due at others has ended.
+/// The time ranges covered by slot files. Entries due at other times are obsolete.
 #[derive(Debug, Default)]
 pub(super) struct Live(ArcSwapOption<Vec<Range<i32>>>);
 
@@ -55,7 +55,7 @@ impl Live {
     pub(super) fn set(&self, files: &[FileState]) {
         let mut ranges: Vec<_> = files.iter().map(|state| ten_minutes(&state.slot)).collect();
         ranges.sort_unstable_by_key(|range| range.start);
-        // Slots of several levels may overlap.
+        // Slots of different levels may overlap.
         ranges.dedup_by(|next, range| {
             let joins = next.start <= range.end;
             range.end = if joins { range.end.max(next.end) } else { range.end };
@@ -64,7 +64,7 @@ impl Live {
         self.0.store(Some(Arc::new(ranges)));
     }
 
-    /// Everything, until the files are known.
+    /// Always true until the slot files are known.
     fn has(&self, ten_minutes: i32) -> bool {
         self.0.load().as_ref().is_none_or(|ranges| {
             let behind = ranges.partition_point(|range| range.end <= ten_minutes);
@@ -73,24 +73,23 @@ impl Live {
     }
 }
 
-/// The table, open.
+/// An open key index database.
 pub(super) struct KeyTable {
     db: DB,
-    /// Of files that are written beside it.
+    /// Options for writing SST files for ingestion.
     options: Options,
-    /// The next one of them.
     next: PathBuf,
     live: Arc<Live>,
 }
 
-// === impl KeyTable ===
+// === impl KeyDatabase ===
 
 impl KeyTable {
-    /// Opens it, or makes an empty one.
+    /// Opens the database, creating it if it is missing.
     pub(super) fn open(dir: &Path, live: &Arc<Live>) -> io::Result<Self> {
         let options = options(Arc::clone(live)).map_err(io::Error::other)?;
         let db = DB::open(&options, dir).map_err(io::Error::other)?;
-        // They would write each entry again every month, whatever has become of it.
+        // By default these options rewrite every entry once a month, which is unnecessary.
         db.set_options(&[("ttl", "0"), ("periodic_compaction_seconds", "0")])
             .map_err(io::Error::other)?;
         let table = Self { db, options, next: dir.join(NEXT), live: Arc::clone(live) };
@@ -99,7 +98,8 @@ impl KeyTable {
         Ok(table)
     }
 
-    /// Has releases that know an entry for each id alone make their own table of what is added from now on.
+    /// Renames the legacy progress key. Early releases cannot read grouped id entries, and without
+    /// that key they rebuild the index after a downgrade.
     fn take_over(&self) -> Result<(), rocksdb::Error> {
         let Some(applied) = self.db.get(FORMER_APPLIED)? else { return Ok(()) };
         let mut renamed = WriteBatch::default();
@@ -108,10 +108,10 @@ impl KeyTable {
         self.db.write_without_wal(renamed)
     }
 
-    /// After a start nothing of the tables is in memory, and a lookup would wait for the disk once for each of them.
+    /// Warms the page cache. Otherwise the first lookup would wait for the disk once per SST file.
     fn want_filters(&self, dir: &Path) {
         for file in self.db.live_files().unwrap_or_default() {
-            // One may have been merged into another meanwhile.
+            // A compaction may have just removed the file.
             let Ok(table) = File::open(dir.join(file.name.trim_start_matches('/'))) else {
                 continue;
             };
@@ -120,7 +120,7 @@ impl KeyTable {
         }
     }
 
-    /// What it has; `None` if that is nothing.
+    /// Returns the recorded indexing progress, if any.
     pub(super) fn applied(&self) -> io::Result<Option<Applied>> {
         let bytes = self.db.get(APPLIED).map_err(io::Error::other)?;
         Ok(bytes.and_then(|bytes| Applied::decode(&bytes)))
@@ -138,7 +138,7 @@ impl KeyTable {
         Ok(topics)
     }
 
-    /// Writes what is in the batch, and empties it.
+    /// Writes the batch and clears it.
     pub(super) fn write(&self, batch: &mut Batch) -> io::Result<()> {
         if batch.len() >= FILE {
             return self.write_file(batch).map_err(io::Error::other);
@@ -161,19 +161,19 @@ impl KeyTable {
         self.db.ingest_external_file_opts(&taking, vec![&self.next])
     }
 
-    /// For names one after the other; in order they cost least.
+    /// Returns a cursor for a series of lookups. Ascending hash order is fastest.
     pub(super) fn lookup(&self) -> Lookup<'_> {
         let mut options = ReadOptions::default();
         options.set_prefix_same_as_start(true);
         Lookup { entries: self.db.raw_iterator_opt(options), live: &self.live }
     }
 
-    /// Lets go of what has ended: reads and writes all that is left.
+    /// Removes obsolete entries with a full compaction, which rewrites all remaining ones.
     pub(super) fn sweep(&self) {
         self.db.compact_range(None::<&[u8]>, None::<&[u8]>);
     }
 
-    /// Makes what has been written last; a sweep that is under way ends.
+    /// Flushes the memtable and cancels a running sweep.
     pub(super) fn close(&self) -> io::Result<()> {
         let flushed = self.db.flush().map_err(io::Error::other);
         self.db.cancel_all_background_work(true);
@@ -181,14 +181,14 @@ impl KeyTable {
     }
 }
 
-/// Reads the table.
+/// A reusable iterator for lookups.
 pub(super) struct Lookup<'a> {
     entries: DBRawIterator<'a>,
     live: &'a Live,
 }
 
 impl Lookup<'_> {
-    /// Adds up to `limit` places behind `after` that a name stands for, in order of LSN.
+    /// Appends up to `limit` locations for `hash` that follow `after`, in LSN order.
     pub(super) fn places(
         &mut self,
         name: u64,
@@ -197,7 +197,7 @@ impl Lookup<'_> {
         places: &mut Vec<Place>,
     ) -> io::Result<()> {
         let from = [name, after.map_or(0, |place| place.lsn.0)].map(u64::to_be_bytes);
-        // What has no LSN in its key comes first.
+        // Seek to the bare hash at first, because legacy keys have no LSN and sort before the rest.
         let len = if after.is_some() { 2 } else { 1 };
         let most = places.len().saturating_add(limit);
         self.each(from[..len].as_flattened(), |place| {
@@ -208,7 +208,7 @@ impl Lookup<'_> {
         })
     }
 
-    /// Adds the place of the message with this LSN, if it shares an entry with others.
+    /// Appends the location of the message at `lsn`, if it is in an id group entry.
     pub(super) fn place_of(&mut self, lsn: Lsn, places: &mut Vec<Place>) -> io::Result<()> {
         self.each(&stretch_of(lsn).to_be_bytes(), |place| {
             let is_it = place.lsn == lsn;
@@ -217,7 +217,8 @@ impl Lookup<'_> {
         })
     }
 
-    /// Calls `each` with the places that the name in a key stands for, from that key on, while it says so.
+    /// Seeks to the key `from` and calls `visit` with each live location for the same hash, until
+    /// it returns `false`.
     fn each(&mut self, from: &[u8], mut each: impl FnMut(Place) -> bool) -> io::Result<()> {
         self.entries.seek(from);
         while let Some((key, value)) = self.entries.item() {
@@ -236,7 +237,7 @@ impl Lookup<'_> {
     }
 }
 
-/// The name in a key. RocksDB's own prefixes end the process at keys that are shorter.
+/// Returns the hash part of a key. RocksDB's fixed prefix extractor aborts on shorter keys.
 fn name_in(key: &[u8]) -> &[u8] {
     key.get(..size_of::<u64>()).unwrap_or(key)
 }
@@ -246,8 +247,8 @@ fn options(live: Arc<Live>) -> Result<Options, rocksdb::Error> {
     blocks.set_block_cache(&rocksdb::Cache::new_lru_cache(CACHE)?);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_block_size(BLOCK);
-    // Most tables do not have a name: that has to be known without a look at their blocks, and without all filters in
-    // memory.
+    // Partitioned Bloom filters let a lookup skip most SST files without reading their data blocks
+    // and without keeping all filters in memory.
     blocks.set_bloom_filter(10.0, false);
     blocks.set_whole_key_filtering(false);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -262,17 +263,18 @@ fn options(live: Arc<Live>) -> Result<Options, rocksdb::Error> {
     options.set_compaction_style(DBCompactionStyle::Universal);
     options.set_universal_compaction_options(&merging);
     options.set_level_zero_file_num_compaction_trigger(MERGED);
-    // Tables are merged once there are enough of one size. Writes that waited for fewer tables would wait for ever.
+    // Disable write stalls. Compaction only starts once enough files have a similar size, so a
+    // write that waits for the file count to drop could wait forever.
     options.set_level_zero_slowdown_writes_trigger(i32::MAX);
     options.set_level_zero_stop_writes_trigger(i32::MAX);
     options.set_write_buffer_size(BUFFER);
     options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_max_open_files(OPEN_FILES);
-    // In parts, each would have room for one table, and those of one part would be opened again for every lookup.
+    // With the default sharding each shard fits one file, so lookups would keep reopening files.
     options.set_table_cache_num_shard_bits(0);
     options.set_ratelimiter(RATE, 100_000, 10);
     options.set_bytes_per_sync(1 << 20);
-    // What it says of itself.
+    // Minimize RocksDB's own logging.
     options.set_log_level(LogLevel::Error);
     options.set_keep_log_file_num(1);
     options.set_stats_dump_period_sec(0);
@@ -281,7 +283,7 @@ fn options(live: Arc<Live>) -> Result<Options, rocksdb::Error> {
         let has_ended = |lsn| members(lsn, value).all(|place| !live.has(place.ten_minutes));
         if lsn_of(key).is_some_and(has_ended) { Decision::Remove } else { Decision::Keep }
     });
-    // Messages come first.
+    // Background work must not take CPU time from message traffic.
     let mut env = Env::new()?;
     env.lower_thread_pool_cpu_priority();
     env.lower_high_priority_thread_pool_cpu_priority();
@@ -310,7 +312,7 @@ mod tests {
     #[test]
     fn what_no_file_is_for_has_ended() {
         let live = Live::default();
-        assert!(live.has(5), "nothing is known yet");
+        assert!(live.has(5), "everything is live until the files are known");
         live.set(&[
             file(1, Level::Day, 48 * HOUR),
             file(2, Level::Hour, 50 * HOUR),
@@ -354,7 +356,8 @@ mod tests {
                 let found = due.map(|due| Place { lsn: Lsn(lsn), ten_minutes: due, at: Some(8) });
                 assert_eq!(places, Vec::from_iter(found), "{lsn}");
             }
-            // From its file, too; and where some are read again, for the same checkpoint or the next.
+            // Repeat after a flush, and after reindexing a message for the same or a later
+            // checkpoint.
             table.db.flush().unwrap();
             if checkpoint > 0 {
                 batch = Batch::new(checkpoint);
@@ -382,7 +385,7 @@ mod tests {
         assert_eq!(table.db.get(FORMER_APPLIED).unwrap(), None);
     }
 
-    /// As tens of millions of names leave them.
+    /// Simulates the SST file sizes that tens of millions of keys produce.
     #[test]
     fn many_tables_of_different_sizes_hold_up_no_write() {
         let dir = tempfile::tempdir().unwrap();
@@ -399,7 +402,7 @@ mod tests {
             table.close().unwrap();
             done.send(()).unwrap();
         });
-        finished.recv_timeout(std::time::Duration::from_secs(60)).expect("a write waits for ever");
+        finished.recv_timeout(std::time::Duration::from_secs(60)).expect("a write stalled");
         writer.join().unwrap();
     }
 }

@@ -1,19 +1,20 @@
-//! What stands in the index, and what is written into it at once.
+//! The keys and values of the key index, and its write batches.
 //!
 //! ```text
-//! a message, by each of its names: u64 name │ u64 LSN
-//!                                  ─► i32 ten minutes since 1970 that it is due in │ u32 place in its slot file
-//! those accepted one after the other: u64 name of their stretch of the log │ u64 LSN of the first │ u64 number of the write
-//!                                  ─► of each: u16 last bits of its LSN │ i32 ten minutes │ u32 place
-//! "applied-2": what the index has, see [`Applied`]
-//! "topics":    those of all messages: u16 length │ topic
+//! key entry:   u64 hash │ u64 LSN
+//!              ─► i32 due time, in ten minutes since the epoch │ u32 slot file offset / 8
+//! id group:    u64 prefix of the LSN range │ u64 first LSN │ u64 write sequence number
+//!              ─► per message: u16 low bits of the LSN │ i32 due time │ u32 offset / 8
+//! "applied-2": indexing progress, see [`AppliedState`]
+//! "topics":    per topic: u16 length │ topic
 //! ```
 //!
-//! Integers in keys are big-endian, so that they sort. Names are the key hashes of [`crate::store::log::segment_index`],
-//! and the id of a message that was given another time; two of them may be the same number, and whoever looks one up reads
-//! the message. Its place is where it was first: a day that was split has left it to the files of hours.
+//! Integers in keys are big-endian, so that they sort numerically. A hash is a key hash from
+//! [`crate::store::log::segment_index`], or the id of a rescheduled message. Hashes can collide, so
+//! lookups verify each hit by reading the message. Offsets are not updated when a day file is
+//! split.
 //!
-//! The first releases had an entry for each id, whose key is the id alone, and trusted a table with "applied".
+//! Early releases wrote one entry per id, keyed by the id alone, and stored progress in "applied".
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,44 +26,44 @@ use crate::store::level::{Slot, TEN_MINUTES};
 use crate::store::log::record::ALIGN;
 use crate::store::message::Lsn;
 
-/// Names written at once, at most: more than a checkpoint has of messages of 1 KiB. They take 24 bytes each.
+/// Maximum entries per write, at 24 bytes each. Enough for a full checkpoint of 1 KiB messages.
 const BATCH: usize = 600_000;
 
 pub(super) const APPLIED: &[u8] = b"applied-2";
 pub(super) const FORMER_APPLIED: &[u8] = b"applied";
 pub(super) const TOPICS: &[u8] = b"topics";
 
-/// Messages whose LSNs differ in these last bits alone share an entry.
+/// Messages whose LSNs differ only in this many low bits share an id group entry.
 pub(super) const STRETCH_BITS: u32 = 16;
-/// Bytes of one of them there. No value of a message alone has a multiple of it.
+/// Bytes per message in an id group. No other entry's value length is a multiple of this.
 const MEMBER: usize = 10;
-/// Bits for the number of a write among those of one checkpoint.
+/// Low bits of the write sequence number, which count the writes within one checkpoint.
 const WRITE_BITS: u32 = 24;
 
-/// Where a message is: its record in the timerlog had this LSN, and its slot file is one for this time.
+/// Locates a message in the slot files: its due time selects the file, its LSN the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) lsn: Lsn,
-    /// Since 1970.
+    /// The due time, in units of ten minutes since the epoch.
     pub(crate) ten_minutes: i32,
-    /// Where its record stood in the file when it was found there, in units of [`ALIGN`]. The first releases did
-    /// not note it.
+    /// The record's file offset when it was indexed, in units of [`ALIGN`]. `None` in entries from
+    /// early releases.
     pub(crate) at: Option<u32>,
 }
 
 impl Place {
-    /// The offset in its file.
+    /// Returns the file offset in bytes.
     pub(crate) fn offset(&self) -> Option<u64> {
         self.at.map(|at| u64::from(at) * ALIGN as u64)
     }
 
-    /// No later than it is due, by less than ten minutes.
+    /// Returns the due time, rounded down to ten minutes.
     fn start_ms(&self) -> EpochMs {
         i64::from(self.ten_minutes) * TEN_MINUTES
     }
 
-    /// What a file for `slot` may have of `places`, which are in order of time. Asked of hundreds of files for each
-    /// message that is looked for.
+    /// Returns the `locations` that fall into `slot`. They must be sorted by time. Uses binary
+    /// search, because each lookup calls this for hundreds of files.
     pub(crate) fn all_in<'a>(places: &'a [Self], slot: &Slot) -> &'a [Self] {
         let first = places.partition_point(|place| place.start_ms() < slot.start_ms);
         let behind = &places[first..];
@@ -79,17 +80,17 @@ fn ten_minutes_of(due_ms: EpochMs) -> i32 {
     i32::try_from(number).unwrap_or(if due_ms < 0 { i32::MIN } else { i32::MAX })
 }
 
-/// What the table has.
+/// Indexing progress, stored in the database with the entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Applied {
     pub(super) store_id: u64,
-    /// Of the checkpoint that it last followed.
+    /// The generation of the last indexed checkpoint.
     pub(super) generation: u64,
-    /// Of far messages before this, the names are here.
+    /// Far messages before this LSN are indexed.
     pub(super) position: Lsn,
-    /// Messages whose files have gone since the table was last swept.
+    /// The number of messages in slot files removed since the last sweep.
     pub(super) gone: u64,
-    /// By number: bytes that have been read, and messages in them.
+    /// For each slot file: its number, indexed bytes and message count.
     pub(super) files: Vec<(u32, u64, u64)>,
 }
 
@@ -117,7 +118,7 @@ impl Applied {
     }
 }
 
-/// The LSN that a key of messages names; `None` of other keys.
+/// Returns the LSN in an entry's key, or `None` for a metadata key.
 pub(super) fn lsn_of(key: &[u8]) -> Option<Lsn> {
     let lsn = match key.len() {
         8 => key.first_chunk(),
@@ -127,12 +128,12 @@ pub(super) fn lsn_of(key: &[u8]) -> Option<Lsn> {
     lsn.map(|lsn| Lsn(u64::from_be_bytes(*lsn)))
 }
 
-/// Ids have 62 bits: none is this number.
+/// Returns the key prefix of an id group. Inverted, so that it cannot equal a 62-bit id.
 pub(super) fn stretch_of(lsn: Lsn) -> u64 {
     !(lsn.0 >> STRETCH_BITS)
 }
 
-/// The messages that an entry is for. `lsn` is that in its key.
+/// Decodes the locations in an entry's value. `lsn` comes from the entry's key.
 pub(super) fn members(lsn: Lsn, value: &[u8]) -> impl Iterator<Item = Place> {
     let (many, one) = match value.len() % MEMBER {
         0 => (value, None),
@@ -146,25 +147,25 @@ pub(super) fn members(lsn: Lsn, value: &[u8]) -> impl Iterator<Item = Place> {
     all.map(|(lsn, due, at)| Place { lsn, ten_minutes: due.cast_signed(), at })
 }
 
-/// What is written at once.
+/// Entries that are written together.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// Of the next write. Some of a stretch may be written again, since a later checkpoint or another file has them, too,
-    /// and must not stand for all of it.
+    /// The sequence number of the next write. Part of an id group can be indexed again from another
+    /// file or checkpoint, and must not overwrite the earlier entry.
     number: u64,
-    /// Of messages: ten minutes, and place.
+    /// Hash, LSN, due time in ten minutes, and scaled offset.
     names: Vec<(u64, Lsn, i32, u32)>,
     ids: Vec<(Lsn, i32, u32)>,
     others: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Batch {
-    /// For what is new in a checkpoint.
+    /// Creates a batch for indexing checkpoint `generation`.
     pub(super) fn new(generation: u64) -> Self {
         Self { number: generation << WRITE_BITS, ..Self::default() }
     }
 
-    /// A message: its LSN is a name, too.
+    /// Indexes a message by its LSN and by each of `hashes`.
     pub(super) fn add(&mut self, entry: &Entry, names: &[u64]) {
         let Entry { due_ms, lsn, at, .. } = *entry;
         let due = ten_minutes_of(due_ms);
@@ -176,7 +177,6 @@ impl Batch {
         self.names.len() + self.ids.len()
     }
 
-    /// Whether it is time to write it.
     pub(super) fn is_full(&self) -> bool {
         self.len() >= BATCH
     }
@@ -213,14 +213,14 @@ impl Batch {
         self.number += 1;
     }
 
-    /// Hands over all of it, in order; the memory stays for what comes next.
+    /// Passes all entries to `put` in key order and clears the batch, keeping its capacity.
     pub(super) fn drain<E>(
         &mut self,
         mut put: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.put_ids_together();
         self.names.sort_unstable();
-        // Two of a message's names may be one number.
+        // Two keys of one message may have the same hash.
         self.names.dedup_by_key(|(name, lsn, ..)| (*name, *lsn));
         let mut others = std::mem::take(&mut self.others).into_iter().peekable();
         for (name, lsn, due, at) in self.names.drain(..) {

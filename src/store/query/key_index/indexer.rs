@@ -1,4 +1,5 @@
-//! Reads what is new in the slot files and writes it into the table. Nothing waits for it.
+//! The background thread that adds new slot file entries to the key index. Accepting and delivering
+//! messages never wait for it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Write};
@@ -21,9 +22,9 @@ use crate::store::thread::spawn;
 use crate::util::background::step_back;
 use crate::util::backoff::Backoff;
 
-/// The table is swept when more messages have gone than there are, and at least so many.
+/// A sweep starts when obsolete messages outnumber live ones and reach this count.
 const SWEEP: u64 = 100_000;
-/// So many starts without an end in order are no accident: the table may be the cause.
+/// After this many starts without a graceful shutdown, the index is suspected and rebuilt.
 const STARTS: u64 = 3;
 const REBUILD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// A failure after this long without one starts the backoff over.
@@ -31,9 +32,9 @@ const BACKOFF_RESET: Duration = Duration::from_secs(600);
 /// Minimum time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// Keeps the key index up to date with the checkpoints.
 pub(crate) struct Follower {
-    /// Of the table.
+    /// The database directory.
     pub(crate) dir: PathBuf,
     pub(crate) far_dir: PathBuf,
     pub(crate) format: Format,
@@ -86,17 +87,17 @@ impl Follower {
         let topics = table.topics()?.into_iter().collect();
         let mut reading = Reading { follower: self, live, table, applied, topics, sweep: None };
         let outcome = reading.run(first, log_recovery);
-        // Lookups let go of it first.
+        // Wait for running lookups before closing the database.
         self.keys.withdraw(outcome.is_err());
         let closed = reading.table.close().and_then(|()| std::fs::remove_file(starts(&self.dir)));
         if let Some((sweep, _)) = reading.sweep {
-            // A panic in it has ended the process.
+            // The result can be ignored: a panic in that thread ends the process.
             drop(sweep.join());
         }
         outcome.and(closed)
     }
 
-    /// The table, if it is of these files and no newer than they are; else an empty one.
+    /// Opens the existing database if it matches `checkpoint`, or else creates an empty one.
     fn open(&self, live: &Arc<Live>, files: &Checkpoint) -> io::Result<(KeyTable, Applied)> {
         let open = || {
             note_start(&self.dir)?;
@@ -113,15 +114,18 @@ impl Follower {
                 return Ok((table, applied));
             }
             Ok(Some((_, table))) => {
-                // It has the directory's lock.
+                // Release the directory lock.
                 drop(table);
-                "it is of other files".to_owned()
+                "the index does not match the slot files".to_owned()
             }
-            Ok(None) => "there is none".to_owned(),
+            Ok(None) => "no usable index exists".to_owned(),
             Err(err) => err.to_string(),
         };
         if !files.files.is_empty() && !is_rebuild {
-            tracing::info!(%why, "building the index of far messages: until then they cannot be found");
+            tracing::info!(
+                reason = %why,
+                "building the key index; far messages cannot be looked up until it is ready"
+            );
         }
         spoil(&self.dir);
         directory::reset(&self.dir)?;
@@ -138,12 +142,12 @@ impl Follower {
     }
 }
 
-/// RocksDB's own mark of a table that is there.
+/// Returns the file by which RocksDB recognizes an existing database.
 fn mark(dir: &Path) -> PathBuf {
     dir.join("CURRENT")
 }
 
-/// Has a byte for each start since the table was last closed in order.
+/// Returns the file that has one byte per start since the database was last closed cleanly.
 fn starts(dir: &Path) -> PathBuf {
     dir.join("starts")
 }
@@ -152,41 +156,42 @@ fn note_start(dir: &Path) -> io::Result<()> {
     std::fs::OpenOptions::new().create(true).append(true).open(starts(dir))?.write_all(b".")
 }
 
-/// What failed once must not be used again, even if it opens.
+/// Prevents a failed database from being reused, even if it could still be opened.
 fn spoil(dir: &Path) {
-    // Where that fails, the next start finds out by itself.
+    // If this fails, the next startup runs into the same error and rebuilds then.
     drop(std::fs::remove_file(mark(dir)));
 }
 
-/// Debian's RocksDB aborts the process where others tell of an error. Damage must not do that for ever.
+/// Debian's RocksDB build aborts on some corruption instead of returning an error. Counting unclean
+/// starts breaks the resulting crash loop.
 fn is_spoilt(dir: &Path) -> bool {
     let unended = std::fs::metadata(starts(dir)).map_or(0, |file| file.len());
     unended >= STARTS || !mark(dir).exists()
 }
 
-/// What of a checkpoint's files was read.
+/// The result of indexing one checkpoint.
 enum Read {
     All,
-    /// A day was split meanwhile: lookups wait for the checkpoint that names its hours.
+    /// A day file was split and removed. Lookups wait for the checkpoint with its hour files.
     AllButDays,
     Stopped,
 }
 
-/// The follower at work.
+/// The indexer's state while a database is open.
 struct Reading<'a> {
     follower: &'a Follower,
     live: Arc<Live>,
     table: Arc<KeyTable>,
     applied: Applied,
     topics: BTreeSet<Vec<u8>>,
-    /// The sweep under way, and how many messages had gone before it.
+    /// The running sweep, and the number of obsolete messages when it started.
     sweep: Option<(JoinHandle<()>, u64)>,
 }
 
 impl Reading<'_> {
     fn run(&mut self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
         let keys = &self.follower.keys;
-        // Then the log says that it is being built.
+        // If the start of a build was logged, log its end too.
         let mut is_new =
             self.applied.generation == 0 && !first.files.is_empty() && !keys.has_failed();
         let mut next = Some(first);
@@ -199,7 +204,7 @@ impl Reading<'_> {
                         let messages = checkpoint.messages();
                         tracing::info!(
                             messages,
-                            "the index of far messages is built: they can be found"
+                            "the key index is ready; far messages can be looked up"
                         );
                     }
                     self.sweep(&checkpoint);
@@ -212,9 +217,9 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Takes in what is new in the files.
+    /// Indexes the data appended to slot files since the last indexed checkpoint.
     fn read(&mut self, checkpoint: &Checkpoint) -> io::Result<Read> {
-        // Before their entries are there: a sweep may be under way.
+        // Update the ranges first, or a concurrent sweep could drop the new entries.
         self.live.set(&checkpoint.files);
         let known: HashMap<_, _> =
             self.applied.files.iter().map(|(number, len, _)| (*number, *len)).collect();
@@ -234,11 +239,11 @@ impl Reading<'_> {
                     let why = format!("cannot open slot file {number} in {dir}: {err}");
                     return Err(io::Error::new(err.kind(), why));
                 }
-                // Split since: hours have its messages, and a later checkpoint says so.
+                // The day file was split; a later checkpoint references its hour files.
                 Err(_) if state.slot.level == Level::Day => {
                     (position, read) = (self.applied.position, Read::AllButDays);
                 }
-                // All of it has ended since.
+                // The file was removed because all its messages completed.
                 Err(_) => {}
             }
         }
@@ -261,7 +266,7 @@ impl Reading<'_> {
         self.applied.files = files.map(|state| (state.number, state.len, state.messages)).collect();
     }
 
-    /// One file from an offset on, where a block begins.
+    /// Indexes a file starting with the block at `from`. Returns `false` if stopped.
     fn read_file(
         &mut self,
         file: &SlotFile,
@@ -270,7 +275,7 @@ impl Reading<'_> {
         batch: &mut Batch,
     ) -> io::Result<bool> {
         let codec = Codec::new(self.follower.format.store_id);
-        // What came from days has its entries; what was moved out of old segments may be older than all.
+        // Old LSNs are already indexed if they come from a split, but not if from compaction.
         let moved = state.slot.level == Level::Day && state.closed;
         let position = self.applied.position;
         let wanted = |lsn: Lsn| moved || lsn >= position;
@@ -296,7 +301,7 @@ impl Reading<'_> {
         Ok(true)
     }
 
-    /// Lets go of entries of messages that have ended, once these are more than the others.
+    /// Starts removing obsolete entries in the background once they outnumber the live ones.
     fn sweep(&mut self, checkpoint: &Checkpoint) {
         if let Some((_, swept)) = self.sweep.take_if(|(sweep, _)| sweep.is_finished()) {
             self.applied.gone -= swept;
@@ -309,7 +314,7 @@ impl Reading<'_> {
         let table = Arc::clone(&self.table);
         match spawn("store-sweep", move || table.sweep()) {
             Ok(sweep) => self.sweep = Some((sweep, self.applied.gone)),
-            Err(err) => tracing::warn!(%err, "cannot sweep the index of far messages"),
+            Err(err) => tracing::warn!(%err, "cannot start the key index compaction thread"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Pages of pending messages with all that is in them, for those who take them elsewhere.
+//! Lists pending messages with their bodies, for export and transfer.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use crate::store::query::{Finder, LookupError};
 use crate::store::queues::to_writer::{CommitQueue, CutFor};
 use crate::util::background::step_further_back;
 
-/// Bytes of a page, but for a message that is larger by itself.
+/// Maximum record bytes per page. A larger message gets its own page.
 const BYTES: u64 = 16 << 20;
 
-/// A page, in order of (due, LSN).
+/// A page of messages with bodies, in (due, LSN) order.
 #[derive(Debug, Default)]
 pub(crate) struct Whole {
     pub(crate) messages: Vec<(Lsn, Held)>,
-    /// Where the next page begins; `None` behind the last message.
+    /// The cursor for the next page, or `None` on the last page.
     pub(crate) next: Option<Place>,
 }
 
