@@ -1,4 +1,4 @@
-//! The whole store against real files: what is promised at an answer, what survives, what is freed.
+//! Tests of the whole store on real files: durability, recovery and space reclamation.
 
 mod backlog;
 mod compaction;
@@ -35,7 +35,7 @@ use crate::config::Flush;
 use crate::disk::{Disk, Fault};
 use crate::metrics::Metrics;
 
-/// A time in the middle of nowhere.
+/// An arbitrary start time.
 const NOW: EpochMs = 1_700_000_000_000;
 
 pub(super) fn hold(due_ms: EpochMs, body: &[u8]) -> Hold {
@@ -62,7 +62,7 @@ fn options(dir: &Path) -> Options {
     options
 }
 
-/// An open store and what it handed over.
+/// An open store with a manual clock. The test plays the dispatcher.
 struct Rig {
     store: Store,
     due: UnboundedReceiver<Notice>,
@@ -83,7 +83,7 @@ impl Rig {
 
     fn try_start(options: Options, clock: ManualClock) -> Result<Self, OpenError> {
         let metrics = Metrics::new();
-        // So that ids are places in the first files.
+        // Start at segment 0, so that ids and file names are predictable.
         let disk = Disk::new(Arc::clone(&options.fault));
         Format::begin_at_0(&options.dir, options.segment_bytes, &disk);
         let opening = Store::open(options, Arc::new(clock.clone()), &metrics)?;
@@ -98,21 +98,21 @@ impl Rig {
         })
     }
 
-    /// Holds and waits for the answer.
+    /// Holds a message and waits for the result.
     fn hold(&self, hold: Hold) -> Result<TimerId, HoldError> {
         let (told, outcome) = std::sync::mpsc::channel();
         self.store.hold(hold, Box::new(move |outcome| told.send(outcome).unwrap()));
         outcome.recv().unwrap()
     }
 
-    /// The same, told in full.
+    /// Like [`Self::hold`], but returns the detailed outcome.
     fn submit(&self, hold: Hold) -> Outcome {
         let (told, outcome) = std::sync::mpsc::channel();
         self.store.submit(hold, Box::new(move |outcome| told.send(outcome).unwrap()));
         outcome.recv().unwrap()
     }
 
-    /// Waits until `count` messages have fallen due.
+    /// Waits until the store has released at least `count` due messages.
     fn due(&mut self, count: usize) -> Vec<Due> {
         let mut all = Vec::new();
         while all.len() < count {
@@ -122,7 +122,7 @@ impl Rig {
         all
     }
 
-    /// What has fallen due and not been taken.
+    /// Returns the due messages released so far, without waiting.
     fn has_come(&mut self) -> Vec<Due> {
         let mut all = Vec::new();
         while let Ok(notice) = self.due.try_recv() {
@@ -137,7 +137,7 @@ impl Rig {
             Notice::Horizon(horizon) => self.stops.set_horizon(horizon),
             Notice::Stop(lane, from) => self.stops.set(lane, from),
             Notice::Withdraw(wanted) => wanted.answer(Withdrawn::Gone),
-            // Those who take part have hands of their own.
+            // Tests of spilling handle this notice themselves.
             Notice::Shed(shed) => shed.give(Vec::new()),
         }
         Vec::new()
@@ -201,14 +201,14 @@ fn what_is_not_complete_survives_a_restart_with_its_id_and_time() {
         ids.insert(rig.hold(hold(due_ms, &vec![i as u8; 400])).unwrap().0, due_ms);
     }
     rig.close();
-    assert!(files(dir.path(), ".log").len() > 3, "several tiny segments");
+    assert!(files(dir.path(), ".log").len() > 3, "expected several segments");
 
     let mut rig = Rig::open(options(dir.path()));
     assert_eq!((rig.recovery.pending, rig.store.pending()), (100, 100));
     assert_eq!((rig.recovery.damaged, rig.recovery.torn_bytes), (0, 0));
     rig.clock.set_wall(NOW + 60_000);
     let dues = rig.due(100);
-    assert!(dues.is_sorted(), "by due time, then acceptance");
+    assert!(dues.is_sorted(), "expected order by due time, then acceptance");
     let found: BTreeMap<_, _> = dues.iter().map(|due| (due.lsn.0, due.due_ms)).collect();
     assert_eq!(found, ids);
     for (due, held) in rig.read(dues) {
@@ -217,7 +217,7 @@ fn what_is_not_complete_survives_a_restart_with_its_id_and_time() {
     rig.close();
 }
 
-/// What is sealed, what is in the open segment, and what was held after a restart: one order.
+/// Covers sealed segments, the active segment, and messages held after a restart.
 #[test]
 fn an_ordered_lane_is_ordered_after_a_restart_too() {
     let dir = tempfile::tempdir().unwrap();
@@ -238,7 +238,7 @@ fn an_ordered_lane_is_ordered_after_a_restart_too() {
         }
     }
     rig.close();
-    assert!(files(dir.path(), ".idx").len() >= 2, "some are known by an index alone");
+    assert!(files(dir.path(), ".idx").len() >= 2, "some messages must be recovered from indexes");
     wanted.sort_unstable();
 
     let mut rig = Rig::open(options(dir.path()));
@@ -256,7 +256,7 @@ fn an_ordered_lane_is_ordered_after_a_restart_too() {
     rig.close();
 }
 
-/// Segments have one size for life, and what is nobody's is left alone.
+/// Also checks that foreign files are left alone.
 #[test]
 fn a_directory_keeps_its_segment_size_whatever_a_start_asks_for() {
     let dir = tempfile::tempdir().unwrap();
@@ -297,7 +297,7 @@ fn finished_segments_go_from_the_oldest_on() {
     rig.close();
     let kept = files(dir.path(), ".log");
     assert!(kept.contains(&"000000000000.log".to_owned()), "{kept:?}");
-    assert!(kept.len() > 6, "all younger ones wait for the straggler: {kept:?}");
+    assert!(kept.len() > 6, "the straggler must keep all newer segments: {kept:?}");
 
     let mut rig = Rig::open(options(dir.path()));
     assert_eq!(rig.recovery.pending, 1);
@@ -306,7 +306,7 @@ fn finished_segments_go_from_the_oldest_on() {
     assert_eq!(due.lsn.0, straggler.0);
     rig.store.complete(due);
     rig.close();
-    // The store has ended; its keeper finishes its chores right after.
+    // The remaining segment removals finish right after the store closes.
     let rig = Rig::open(options(dir.path()));
     assert_eq!(rig.recovery.pending, 0);
     assert!(rig.recovery.segments <= 2, "{:?}", rig.recovery);
@@ -330,7 +330,7 @@ fn past_the_near_budget_holds_are_refused_until_some_are_done() {
     }
     while rig.store.pending() > 0 {
         std::thread::yield_now();
-        // Completions go out 5 ms after the first, by the test's clock.
+        // Completions are written after 5 ms on the manual clock.
         rig.clock.advance(Duration::from_millis(5));
     }
     rig.hold(hold(NOW + 1, b"")).unwrap();

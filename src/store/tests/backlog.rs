@@ -1,5 +1,5 @@
-//! More overdue messages than memory takes: they wait in files, nobody else waits for them, and each
-//! comes once.
+//! Overdue messages beyond the memory budget wait on disk, do not delay other lanes, and are
+//! released exactly once.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::far::{HOUR, MINUTE, until};
 use super::*;
 
-/// Messages that memory takes.
+/// The near memory budget, in messages.
 const LIMIT: u64 = 4096;
 
 fn small(dir: &Path) -> Options {
@@ -29,7 +29,7 @@ fn to(topic: &'static str, ordered: bool, due_ms: EpochMs) -> Hold {
     Hold { lane, ..hold(due_ms, b"x") }
 }
 
-/// Holds all of them at once; returns those that were refused.
+/// Submits all holds concurrently and returns the rejected ones.
 fn hold_all(rig: &Rig, holds: &[Hold]) -> Vec<Hold> {
     let (told, outcomes) = std::sync::mpsc::channel();
     for (i, hold) in holds.iter().enumerate() {
@@ -41,7 +41,7 @@ fn hold_all(rig: &Rig, holds: &[Hold]) -> Vec<Hold> {
     outcomes.iter().filter(|(_, outcome)| outcome.is_err()).map(|(i, _)| holds[i].clone()).collect()
 }
 
-/// Holds all of them and lets files have them.
+/// Holds the messages and waits until they are in slot files.
 fn file(rig: &Rig, holds: &[Hold]) {
     for some in holds.chunks(1_000) {
         assert_eq!(hold_all(rig, some), []);
@@ -49,13 +49,13 @@ fn file(rig: &Rig, holds: &[Hold]) {
     }
 }
 
-/// What has come and not ended, by topic, each in order of (due, LSN).
+/// Queues due messages by topic, in (due, LSN) order.
 #[derive(Default)]
 struct Hands {
     lanes: BTreeMap<Bytes, BTreeMap<(EpochMs, Lsn), Due>>,
     ever: HashSet<Lsn>,
-    /// How many have gone back.
-    shed: usize,
+    /// The number of messages returned to the store by spills.
+    spilled: usize,
 }
 
 impl Hands {
@@ -66,7 +66,7 @@ impl Hands {
                 continue;
             }
             for due in rig.told(notice) {
-                assert!(self.ever.insert(due.lsn), "{due:?} comes twice");
+                assert!(self.ever.insert(due.lsn), "{due:?} was released twice");
                 let topic = rig.store.lane(due.lane).unwrap().topic.clone();
                 self.lanes.entry(topic).or_default().insert((due.due_ms, due.lsn), due);
             }
@@ -88,7 +88,7 @@ impl Hands {
             }
             given.extend(behind);
         }
-        self.shed += given.len();
+        self.spilled += given.len();
         shed.give(given);
     }
 
@@ -96,7 +96,7 @@ impl Hands {
         self.lanes.get(topic.as_bytes()).map_or(0, BTreeMap::len)
     }
 
-    /// The first of a lane, as a dispatcher would take it.
+    /// Removes the first message of a lane, unless the lane's stop blocks it.
     fn pop(&mut self, rig: &Rig, topic: &'static str) -> Option<Due> {
         let lane = self.lanes.get_mut(topic.as_bytes())?;
         let (key, due) = lane.first_key_value().map(|(key, due)| (*key, *due))?;
@@ -131,16 +131,16 @@ fn a_lane_that_takes_nothing_has_its_share_of_memory_and_no_other_waits_for_it()
     let clock = ManualClock::new(start + HOUR);
     let mut rig = Rig::start(small(dir.path()), clock);
     let mut hands = Hands::default();
-    until("what is due for the lane that is alive", || {
+    until("the messages of the healthy lane", || {
         hands.take(&mut rig);
         hands.of("ALIVE") == 50
     });
     let share = hands.of("DEAD");
     assert!((256..=LIMIT as usize / 4).contains(&share), "{share}");
     assert_eq!(rig.metrics.store_backlog_lanes.get(), 1);
-    // Now it takes messages again.
+    // The stalled lane recovers.
     let mut sent = Vec::new();
-    until("all that is overdue", || {
+    until("all overdue messages", || {
         hands.take(&mut rig);
         while let Some(due) = hands.pop(&rig, "DEAD") {
             sent.push(due.due_ms);
@@ -151,14 +151,14 @@ fn a_lane_that_takes_nothing_has_its_share_of_memory_and_no_other_waits_for_it()
         sent.len() == 7_000
     });
     assert!(sent.is_sorted(), "oldest first");
-    until("the end of the backlog", || rig.metrics.store_backlog_lanes.get() == 0);
+    until("the backlog to drain", || rig.metrics.store_backlog_lanes.get() == 0);
     rig.close();
 }
 
-/// What is accepted for a broker that takes nothing never was far: it goes to disk when memory is short.
+/// Near messages for an unavailable broker are spilled to disk when memory is low.
 #[test]
 fn a_dead_broker_does_not_use_up_memory() {
-    // Memory is full long before a segment is, or long after.
+    // Covers segments much smaller and much larger than the memory budget.
     for segment_bytes in [64 << 10, 8 << 20] {
         fill_for_a_dead_broker(segment_bytes);
     }
@@ -177,7 +177,7 @@ fn fill_for_a_dead_broker(segment_bytes: u64) {
         let each = |i: i64| TOPICS.map(|(topic, ordered)| to(topic, ordered, due_ms + i));
         let mut holds: Vec<_> = (0..100).flat_map(each).collect();
         rig.clock.advance(Duration::from_millis(100));
-        until("room for more", || {
+        until("the holds to be accepted", || {
             hands.take(&mut rig);
             holds = hold_all(&rig, &holds);
             if !holds.is_empty() {
@@ -186,13 +186,13 @@ fn fill_for_a_dead_broker(segment_bytes: u64) {
             holds.is_empty()
         });
     }
-    assert!(hands.shed > COUNT / 2, "{}", hands.shed);
+    assert!(hands.spilled > COUNT / 2, "{}", hands.spilled);
     rig.await_writer();
     assert!(rig.metrics.store_near.get() < LIMIT as i64);
     let mut last = [(0, Lsn(0)); 2];
     for left in [COUNT / 2, 0] {
         let mut pending = rig.store.pending() as usize;
-        until("half of them", || {
+        until("half of the messages", || {
             hands.take(&mut rig);
             for (i, (topic, _)) in TOPICS.into_iter().enumerate() {
                 while pending > left
@@ -200,7 +200,7 @@ fn fill_for_a_dead_broker(segment_bytes: u64) {
                 {
                     assert!(
                         last[i] < (due.due_ms, due.lsn),
-                        "{topic}: {due:?} behind {:?}",
+                        "{topic}: {due:?} released after {:?}",
                         last[i]
                     );
                     last[i] = (due.due_ms, due.lsn);
@@ -219,9 +219,8 @@ fn fill_for_a_dead_broker(segment_bytes: u64) {
     }
 }
 
-/// Lanes of both kinds, of which some take messages now and then, with new messages, restarts and a
-/// clock that goes on: each message comes once in each life, in an ordered lane none before an earlier
-/// one, and all come in the end.
+/// Randomly mixes deliveries, new holds, restarts and clock advances. Each message must be released
+/// at most once per run and eventually delivered, in order if its lane is ordered.
 #[test]
 fn whatever_lanes_do_each_message_comes_once_and_in_order() {
     let seed: u64 = rand::rng().random();
@@ -240,7 +239,7 @@ fn whatever_lanes_do_each_message_comes_once_and_in_order() {
     let mut last: BTreeMap<&str, (EpochMs, Lsn)> = BTreeMap::new();
     let mut hands = Hands::default();
     rig.clock.set_wall(start + 10 * MINUTE);
-    until("all of them", || {
+    until("all messages", || {
         let (topic, ordered) = TOPICS[dice.random_range(0..TOPICS.len())];
         hands.take(&mut rig);
         match dice.random_range(0..100) {
@@ -261,7 +260,7 @@ fn whatever_lanes_do_each_message_comes_once_and_in_order() {
                     let Some(due) = hands.pop(&rig, topic) else { break };
                     let key = (due.due_ms, due.lsn);
                     if let Some(before) = last.insert(topic, key).filter(|_| ordered) {
-                        assert!(before < key, "{topic}: {key:?} behind {before:?}, seed {seed}");
+                        assert!(before < key, "{topic}: {key:?} released after {before:?}, seed {seed}");
                     }
                     rig.store.complete(due);
                     left -= 1;

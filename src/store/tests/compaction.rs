@@ -1,9 +1,9 @@
-//! Overdue messages in old segments: they are moved, and the segments go.
+//! Compaction copies overdue messages out of old segments, so that these can be removed.
 
 use super::far::{DAY, ROUND, until};
 use super::*;
 
-/// Holds messages that end at once, enough for some segments.
+/// Fills segments with messages that complete immediately.
 fn pass(rig: &mut Rig, count: usize) {
     for _ in 0..count {
         rig.hold(hold(rig.clock.wall_ms(), &[5; 3_000])).unwrap();
@@ -12,8 +12,7 @@ fn pass(rig: &mut Rig, count: usize) {
     }
 }
 
-/// A rig whose log has 30 segments, of which the first has a message that has fallen due and stays;
-/// and that message.
+/// Returns a store with about 30 segments, and an overdue message that keeps the first one alive.
 pub(super) fn with_straggler(dir: &Path) -> (Rig, Due) {
     let mut rig = Rig::open(options(dir));
     rig.hold(hold(NOW, b"stays")).unwrap();
@@ -23,12 +22,12 @@ pub(super) fn with_straggler(dir: &Path) -> (Rig, Due) {
     (rig, straggler)
 }
 
-/// Lets the near boundary move, and the checkpoints behind it; returns how many messages that took,
-/// all of them of tomorrow.
+/// Advances time until the old segments are compacted and removed. Returns the number of filler
+/// messages held meanwhile, each due a day later.
 pub(super) fn let_segments_go(rig: &mut Rig) -> u64 {
     rig.clock.advance(Duration::from_secs(20 * 60));
     let mut later = 0;
-    until("segments to go", || {
+    until("segment removal", || {
         rig.clock.advance(ROUND);
         rig.hold(hold(rig.clock.wall_ms() + DAY, b"later")).unwrap();
         later += 1;
@@ -56,7 +55,7 @@ fn a_straggler_is_moved_once_read_from_there_and_ends() {
     rig.file_all_but(1);
     let files = rig.metrics.store_slot_files.get();
     rig.store.complete(straggler);
-    until("the end of its file", || {
+    until("removal of the slot file", || {
         rig.clock.advance(ROUND);
         pass(&mut rig, 1);
         rig.metrics.store_slot_files.get() < files
@@ -90,7 +89,7 @@ fn what_ends_while_it_is_moved_stays_ended() {
     let dir = tempfile::tempdir().unwrap();
     let (mut rig, straggler) = with_straggler(dir.path());
     rig.clock.advance(Duration::from_secs(20 * 60));
-    // At any moment of the move, or before or behind it.
+    // Races with the compaction.
     rig.store.complete(straggler);
     let later = let_segments_go(&mut rig);
     let now_ms = rig.clock.wall_ms();

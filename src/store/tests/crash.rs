@@ -1,4 +1,4 @@
-//! Crashes: the directory as it stood at some moment, cut, and opened again; against a ledger.
+//! Recovery of the timerlog from snapshots, torn writes and missing files.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::far::until;
 use super::*;
 
-/// Copies a store's files, as a crash of the machine's process would leave them.
+/// Copies a store's files as a process crash would leave them.
 pub(super) fn snapshot(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     std::fs::copy(dir.join("FORMAT"), copy.path().join("FORMAT")).unwrap();
@@ -16,14 +16,14 @@ pub(super) fn snapshot(dir: &Path) -> tempfile::TempDir {
         std::fs::create_dir(&to).unwrap();
         for entry in std::fs::read_dir(from).unwrap() {
             let entry = entry.unwrap();
-            // A file may go between the listing and the copy.
+            // The file may have been removed since it was listed.
             drop(std::fs::copy(entry.path(), to.join(entry.file_name())));
         }
     }
     copy
 }
 
-/// Bodies of all messages that a store opened on `dir` still delivers.
+/// Opens the store in `dir` and returns the bodies of all messages that it delivers.
 fn delivered(dir: &Path) -> (Vec<Bytes>, Recovery) {
     let mut rig = Rig::open(options(dir));
     rig.clock.set_wall(NOW + 1_000_000);
@@ -40,7 +40,7 @@ enum Step {
     Hold(u16),
     CompleteOldest,
     Reopen,
-    /// As [`Step::Reopen`], on a copy made while the store runs.
+    /// Like [`Step::Reopen`], but on a snapshot of the running store.
     Crash,
 }
 
@@ -57,8 +57,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever the order of holds, completions, restarts and crashes: every accepted message that
-    /// was not completed is there; none that was completed before an orderly stop comes back.
+    /// For any sequence of holds, completions, restarts and crashes, every pending message
+    /// survives, and no message completed before a graceful shutdown reappears.
     #[test]
     fn the_ledger_and_the_store_agree(steps in steps()) {
         let mut dir = tempfile::tempdir().unwrap();
@@ -103,7 +103,7 @@ proptest! {
                             usize::from_le_bytes(*held.unwrap().hold.body.first_chunk().unwrap())
                         })
                         .collect();
-                    prop_assert_eq!(found.len(), count, "each once");
+                    prop_assert_eq!(found.len(), count, "no duplicates");
                     prop_assert!(found.is_superset(&pending), "{:?} {:?}", found, pending);
                     let again = found.difference(&pending);
                     prop_assert!(again.clone().all(|number| maybe.contains(number)));
@@ -121,7 +121,8 @@ fn any_torn_end_is_cut_and_everything_before_it_kept() {
     use std::os::unix::fs::FileExt;
     let dir = tempfile::tempdir().unwrap();
     let rig = Rig::open(options(dir.path()));
-    // A start writes two. What a checkpoint is behind was synced, and is damaged where it is missing.
+    // Wait for both startup checkpoints. If one covered these records, their loss would count as
+    // corruption instead of a torn tail.
     until("the first checkpoints", || rig.metrics.store_checkpoints.get() >= 2);
     for i in 0..5u8 {
         rig.hold(hold(NOW, &[i; 50])).unwrap();
@@ -138,7 +139,7 @@ fn any_torn_end_is_cut_and_everything_before_it_kept() {
         let (bodies, recovery) = delivered(copy.path());
         assert!((3..5).contains(&bodies.len()), "cut at {cut}: {}", bodies.len());
         assert_eq!(recovery.damaged, 0);
-        // What was cut is gone for good, and the log goes on over it.
+        // The torn bytes were erased, and new records take their place.
         let rig = Rig::open(options(copy.path()));
         assert_eq!(rig.recovery.torn_bytes, 0);
         rig.hold(hold(NOW, b"next")).unwrap();
@@ -159,7 +160,7 @@ fn what_a_crash_left_half_made_is_no_damage_and_goes() {
     let log_dir = lock_and_format::dir_of(dir.path());
     let spare = files(dir.path(), ".log").pop().unwrap();
     let indexes = files(dir.path(), ".idx");
-    // Killed while the spare was made, and while a segment was sealed.
+    // Simulate a crash while preallocating a segment and while writing an index.
     for len in [0, 63, 64, 4096] {
         std::fs::write(log_dir.join(&spare), vec![0; len]).unwrap();
         std::fs::write(log_dir.join("000000000001.idx.new"), b"half an ind").unwrap();
@@ -182,7 +183,7 @@ fn finished_segments_go_at_a_start_though_nothing_is_written_any_more() {
         rig.store.complete(due);
     }
     rig.close();
-    // As if it had been killed after the completions, and before the segments went.
+    // Simulate a crash after the completions but before the segments were removed.
     for suffix in [".log", ".idx"] {
         let there = files(dir.path(), suffix);
         for name in files(before.path(), suffix).iter().filter(|name| !there.contains(name)) {
@@ -196,7 +197,7 @@ fn finished_segments_go_at_a_start_though_nothing_is_written_any_more() {
     assert_eq!((rig.recovery.pending, rig.recovery.damaged), (0, 0));
     rig.close();
     let left = files(dir.path(), ".log").len();
-    assert!((2..=3).contains(&left), "the open one and what is made ahead: {left}");
+    assert!((2..=3).contains(&left), "expected only active and spare segments: {left}");
     assert_eq!(files(dir.path(), ".idx"), [""; 0]);
 }
 
@@ -250,7 +251,7 @@ fn a_lost_or_shortened_segment_is_reported() {
     }
     rig.close();
     let logs = files(dir.path(), ".log");
-    // Full ones have an index, and the open one is the next.
+    // The active segment is the first one without an index.
     let (oldest, middle, open) = (&logs[0], &logs[1], &logs[files(dir.path(), ".idx").len()]);
     let remove = |path: &Path| std::fs::remove_file(path).unwrap();
     let shorten = |path: &Path| {
@@ -269,9 +270,9 @@ fn a_lost_or_shortened_segment_is_reported() {
         let copy = snapshot(dir.path());
         harm(&lock_and_format::dir_of(copy.path()).join(name));
         let mut rig = Rig::open(options(copy.path()));
-        // An open one that was shortened has lost a part of a record as well.
+        // Truncating the active segment also leaves a partial record.
         assert!((1..=2).contains(&rig.recovery.damaged), "case {i}: {name}");
-        // The log goes on, and what is left of it is delivered.
+        // The store still accepts holds and delivers the surviving messages.
         rig.hold(hold(NOW, b"next")).unwrap();
         rig.clock.set_wall(NOW + 1_000_000);
         let dues = rig.due(rig.store.pending() as usize);
@@ -281,7 +282,7 @@ fn a_lost_or_shortened_segment_is_reported() {
         assert_eq!(
             rig.metrics.store_damaged.get() as usize,
             rig.recovery.damaged as usize + read.len() - readable,
-            "case {i}: what cannot be read is counted"
+            "case {i}: unreadable messages must be counted"
         );
         rig.close();
     }

@@ -1,5 +1,5 @@
-//! What is on the disk after a crash before an operation: of the process alone, or of the power, when
-//! everything goes that was not synced. And what a start makes of it, against a ledger.
+//! Captures the disk state before each disk operation, both for a process crash and for a power
+//! failure, which loses all unsynced data. Checks recovery from these images against a ledger.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -12,27 +12,27 @@ use super::far::{DAY, HOUR, until};
 use super::*;
 use crate::disk::DiskOp;
 
-/// The latest time that a message of these tests is due at, from the beginning.
+/// The latest due time in these tests, relative to [`NOW`].
 pub(super) const LATEST: i64 = 1_000 * DAY;
 
-/// Messages are looked for in one of so many wrecks.
+/// Lookups are checked for one in this many images.
 const LOOKS: usize = 10;
 
-/// What the clients and the broker know.
+/// The expected state, as observed by clients and the broker.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ledger {
     pub(super) accepted: BTreeSet<u64>,
-    /// When each of them was to be due at first.
+    /// The original due time of each message.
     pub(super) dues: BTreeMap<u64, EpochMs>,
     pub(super) completed: BTreeSet<u64>,
-    /// Completed before a message that was accepted later.
+    /// Completions known to be durable, because a later hold was acknowledged.
     pub(super) ended: BTreeSet<u64>,
-    /// Completed before a crash, or asked to be cancelled, and not known to have ended.
+    /// Completions and cancellations that may or may not have been persisted.
     pub(super) unsure: BTreeSet<u64>,
 }
 
 impl Ledger {
-    /// As a start after a crash may find it.
+    /// Returns the ledger after a crash, in which unsynced completions are uncertain.
     pub(super) fn after_a_crash(mut self) -> Self {
         self.unsure.extend(self.completed.difference(&self.ended));
         self.completed = self.ended.clone();
@@ -40,7 +40,7 @@ impl Ledger {
     }
 }
 
-/// A directory as a crash would leave it.
+/// A data directory as a crash would leave it.
 #[derive(Debug)]
 pub(super) struct Wreck {
     number: usize,
@@ -51,16 +51,16 @@ pub(super) struct Wreck {
     pub(super) now_ms: EpochMs,
 }
 
-/// Keeps what the disk would have after crashes.
+/// A disk hook that records crash images.
 pub(super) struct Witness {
     dir: PathBuf,
     clock: ManualClock,
     pub(super) ledger: Mutex<Ledger>,
-    /// Files whose syncs the disk forgets.
+    /// Syncs of paths with this suffix have no effect.
     forgets: Option<&'static str>,
-    /// Whether slot files find no room in every other hour.
+    /// Whether slot file writes fail with a full disk during every other hour.
     often_full: bool,
-    /// Of which operation the wrecks are kept; of all, if of none.
+    /// The only operation to record images for, or `None` for all.
     only: Option<usize>,
     seen: Mutex<Seen>,
 }
@@ -68,33 +68,33 @@ pub(super) struct Witness {
 #[derive(Default)]
 struct Seen {
     operations: usize,
-    /// Names that a sync of their directory has made last, and the files behind them.
+    /// The entries of each directory as of its last sync.
     names: HashMap<PathBuf, Vec<(PathBuf, FileId)>>,
-    /// Contents as of their last sync.
+    /// The contents of each file as of its last sync.
     synced: HashMap<FileId, Vec<u8>>,
     wrecks: Wrecks,
 }
 
-/// One of each for each operation.
+/// One image of each kind per disk operation.
 #[derive(Debug, Default)]
 pub(super) struct Wrecks {
     pub(super) killed: Vec<Wreck>,
     pub(super) powerless: Vec<Wreck>,
 }
 
-/// The number of an inode is used again, and so tells a file only together with its birth.
+/// Inode number and creation time. The number alone can be reused.
 type FileId = (u64, Option<SystemTime>);
 
 fn id_of(meta: &std::fs::Metadata) -> FileId {
     (meta.ino(), meta.created().ok())
 }
 
-/// Where a store has files.
+/// Returns the directories that a store writes to.
 fn dirs(dir: &Path) -> [PathBuf; 4] {
     [dir.to_path_buf(), dir.join("timerlog"), dir.join("far"), dir.join("keys")]
 }
 
-/// The files of a directory.
+/// Lists the regular files in a directory.
 fn entries(dir: &Path) -> Vec<(PathBuf, FileId)> {
     let entries = std::fs::read_dir(dir).into_iter().flatten();
     let entries = entries.filter_map(|entry| {
@@ -108,7 +108,7 @@ fn entries(dir: &Path) -> Vec<(PathBuf, FileId)> {
 }
 
 impl Witness {
-    /// Of all operations in `dir`, where whatever is there has lasted.
+    /// Records all operations in `dir`. Existing files count as synced.
     pub(super) fn new(dir: &Path, clock: &ManualClock, ledger: Ledger) -> Self {
         let (dir, clock, ledger) = (dir.to_path_buf(), clock.clone(), Mutex::new(ledger));
         let mut seen = Seen::default();
@@ -129,22 +129,21 @@ impl Witness {
         }
     }
 
-    /// Takes no notice of syncs of files whose names end so.
+    /// Ignores syncs of paths that end with `suffix`.
     pub(super) fn forgetting(self, name: &'static str) -> Self {
         Self { forgets: Some(name), ..self }
     }
 
-    /// On a disk that has no room for slot files in every other hour.
+    /// Fails slot file writes with a full disk during every other hour.
     pub(super) fn often_full(self) -> Self {
         Self { often_full: true, ..self }
     }
 
-    /// Only before this operation.
+    /// Records images only before the given operation.
     pub(super) fn only(self, operation: usize) -> Self {
         Self { only: Some(operation), ..self }
     }
 
-    /// What it has kept.
     pub(super) fn wrecks(&self) -> Wrecks {
         std::mem::take(&mut self.seen.lock().unwrap().wrecks)
     }
@@ -153,8 +152,8 @@ impl Witness {
         self.seen.lock().unwrap().operations
     }
 
-    /// All there is. Another thread may be amid its last operation: a file that it renames meanwhile
-    /// must not be missed under both names.
+    /// Reads all files. Retries if the listing changes, because a concurrent rename could hide a
+    /// file under both names.
     fn files(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let list = || dirs(&self.dir).iter().flat_map(|dir| entries(dir)).collect::<Vec<_>>();
         loop {
@@ -186,7 +185,7 @@ impl Fault for Witness {
     fn before(&self, op: DiskOp, path: &Path) -> io::Result<()> {
         let mut seen = self.seen.lock().unwrap();
         if self.only.is_none_or(|only| only == seen.operations) {
-            // Whoever has been answered by now must find the message in what is kept here.
+            // Every message acknowledged so far must be recoverable from these images.
             let number = seen.operations;
             let killed = Wreck { number, ..self.wreck(op, path, self.files()) };
             let lasting = seen.names.values().flatten();
@@ -215,12 +214,12 @@ impl Fault for Witness {
 }
 
 impl Wreck {
-    /// In words.
+    /// Describes the crash point.
     pub(super) fn name(&self) -> String {
         format!("before {:?} of {}", self.op, self.path.display())
     }
 
-    /// Puts its files into an empty directory.
+    /// Writes the image into an empty directory.
     pub(super) fn put_into(&self, dir: &Path) {
         for dir in dirs(dir) {
             std::fs::create_dir_all(dir).unwrap();
@@ -231,23 +230,23 @@ impl Wreck {
     }
 }
 
-/// What a start from a wreck got wrong.
+/// Differences between the recovered store and the ledger.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Wrong {
     /// Accepted, not completed, and never delivered.
     pub(super) lost: Vec<u64>,
-    /// How many more are counted as pending than have come.
+    /// The pending count minus the number of released messages.
     uncome: i64,
-    /// Of these, not found by their ids.
+    /// Pending messages that a lookup by id did not find.
     unfound: Vec<u64>,
-    /// Delivered though their end had lasted.
+    /// Delivered again despite a durable completion.
     again: Vec<u64>,
-    /// Delivered twice, or not as accepted.
+    /// Delivered twice, or with wrong contents.
     other: Vec<String>,
     damaged: u64,
 }
 
-/// Starts from a wreck and takes everything that is still delivered.
+/// Recovers from an image, drains all messages and compares them with the ledger.
 pub(super) fn verdict(wreck: &Wreck) -> Wrong {
     let copy = tempfile::tempdir().unwrap();
     wreck.put_into(copy.path());
@@ -260,7 +259,7 @@ pub(super) fn verdict(wreck: &Wreck) -> Wrong {
             return Wrong { lost, other, ..Wrong::default() };
         }
     };
-    // To open an index takes longer than all the rest.
+    // Only sample lookups, because opening the key index dominates the run time.
     let looked_for = waiting.clone().filter(|_| wreck.number.is_multiple_of(LOOKS));
     let unfound = rig.unfound(looked_for.copied().collect());
     rig.clock.set_wall(NOW + LATEST);

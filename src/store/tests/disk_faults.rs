@@ -10,14 +10,14 @@ use super::far::{DAY, MINUTE, ROUND, until};
 use super::*;
 use crate::disk::DiskOp;
 
-/// Fails or blocks one kind of operation while switched on; or blocks it first and then lets it fail.
+/// While enabled, blocks one kind of operation on segment files, fails it, or both.
 pub(super) struct Switch {
     op: DiskOp,
     on: AtomicBool,
     error: Option<i32>,
-    /// How many operations pass; nobody but the writer is stopped there.
+    /// How many more operations may proceed. Only the writer thread is blocked.
     gate: (Mutex<u32>, Condvar),
-    /// Told when the writer stands at the gate.
+    /// Notified when the writer reaches the gate.
     blocked: Mutex<Option<std::sync::mpsc::Sender<()>>>,
 }
 
@@ -44,7 +44,7 @@ impl Switch {
         self.on.store(on, Ordering::SeqCst);
     }
 
-    /// Switches it on: such operations of the writer say so and wait.
+    /// Enables the fault. The returned channel signals each time the writer reaches the gate.
     pub(super) fn stop_the_writer(&self) -> std::sync::mpsc::Receiver<()> {
         let (at_the_gate, blocked) = std::sync::mpsc::channel();
         *self.blocked.lock().unwrap() = Some(at_the_gate);
@@ -69,7 +69,7 @@ impl Fault for Switch {
         }
         if std::thread::current().name() == Some("store-writer") {
             if let Some(blocked) = &*self.blocked.lock().unwrap() {
-                // Whoever waited for one of them does not wait for the next.
+                // The test may have dropped the receiver after the first signal.
                 blocked.send(()).unwrap_or_default();
             }
             let pass = self.gate.0.lock().unwrap();
@@ -93,7 +93,7 @@ impl EndsWithLog for Path {
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// Whether a message that was not confirmed `goes_out` all the same.
+/// Fails `op` during a hold. `is_delivered` says whether that message must still be delivered.
 fn poisoned_by(op: DiskOp, goes_out: bool) {
     let dir = tempfile::tempdir().unwrap();
     let switch = Switch::failing(op, EIO);
@@ -101,7 +101,7 @@ fn poisoned_by(op: DiskOp, goes_out: bool) {
     options.fault = switch.clone();
     let mut rig = Rig::open(options);
     let before = rig.hold(hold(NOW + 10, b"before")).unwrap();
-    // Far messages have no files to go to any more.
+    // A far message, which a poisoned store cannot copy to a slot file.
     let far_ms = NOW + 40 * DAY;
     switch.set(true);
     let failed = rig.submit(hold(far_ms, b"failed"));
@@ -112,11 +112,11 @@ fn poisoned_by(op: DiskOp, goes_out: bool) {
     };
     switch.set(false);
     let after = rig.hold(hold(NOW + 10, b"after"));
-    assert!(matches!(after, Err(HoldError::Poisoned(_))), "never retried: {after:?}");
+    assert!(matches!(after, Err(HoldError::Poisoned(_))), "must stay poisoned: {after:?}");
     assert!(rig.store.poisoned().is_some());
     assert_eq!(rig.metrics.store_poisoned.get(), 1);
 
-    // What was accepted still goes out, and so does what may have been.
+    // Accepted and unconfirmed messages are still delivered.
     let ids: Vec<_> = [Some(before), failed].into_iter().flatten().collect();
     assert_eq!(rig.store.pending(), ids.len() as u64);
     rig.clock.set_wall(far_ms);
@@ -127,7 +127,7 @@ fn poisoned_by(op: DiskOp, goes_out: bool) {
     dues.into_iter().for_each(|due| rig.store.complete(due));
     rig.close();
 
-    // After a restart the same are there again: the disk has not forgotten what the test's hook failed.
+    // The same messages are pending after a restart: the injected failure lost no written data.
     let mut rig = Rig::start(super::options(dir.path()), ManualClock::new(far_ms));
     assert_eq!(rig.recovery.pending, ids.len() as u64);
     let dues = rig.due(ids.len());
@@ -145,7 +145,7 @@ fn a_failed_write_poisons_and_leaves_nothing() {
     poisoned_by(DiskOp::Write, false);
 }
 
-/// Fails one write of messages when these bytes have got into the file, from there on.
+/// Fails one timerlog write after writing the given bytes at the given offset.
 struct Torn(Mutex<Option<(u64, Vec<u8>)>>);
 
 impl Fault for Torn {
@@ -160,14 +160,14 @@ impl Fault for Torn {
     }
 }
 
-/// Whoever is told that nothing was stored may send again.
+/// A client that was told that nothing was stored must be able to resend without a duplicate.
 #[test]
 fn what_a_failed_write_left_does_not_come_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let rig = Rig::open(options(dir.path()));
     let before = rig.hold(hold(NOW, b"before")).unwrap();
     rig.close();
-    // What the write would have left, from a copy in which it does not fail.
+    // Get the bytes of that write from a copy of the store in which it succeeds.
     let copy = snapshot(dir.path());
     let rig = Rig::open(options(copy.path()));
     let torn = rig.hold(hold(NOW, b"torn")).unwrap();
@@ -218,7 +218,7 @@ fn a_full_disk_refuses_and_recovers_without_a_restart() {
     rig.close();
 }
 
-/// A file system with so many bytes free.
+/// Reports the given number of free bytes.
 struct Room(AtomicU64);
 
 impl Fault for Room {
@@ -254,7 +254,7 @@ fn a_disk_that_runs_low_refuses_holds_and_lets_due_messages_go() {
     assert_eq!(Rig::open(super::options(dir.path())).recovery.pending, 1);
 }
 
-/// What was delivered is recorded on a full disk, too: otherwise each restart would send it again.
+/// Otherwise every restart would deliver the messages again.
 #[test]
 fn a_full_disk_has_room_for_completions() {
     let dir = tempfile::tempdir().unwrap();
@@ -262,7 +262,7 @@ fn a_full_disk_has_room_for_completions() {
     let mut options = options(dir.path());
     options.fault = switch.clone();
     let mut rig = Rig::open(options);
-    // Stays, and keeps all segments.
+    // Stays pending, so no segment can be removed.
     rig.hold(hold(NOW + 1_000_000, b"far ahead")).unwrap();
     switch.set(true);
     let mut accepted = 0;
@@ -277,10 +277,10 @@ fn a_full_disk_has_room_for_completions() {
     assert!(matches!(refusal, Err(HoldError::NoSpace(_))), "{refusal:?}");
     assert_eq!(rig.store.poisoned(), None);
     rig.close();
-    assert_eq!(files(dir.path(), ".log").len(), before, "no segment could be made");
+    assert_eq!(files(dir.path(), ".log").len(), before, "no segment may have been created");
 
     let rig = Rig::open(super::options(dir.path()));
-    assert_eq!(rig.recovery.pending, 1, "of {}", accepted + 1);
+    assert_eq!(rig.recovery.pending, 1, "{} accepted", accepted + 1);
     rig.close();
 }
 
@@ -310,7 +310,7 @@ fn damaged_bytes_are_an_error_and_cost_no_neighbour() {
     rig.close();
 }
 
-/// Has no room for checkpoints at times; counts the tries.
+/// While `full` is set, fails checkpoint writes with a full disk and counts the attempts.
 #[derive(Default)]
 struct NoCheckpoints {
     full: AtomicBool,
@@ -342,7 +342,7 @@ fn what_ended_while_the_disk_was_full_has_ended_when_it_is_not() {
     rig.clock.set_wall(due_ms);
     let dues = rig.due(3);
     rig.store.complete(dues[0]);
-    // With its sync the far levels learn of the end, which is soon behind the checkpoint.
+    // These holds sync the completion and push the checkpoint position past it.
     let fill = |rig: &Rig| {
         for _ in 0..20 {
             rig.hold(hold(due_ms + 40 * DAY, &[7; 1_000])).unwrap();

@@ -1,5 +1,4 @@
-//! Messages that wait in files: they leave the log, come back at their time, through restarts and
-//! whatever the clock does.
+//! Far messages are copied to slot files and released on time, across restarts and clock steps.
 
 use std::time::Instant;
 
@@ -9,16 +8,16 @@ use crate::store::level::Boundaries;
 pub(super) const MINUTE: i64 = 60_000;
 pub(super) const HOUR: i64 = 60 * MINUTE;
 pub(super) const DAY: i64 = 24 * HOUR;
-/// News wait so long for others at most.
+/// The maximum delay before the far thread starts a round.
 pub(super) const ROUND: Duration = Duration::from_secs(15);
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Waits for what another thread brings about; the test's clock stands still.
-#[expect(clippy::disallowed_methods, reason = "the test's own clock does not move by itself")]
+/// Spins until another thread makes `done` true. Does not advance the manual clock.
+#[expect(clippy::disallowed_methods, reason = "the timeout needs real time")]
 pub(super) fn until(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
-        assert!(started.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain for {what}");
+        assert!(started.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting for {what}");
         std::thread::yield_now();
     }
 }
@@ -31,12 +30,12 @@ fn far_files(dir: &Path, suffix: &str) -> usize {
 }
 
 impl Rig {
-    /// A client may have its answer before the wheel or the far levels have the message.
+    /// Waits until the writer has passed all acknowledged holds to the wheel or the far levels.
     pub(super) fn await_writer(&self) {
         self.store.shared.queue.move_boundaries(Boundaries::at(self.clock.wall_ms()));
     }
 
-    /// Lets the far levels write out what is new, until only `near` messages are in memory.
+    /// Triggers a round and waits until at most `near` messages remain in memory.
     pub(super) fn file_all_but(&self, near: i64) {
         self.await_writer();
         self.clock.advance(ROUND);
@@ -54,7 +53,7 @@ fn each_level_brings_its_messages_back_to_the_millisecond() {
         rig.file_all_but(0);
         assert_eq!((rig.store.pending(), rig.metrics.store_slot_files.get()), (1, slot_files));
         rig.clock.set_wall(NOW + delay - 1);
-        until("the message in memory", || rig.metrics.store_near.get() == 1);
+        until("the message to be loaded", || rig.metrics.store_near.get() == 1);
         assert_eq!(rig.has_come(), []);
         rig.clock.set_wall(NOW + delay);
         let due = rig.due(1)[0];
@@ -62,11 +61,11 @@ fn each_level_brings_its_messages_back_to_the_millisecond() {
         let (_, held) = rig.read(vec![due]).remove(0);
         assert_eq!(held.unwrap(), Held { id, hold: wanted });
         rig.store.complete(due);
-        until("the end", || {
+        until("the completion", || {
             rig.clock.advance(Duration::from_millis(5));
             rig.store.pending() == 0
         });
-        until("the file to go", || {
+        until("removal of the slot file", || {
             rig.clock.advance(ROUND);
             far_files(dir.path(), ".slot") == 0
         });
@@ -100,7 +99,7 @@ fn memory_is_for_near_messages_again_once_the_clock_is_set_right() {
     let mut came = Vec::new();
     rig.clock.set_wall(NOW);
     let mut held = 0;
-    until("one of them in a file", || {
+    until("a slot file", || {
         rig.hold(hold(NOW + DAY, b"x")).unwrap();
         held += 1;
         rig.clock.advance(ROUND);
@@ -109,14 +108,14 @@ fn memory_is_for_near_messages_again_once_the_clock_is_set_right() {
     rig.clock.set_wall(NOW + DAY - 1);
     take_due(&mut rig, &mut came);
     rig.clock.set_wall(NOW + DAY);
-    until("all of them", || {
+    until("all messages", || {
         take_due(&mut rig, &mut came);
         came.len() == held
     });
     rig.close();
 }
 
-/// Holds a message for each level, in files or not; returns when they are due.
+/// Holds messages on every level, optionally waits for slot files, and returns the due times.
 fn hold_on_all_levels(rig: &Rig, filed: bool) -> Vec<EpochMs> {
     let delays = [500, 7 * MINUTE, 12 * MINUTE, 3 * HOUR, 30 * HOUR, 20 * DAY, 400 * DAY];
     let dues: Vec<_> = delays.map(|delay| rig.clock.wall_ms() + delay).into();
@@ -131,7 +130,7 @@ fn hold_on_all_levels(rig: &Rig, filed: bool) -> Vec<EpochMs> {
     dues
 }
 
-/// Completes what has come; none of it may be early.
+/// Completes the released messages and asserts that none is early.
 fn take_due(rig: &mut Rig, came: &mut Vec<EpochMs>) {
     for due in rig.has_come() {
         assert!(due.due_ms <= rig.clock.wall_ms(), "{due:?} is early");
@@ -164,7 +163,7 @@ fn whatever_the_clock_does_none_is_early_lost_or_twice() {
             dues.sort_unstable();
             for (i, due_ms) in dues.iter().enumerate() {
                 rig.clock.set_wall(rig.clock.wall_ms().max(*due_ms));
-                until("what is due", || {
+                until("the due messages", || {
                     take_due(&mut rig, &mut came);
                     came.len() > i
                 });
@@ -179,7 +178,7 @@ fn whatever_the_clock_does_none_is_early_lost_or_twice() {
     }
 }
 
-/// Around every boundary, and many turns of each level away, with starts on the way.
+/// Covers due times around each boundary and several slots ahead, with restarts in between.
 #[test]
 fn at_the_edges_of_the_levels_each_comes_once_at_its_time() {
     let dir = tempfile::tempdir().unwrap();
@@ -189,7 +188,7 @@ fn at_the_edges_of_the_levels_each_comes_once_at_its_time() {
     let turns =
         [10 * MINUTE, HOUR, DAY].map(|width| [1, 2, 10].map(|turns| at.near + turns * width));
     let mut dues: Vec<_> = edges.into_iter().chain(turns.into_iter().flatten()).collect();
-    // The slots that the edges lie in begin elsewhere.
+    // Also test the start of the hour that contains each of these times.
     dues.extend(dues.clone().iter().map(|due_ms| due_ms - due_ms.rem_euclid(HOUR)));
     dues = dues.iter().flat_map(|due_ms| [due_ms - 1, *due_ms, due_ms + 1]).collect();
     dues.retain(|due_ms| *due_ms > NOW);
@@ -206,7 +205,7 @@ fn at_the_edges_of_the_levels_each_comes_once_at_its_time() {
             rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
         }
         rig.clock.set_wall(*due_ms);
-        until("what is due", || {
+        until("the due messages", || {
             take_due(&mut rig, &mut came);
             came.len() > i
         });

@@ -1,5 +1,5 @@
-//! Slot files, indexes, completed sets and checkpoints that are not as they were written: a survey
-//! names them, and a start loses no more than what is gone.
+//! Corrupt slot files, indexes, completed sets and checkpoints: `survey` reports them, and recovery
+//! loses only the messages whose data is gone.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use super::far::{DAY, HOUR, MINUTE, ROUND, until};
 use super::*;
 
-/// When the store of these tests is closed.
+/// The time at which the fixture store is closed.
 const CLOSED: EpochMs = NOW + 12 * MINUTE;
 
-/// A closed store: a file of ten minutes that is closed and has one of its four messages done, one
-/// of an hour and one of a day, four messages each. Returns the ids of what is pending.
+/// Builds a closed store with four messages each in a sealed ten-minute file (one completed), an
+/// hour file and a day file, plus one in a later day file. Also returns the pending ids.
 fn far_store() -> (tempfile::TempDir, BTreeSet<u64>) {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::open(options(dir.path()));
@@ -30,7 +30,7 @@ fn far_store() -> (tempfile::TempDir, BTreeSet<u64>) {
         pending.remove(&due.lsn.0);
         rig.store.complete(due);
     }
-    // Waits for a sync with the end in it, and then for the completed set.
+    // This hold syncs the completion, so that it can reach the completed set.
     pending.insert(rig.hold(hold(NOW + 40 * DAY, b"the last")).unwrap().0);
     let done = dir.path().join("far/0000000001.done");
     until("a completed set", || {
@@ -52,7 +52,7 @@ fn far_file(dir: &Path, kind: &str) -> PathBuf {
     files.remove(0)
 }
 
-/// Starts the store and takes all it delivers in a thousand days.
+/// Returns the ids of the messages delivered within 1,000 days, and the corruption count.
 fn delivered(dir: &Path) -> (BTreeSet<u64>, u64) {
     let mut rig = Rig::start(options(dir), ManualClock::new(CLOSED));
     rig.clock.set_wall(NOW + 1_000 * DAY);
@@ -113,10 +113,10 @@ fn a_survey_says_what_waits_on_each_level_and_a_start_brings_it() {
 #[test]
 fn a_flipped_byte_of_a_slot_file_costs_one_message_at_most() {
     let (dir, pending) = far_store();
-    // The first is closed, the third is yet to be split.
+    // File 1 is sealed; file 3 is a day file that has not been split.
     for name in ["far/0000000001.slot", "far/0000000003.slot"] {
         let len = fs::metadata(dir.path().join(name)).unwrap().len() as usize;
-        // A start from each would be slow, and would tell nothing more.
+        // Sample the offsets: recovering once per byte would be too slow.
         (0..len).step_by(61).for_each(|at| flipped(dir.path(), &pending, name, at));
     }
 }
@@ -145,7 +145,7 @@ fn indexes_and_completed_sets_that_are_damaged_or_gone_cost_no_message() {
                 None => fs::remove_file(&path).unwrap(),
             }
             assert_eq!(look(copy.path()).damaged.len(), usize::from(at.is_some()), "{kind} {at:?}");
-            // Of the completed set's one message the timerlog still has the end.
+            // The one completion in the completed set is still in the timerlog too.
             assert_eq!(delivered(copy.path()).0, pending, "{kind} {at:?}");
         }
     }
@@ -156,12 +156,12 @@ fn a_slot_file_that_is_cut_gone_or_anothers_costs_what_was_in_it() {
     let (dir, pending) = far_store();
     let first = far_file(dir.path(), ".slot");
     let other = first.with_file_name("0000000002.slot");
-    for what in ["cut", "gone", "another's"] {
+    for what in ["truncated", "missing", "swapped"] {
         let copy = copy_of(dir.path());
         let path = far_file(copy.path(), ".slot");
         match what {
-            "cut" => fs::write(&path, &fs::read(&path).unwrap()[..100]).unwrap(),
-            "gone" => fs::remove_file(&path).unwrap(),
+            "truncated" => fs::write(&path, &fs::read(&path).unwrap()[..100]).unwrap(),
+            "missing" => fs::remove_file(&path).unwrap(),
             _ => fs::write(&path, fs::read(&other).unwrap()).unwrap(),
         }
         let found = look(copy.path());
@@ -180,10 +180,10 @@ fn damage_shows_while_the_store_runs_once_for_each_place() {
         let mut options = options(dir);
         options.scrub_rate = 1 << 40;
         let rig = Rig::start(options, ManualClock::new(CLOSED));
-        until("a pass", || rig.metrics.store_scrubbed_at.get() == CLOSED / 1_000);
+        until("a scrub pass", || rig.metrics.store_scrubbed_at.get() == CLOSED / 1_000);
         let damaged = rig.metrics.store_damaged.get();
         assert!(rig.metrics.store_scrubbed_bytes.get() > 5_000);
-        assert_eq!(rig.recovery.damaged, 0, "a start reads no more than it must");
+        assert_eq!(rig.recovery.damaged, 0, "recovery must not read the records");
         rig.close();
         damaged
     };
@@ -196,7 +196,7 @@ fn damage_shows_while_the_store_runs_once_for_each_place() {
     }
 }
 
-/// A finished segment becomes a later one as it is.
+/// Finished segments are recycled without being erased.
 #[test]
 fn what_a_former_life_has_left_in_a_segment_is_read_once_and_is_no_damage() {
     let dir = inspect::closed_store();
@@ -214,7 +214,7 @@ fn what_a_former_life_has_left_in_a_segment_is_read_once_and_is_no_damage() {
     let mut options = options(dir.path());
     options.scrub_rate = 1 << 40;
     let rig = Rig::start(options, ManualClock::new(CLOSED));
-    until("a pass", || rig.metrics.store_scrubbed_at.get() == CLOSED / 1_000);
+    until("a scrub pass", || rig.metrics.store_scrubbed_at.get() == CLOSED / 1_000);
     assert_eq!(rig.metrics.store_damaged.get(), 0);
     let read = rig.metrics.store_scrubbed_bytes.get();
     assert!(records > 0 && (records / 2..=records).contains(&read), "{read} of {records}");
@@ -238,10 +238,9 @@ fn without_any_checkpoint_a_directory_with_slot_files_is_refused_as_it_is() {
     assert_eq!(delivered(dir.path()), (pending, 0));
 }
 
-/// The file of one slot is gone: that costs what was in it, is counted, and nothing else.
 #[test]
 fn a_missing_slot_file_is_told_and_everything_else_comes() {
-    // An hour file, a day file that is split, and an hour file whose time has come.
+    // Cases: an unsealed hour file, a day file to be split, and a sealed hour file.
     for (delay, closed) in [(30 * HOUR, false), (20 * DAY, false), (30 * HOUR, true)] {
         let dir = tempfile::tempdir().unwrap();
         let rig = Rig::open(options(dir.path()));
@@ -250,7 +249,7 @@ fn a_missing_slot_file_is_told_and_everything_else_comes() {
         rig.file_all_but(0);
         if closed {
             rig.clock.set_wall(NOW + delay - 1_000);
-            until("the message in memory", || rig.metrics.store_near.get() == 1);
+            until("the message to be loaded", || rig.metrics.store_near.get() == 1);
         }
         let now_ms = rig.clock.wall_ms();
         rig.close();
@@ -265,15 +264,15 @@ fn a_missing_slot_file_is_told_and_everything_else_comes() {
             }
         }
         let mut rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
-        // Of the same slot, where that is still open.
+        // Goes to the same slot, unless that is sealed.
         let other = rig.hold(hold(NOW + delay, b"there")).unwrap();
         rig.clock.set_wall(NOW + delay);
         assert_eq!(rig.due(1)[0].lsn.0, other.0, "{delay} {closed}");
-        until("the count", || rig.store.pending() == 1);
+        until("the pending count", || rig.store.pending() == 1);
         assert!(rig.metrics.store_damaged.get() > 0, "{delay} {closed}");
         assert_eq!(rig.store.poisoned(), None);
         rig.close();
-        // Whoever puts it back has its message.
+        // Restoring the file brings its message back.
         for (path, bytes) in lost {
             fs::write(path, bytes).unwrap();
         }

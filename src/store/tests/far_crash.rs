@@ -1,5 +1,5 @@
-//! A crash before every single operation on the disk, while messages pass through all levels and out
-//! of old segments.
+//! Simulates a crash before every disk operation while messages pass through all levels and through
+//! compaction.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -18,13 +18,13 @@ pub(super) fn hold_all(rig: &Rig, ledger: &Mutex<Ledger>, delays: &[i64], body: 
         let mut ledger = ledger.lock().unwrap();
         ledger.accepted.insert(id.0);
         ledger.dues.insert(id.0, due_ms);
-        // They were in the log before it, and one sync has made both last.
+        // These completions precede the hold in the timerlog, so its sync made them durable.
         ledger.ended.extend(completed);
     }
 }
 
-/// Two lots of messages through all levels, each completed in turn; the last of them is left, and
-/// one more that each end has brought.
+/// Holds two batches of messages on all levels and completes all but the last message in due order.
+/// Each completion is followed by a new hold that stays pending.
 fn pass_through(rig: &mut Rig, ledger: &Mutex<Ledger>) {
     let delays = [
         500,
@@ -58,17 +58,17 @@ fn pass_through(rig: &mut Rig, ledger: &Mutex<Ledger>) {
     assert_eq!(rig.store.pending(), left);
 }
 
-/// Completes a message that has fallen due.
+/// Completes a due message and records that in the ledger.
 pub(super) fn complete(rig: &Rig, ledger: &Mutex<Ledger>, due: Due) {
-    // Its place says whose it is, unless it was rescheduled.
+    // The LSN is the message's id, unless it was rescheduled.
     let known = ledger.lock().unwrap().accepted.contains(&due.lsn.0);
     let id = if known { due.lsn.0 } else { rig.read(vec![due])[0].1.as_ref().unwrap().id.0 };
     ledger.lock().unwrap().completed.insert(id);
     rig.store.complete(due);
 }
 
-/// Two messages stay overdue while others come and go, and are moved out of the oldest segments; one
-/// ends before that lasts, one after.
+/// Leaves two messages overdue until they are compacted. One completes before both checkpoints
+/// include the compaction, the other after.
 fn move_stragglers(rig: &mut Rig, ledger: &Mutex<Ledger>) {
     let mut stragglers = Vec::new();
     for _ in 0..2 {
@@ -82,7 +82,7 @@ fn move_stragglers(rig: &mut Rig, ledger: &Mutex<Ledger>) {
     }
     assert!(rig.metrics.store_segments.get() > 5);
     rig.clock.advance(Duration::from_secs(20 * 60));
-    until("the move", || rig.metrics.store_moved.get() == 2);
+    until("the compaction", || rig.metrics.store_moved.get() == 2);
     for straggler in stragglers {
         complete(rig, ledger, straggler);
         for _ in 0..2 {
@@ -96,7 +96,7 @@ fn move_stragglers(rig: &mut Rig, ledger: &Mutex<Ledger>) {
     assert!(rig.metrics.store_segments.get() < 5);
 }
 
-/// Messages of all levels come while there is room for them in files, while there is none, and again.
+/// Holds messages on all levels while the disk is alternately writable and full.
 fn meet_a_full_disk(rig: &mut Rig, ledger: &Mutex<Ledger>) {
     for hour in 0..4 {
         rig.clock.set_wall(NOW + hour * HOUR);
@@ -113,7 +113,7 @@ fn meet_a_full_disk(rig: &mut Rig, ledger: &Mutex<Ledger>) {
     }
 }
 
-/// Lets messages pass while a witness looks on.
+/// Runs a workload and returns its crash images.
 fn wrecks(pass: fn(&mut Rig, &Mutex<Ledger>), set_up: impl FnOnce(Witness) -> Witness) -> Wrecks {
     let dir = tempfile::tempdir().unwrap();
     let clock = ManualClock::new(NOW);
@@ -139,7 +139,7 @@ fn no_crash_at_any_operation_loses_a_message() {
     for pass in [pass_through, move_stragglers] {
         let Wrecks { killed, powerless } = wrecks(pass, |witness| witness);
         assert_sound(&killed, "killed");
-        assert_sound(&powerless, "without power");
+        assert_sound(&powerless, "power loss");
     }
 }
 
@@ -147,10 +147,10 @@ fn no_crash_at_any_operation_loses_a_message() {
 fn no_crash_on_a_disk_that_is_often_full_loses_a_message() {
     let Wrecks { killed, powerless } = wrecks(meet_a_full_disk, Witness::often_full);
     assert_sound(&killed, "killed");
-    assert_sound(&powerless, "without power");
+    assert_sound(&powerless, "power loss");
 }
 
-/// The test above can fail.
+/// Proves that the crash tests can detect a missing sync.
 #[test]
 fn a_disk_that_forgets_a_kind_of_sync_loses_messages() {
     for forgotten in [".log", ".slot", "far"] {

@@ -1,4 +1,4 @@
-//! What became of messages: told while they are remembered, through restarts and damage.
+//! History queries, retention, and behavior with restarts, torn files and a full disk.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ fn remembering(dir: &Path) -> Options {
     Options { history: Duration::from_hours(72), ..options(dir) }
 }
 
-/// Delivers the next message that is due, as a dispatcher does.
+/// Delivers the next due message, as the dispatcher would.
 fn deliver(rig: &mut Rig) -> TimerId {
     let due = rig.due(1).remove(0);
     let (_, held) = rig.read(vec![due]).remove(0);
@@ -79,7 +79,7 @@ fn what_became_of_a_message_is_told_by_id_and_by_key() {
     rig.close();
 }
 
-/// One message an hour, each in a file of its own.
+/// Delivers one message per hour, each recorded in its own history file.
 fn hours(
     dir: &Path,
     options: &dyn Fn(&Path) -> Options,
@@ -105,12 +105,12 @@ fn what_is_too_old_goes_and_a_torn_file_costs_its_end() {
     torn.set_len(torn.metadata().unwrap().len() - 1).unwrap();
     let rig = Rig::start(options(dir.path()), ManualClock::new(NOW + 7 * HOUR));
     let known: Vec<_> = ids.iter().map(|id| ended(&rig, *id).is_some()).collect();
-    // The first of those left lasted until the second began, three hours before the last one did.
+    // The file of hour 2 ends at hour 3, so it is just within the retention at hour 6.
     assert_eq!(known, [false, false, true, true, true, false, true]);
     rig.close();
 }
 
-/// A file system with nothing left to give.
+/// Reports no free disk space.
 struct Low;
 
 impl Fault for Low {
@@ -132,12 +132,12 @@ fn on_a_disk_that_runs_low_history_goes_first() {
     let rig = Rig::start(low, ManualClock::new(NOW + 3 * HOUR));
     let identity = Identity::of(&Held { id: TimerId(8), hold: hold(0, b"") });
     rig.store.delivered(&identity);
-    until("the oldest file", || ended(&rig, ids[0]).is_none());
+    until("removal of the oldest file", || ended(&rig, ids[0]).is_none());
     assert!(ended(&rig, ids[1]).is_some());
     rig.close();
 }
 
-/// Has no room for history; counts the tries.
+/// Fails history writes with a full disk and counts the attempts.
 #[derive(Default)]
 struct NoHistory(AtomicU64);
 
@@ -161,7 +161,7 @@ fn a_full_disk_is_not_littered_with_files() {
     let identity = Identity::of(&Held { id: TimerId(8), hold: hold(0, b"") });
     for tries in 1..=3 {
         rig.store.delivered(&identity);
-        until("a try", || disk.0.load(Ordering::Relaxed) >= tries);
+        until("a write attempt", || disk.0.load(Ordering::Relaxed) >= tries);
     }
     rig.close();
     assert_eq!(files(dir.path()).len(), 1);

@@ -1,11 +1,11 @@
-//! What a survey of a directory says, beside what a start makes of it; and that it touches nothing.
+//! `survey` agrees with recovery, reports corruption and never modifies the directory.
 
 use std::fs;
 use std::path::PathBuf;
 
 use super::*;
 
-/// Everything in a directory, to see that nothing changes.
+/// Reads the store's files, to check later that they are unchanged.
 pub(super) fn contents_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for dir in [dir.to_path_buf(), lock_and_format::dir_of(dir), dir.join("far")] {
@@ -19,7 +19,7 @@ pub(super) fn contents_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Surveys to both depths, which must agree on what is pending.
+/// Surveys at both depths and asserts that they agree and modify nothing.
 pub(super) fn surveyed(dir: &Path) -> Survey {
     let before = contents_of(dir);
     let quick = survey(dir, Depth::Index, &mut |_, _| {}).unwrap();
@@ -34,7 +34,7 @@ fn count(found: &Survey) -> u64 {
     found.pending.values().map(|pending| pending.count).sum()
 }
 
-/// A closed store of several segments: 60 holds of two lanes, of which the first 25 are complete.
+/// Builds a closed store of several segments: 60 holds in two lanes, the first 25 completed.
 pub(super) fn closed_store() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::open(options(dir.path()));
@@ -43,7 +43,7 @@ pub(super) fn closed_store() -> tempfile::TempDir {
         one.lane.topic = Bytes::from_static(if i % 3 == 0 { b"T" } else { b"U" });
         rig.hold(one).unwrap();
     }
-    // One that stays keeps all segments.
+    // Stays pending, so no segment can be removed.
     rig.hold(hold(NOW - 1, b"long past")).unwrap();
     rig.clock.set_wall(NOW + 24);
     for due in rig.due(26) {
@@ -76,7 +76,7 @@ fn it_says_what_a_start_finds() {
     rig.close();
 }
 
-/// After each of several orderly stops, with nothing, something and a full segment in the log.
+/// Covers an empty timerlog, a single message, and full segments.
 #[test]
 fn nothing_is_wrong_after_an_orderly_stop() {
     let dir = tempfile::tempdir().unwrap();
@@ -96,7 +96,7 @@ fn every_flipped_byte_of_a_record_is_found() {
     let dir = closed_store();
     let segments = surveyed(dir.path()).segments;
     let last = segments.last().unwrap().file.clone();
-    // Those made ahead are made anew.
+    // Spare segments are not checked, because recovery recreates them.
     for SegmentReport { file: path, bytes, .. } in segments {
         let sound = fs::read(&path).unwrap();
         let end = if path == last { 200 } else { (segment::HEADER_LEN + bytes) as usize };
@@ -148,7 +148,7 @@ fn an_index_that_does_not_fit_is_found() {
     assert_eq!(found.damaged.len(), 1, "{:?}", found.damaged);
     assert!(found.damaged[0].file == path && found.damaged[0].why.contains("build it again"));
 
-    // A sound one, but not of what is in the segment now: one message fewer.
+    // A well-formed index that lacks one of the segment's messages.
     let format = lock_and_format::read(dir.path()).unwrap();
     let seq = segment::list(&log).unwrap()[0];
     let mut other = segment_index::Contents::decode(&sound, seq, &format).unwrap();
@@ -183,7 +183,7 @@ fn a_directory_in_use_or_of_somebody_else_is_refused() {
     assert!(survey(dir.path(), Depth::Index, &mut |_, _| {}).is_ok());
     let empty = tempfile::tempdir().unwrap();
     assert!(matches!(nothing(empty.path()), OpenError::NoStore(_)));
-    assert_eq!(fs::read_dir(empty.path()).unwrap().count(), 0, "nothing was made");
+    assert_eq!(fs::read_dir(empty.path()).unwrap().count(), 0, "no file may be created");
     fs::write(dir.path().join("FORMAT"), br#"{"format":9}"#).unwrap();
     assert!(matches!(nothing(dir.path()), OpenError::Newer { found: 9, .. }));
 }

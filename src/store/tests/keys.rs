@@ -1,4 +1,4 @@
-//! Finding messages by id and by key: near and far, through restarts, and whatever becomes of the index.
+//! Lookups by id and key on all levels, across restarts and key index failures.
 
 use super::far::{DAY, HOUR, MINUTE, ROUND, until};
 use super::*;
@@ -17,7 +17,7 @@ fn is(found: &Found, id: TimerId, hold: &Hold) {
     assert_eq!(found.held.hold, Hold { body: Bytes::new(), ..hold.clone() });
 }
 
-/// Asks until the index is ready.
+/// Retries `query` until the key index is ready.
 pub(super) fn ready<T, E>(mut ask: impl FnMut() -> Result<T, E>) -> T {
     let mut answer = None;
     until("the index", || {
@@ -28,12 +28,12 @@ pub(super) fn ready<T, E>(mut ask: impl FnMut() -> Result<T, E>) -> T {
 }
 
 impl Rig {
-    /// Never takes "not ready" for an answer.
+    /// Looks up a message, waiting for the key index if necessary.
     pub(super) fn find(&self, id: TimerId) -> Option<Found> {
         ready(|| block_on(self.store.find(id)))
     }
 
-    /// Those of these messages that are not there.
+    /// Returns the ids that a lookup does not find.
     pub(super) fn unfound(&self, mut ids: Vec<u64>) -> Vec<u64> {
         block_on(async {
             let mut unfound = Vec::new();
@@ -55,7 +55,7 @@ impl Rig {
     }
 }
 
-/// One for each level, by its unique key.
+/// Holds messages on every level, each with its own unique key.
 fn hold_on_all_levels(rig: &Rig) -> Vec<(TimerId, Hold)> {
     let delays = [MINUTE, 20 * MINUTE, 30 * HOUR, 20 * DAY, 400 * DAY];
     let holds = delays.map(|delay| named(NOW + delay, "T", &format!("U{delay}"), "order-1"));
@@ -85,7 +85,7 @@ fn each_is_found_on_whichever_level_it_waits_and_through_restarts() {
     rig.file_all_but(1);
     all_are_found(&rig, &held);
     rig.close();
-    // Its day has been split into hours since.
+    // By the last restart, a day file has been split into hours.
     for now_ms in [NOW, NOW + 10 * DAY + HOUR, NOW + 15 * DAY] {
         let rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
         all_are_found(&rig, &held);
@@ -130,7 +130,7 @@ fn all_copies_of_a_key_are_found_and_no_other_topics() {
     rig.close();
 }
 
-/// In more files than are read at a time, and few of each.
+/// Uses more files than are read in parallel, with few matches in each.
 #[test]
 fn many_are_found_at_once_by_their_names() {
     let dir = tempfile::tempdir().unwrap();
@@ -170,7 +170,7 @@ fn none_is_missing_of_a_name_that_very_many_have() {
     rig.close();
 }
 
-/// Parked, or for a dead broker: those that somebody looks for.
+/// Compacted messages are parked or undeliverable, so operators are likely to look them up.
 #[test]
 fn what_was_moved_out_of_old_segments_is_found() {
     let dir = tempfile::tempdir().unwrap();
@@ -183,12 +183,12 @@ fn what_was_moved_out_of_old_segments_is_found() {
         let due = rig.due(1)[0];
         rig.store.complete(due);
     }
-    // The index is behind it in the log by then.
+    // Advance the indexed position past the straggler.
     rig.hold(named(NOW + DAY, "T", "far", "")).unwrap();
     rig.file_all_but(1);
     assert_eq!(rig.find_key(None, "far", 10).len(), 1);
     rig.clock.advance(Duration::from_secs(20 * 60));
-    until("its segment to go", || {
+    until("removal of the straggler's segment", || {
         rig.clock.advance(ROUND);
         rig.hold(hold(rig.clock.wall_ms() + DAY, b"later")).unwrap();
         !files(dir.path(), ".log").contains(&"000000000000.log".to_owned())
@@ -220,7 +220,7 @@ fn a_missing_or_damaged_index_is_built_again_and_never_says_unknown() {
         ("deleted", |index| std::fs::remove_dir_all(index).unwrap()),
         ("emptied", |index| each_file(index, &|path| std::fs::write(path, b"").unwrap())),
         ("overwritten", |index| each_file(index, &|path| std::fs::write(path, [7; 99]).unwrap())),
-        ("without tables", |index| {
+        ("without SST files", |index| {
             each_file(index, &|path| {
                 if path.extension().is_some_and(|kind| kind == "sst") {
                     std::fs::remove_file(path).unwrap();
@@ -238,10 +238,9 @@ fn a_missing_or_damaged_index_is_built_again_and_never_says_unknown() {
     }
 }
 
-/// Of each file.
 const FLIPS: usize = 4;
 
-/// Any byte of any file: RocksDB must tell of it and not end the process.
+/// RocksDB must report corruption in any file instead of aborting the process.
 #[test]
 fn a_single_wrong_byte_costs_a_rebuild_at_most() {
     let dir = tempfile::tempdir().unwrap();
@@ -310,7 +309,7 @@ fn reopened_with_far_messages(dir: &Path) -> (Rig, Vec<TimerId>) {
     let hold = |number| rig.hold(named(NOW + 30 * HOUR, "T", &format!("U{number}"), "a b c"));
     let ids: Vec<_> = (0..200).map(|number| hold(number).unwrap()).collect();
     rig.file_all_but(0);
-    until("the first segment to go", || {
+    until("removal of the first segment", || {
         rig.clock.advance(ROUND);
         std::thread::sleep(Duration::from_millis(10));
         !files(dir, ".log").contains(&"000000000000.log".to_owned())
@@ -360,7 +359,7 @@ fn block_index(dir: &Path) {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "an operator's mv")]
+#[expect(clippy::disallowed_methods, reason = "simulates an operator renaming the directory")]
 fn a_rebuild_is_retried_until_the_cause_is_gone() {
     let dir = tempfile::tempdir().unwrap();
     let (rig, mut ids) = reopened_with_far_messages(dir.path());
@@ -401,7 +400,7 @@ fn each_file(dir: &Path, what: &dyn Fn(&Path)) {
     }
 }
 
-/// The index of an older copy reads on; that of a later one is of other files.
+/// An index older than the slot files catches up; a newer one is rebuilt.
 #[test]
 fn an_index_of_another_time_is_brought_up_to_its_files() {
     let dir = tempfile::tempdir().unwrap();
@@ -445,7 +444,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Names that the index has on disk; `None` while it changes.
+/// Counts the message entries in the on-disk index. Returns `None` if a concurrent write
+/// interferes.
 fn names(dir: &Path) -> Option<usize> {
     let options = rocksdb::Options::default();
     let db = rocksdb::DB::open_for_read_only(&options, dir_of(dir), false).ok()?;
@@ -462,14 +462,14 @@ fn what_has_ended_leaves_the_index() {
     rig.file_all_but(0);
     assert_eq!(rig.find_key(None, "U", 100), ids);
     rig.close();
-    // Of each its unique key and two words, and of all together their ids.
+    // Three entries per message (unique key and two keys), plus one id group.
     assert_eq!(names(dir.path()), Some(61));
 
     let mut rig = Rig::start(options(dir.path()), ManualClock::new(NOW + HOUR));
     for due in rig.due(20) {
         rig.store.complete(due);
     }
-    until("its file to go", || {
+    until("removal of the slot file", || {
         rig.clock.advance(ROUND);
         rig.metrics.store_slot_files.get() == 0
     });

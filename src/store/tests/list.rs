@@ -1,5 +1,5 @@
-//! Lists of what is pending: whatever level a message waits on and whatever happens meanwhile, it is in
-//! them once, and in none after its end.
+//! Listings contain each pending message exactly once and no completed message, on all levels and
+//! under concurrent activity.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Mutex;
@@ -33,7 +33,7 @@ fn of(topic: Option<&'static str>, due_ms: std::ops::Range<EpochMs>) -> Filter {
     Filter { topic: topic.map(|topic| Bytes::from_static(topic.as_bytes())), due_ms }
 }
 
-/// All that meets a filter, page by page.
+/// Lists all messages that match `filter`, page by page.
 fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<One> {
     let mut found = Vec::<Found>::new();
     loop {
@@ -53,7 +53,7 @@ fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<One> {
         .collect()
 }
 
-/// Whether lists and sums say what `pending` says, as a whole, by topic and between two times.
+/// Asserts that listings and lane totals match `pending`: unfiltered, by topic and by time range.
 fn check(rig: &Rig, pending: &BTreeSet<One>, between: std::ops::Range<EpochMs>, limit: usize) {
     let filters = [
         Filter::default(),
@@ -68,9 +68,9 @@ fn check(rig: &Rig, pending: &BTreeSet<One>, between: std::ops::Range<EpochMs>, 
         };
         let wanted: Vec<_> = pending.iter().filter(met).cloned().collect();
         let mut listed = list(&rig.store, &filter, limit);
-        // Of one time they come as they were held for it, which is not the order of ids.
+        // Equal due times are listed in LSN order, which differs from id order after a reschedule.
         listed.sort_unstable();
-        assert_eq!(listed, wanted, "{filter:?}, {limit} at a time");
+        assert_eq!(listed, wanted, "{filter:?}, page size {limit}");
         let mut sums = BTreeMap::new();
         for (due_ms, _, topic) in &wanted {
             let (count, first_ms) = sums.entry(topic.clone()).or_insert((0, *due_ms));
@@ -82,7 +82,7 @@ fn check(rig: &Rig, pending: &BTreeSet<One>, between: std::ops::Range<EpochMs>, 
     }
 }
 
-/// Two messages of each topic for each level.
+/// Holds two messages per topic for each of several delays that span all levels.
 fn hold_on_all_levels(rig: &Rig) -> BTreeSet<One> {
     let delays = [MINUTE, 20 * MINUTE, 30 * HOUR, 10 * DAY, 20 * DAY, 400 * DAY];
     let mut pending = BTreeSet::new();
@@ -105,7 +105,7 @@ fn each_is_listed_on_whichever_level_it_waits_until_it_ends() {
     rig.file_all_but(6);
     check(&rig, &pending, between.clone(), 5);
 
-    // One of each level, and all that are due within a minute.
+    // Cancel one message per delay, and deliver those due within a minute.
     for (i, (_, id, _)) in pending.clone().into_iter().enumerate().filter(|(i, _)| i % 6 == 1) {
         assert!(matches!(cancel(&mut rig, &mut Vec::new(), id), Changed::Done { .. }), "{i}");
         pending.retain(|one| one.1 != id);
@@ -118,7 +118,7 @@ fn each_is_listed_on_whichever_level_it_waits_until_it_ends() {
     check(&rig, &pending, between.clone(), 4);
     rig.close();
 
-    // Of two days, one has been split by the second start, and both by the third.
+    // One day file is split by the second restart, and another by the third.
     for now_ms in [NOW + MINUTE, NOW + 3 * DAY, NOW + 13 * DAY] {
         let rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
         check(&rig, &pending, between.clone(), 7);
@@ -146,7 +146,7 @@ fn what_was_moved_out_of_old_segments_is_listed_until_it_ends() {
     rig.close();
 }
 
-/// It stays pending, and whoever goes through the pages must not take it for the end.
+/// The message stays pending. The page is filled up, because a short page signals the end.
 #[test]
 fn a_message_that_cannot_be_read_is_left_out_of_its_page() {
     let dir = tempfile::tempdir().unwrap();
@@ -164,7 +164,7 @@ fn a_message_that_cannot_be_read_is_left_out_of_its_page() {
     rig.close();
 }
 
-/// Days are split, files and segments come and go, and others look all the while.
+/// Lists concurrently while day files are split and files are created and removed.
 #[test]
 fn what_stays_is_in_every_list_that_is_made_meanwhile() {
     let dir = tempfile::tempdir().unwrap();
@@ -207,7 +207,7 @@ fn what_stays_is_in_every_list_that_is_made_meanwhile() {
     rig.close();
 }
 
-/// Something happens to the store and to what it should say.
+/// Applies a random operation to both the store and the model.
 fn step(rig: &mut Rig, hands: &mut Vec<Due>, pending: &mut BTreeSet<One>, dice: &mut StdRng) {
     let any = |pending: &BTreeSet<One>, dice: &mut StdRng| pending.iter().choose(dice).cloned();
     let longest = *[1, MINUTE, HOUR, 2 * DAY, 20 * DAY, 100 * DAY].choose(dice).unwrap();
@@ -239,7 +239,7 @@ fn step(rig: &mut Rig, hands: &mut Vec<Due>, pending: &mut BTreeSet<One>, dice: 
         }
         _ => {
             come(rig, hands);
-            // Some stay, for a broker that is down.
+            // Leave some overdue, as if their broker were down.
             let sent = hands.extract_if(.., |_| dice.random_ratio(9, 10)).collect::<Vec<_>>();
             for (due, held) in rig.read(sent) {
                 let held = held.unwrap();

@@ -1,8 +1,8 @@
-//! A store that crashes again and again, at any moment of whatever it was doing, and starts from what
-//! is left: at the end nothing is lost, and what had ended has not come back.
+//! Crashes a store repeatedly at random points and restarts it from each crash image. No message
+//! may be lost, and no durably completed message may reappear.
 //!
-//! `ROCKETMQ_TIMER_PROXY_TEST_KILLS` sets how often (a soak takes thousands), and
-//! `ROCKETMQ_TIMER_PROXY_TEST_SEED` repeats what is held and when the crashes come.
+//! `ROCKETMQ_TIMER_PROXY_TEST_KILLS` sets the number of crashes (thousands in a soak test).
+//! `ROCKETMQ_TIMER_PROXY_TEST_SEED` reproduces the workload and the crash points.
 
 use std::sync::Mutex;
 
@@ -16,11 +16,10 @@ use super::far_crash::{complete, hold_all};
 use super::withdraw::{cancel, change};
 use super::*;
 
-/// Crashes in the usual run.
 const KILLS: u64 = 40;
-/// Operations on the disk before a crash, at most.
+/// Maximum number of disk operations before a crash.
 const OPERATIONS: usize = 400;
-/// More than any crash has to wait for.
+/// More steps than are needed to reach any crash point.
 const STEPS: usize = 2_000;
 
 fn variable(name: &str) -> Option<u64> {
@@ -28,7 +27,7 @@ fn variable(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|err| panic!("{name}={text}: {err}")))
 }
 
-/// Something that clients, the broker or time do.
+/// Performs a random hold, clock advance, cancel, reschedule or delivery.
 fn step(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
     match dice.random_range(0..10) {
         0..5 => {
@@ -47,7 +46,7 @@ fn step(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
         8 => change_one(rig, ledger, dice),
         _ => {
             for due in rig.has_come() {
-                // Some stay, for a broker that is down.
+                // Leave some overdue, as if their broker were down.
                 if dice.random_ratio(9, 10) {
                     complete(rig, ledger, due);
                 }
@@ -56,14 +55,13 @@ fn step(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
     }
 }
 
-/// Cancels a message, or has it at another time. Whatever is confirmed to be cancelled has ended, and
-/// what is not may have.
+/// Cancels or reschedules a random message. A cancellation is uncertain until it is confirmed.
 fn change_one(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
     let known = ledger.lock().unwrap().clone();
     let over = |id| known.completed.contains(id) || known.unsure.contains(id);
     let waits = known.dues.keys().filter(|id| !over(id));
     let Some(id) = waits.choose(dice).copied() else { return };
-    // What falls due meanwhile stays, for a broker that is down.
+    // Messages that become due meanwhile stay overdue, as if their broker were down.
     let hands = &mut Vec::new();
     if dice.random() {
         let latest = NOW + LATEST;
@@ -79,7 +77,7 @@ fn change_one(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
     }
 }
 
-/// One life, from one wreck to the next.
+/// Starts from a crash image, or from an empty directory, and runs until the next crash.
 fn live(from: Option<&Wreck>, dice: &mut StdRng) -> Wreck {
     let dir = tempfile::tempdir().unwrap();
     let (mut now_ms, mut ledger) = (NOW, Ledger::default());
@@ -98,7 +96,7 @@ fn live(from: Option<&Wreck>, dice: &mut StdRng) -> Wreck {
     while witness.operations() <= at {
         step(&mut rig, &witness.ledger, dice);
         steps += 1;
-        assert!(steps < STEPS, "{at} operations never come");
+        assert!(steps < STEPS, "disk operation {at} was never reached");
     }
     rig.close();
     let mut wrecks = witness.wrecks();
@@ -106,7 +104,7 @@ fn live(from: Option<&Wreck>, dice: &mut StdRng) -> Wreck {
     kind.pop().unwrap()
 }
 
-/// A wreck that a start gets wrong is kept, to be looked into.
+/// Checks recovery from an image, and keeps the image on disk for debugging if that fails.
 fn assert_sound(wreck: &Wreck) {
     let found = verdict(wreck);
     if found != Wrong::default() {
@@ -126,7 +124,7 @@ fn nothing_is_lost_over_many_crashes_in_a_row() {
     let mut wreck = live(None, &mut dice);
     for _ in 0..variable("KILLS").unwrap_or(KILLS) {
         assert_sound(&wreck);
-        // A store of its own from time to time, since all levels fill.
+        // Occasionally start with an empty store, so that the levels do not grow without bound.
         wreck = live(Some(&wreck).filter(|_| dice.random_ratio(19, 20)), &mut dice);
     }
     assert_sound(&wreck);

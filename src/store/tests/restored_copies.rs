@@ -1,5 +1,4 @@
-//! Directories that are not as the last run left them: a copy of the day before, or with files in it
-//! from such a copy or of another store.
+//! Recovery from restored backups, and from directories mixed with older or foreign files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,10 +9,10 @@ use super::*;
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
-/// More messages than one segment or slot file of these tests has.
+/// An upper bound on the messages in one segment or slot file in these tests.
 const ONE_FILE: usize = 32;
 
-/// A closed store: its files, and what is pending in it.
+/// The files and pending ids of a closed store.
 struct Closed {
     files: Files,
     pending: BTreeSet<u64>,
@@ -35,7 +34,7 @@ fn put(files: &Files) -> tempfile::TempDir {
     dir
 }
 
-/// Messages on all levels; what falls due is delivered.
+/// Simulates a day of holds on all levels and of deliveries.
 fn a_day(rig: &mut Rig, pending: &mut BTreeSet<u64>) {
     let start = rig.clock.wall_ms();
     for hour in (0..24).step_by(3) {
@@ -54,7 +53,7 @@ fn a_day(rig: &mut Rig, pending: &mut BTreeSet<u64>) {
     }
 }
 
-/// The same directory on two days in a row.
+/// Returns backups of one store, taken on two consecutive days.
 fn two_days() -> [Closed; 2] {
     let dir = tempfile::tempdir().unwrap();
     let mut pending = BTreeSet::new();
@@ -66,7 +65,8 @@ fn two_days() -> [Closed; 2] {
     })
 }
 
-/// All that a start delivers, each once, and how many places it found damaged.
+/// Recovers from `files`. Returns the delivered ids, which must be unique, and the corruption
+/// count.
 fn delivered(files: &Files) -> (BTreeSet<u64>, u64) {
     let dir = put(files);
     let mut rig = Rig::start(options(dir.path()), ManualClock::new(NOW + 2 * DAY));
@@ -89,7 +89,7 @@ fn refusal(dir: &Path) -> OpenError {
     Rig::try_start(options(dir), ManualClock::new(NOW + 2 * DAY)).err().unwrap()
 }
 
-/// Of each kind of file, the first and the last that `is_new` here.
+/// Returns the first and last file of each kind among those selected by `include`.
 fn of_each_kind(files: &Files, is_new: impl Fn(&Path) -> bool) -> BTreeSet<&Path> {
     let mut kinds: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
     for path in files.keys().filter(|path| path.parent() != Some(Path::new("")) && is_new(path)) {
@@ -117,14 +117,14 @@ fn one_file_of_an_older_copy_or_another_store_costs_no_more_than_it_held() {
         let (came, damaged) = delivered(&files);
         let lost = now.pending.difference(&came).count();
         let again = came.difference(&now.pending).count();
-        let what = format!("{}: {lost} lost, {again} again, {damaged} damaged", path.display());
+        let what = format!("{}: {lost} lost, {again} redelivered, {damaged} corrupt", path.display());
         assert!(lost <= ONE_FILE && again <= ONE_FILE, "{what}");
-        // What comes again is long overdue, of which the start warns.
+        // Only losses must be reported. Redeliveries are long overdue, which startup warns about.
         assert!(damaged > 0 || lost == 0, "{what}");
     }
 }
 
-/// The slot files made since would be taken for what an interrupted round left, and removed.
+/// Otherwise newer slot files would be removed as leftovers of an interrupted round.
 #[test]
 fn checkpoints_that_are_older_than_slot_files_are_refused() {
     let [before, now] = two_days();
@@ -136,7 +136,7 @@ fn checkpoints_that_are_older_than_slot_files_are_refused() {
     let dir = put(&files);
     let refused = refusal(dir.path());
     assert!(matches!(refused, OpenError::OldCheckpoint(_)), "{refused}");
-    // Whoever has just restored a copy asks this first.
+    // `survey` must report it too, because operators run it first after a restore.
     let found = survey(dir.path(), Depth::Index, &mut |_, _| {}).unwrap();
     assert!(found.damaged.iter().any(|one| one.why.contains("older copy")), "{found:?}");
     for path in checkpoints {
@@ -161,7 +161,7 @@ fn a_directory_without_its_far_levels_is_refused() {
 fn a_log_with_nothing_left_but_unused_segments_is_told() {
     let [_, now] = two_days();
     let mut files = now.files.clone();
-    // What may stand behind eight zeros is of a former life.
+    // Eight zero bytes end the log; anything after them is stale data in a recycled segment.
     let is_unused = |bytes: &[u8]| bytes[64..72] == [0; 8];
     files.retain(|path, bytes| !path.starts_with("timerlog") || is_unused(bytes));
     let found = survey(put(&files).path(), Depth::Index, &mut |_, _| {}).unwrap();

@@ -1,4 +1,4 @@
-//! Many segments that finish at once on a disk that is slow to remove files: nobody waits for them.
+//! Slow removal of finished segments does not block holds, and finished segments are recycled.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,11 +9,11 @@ use super::far::until;
 use super::*;
 use crate::disk::DiskOp;
 
-/// Lets segments go one by one, as the test says.
+/// Blocks each segment removal until the test allows it.
 struct SlowToRemove {
     allowed: Mutex<usize>,
     changed: Condvar,
-    /// Told of each segment that is about to go.
+    /// Notified before each segment removal.
     asked: Mutex<Sender<()>>,
 }
 
@@ -32,7 +32,7 @@ impl SlowToRemove {
 
 impl Fault for SlowToRemove {
     fn before(&self, op: DiskOp, path: &Path) -> io::Result<()> {
-        // A new segment removes what has its name, which is nothing.
+        // Creating a segment first unlinks its path, which does not exist. Ignore that.
         let is_segment = path.extension().is_some_and(|kind| kind == "log") && path.exists();
         if op == DiskOp::Unlink && is_segment {
             self.asked.lock().unwrap().send(()).unwrap();
@@ -51,7 +51,7 @@ fn messages_are_accepted_while_many_segments_are_removed() {
     options.fault = disk.clone();
     let mut rig = Rig::open(options);
     let fill = |rig: &Rig, segments: usize| {
-        // Fifteen to a segment.
+        // Fifteen of these fill a segment.
         for _ in 0..15 * segments {
             rig.hold(hold(NOW, &[7; 800])).unwrap();
         }
@@ -60,8 +60,8 @@ fn messages_are_accepted_while_many_segments_are_removed() {
     for due in rig.due(15 * 30) {
         rig.store.complete(due);
     }
-    // The sync behind the next message lets go of them all.
-    until("all ends", || {
+    // The sync of the next hold then releases all segments at once.
+    until("all completions", || {
         rig.clock.advance(Duration::from_millis(5));
         rig.store.pending() == 0
     });
@@ -69,17 +69,17 @@ fn messages_are_accepted_while_many_segments_are_removed() {
     asks.recv().unwrap();
     let finished = files(dir.path(), ".log").len();
     for _ in 0..10 {
-        // One goes, and another one becomes the next.
+        // One segment is removed and another is recycled.
         disk.allow(1);
         fill(&rig, 1);
     }
-    assert!(files(dir.path(), ".log").len() >= finished - 12, "they went first");
+    assert!(files(dir.path(), ".log").len() >= finished - 12, "holds waited for the removals");
     disk.allow(usize::MAX);
     rig.close();
     assert!(files(dir.path(), ".log").len() < 20);
 }
 
-/// Counts the segments that are made of nothing.
+/// Counts the segments that are newly allocated instead of recycled.
 #[derive(Default)]
 struct Made(AtomicU64);
 
@@ -94,7 +94,7 @@ impl Fault for Made {
 fn a_log_that_empties_as_fast_as_it_fills_needs_no_new_files() {
     for (pause, most) in [(Duration::ZERO, 10), (Duration::from_secs(8), 3)] {
         let made = made_for_40_segments(pause);
-        assert!(made <= most, "{made}, with a message each {pause:?}");
+        assert!(made <= most, "{made} allocations at one message per {pause:?}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What those are told who wait: for a log that is still being read, and for a disk that hangs.
+//! Outcomes of holds that wait for recovery or for a hung disk.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -9,7 +9,7 @@ use crate::disk::DiskOp;
 
 const STALL: Duration = Duration::from_millis(30);
 
-/// Holds sent without waiting, and their outcomes by the message, in order of telling.
+/// Submits holds without blocking and collects their outcomes, labeled by body, in arrival order.
 struct Sends {
     store: Store,
     tell: Sender<(&'static str, Outcome)>,
@@ -32,7 +32,7 @@ impl Sends {
         self.told.recv().unwrap()
     }
 
-    /// The next outcome is that this message is held.
+    /// Asserts that the next outcome is the acceptance of `expected`.
     fn held(&self, expected: &str) -> TimerId {
         match self.next() {
             (body, Outcome::Held(id)) if body == expected => id,
@@ -45,11 +45,11 @@ impl Sends {
     }
 }
 
-/// A directory with one message, whose next start stops before the log has been read.
+/// A store with one pending message, blocked in the middle of recovery.
 struct Start {
     dir: tempfile::TempDir,
     switch: Arc<Switch>,
-    /// Told whenever the writer is about to sync.
+    /// Signals each time the writer is about to sync.
     blocked: Receiver<()>,
     clock: ManualClock,
     opening: Opening,
@@ -74,7 +74,7 @@ impl Start {
         Self { dir, switch, blocked, clock, opening, sends, before }
     }
 
-    /// Returns when the log has been read; what is found is what was there before.
+    /// Lets recovery finish and asserts that it found only the original message.
     fn go_on(self) -> (tempfile::TempDir, Rig, Sends) {
         self.switch.open_gate();
         let recovery = self.opening.recovered.blocking_recv().unwrap().unwrap();
@@ -89,14 +89,14 @@ impl Start {
 fn what_comes_while_the_log_is_read_waits_and_is_held_in_its_order() {
     let mut start = Start::stopped(1 << 20);
     let before = start.before;
-    // By the time that the log has been read, the first two are due.
+    // The first two become due before recovery finishes.
     let due = [NOW + 20, NOW + 15, NOW + 31];
     for (due_ms, body) in due.into_iter().zip(["a", "b", "c"]) {
         start.sends.send(due_ms, body);
     }
     start.clock.advance(Duration::from_millis(20));
     start.sends.nobody_was_told();
-    assert!(start.opening.due.try_recv().is_err(), "handed over before the start was done");
+    assert!(start.opening.due.try_recv().is_err(), "released before recovery finished");
     let (dir, mut rig, sends) = start.go_on();
     let ids = ["a", "b", "c"].map(|body| sends.held(body));
     assert!(before < ids[0] && ids.is_sorted(), "{ids:?}");
@@ -104,7 +104,7 @@ fn what_comes_while_the_log_is_read_waits_and_is_held_in_its_order() {
     let mut left: Vec<_> = rig.due(3).iter().map(|due| (due.due_ms, due.lsn.0)).collect();
     left.sort_unstable();
     assert_eq!(left, [(NOW + 10, before.0), (NOW + 15, ids[1].0), (NOW + 20, ids[0].0)]);
-    assert_eq!(rig.has_come(), [], "one is not due");
+    assert_eq!(rig.has_come(), [], "the last message is not due yet");
     rig.clock.advance(Duration::from_millis(1));
     assert_eq!(rig.due(1)[0].lsn.0, ids[2].0);
     rig.close();
@@ -128,11 +128,11 @@ fn whose_patience_ends_while_the_log_is_read_is_refused_for_certain() {
     rig.clock.set_wall(NOW + 10);
     let dues = rig.due(2);
     let bodies = rig.read(dues).into_iter().map(|(_, held)| held.unwrap().hold.body);
-    assert!(bodies.eq([&b"later"[..], b"before"]), "and none that was refused");
+    assert!(bodies.eq([&b"later"[..], b"before"]), "the rejected hold must not be stored");
     rig.close();
 }
 
-/// How much room there is shows only when the log has been read.
+/// The remaining capacity is known only after recovery.
 #[test]
 fn who_waits_for_the_log_gets_the_room_that_is_left() {
     let start = Start::stopped(2 * NEAR_BYTES);
@@ -140,7 +140,7 @@ fn who_waits_for_the_log_gets_the_room_that_is_left() {
         start.sends.send(NOW, body);
     }
     let full = |pending| Outcome::Refused(HoldError::Full { pending, limit: 2 });
-    assert_eq!(start.sends.next(), ("c", full(2)), "more than could ever fit do not wait");
+    assert_eq!(start.sends.next(), ("c", full(2)), "holds beyond the total budget fail at once");
     let (_dir, rig, sends) = start.go_on();
     assert_eq!(sends.next(), ("b", full(2)));
     sends.held("a");
@@ -177,7 +177,7 @@ fn who_waits_for_a_hung_disk_is_told_whether_the_message_may_come() {
     let mut options = options(dir.path());
     (options.fault, options.stall) = (switch.clone(), STALL);
     let mut rig = Rig::open(options);
-    // Behind the sync that every start makes.
+    // Ensures that the startup sync has finished.
     rig.hold(hold(NOW + 1_000_000, b"far ahead")).unwrap();
     let blocked = switch.stop_the_writer();
     let sends = Sends::to(&rig.store);
@@ -199,12 +199,12 @@ fn who_waits_for_a_hung_disk_is_told_whether_the_message_may_come() {
     assert!(dues.iter().map(|due| due.lsn.0).eq([id.0, last.0]), "{dues:?}");
     let bodies = rig.read(dues).into_iter().map(|(_, held)| held.unwrap().hold.body);
     assert!(bodies.eq([&b"with the disk"[..], b"in time"]));
-    until("the count", || rig.metrics.store_accepted.get() == 2);
+    until("the accepted count", || rig.metrics.store_accepted.get() == 2);
     assert_eq!(rig.store.pending(), 3);
     rig.close();
 }
 
-/// Those who know nothing of an [`Outcome`] are told as much as a receipt takes.
+/// A receipt cannot express [`Outcome::Unconfirmed`], so it gets the underlying error.
 #[test]
 fn a_receipt_of_a_hung_disk_says_that_it_is_not_confirmed() {
     let dir = tempfile::tempdir().unwrap();
@@ -222,7 +222,7 @@ fn a_receipt_of_a_hung_disk_says_that_it_is_not_confirmed() {
     rig.close();
 }
 
-/// What needs another segment is not with the disk while the writes before it hang.
+/// Holds that need the next segment are still queued while the previous batch hangs.
 #[test]
 fn of_holds_that_came_together_each_is_told_what_is_true_of_it() {
     let start = Start::stopped(1 << 20);
@@ -234,12 +234,12 @@ fn of_holds_that_came_together_each_is_told_what_is_true_of_it() {
         // A segment has 16 KiB.
         start.opening.store.submit(hold(NOW, &[7; 1_000]), Box::new(tell));
     }
-    // The start's own sync, and then that of the first batch.
+    // Allow the startup sync, then block at the sync of the first batch.
     start.switch.let_pass(1);
     start.blocked.recv().unwrap();
     start.clock.advance(STALL);
     let outcomes: Vec<_> = told.iter().take(TOGETHER).collect();
-    assert!(outcomes.iter().map(|(n, _)| *n).eq(0..TOGETHER), "in their order");
+    assert!(outcomes.iter().map(|(n, _)| *n).eq(0..TOGETHER), "in submission order");
     let stalled = HoldError::Stalled(30);
     let may_come: Vec<_> = outcomes
         .iter()

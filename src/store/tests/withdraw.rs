@@ -1,24 +1,24 @@
-//! Messages that are cancelled, wherever they wait: they never come, and nothing else stays away.
+//! Cancel, reschedule and withdrawal work at every stage and do not affect other messages.
 
 use super::far::{DAY, HOUR, MINUTE, ROUND, until};
 use super::keys::ready;
 use super::*;
 
-/// What happens between a hold and its cancellation.
+/// How far a message has progressed when the test acts on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Until {
     Accepted,
-    /// Far messages are in files.
+    /// Far messages have been copied to slot files.
     Filed,
     Restarted,
-    /// Minutes before its time.
+    /// Loaded into the wheel, but not yet due.
     Near,
     Due,
 }
 
 const ALL: [Until; 5] = [Until::Accepted, Until::Filed, Until::Restarted, Until::Near, Until::Due];
 
-/// Sends messages as a dispatcher does that has them all waiting.
+/// Acts as a dispatcher that queues due messages without delivering them and serves withdrawals.
 pub(super) fn come(rig: &mut Rig, hands: &mut Vec<Due>) {
     while let Ok(notice) = rig.due.try_recv() {
         if let Notice::Withdraw(wanted) = notice {
@@ -35,7 +35,7 @@ pub(super) fn come(rig: &mut Rig, hands: &mut Vec<Due>) {
     }
 }
 
-/// Asks for something that whoever sends messages may have to answer.
+/// Runs `operation` on another thread while serving its requests to the dispatcher.
 pub(super) fn change<T: Send + 'static>(
     rig: &mut Rig,
     hands: &mut Vec<Due>,
@@ -54,7 +54,8 @@ pub(super) fn cancel(rig: &mut Rig, hands: &mut Vec<Due>, id: TimerId) -> Change
     change(rig, hands, move |store| block_on(store.cancel(id)))
 }
 
-/// Three messages with the same due time, of which the second is looked at; and what of them has come.
+/// Holds three messages with the same due time and advances them to `stage`. Returns the id of the
+/// second, and the messages released so far.
 fn hold_three(dir: &Path, due_ms: EpochMs, when: Until) -> (Rig, TimerId, Vec<Due>) {
     let mut rig = Rig::open(options(dir));
     let [_, id, _] = [b"a", b"b", b"c"].map(|body| rig.hold(hold(due_ms, body)).unwrap());
@@ -67,7 +68,7 @@ fn hold_three(dir: &Path, due_ms: EpochMs, when: Until) -> (Rig, TimerId, Vec<Du
     }
     if when >= Until::Near {
         rig.clock.set_wall(due_ms - 1_000);
-        until("the message in memory", || rig.metrics.store_near.get() == 3);
+        until("the messages to be loaded", || rig.metrics.store_near.get() == 3);
     }
     let mut hands = Vec::new();
     if when >= Until::Due {
@@ -95,13 +96,13 @@ fn what_was_cancelled_before_a_file_had_it_cannot_be_moved_after_a_start() {
     rig.close();
 }
 
-/// Pending messages of each topic that has some, as they are counted.
+/// Returns the nonzero pending counts per topic.
 fn counted(rig: &Rig) -> Vec<u64> {
     let topics = rig.store.sums(|sums| sums.topics(NOW)).unwrap();
     topics.iter().map(|topic| topic.pending).filter(|pending| *pending > 0).collect()
 }
 
-/// What comes after a start at `now_ms`, of messages that are due at these times.
+/// Restarts at `now_ms`, steps through the given due times and returns the released messages.
 fn come_after_a_start(dir: &Path, now_ms: EpochMs, due_ms: &[EpochMs]) -> Vec<(TimerId, EpochMs)> {
     let mut rig = Rig::start(options(dir), ManualClock::new(now_ms));
     let mut came = Vec::new();
@@ -109,7 +110,7 @@ fn come_after_a_start(dir: &Path, now_ms: EpochMs, due_ms: &[EpochMs]) -> Vec<(T
     for due_ms in due_ms {
         rig.clock.set_wall(*due_ms);
         let mut dues = Vec::new();
-        until("what is due", || {
+        until("the due messages", || {
             come(&mut rig, &mut dues);
             rig.store.next_due().is_none_or(|next| next > *due_ms) && !dues.is_empty()
         });
@@ -178,7 +179,7 @@ fn a_message_stays_withdrawn_past_its_due_time_until_it_is_put_back() {
         let take = move |store: &Store| Ok(block_on(store.take_out(Lsn(id.0), held, false))?);
         let taken = change(&mut rig, &mut hands, take).unwrap();
         rig.clock.set_wall(NOW + delay + HOUR);
-        until("its neighbours", || {
+        until("the other two messages", || {
             come(&mut rig, &mut hands);
             hands.len() >= 2
         });
@@ -216,7 +217,7 @@ fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
     rig.close();
 }
 
-/// Whoever wants it back has it, and the machine fails before its end is written: it was never cancelled.
+/// A withdrawal has no lasting effect if the process stops before the completion is written.
 #[test]
 fn a_message_that_was_taken_back_and_has_not_ended_is_there_after_a_start() {
     for delay in [30 * HOUR, 20 * DAY] {
@@ -273,7 +274,7 @@ fn a_rescheduled_message_keeps_its_id_and_comes_once_at_its_new_time() {
     }
 }
 
-/// A message may come to be delivered while it is cancelled: one of both, never both or neither.
+/// The message is either delivered or cancelled, never both or neither.
 #[test]
 fn a_race_with_delivery_has_one_winner() {
     let dir = tempfile::tempdir().unwrap();
@@ -292,7 +293,7 @@ fn a_race_with_delivery_has_one_winner() {
         let mut came = false;
         until("the outcome", || {
             come(&mut rig, &mut hands);
-            // Whatever has come is sent at once.
+            // Deliver released messages immediately.
             came |= !hands.is_empty();
             hands.drain(..).for_each(|due| rig.store.complete(due));
             cancelling.is_finished()
@@ -314,7 +315,7 @@ fn a_race_with_delivery_has_one_winner() {
     rig.close();
 }
 
-/// All copies of a key go, in memory and in files, and no other message.
+/// Covers messages in memory and in slot files. Other keys and topics are unaffected.
 #[test]
 fn a_key_stands_for_all_its_messages_in_a_topic() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! How many bytes a message costs from its acceptance to its end, everything included: the record,
-//! its copies, indexes, ends and checkpoints.
+//! Measures all bytes written per message from acceptance to completion: the record, its copies,
+//! indexes, completions and checkpoints.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,10 +9,10 @@ use super::far::{DAY, MINUTE, ROUND, until};
 use super::*;
 use crate::disk::DiskOp;
 
-/// What comes between two rounds of the far levels, at 1,000 a second.
+/// The messages accepted between two far rounds at 1,000 per second.
 const COUNT: usize = 15_000;
 
-/// Adds up what is written, by folder and kind of file.
+/// Sums the bytes written, by directory and file type.
 #[derive(Default)]
 struct Scales(Mutex<BTreeMap<String, u64>>);
 
@@ -29,7 +29,7 @@ impl Fault for Scales {
     }
 }
 
-/// Completes what has come; returns how many.
+/// Completes the released messages and returns their number.
 fn take(rig: &mut Rig) -> usize {
     let dues = rig.has_come();
     let count = dues.len();
@@ -41,19 +41,19 @@ fn take(rig: &mut Rig) -> usize {
     count
 }
 
-/// Bytes written for messages of 1 KiB that are due after `delay`, as a multiple of their records.
+/// Returns the ratio of bytes written to record bytes, for 1 KiB messages due after `delay`.
 fn multiple(delay: i64) -> f64 {
     let dir = tempfile::tempdir().unwrap();
     let scales = Arc::new(Scales::default());
     let mut options = Options::new(dir.path().to_path_buf(), Flush::Async, 128 << 20);
-    // Several are sealed and indexed, a sixteenth of the usual size.
+    // 1/16 of the default size, so that several segments are sealed and indexed.
     options.segment_bytes = 4 << 20;
     options.history = Duration::from_hours(72);
     options.fault = scales.clone();
     let mut rig = Rig::open(options);
     let (mut records, mut ended) = (0, 0);
     for _ in 0..COUNT {
-        // One each millisecond, and each with a commit of its own.
+        // One message per millisecond, each in its own commit.
         rig.clock.advance(Duration::from_millis(1));
         let hold = hold(rig.clock.wall_ms() + delay, &[7; 1_024]);
         records += record::hold_len(&hold).unwrap();
@@ -63,7 +63,7 @@ fn multiple(delay: i64) -> f64 {
     let last = rig.clock.wall_ms() + delay;
     if delay > 8 * DAY {
         rig.file_all_but(0);
-        // Their day is split, and then their hour closed.
+        // First the day file is split, then the hour file is sealed.
         for before in [8 * DAY, 5 * MINUTE] {
             let checkpoints = rig.metrics.store_checkpoints.get();
             rig.clock.set_wall(NOW + delay - before);
@@ -75,7 +75,7 @@ fn multiple(delay: i64) -> f64 {
         ended += take(&mut rig);
         ended == COUNT
     });
-    until("nothing to be left", || {
+    until("an empty store", || {
         rig.clock.advance(ROUND);
         rig.store.pending() == 0 && rig.metrics.store_slot_files.get() == 0
     });
@@ -92,7 +92,7 @@ fn multiple(delay: i64) -> f64 {
 
 #[test]
 fn a_short_message_is_written_once_and_one_of_a_year_three_times() {
-    // As five seconds are to segments of the usual size.
+    // 300 ms with these segments corresponds to 5 s with the default size.
     let (short, long) = (multiple(300), multiple(365 * DAY));
     assert!((1.0..1.15).contains(&short), "{short}");
     assert!((3.0..3.3).contains(&long), "{long}");
