@@ -299,7 +299,7 @@ impl Catalog {
                 Some(sorted) => sorted,
                 None => {
                     let file = index_path(&self.dir, number);
-                    tracing::warn!(file = %file.display(), "slot index is missing or corrupt; rebuilding it");
+                    tracing::warn!(file = %file.display(), "no valid slot index; rebuilding it");
                     self.index(&state, bad)?
                 }
             };
@@ -357,8 +357,7 @@ impl Catalog {
                 self.note_entries(number, sorted.entries);
                 let closed = self.closed.get_mut(&number);
                 if closed.is_some_and(|closed| !closed.reindexed(sorted)) {
-                    let why = "slot file and index are both corrupt; restart to deliver the messages \
-                         that are not yet loaded";
+                    let why = "slot file and index are corrupt; restart to load remaining messages";
                     tracing::error!(file = %file.display(), "{why}");
                 }
                 entries

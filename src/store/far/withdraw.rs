@@ -16,8 +16,7 @@ impl Far {
             self.recount = true;
             if !self.catalog.give_back(place) {
                 let lsn = place.1.0;
-                tracing::error!(lsn, "cannot undo a withdrawal on a full disk; restart the proxy to deliver the \
-                     message");
+                tracing::error!(lsn, "disk full: cannot undo a withdrawal; restart to deliver the message");
             }
         }
         let (all, mut new) = self.parts.inbox.take_withdrawals();

@@ -83,7 +83,7 @@ impl Chronicler {
                 // The next batch overwrites any partial write.
                 Err(err) if !std::mem::replace(&mut fails, true) => {
                     let dir = self.history.dir.display();
-                    tracing::warn!(%dir, %err, "cannot write message history; new completions are missing from it");
+                    tracing::warn!(%dir, %err, "cannot write message history; dropping records");
                 }
                 Err(_) => {}
             }
@@ -147,7 +147,7 @@ impl Chronicler {
             self.disk.replace(&path, &filter.bytes)
         };
         if let Err(err) = files(dir).and_then(|files| files.into_keys().try_for_each(name)) {
-            tracing::warn!(%err, "cannot write a history Bloom filter; history lookups will be slower");
+            tracing::warn!(%err, "cannot write a Bloom filter; history lookups will be slower");
         }
     }
 
