@@ -357,7 +357,7 @@ impl Far {
     /// Handles a full disk: messages due soon are delivered from the timerlog, the rest wait there.
     fn note_full(&mut self, err: &io::Error) {
         if !self.full {
-            tracing::error!(%err, "no disk space for slot files; far messages stay in the timerlog");
+            tracing::error!(%err, "no disk space for slot files; messages stay in the timerlog");
         }
         self.full = true;
         self.keep_near();
