@@ -1,7 +1,7 @@
-//! The composition root: binds, opens the store, starts the tasks, and stops them in order.
+//! The composition root: binds the ports, opens the store, and starts and stops all tasks.
 //!
-//! Ports are bound first and relay from the first moment; holds wait until the log has been read.
-//! Nothing below this file knows more than its own part.
+//! Ports are bound first and relay immediately; holds wait until the timerlog is recovered. The
+//! components are connected only here.
 
 mod admin_server;
 mod credentials;
@@ -49,23 +49,23 @@ use crate::upstream::order::{self, OrderSettings, OrderTopics};
 use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::budget::Budget;
 
-/// Bytes of frames that may be buffered whole at one time, on all broker ports.
+/// Maximum total bytes of fully buffered frames on all broker ports.
 const FRAMES: usize = 64 << 20;
-/// The same for the name-server port: what stops there must not keep sends waiting.
+/// A separate budget for the name server port, so that a stall there cannot block sends.
 const NAMES_FRAMES: usize = 32 << 20;
-/// Client connections at one time, if the limit on open files allows it.
+/// Maximum concurrent client connections, if the open file limit allows that many.
 const CONNECTIONS: u64 = 10_000;
-/// So few connections that a busy group of producers may meet the limit.
+/// A connection limit below this is logged as a warning: a busy producer group may reach it.
 const FEW_CONNECTIONS: u64 = 1_000;
-/// How long the first message waits for the name servers to say whose they are.
+/// How long the first delivery waits for the name servers to identify their cluster.
 const FIRST_CONTACT: Duration = Duration::from_secs(3);
-/// Pause between two tries to count what is pending.
+/// Delay between attempts to count the pending messages.
 const COUNT_AGAIN: Duration = Duration::from_millis(200);
-/// Files and sockets that are not client connections.
+/// File descriptors reserved for everything except client connections.
 const RESERVED_FILES: u64 = 512;
 
-/// Serves until a signal stops it, or until a part fails that it cannot be without. Takes a
-/// [`Config`](crate::config::Config), too.
+/// Runs the proxy until SIGTERM, SIGINT or the failure of an essential task. Also accepts a
+/// [`Config`](crate::config::Config).
 pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
@@ -82,7 +82,7 @@ pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow
                 signal = stopped() => Ok(signal),
                 failure = app.failed() => Err(failure),
             },
-            // Those who have waited for the log to be read are still to be answered.
+            // Do not return early: clients that waited for recovery still need a response.
             Err(failure) => Err(failure),
         },
         signal = stopped() => Ok(signal),
@@ -90,7 +90,7 @@ pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow
     ready_notification::stopping();
     match &outcome {
         Ok(signal) => tracing::info!(signal, "stopping"),
-        Err(failure) => tracing::error!("stopping: {failure:#}"),
+        Err(failure) => tracing::error!("shutting down after a failure: {failure:#}"),
     }
     app.stop().await;
     outcome.map(drop)
@@ -98,9 +98,9 @@ pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow
 
 /// A running proxy.
 pub struct App {
-    /// Where clients find their name server.
+    /// The bound address that clients use as their name server.
     pub namesrv: SocketAddr,
-    /// Where health and metrics are.
+    /// The bound address of the admin HTTP server.
     pub admin: SocketAddr,
     /// All metric families.
     pub metrics: Metrics,
@@ -115,20 +115,20 @@ pub struct App {
     lame_duck: Duration,
     grace: Duration,
     sessions: Arc<session::Shared>,
-    /// What has to finish before the store is closed: the facade and dispatch.
+    /// Tasks that must finish before the store is closed: the name server facade and dispatch.
     drained: JoinSet<anyhow::Result<()>>,
-    /// What just goes on until the end.
+    /// Background tasks, aborted at the end of the shutdown.
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
-/// What the tasks share.
+/// Dependencies shared by the tasks.
 struct Common {
     settings: Settings,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     nameservers: NameServers,
     cluster: Cluster,
-    /// Our own connections to brokers.
+    /// The proxy's own connections to brokers.
     brokers: Pool,
     access: Access,
     budget: Budget,
@@ -139,8 +139,8 @@ struct Common {
 }
 
 impl App {
-    /// Binds, takes the data directory and starts everything; the log is still being read when this
-    /// returns.
+    /// Binds the ports, locks the data directory and starts all tasks. Returns without waiting for
+    /// recovery; see [`App::ready`].
     pub async fn start(
         settings: impl Into<Settings>,
         clock: Arc<dyn Clock>,
@@ -220,17 +220,17 @@ impl App {
         Ok(app)
     }
 
-    /// Returns when holds are accepted.
+    /// Waits until the store has recovered and can accept delayed messages.
     pub async fn ready(&mut self) -> anyhow::Result<()> {
         let Some(recovered) = self.recovered.take() else { return Ok(()) };
-        let report = recovered.await.context("the store ended while it read its log")??;
+        let report = recovered.await.context("the store stopped during recovery")??;
         tracing::info!(
             pending = report.pending,
             segments = report.segments,
-            damaged = report.damaged,
+            corrupt = report.damaged,
             torn_bytes = report.torn_bytes,
             took = ?report.took,
-            "the timerlog has been read"
+            "timerlog recovered"
         );
         self.readiness.set(Latch::Recovered);
         let counted = self.store.clone();
@@ -241,7 +241,7 @@ impl App {
             Ok(())
         });
         if self.cluster.bound().borrow().is_foreign() {
-            // If nothing is held, that does not matter.
+            // Check again: a data directory with no pending messages may change clusters.
             let cluster = self.cluster.clone();
             self.tasks.spawn(async move {
                 cluster.refresh().await;
@@ -269,7 +269,7 @@ impl App {
         Ok(())
     }
 
-    /// Returns when a part has failed that the proxy cannot be without.
+    /// Waits until an essential task fails and returns its error.
     pub async fn failed(&mut self) -> anyhow::Error {
         loop {
             let ended = tokio::select! {
@@ -329,7 +329,7 @@ impl App {
         });
     }
 
-    /// Keeps a latch at what is known.
+    /// Keeps a readiness latch in sync with a watched value.
     fn keep_latch<T: Send + Sync + 'static>(
         &mut self,
         latch: Latch,
@@ -350,7 +350,7 @@ impl App {
         });
     }
 
-    /// Accepts clients wherever a broker got its ports.
+    /// Starts a listener for each new broker endpoint.
     fn spawn_sessions(&mut self, mut created: mpsc::Receiver<NewEndpoint>, host: Option<IpAddr>) {
         let sessions = Arc::clone(&self.sessions);
         self.tasks.spawn(async move {
@@ -391,14 +391,14 @@ impl App {
             pace,
             failover: Failover::new(config.failover_after.clone()),
         });
-        // Dispatch is started once.
+        // Cannot fail: dispatch is started only once.
         drop(common.services.overrides.controls.set(controls));
         let dispatcher = dispatcher.steered(common.services.overrides.steering(), gate);
         self.drained.spawn(async move {
-            // The brokers last known may be those of a cluster that this directory was copied from.
-            // Without an answer they count.
+            // Refresh first: if the directory was copied, the saved brokers may belong to another
+            // cluster. They are still used if no name server responds.
             drop(timeout(FIRST_CONTACT, cluster.refresh()).await);
-            dispatcher.run().await.context("dispatch has failed")
+            dispatcher.run().await.context("dispatch failed")
         });
     }
 }
@@ -451,11 +451,11 @@ fn options(config: &Config) -> store::Options {
 async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address)
         .await
-        .with_context(|| format!("cannot listen on {address}: free it, or give another --{flag}"))
+        .with_context(|| format!("cannot listen on {address}; free the port or change --{flag}"))
 }
 
-/// How many client connections the limit on open files allows: each has a twin. The soft limit is
-/// raised to the hard one first, since many systems start processes with 1,024.
+/// Returns how many client connections the open file limit allows; each also needs an upstream
+/// connection. First raises the soft limit, which is often only 1,024, to the hard limit.
 fn connections() -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -466,8 +466,8 @@ fn connections() -> usize {
     if most < CONNECTIONS {
         let raise = CONNECTIONS * 2 + RESERVED_FILES;
         let said = format!(
-            "the limit on open files allows {most} client connections; raise ulimit -n to {raise} \
-             for {CONNECTIONS}"
+            "the open file limit allows {most} client connections; raise ulimit -n to {raise} to \
+             allow {CONNECTIONS}"
         );
         if most < FEW_CONNECTIONS {
             tracing::warn!("{said}");

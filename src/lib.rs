@@ -1,50 +1,65 @@
-//! Messages at any time on stock RocketMQ 4.x brokers.
+//! Delayed messages with any delivery time for stock RocketMQ 4.x brokers.
 //!
-//! Clients use the proxy as their name server. Route answers carry the proxy's own addresses, so
-//! that all their traffic passes through it. Everything is relayed untouched, except sends that ask
-//! for a delay: these are held on disk, acknowledged, and sent to the broker when they fall due.
+//! Clients use the proxy as their name server. Route responses contain the proxy's addresses, so
+//! all client traffic passes through it. Delayed sends are held on disk, acknowledged, and
+//! delivered to the broker when they are due. All other traffic is relayed unchanged.
 //!
 //! ```text
-//! client ──► namesrv::facade ──► real name server        routes come back with our addresses
+//! client ──► namesrv::facade ──► real name server        routes get the proxy's addresses
 //! client ──► session::listener ──► session ──► intercept ─┬─ relay ──────────────► real broker
 //!                                                         └─ hold ─► store ─► dispatch ─► broker
 //! ```
 //!
-//! # Layout, along the way of the data
+//! # Modules
 //!
-//! - [`remoting`]: bytes to frames, headers, send requests, properties, routes, and back; no I/O.
-//! - [`session`]: one accepted broker connection and its twin to the real broker.
-//! - [`intercept`]: the pure decision relay, hold or refuse; a send becomes a held record.
+//! The message path:
+//!
+//! - [`namesrv`]: the name server port, route rewriting and broker endpoints.
+//! - [`session`]: relays client connections; handles recalls, queries and commits locally.
+//! - [`intercept`]: decides whether to relay, hold or reject a send, and builds its record.
 //! - `admission`: scope, authorization and broker limits, for every request that is not relayed.
-//! - `requests`: what clients ask of held messages and of transactions, and what is answered.
-//! - [`store`]: the timerlog and the wheel; bytes, due times and ids, nothing of the protocol.
-//! - [`dispatch`]: due records go out, lane by lane, until a broker has stored them.
-//! - [`upstream`]: connections to real brokers and name servers.
-//! - [`namesrv`]: route answers with our addresses in place of the brokers'.
-//! - `timers`: lookup, cancel and reschedule; `transfer`: export, import and evacuation.
-//! - [`admin`]: the HTTP server; `api`: its types and its client; `peers`: the other proxies.
-//! - [`offline`]: the commands that read a data directory which no proxy uses; `online`: those that ask a running one;
-//!   `sender` and `check`: `send` and `check`.
-//! - [`bench`]: the command that measures all of it on the user's own machine.
-//! - [`app`]: puts the parts together; [`cli`] and [`config`]: what the user asked for.
-//! - [`clock`], [`budget`], [`disk`], `accept`, `background`, `backoff`, `ending`, [`metrics`], [`quiet`], [`shutdown`]:
-//!   what all of them share.
+//! - [`store`]: the timerlog, timing wheel, slot files, key index and history; no protocol code.
+//! - [`dispatch`]: delivers due messages per lane, with retries, failover and overrides.
+//! - [`upstream`]: the proxy's own connections to brokers and name servers.
+//!
+//! Administration:
+//!
+//! - `timers`: lookup, cancel and reschedule.
+//! - `transfer`: export, import and evacuation.
+//! - `peers`: membership, request forwarding and override synchronization between proxies.
+//! - [`admin`]: the HTTP server for health checks, metrics, the console and the admin API.
+//! - `api`: the admin API's types and client.
+//!
+//! The program:
+//!
+//! - [`cli`]: flags and commands.
+//! - [`app`]: startup and graceful shutdown.
+//! - [`mod@bench`]: the built-in benchmark.
+//!
+//! Shared code:
+//!
+//! - [`remoting`]: the RocketMQ wire protocol, without I/O.
+//! - `acl`: signatures, accounts and broker ACL rules.
+//! - `net`: accepting connections, TCP and TLS streams, and connection resets.
+//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`] and `util`: basic services.
+//!
+//! [`offline`], [`budget`] and [`quiet`] are re-exports for backward compatibility.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-/// As `println!`, for whoever may have stopped to listen: `check | head` is no failure.
+/// Like `println!`, but ignores a closed stdout, so that `check | head` does not fail.
 macro_rules! say {
-    ($($words:tt)*) => {{
+    ($($args:tt)*) => {{
         use std::io::Write;
-        drop(writeln!(std::io::stdout(), $($words)*));
+        drop(writeln!(std::io::stdout(), $($args)*));
     }};
 }
 
-/// As `eprintln!`, which would end a command in the middle of its work when its terminal has gone.
+/// Like `eprintln!`, but ignores a closed stderr, so that a command can finish its work.
 macro_rules! note {
-    ($($words:tt)*) => {{
+    ($($args:tt)*) => {{
         use std::io::Write;
-        drop(writeln!(std::io::stderr(), $($words)*));
+        drop(writeln!(std::io::stderr(), $($args)*));
     }};
 }
 

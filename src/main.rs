@@ -1,11 +1,11 @@
-//! The binary: the library's [`cli::main`] and an allocator. Everything that can be tested is in the library.
+//! The binary: sets the allocator and calls [`cli::main`]. All logic is in the library.
 
 use std::process::ExitCode;
 
 use rocketmq_timer_proxy::cli;
 
-/// Held messages are allocated on one thread and freed on another, which costs glibc a fifth of the rate of
-/// holds, and leaves it with twice the memory in use.
+/// Held messages are allocated on one thread and freed on another. With glibc's allocator, that
+/// reduces hold throughput by a fifth and doubles memory use.
 #[global_allocator]
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

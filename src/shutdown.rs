@@ -1,36 +1,36 @@
-//! The stages of stopping, as one value that every task watches.
+//! The stages of a graceful shutdown, broadcast to all tasks.
 
 use tokio::sync::watch;
 
-/// How far the stop has come. Stages only move forward.
+/// A shutdown stage. Stages only advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     /// Serving.
     Running,
-    /// The name-server port is closed; broker ports still serve (`--lame-duck`).
+    /// The name server port is closed; the broker ports still serve (`--lame-duck`).
     LameDuck,
-    /// No new frames are read; what was accepted is answered.
+    /// No new frames are read; accepted requests still get their response.
     Draining,
-    /// The grace period is over: connections are cut.
+    /// The grace period has expired; remaining connections are closed.
     Cut,
 }
 
-/// Moves the stages on. Held by the composition root alone.
+/// Advances the shutdown stage. Owned by [`crate::app`].
 #[derive(Debug)]
 pub struct Stop(watch::Sender<Stage>);
 
-/// Sees the stages. Clones see the same.
+/// Watches the shutdown stage. All clones see the same stage.
 #[derive(Debug, Clone)]
 pub struct Stopping(watch::Receiver<Stage>);
 
-/// A pair that stands at [`Stage::Running`].
+/// Creates a controller and a watcher, starting at [`Stage::Running`].
 pub fn stop() -> (Stop, Stopping) {
     let (sender, receiver) = watch::channel(Stage::Running);
     (Stop(sender), Stopping(receiver))
 }
 
 impl Stop {
-    /// Moves on to `stage`; never back.
+    /// Advances to `stage`, unless it was already reached.
     pub fn enter(&self, stage: Stage) {
         self.0.send_if_modified(|now| {
             let forward = stage > *now;
@@ -43,13 +43,13 @@ impl Stop {
 }
 
 impl Stopping {
-    /// Returns once `stage` or a later one is reached. A dropped [`Stop`] counts as the last stage.
+    /// Waits for `stage` or a later one. Also returns if the [`Stop`] is dropped.
     pub async fn reached(&mut self, stage: Stage) {
-        // An error means that the sender is gone, which ends every wait.
+        // An error means that the sender was dropped.
         drop(self.0.wait_for(|now| *now >= stage).await);
     }
 
-    /// The stage now.
+    /// The current stage.
     pub fn stage(&self) -> Stage {
         *self.0.borrow()
     }

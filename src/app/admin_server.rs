@@ -1,5 +1,4 @@
-//! Starts what is behind the admin address: health and metrics, held messages, and the look at dispatch that some of it
-//! needs.
+//! Starts the admin HTTP server and the background tasks of its services.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Who may come in and how the proxy goes out: tokens, certificates and accounts, all from files that are read again while
-//! it runs.
+//! Loads admin tokens, TLS certificates and ACL accounts, and reloads them when their files change.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use crate::upstream::broker_metadata::Brokers;
 use crate::upstream::config_poller::PollSettings;
 use crate::upstream::connect_options::Line;
 
-/// See the module. Clones share it.
+/// Credentials for inbound and outbound connections. Clones share the same state.
 #[derive(Clone)]
 pub(super) struct Access {
     pub(super) tokens: Option<Arc<Tokens>>,
@@ -33,7 +32,7 @@ impl Access {
         })
     }
 
-    /// The way to name servers, which check no signatures.
+    /// Has no account, because name servers do not check ACL.
     pub(super) fn to_name_servers(&self) -> Line {
         Line { tls: self.tls.upstream.clone(), account: None }
     }

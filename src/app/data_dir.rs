@@ -1,4 +1,4 @@
-//! What an operator is to be told of the directory that holds the messages.
+//! Startup diagnostics for the data directory.
 
 use std::fs::metadata;
 use std::io::ErrorKind;
@@ -11,24 +11,26 @@ use rustix::process::geteuid;
 use crate::disk::filesystem_type::Kind;
 use crate::store::OpenError;
 
-/// Says where it is, and warns of one that does not last.
+/// Logs the absolute path, and warns if the file system is not persistent.
 pub(super) fn tell(dir: &Path, is_new: bool) {
     let whole = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    let holds = if is_new { "nothing: it is new" } else { "what an earlier process left" };
+    let state = if is_new { "new" } else { "existing" };
     let dir = whole.display();
-    tracing::info!(%dir, holds, "data directory");
+    tracing::info!(%dir, state, "data directory");
     match Kind::of(&whole) {
         Ok(Kind::Memory) => tracing::warn!(
-            "--data-dir {dir} is in memory: held messages are lost when this machine stops. Give it a directory on a disk"
+            "--data-dir {dir} is in memory, so held messages are lost when the machine stops; use \
+             a directory on a disk"
         ),
         Ok(Kind::Overlay) => tracing::warn!(
-            "--data-dir {dir} belongs to this container: held messages are lost with it. Give it a volume"
+            "--data-dir {dir} is on the container's own file system, so held messages are lost \
+             when the container is removed; mount a volume"
         ),
         _ => {}
     }
 }
 
-/// Adds to a failure whose the directory is, or what is in it, if that is what is wrong.
+/// Adds the owner and a remedy to a permission error on a path that belongs to another user.
 pub(super) fn explained(err: OpenError, dir: &Path) -> anyhow::Error {
     let denied = match &err {
         OpenError::Io { source, path, .. } if source.kind() == ErrorKind::PermissionDenied => {
@@ -49,7 +51,8 @@ pub(super) fn explained(err: OpenError, dir: &Path) -> anyhow::Error {
         false => format!("install -d -o {user} {}", dir.display()),
     };
     let why = format!(
-        "{} belongs to user {owner}, and this process runs as user {user}: {remedy}, or run it as {owner}",
+        "{} belongs to user {owner}, but this process runs as user {user}; run `{remedy}`, or \
+         start the proxy as user {owner}",
         there.display()
     );
     anyhow!(err).context(why)

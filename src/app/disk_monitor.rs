@@ -1,4 +1,4 @@
-//! Keeps `/ready` true to the free space of the data directory.
+//! Updates `/ready` from the free space in the data directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +7,9 @@ use crate::admin::readiness::{Latch, Readiness};
 use crate::clock::Clock;
 use crate::store::Store;
 
-/// Pause between two looks.
 const LOOK_FOR_ROOM: Duration = Duration::from_secs(5);
 
-/// Whether the disk has room for holds.
+/// Tracks whether the disk has enough free space to hold new messages.
 pub(super) struct Room {
     store: Store,
     clock: Arc<dyn Clock>,
@@ -22,14 +21,14 @@ impl Room {
         Self { store, clock, low: false }
     }
 
-    /// Looks now, and says what has changed.
+    /// Checks the free space, updates readiness and logs any change.
     pub(super) async fn look(&mut self, readiness: &Readiness) {
         let (store, now) = (self.store.clone(), self.clock.monotonic());
-        // The disk may keep one waiting. A runtime that is stopping asks nobody.
+        // The check can block on the disk. It is skipped if the runtime is shutting down.
         let low = tokio::task::spawn_blocking(move || store.no_space(now)).await.ok().flatten();
         match &low {
-            Some(why) if !self.low => tracing::error!(%why, "holds are refused"),
-            None if self.low => tracing::info!("the disk has room for holds again"),
+            Some(reason) if !self.low => tracing::error!(%reason, "rejecting delayed sends"),
+            None if self.low => tracing::info!("disk space recovered; accepting delayed sends"),
             _ => {}
         }
         self.low = low.is_some();

@@ -1,4 +1,4 @@
-//! Tells whoever started the process how it is: scripts by a line on stdout, systemd by its socket.
+//! Reports the process state: to scripts with a line on stdout, to systemd with `sd_notify`.
 
 use std::io::{Write, stdout};
 
@@ -7,7 +7,7 @@ use sd_notify::{NotifyState, notify};
 
 use super::App;
 
-/// Holds are accepted.
+/// Reports that the proxy accepts delayed messages.
 pub(super) fn ready(app: &App) -> anyhow::Result<()> {
     let mut out = stdout().lock();
     writeln!(out, "ready namesrv={} admin={}", app.namesrv, app.admin)
@@ -17,14 +17,14 @@ pub(super) fn ready(app: &App) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What was accepted is being answered; then the process ends.
+/// Reports that a graceful shutdown has begun.
 pub(super) fn stopping() {
     say(NotifyState::Stopping);
 }
 
-/// Without systemd nobody hears it.
+/// Does nothing if the process was not started by systemd.
 fn say(state: NotifyState<'_>) {
     if let Err(err) = notify(&[state]) {
-        tracing::warn!(%err, "systemd cannot be told");
+        tracing::warn!(%err, "cannot notify systemd");
     }
 }

@@ -1,4 +1,4 @@
-//! Builds the services behind the admin API and recalls from the data directory.
+//! Builds the services that the admin API and recalls share, loading their saved state.
 
 use std::sync::Arc;
 
@@ -31,8 +31,8 @@ impl Services {
     ) -> anyhow::Result<(Self, Evacuator)> {
         let data_dir = &settings.config.data_dir;
         let overrides = Arc::new(Helm::read(data_dir, Arc::clone(clock)).context(
-            "cannot tell which topics are paused; restore the file, or delete it to drop all \
-             pauses, rate limits and redirects",
+            "cannot load the overrides; restore the file, or delete it to drop all pauses, rate \
+             limits and redirects",
         )?);
         let timer_settings = TimerSettings {
             history: settings.config.history,
@@ -51,8 +51,8 @@ impl Services {
                 token,
             )
             .context(
-                "cannot tell which peers may hold messages; restore the file, or delete it while \
-                 all peers are running",
+                "cannot load the saved peer list; restore the file, or delete it while all peers \
+                 are running",
             )?,
         );
         let handoff_files = Arc::new(Files::open(data_dir, Arc::clone(&timers)));

@@ -1,4 +1,4 @@
-//! How the proxy stops: first its clients, then whoever sends what is due, and the store last.
+//! The graceful shutdown sequence: client sessions first, then dispatch, then the store.
 
 use std::sync::Arc;
 
@@ -10,29 +10,29 @@ use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
 use crate::transfer::Evacuation;
 
-/// What goes on until no client is left.
+/// Shutdown steps that run after the last client session has closed.
 #[derive(Default)]
 pub(super) struct AtLast {
-    /// Of those who send what is due.
+    /// Stops the delivery of due messages.
     pub(super) dispatch: Option<Stop>,
-    /// Hands off what was accepted after an evacuation.
+    /// Hands off the messages that were accepted after an evacuation.
     pub(super) evacuation: Option<Evacuation>,
     pub(super) peers: Option<Arc<Peers>>,
 }
 
 impl App {
-    /// Stops in stages: no new routes, then no new frames, then nothing. What was accepted is
-    /// answered and synced.
+    /// Shuts down gracefully: stops serving routes, stops reading frames, then closes everything.
+    /// Accepted requests get their response, and the store is synced.
     pub async fn stop(mut self) {
         self.stop.enter(Stage::LameDuck);
         tokio::time::sleep(self.lame_duck).await;
         self.stop.enter(Stage::Draining);
         if timeout(self.grace, self.drain()).await.is_err() {
-            tracing::warn!(grace = ?self.grace, "cut what was not done at the end of the grace period");
+            tracing::warn!(grace = ?self.grace, "grace period expired; aborting open requests");
         }
         self.stop.enter(Stage::Cut);
         self.drain().await;
-        tracing::info!(pending = self.store.pending(), "stopped: what is pending waits on disk");
+        tracing::info!(pending = self.store.pending(), "stopped; pending messages remain on disk");
         self.store.close().await;
         self.tasks.shutdown().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
@@ -41,7 +41,7 @@ impl App {
         }
     }
 
-    /// Returns when every session and all of [`App::drained`] have ended.
+    /// Waits until all sessions and all of [`App::drain_tasks`] have finished.
     async fn drain(&mut self) {
         self.sessions.ended().await;
         if let Some(evacuation) =
@@ -54,7 +54,7 @@ impl App {
         }
         while let Some(ended) = self.drained.join_next().await {
             if let Err(failure) = ended.map_err(anyhow::Error::new).flatten() {
-                tracing::error!("while stopping: {failure:#}");
+                tracing::error!("a task failed during shutdown: {failure:#}");
             }
         }
     }
