@@ -1,14 +1,15 @@
-//! `bench`: what the proxy does on this machine, and what others do beside it.
+//! The `bench` command: measures the proxy on this machine and compares it with other systems.
 //!
 //! ```text
-//! load ──► the proxy, a child process ──► stub: a name server and a broker that only count
-//!     └──► somebody's cluster (--target) ──► read afterwards, with the broker's own store times
-//!              both write down in the ledger what happened to each message
+//! load ──► proxy (child process) ──► stub name server and broker, which records arrivals
+//!     └──► existing cluster (--target) ──► read back afterwards for the broker's store times
+//!              both paths record each message's timestamps in the ledger
 //! ```
 //!
-//! One file for each [`Part`] in `parts`; [`report`] makes tables of what they find. Where two are compared,
-//! they take turns, and ratios are taken run by run. The proxy runs as a process of its own ([`child`]), so
-//! that its CPU time and memory can be told from the generator's, and so that it can be killed.
+//! `scenarios` implements each [`Part`], and [`report`] formats the results. A *subject* is a
+//! system under test, a *case* is one workload, and a *slice* is one run of one subject. Subjects
+//! run alternately, and ratios are computed per run. The proxy runs as a [`child`] process, so that
+//! it can be killed and its CPU time and memory exclude the load generator's.
 
 mod blocking_client;
 pub mod child;
@@ -43,12 +44,13 @@ use environment::{Bench, PROXY};
 use report::Case;
 use stub_broker::Stub;
 
-/// Measures and prints. Exit code 1 if the proxy delivered a message early or not at all.
+/// Runs the benchmark and prints the results. The exit code is 1 if the proxy delivered a message
+/// early or lost one.
 pub fn run(options: Options) -> anyhow::Result<ExitCode> {
     let scratch = Arc::new(Scratch::new(&options.data_dir, options.room())?);
     let (done, outcome) = oneshot::channel();
     let own = Arc::clone(&scratch);
-    // A thread of its own, so that an interrupt finds somebody who listens.
+    // Measure on another thread, so that this one can handle signals.
     thread::spawn(move || done.send(measure(options, own)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime
@@ -57,10 +59,10 @@ pub fn run(options: Options) -> anyhow::Result<ExitCode> {
             let mut interrupt = signal(SignalKind::interrupt())?;
             let mut hangup = signal(SignalKind::hangup())?;
             tokio::select! {
-                outcome = outcome => outcome.context("the measuring thread panicked")?,
+                outcome = outcome => outcome.context("the benchmark thread panicked")?,
                 _ = terminate.recv() => anyhow::bail!("stopped"),
                 _ = interrupt.recv() => anyhow::bail!("interrupted"),
-                _ = hangup.recv() => anyhow::bail!("its terminal is gone"),
+                _ = hangup.recv() => anyhow::bail!("the terminal was closed"),
             }
         })
         .inspect_err(|_| scratch.clear())
@@ -83,12 +85,12 @@ fn measure(options: Options, scratch: Arc<Scratch>) -> anyhow::Result<ExitCode> 
     outcome
 }
 
-/// Runs all parts, prints what they find, and answers with the exit code.
+/// Runs the selected scenarios, prints their results and returns the exit code.
 fn run_parts(bench: &Bench, machine: &Value, notes: &[String]) -> anyhow::Result<ExitCode> {
     let json = bench.options.json;
-    // Scripts take stdout; whoever watches them still sees the tables.
+    // With --json, stdout is reserved for the report and the tables go to stderr.
     let show = |text: &str| match json {
-        // They may have stopped to.
+        // A closed stderr must not fail the run.
         true => io::stderr().write_all(text.as_bytes()).or(Ok(())),
         false => io::stdout().write_all(text.as_bytes()),
     };
@@ -103,7 +105,7 @@ fn run_parts(bench: &Bench, machine: &Value, notes: &[String]) -> anyhow::Result
     }
     let bars = thresholds::judged(&parts);
     show(&format!(
-        "\nwhat is promised on two cores, and what was seen\n\n{}",
+        "\nthresholds (for two cores) and results\n\n{}",
         thresholds::table(&bars)
     ))?;
     if json {
@@ -115,24 +117,23 @@ fn run_parts(bench: &Bench, machine: &Value, notes: &[String]) -> anyhow::Result
         writeln!(io::stdout(), "{report:#}")?;
     }
     if wrong > 0 {
-        note!("error: messages that the proxy delivered early or not at all: {wrong}");
+        note!("error: messages that the proxy delivered early or lost: {wrong}");
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Messages of the proxy that came early or never.
 fn broken_promises(case: &Case) -> u64 {
     case.count(PROXY, "early") + case.count(PROXY, "missing")
 }
 
-/// What a reader of the figures must know.
+/// Warnings about conditions that distort the results.
 fn notes(options: &Options, scratch: &Scratch) -> Vec<String> {
     let mut notes = Vec::new();
     if scratch.in_memory {
         notes.push(format!(
-            "--data-dir {} is a file system in memory: a sync costs nothing there, so that the figures \
-             say nothing about a disk",
+            "--data-dir {} is on an in-memory file system, where syncs are free; the results do \
+             not reflect disk performance",
             options.data_dir.display()
         ));
     }

@@ -1,4 +1,4 @@
-//! A blocking connection: frames in and out, and questions that wait for their answer.
+//! A blocking remoting connection: raw frames and synchronous requests.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -14,14 +14,13 @@ use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::route::broker_addresses;
 
-/// Longer than any peer may be silent that was asked something.
 const PATIENCE: Duration = Duration::from_secs(30);
 const READ: usize = 64 << 10;
 
-/// One end of a connection.
+/// The client or server side of a connection.
 pub(super) struct Wire {
     socket: TcpStream,
-    /// What goes over the socket, if it is encrypted.
+    /// The TLS stream on top of `socket`, if TLS is used.
     cipher: Option<StreamOwned<ClientConnection, TcpStream>>,
     buffer: BytesMut,
     read: Vec<u8>,
@@ -35,7 +34,7 @@ impl Wire {
         Self::over(socket)
     }
 
-    /// As [`Wire::open`], encrypted, whoever answers.
+    /// Connects with TLS, without verifying the server certificate.
     pub(super) fn open_encrypted(address: SocketAddr) -> anyhow::Result<Self> {
         let mut wire = Self::open(address)?;
         let cipher = tls::to_anybody(address.ip())?;
@@ -48,7 +47,7 @@ impl Wire {
         Ok(Self { socket, cipher: None, buffer: BytesMut::new(), read: vec![0; READ] })
     }
 
-    /// Another hand on the same connection, which is not encrypted, for a thread that only reads.
+    /// Clones the socket for a reader thread. Not for TLS connections.
     pub(super) fn reader(&self) -> anyhow::Result<Self> {
         Self::over(self.socket.try_clone()?)
     }
@@ -58,11 +57,10 @@ impl Wire {
             Some(cipher) => cipher.write_all(bytes),
             None => self.socket.write_all(bytes),
         };
-        written.context("a connection was closed")
+        written.context("cannot write to the connection")
     }
 
-    /// Waits until something comes; what is complete of it is taken with [`Wire::frame`]. `false` at the
-    /// end of the connection.
+    /// Blocks until more bytes are buffered for [`Self::frame`]. Returns `false` at end of stream.
     pub(super) fn fill(&mut self) -> anyhow::Result<bool> {
         let n = match &mut self.cipher {
             Some(cipher) => cipher.read(&mut self.read)?,
@@ -72,23 +70,23 @@ impl Wire {
         Ok(n > 0)
     }
 
-    /// The next frame that has come.
+    /// Takes the next complete frame from the buffer.
     pub(super) fn frame(&mut self) -> anyhow::Result<Option<Frame>> {
         Ok(Frame::take(&mut self.buffer)?)
     }
 
-    /// Nothing is sent any more; readers see the end.
+    /// Shuts down both directions; readers see end of stream.
     pub(super) fn shut(&self) {
-        // Gone is as good as shut.
+        // An error means that the connection is already closed.
         self.socket.shutdown(std::net::Shutdown::Both).unwrap_or_default();
     }
 
-    /// Sends a request and waits for its answer, whatever its code. One at a time on a connection.
+    /// Sends a request and returns its response, whatever the response code. Does not pipeline.
     pub(super) fn ask(&mut self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
         self.call(&Command::request(code, ext, Bytes::new()))
     }
 
-    /// As [`Wire::ask`], with a body.
+    /// Like [`Self::request`], for a complete command.
     pub(super) fn call(&mut self, request: &Command) -> anyhow::Result<Command> {
         self.write(&request.encode())?;
         loop {
@@ -97,28 +95,28 @@ impl Wire {
             }
             if !self.fill()? {
                 let code = request.header.code;
-                bail!("the connection was closed before the answer to code {code}");
+                bail!("the connection closed before the response to request code {code}");
             }
         }
     }
 
-    /// As [`Wire::ask`], where anything but code 0 is a failure.
+    /// Like [`Self::request`], but a nonzero response code is an error.
     pub(super) fn demand(&mut self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
         let answer = self.ask(code, ext)?;
         if answer.header.code != 0 {
             let remark = answer.header.remark.unwrap_or_default();
             let remark = String::from_utf8_lossy(&remark);
-            bail!("code {code} was answered with {}: {remark}", answer.header.code);
+            bail!("request code {code} failed with response code {}: {remark}", answer.header.code);
         }
         Ok(answer)
     }
 }
 
-/// The first master that a name server knows.
+/// Returns the address of the first master broker registered with a name server.
 pub(super) fn master(namesrv: SocketAddr) -> anyhow::Result<SocketAddr> {
     let answer = Wire::open(namesrv)?.demand(request::GET_BROKER_CLUSTER_INFO, &[])?;
     let brokers = broker_addresses(&answer.body)?;
     let master = brokers.into_iter().find(|(broker, _)| broker.id == 0);
-    let (_, address) = master.with_context(|| format!("{namesrv} knows no broker"))?;
-    address.parse().with_context(|| format!("{address} is no IP address with a port"))
+    let (_, address) = master.with_context(|| format!("name server {namesrv} lists no master broker"))?;
+    address.parse().with_context(|| format!("broker address {address} is not IP:PORT"))
 }

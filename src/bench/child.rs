@@ -1,7 +1,7 @@
-//! What runs in a child process of `bench`, so that its CPU time and memory are its own: a proxy as
-//! `serve` runs it, or a bare copy relay to compare it with.
+//! The child processes of `bench`: the proxy, or a copy-only relay as a baseline. Running them
+//! separately isolates their CPU time and memory.
 //!
-//! The proxy's clock can be ahead of the machine's: what was held for next week is due in a moment.
+//! The proxy's clock can be set ahead, so that far messages become due during the benchmark.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use crate::config::{Config, Settings};
 use crate::net::stream::Stream;
 use crate::net::tls::Doorman;
 
-/// Who is to be measured.
+/// What the child process runs.
 #[derive(Debug)]
 pub enum Role {
-    /// The proxy, with a clock that is ahead.
+    /// The proxy, with its clock set ahead by this duration.
     Proxy(Box<Config>, Duration),
-    /// Copies bytes to this address and back.
+    /// A relay that only copies bytes to and from this address.
     Copy(SocketAddr),
 }
 
-/// Runs until it is killed, or until whoever started it is gone.
+/// Runs until the process is killed or its parent exits.
 pub async fn run(role: Role) -> anyhow::Result<()> {
     match role {
         Role::Proxy(config, ahead) => proxy(*config, ahead).await,
@@ -36,16 +36,16 @@ pub async fn run(role: Role) -> anyhow::Result<()> {
     }
 }
 
-/// [`Role::Proxy`].
+/// Runs [`Role::Proxy`].
 pub(crate) async fn proxy(settings: impl Into<Settings>, ahead: Duration) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     app::run(settings, Arc::new(Ahead::by(ahead))).await
 }
 
-/// [`Role::Copy`], for clients that encrypt if there is a certificate to show them.
+/// Runs [`Role::Copy`]. Terminates TLS if `identity` is given.
 pub(crate) async fn copy(to: SocketAddr, identity: Option<Identity>) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("no free port")?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot bind a loopback port")?;
     let doorman = identity.map(Doorman::to_encrypted).transpose()?;
     say!("ready {}", listener.local_addr()?);
     loop {
@@ -65,7 +65,7 @@ pub(crate) async fn copy(to: SocketAddr, identity: Option<Identity>) -> anyhow::
     }
 }
 
-/// The machine's clock, put forward.
+/// The system clock with a fixed offset added to the wall time.
 struct Ahead {
     by_ms: i64,
     clock: SystemClock,

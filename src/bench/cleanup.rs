@@ -1,5 +1,5 @@
-//! What a run leaves behind, which is nothing: its directory and its child processes, gone on any way
-//! out. Also what is to be known of the file system, since a disk is measured.
+//! Owns a benchmark's temporary directory and child processes, and removes them on every exit path.
+//! Also checks the file system and evicts files from the page cache.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,48 +14,50 @@ use crate::config::units::Bytes;
 use crate::disk::Disk;
 use crate::disk::filesystem_type::Kind;
 
-/// The directory of a run, and its processes.
+/// The temporary directory and the child processes of a benchmark.
 #[derive(Debug)]
 pub(super) struct Scratch {
     root: PathBuf,
-    /// Whether that is no disk at all.
+    /// Whether the directory is on an in-memory file system.
     pub(super) in_memory: bool,
-    /// By process id; `None` once no more may be started.
+    /// Children by process id. `None` after cleanup, when no more may be started.
     running: Mutex<Option<BTreeMap<u32, Child>>>,
 }
 
 impl Scratch {
-    /// A new directory in `dir`, which is touched in no other way and must have room for `room` bytes.
+    /// Creates a subdirectory of `dir`, which must have `required` bytes free. Nothing else in
+    /// `dir` is modified.
     pub(super) fn new(dir: &Path, room: u64) -> anyhow::Result<Self> {
         let shown = dir.display();
         let kind = Kind::of(dir).with_context(|| format!("cannot use --data-dir {shown}"))?;
         if dir.join("FORMAT").exists() {
-            bail!("--data-dir {shown} holds the messages of a proxy: give a directory beside it");
+            bail!("--data-dir {shown} is a proxy's data directory; use another directory on that \
+                 disk");
         }
         let free = Disk::default().free(dir)?;
         if free < room {
             let [free, room] = [free, room].map(|bytes| Bytes(bytes.next_multiple_of(1 << 20)));
-            bail!("--data-dir {shown} has {free} free, and {room} may be needed: give another");
+            bail!("--data-dir {shown} has {free} free, but may need {room}; use another disk");
         }
         let root = dir.join(format!("rocketmq-timer-proxy-bench-{}", std::process::id()));
-        fs::create_dir(&root).with_context(|| format!("cannot make {}", root.display()))?;
-        // The root of later paths must hold wherever a child is started.
+        fs::create_dir(&root).with_context(|| format!("cannot create {}", root.display()))?;
+        // Paths must be valid regardless of a child's working directory.
         let root = root.canonicalize()?;
         let in_memory = kind == Kind::Memory;
         Ok(Self { root, in_memory, running: Mutex::new(Some(BTreeMap::new())) })
     }
 
-    /// An empty directory, in place of what had this name.
+    /// Creates an empty subdirectory, replacing any existing one with this name.
     pub(super) fn dir(&self, name: &str) -> anyhow::Result<PathBuf> {
         let dir = self.root.join(name);
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
-        fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         Ok(dir)
     }
 
-    /// Starts a process that ends with this run; its id, and the process for whoever reads its output.
+    /// Spawns a child that is killed on cleanup. Returns its process id and its stdout.
     pub(super) fn spawn(
         &self,
         command: &mut Command,
@@ -70,7 +72,7 @@ impl Scratch {
         Ok((id, stdout))
     }
 
-    /// As `kill -9`; returns when it is gone.
+    /// Sends SIGKILL and waits for the child to exit.
     pub(super) fn kill(&self, id: u32) {
         let mut running = self.running.lock();
         if let Some(mut child) = running.as_mut().and_then(|running| running.remove(&id)) {
@@ -78,7 +80,7 @@ impl Scratch {
         }
     }
 
-    /// Ends all processes, lets nobody start another, and removes the directory.
+    /// Kills all children, prevents new ones and removes the directory.
     pub(super) fn clear(&self) {
         let running = self.running.lock().take();
         running.into_iter().flatten().for_each(|(_, mut child)| end(&mut child));
@@ -97,12 +99,11 @@ impl Drop for Scratch {
 }
 
 fn end(child: &mut Child) {
-    // One that has ended by itself is what is wanted, too.
+    // The child may already have exited.
     drop(child.kill().and_then(|()| child.wait()));
 }
 
-/// Writes out what waits of all files below `dir` and takes them from the page cache: the next reader
-/// asks the disk.
+/// Syncs all files under `dir` and evicts them from the page cache, so that reads hit the disk.
 pub(super) fn make_cold(dir: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();

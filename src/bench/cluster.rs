@@ -1,8 +1,7 @@
-//! Topics on somebody's cluster, one for each slice: made, sent to, read to see when messages were stored,
-//! and deleted at the end.
+//! Creates, reads back and deletes the topics on a `--target` cluster, one topic per slice.
 //!
-//! Read only once all messages are there, so that reading takes no part of the machine while it is
-//! measured. The times are the broker's own store times, in whole milliseconds.
+//! A topic is read only after all messages have arrived, so that reading does not affect the
+//! measurement. Arrival times are the broker's store times, in whole milliseconds.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -20,7 +19,7 @@ use crate::remoting::code::{request, response};
 const UPDATE_AND_CREATE_TOPIC: i32 = 17;
 const DELETE_TOPIC_IN_BROKER: i32 = 215;
 
-/// Stays until [`delete`] is called.
+/// A temporary topic that exists until [`delete`] is called.
 #[derive(Debug, Clone)]
 pub(super) struct Topic {
     pub(super) name: String,
@@ -29,7 +28,7 @@ pub(super) struct Topic {
 }
 
 impl Topic {
-    /// Makes a topic with this name on the first master of the cluster.
+    /// Creates the topic on the cluster's first master.
     pub(super) fn create(target: &Target, name: String) -> anyhow::Result<Self> {
         let namesrv = target.namesrv;
         let topic = Self { name, broker: blocking_client::master(namesrv)?, namesrv };
@@ -49,7 +48,7 @@ impl Topic {
         Ok(topic)
     }
 
-    /// Brokers tell name servers in their own time.
+    /// Waits for the route: brokers register topics with name servers asynchronously.
     fn await_route(&self) -> anyhow::Result<()> {
         let mut wire = Wire::open(self.namesrv)?;
         let clock = SystemClock::new();
@@ -60,10 +59,10 @@ impl Topic {
             }
             thread::sleep(Duration::from_millis(50));
         }
-        bail!("the name server does not know the topic {} that was just made", self.name)
+        bail!("the name server has no route for the new topic {} after 40 s", self.name)
     }
 
-    /// How many messages are in the topic.
+    /// The number of messages in the topic.
     pub(super) fn stored(&self) -> anyhow::Result<usize> {
         let mut wire = Wire::open(self.broker)?;
         (0..QUEUES).map(|queue| self.end(&mut wire, queue)).sum()
@@ -76,7 +75,7 @@ impl Topic {
         number(&answer.header, "offset")
     }
 
-    /// Notes in the ledger when each message was stored.
+    /// Records each message's store time in the ledger.
     pub(super) fn read(&self, ledger: &Ledger) -> anyhow::Result<()> {
         let mut wire = Wire::open(self.broker)?;
         for queue in 0..QUEUES {
@@ -85,7 +84,7 @@ impl Topic {
             while at < end {
                 let next = self.pull(&mut wire, queue, at, ledger)?;
                 if next <= at {
-                    bail!("the broker gives no message at {at} of queue {queue}, which has {end}");
+                    bail!("no message at offset {at} of queue {queue}, whose max offset is {end}");
                 }
                 at = next;
             }
@@ -93,7 +92,7 @@ impl Topic {
         Ok(())
     }
 
-    /// Notes some messages from `at` on; where the next ones are.
+    /// Pulls and records one batch of messages, starting at `offset`. Returns the next offset.
     fn pull(
         &self,
         wire: &mut Wire,
@@ -120,10 +119,10 @@ impl Topic {
     }
 }
 
-/// Deletes topics of one cluster, once the broker has indexed all that was sent to them: a 4.x broker unmaps
-/// the files of a topic under the thread that writes them, which ends its process.
+/// Deletes topics of one cluster after the broker has indexed all their messages. Deleting earlier
+/// crashes a 4.x broker, which unmaps a topic's files while another thread writes them.
 pub(super) fn delete(topics: &[Topic], last: &Topic) -> anyhow::Result<()> {
-    // Messages are indexed in the order in which they were stored, whatever their topic.
+    // Messages are indexed in store order across all topics, so one sent to `last` is a barrier.
     let ledger = Ledger::new(1);
     let load = Load {
         broker: last.broker,
@@ -139,7 +138,7 @@ pub(super) fn delete(topics: &[Topic], last: &Topic) -> anyhow::Result<()> {
     let clock = SystemClock::new();
     while last.stored()? == 0 {
         if clock.monotonic() > Duration::from_secs(60) {
-            bail!("the broker has not indexed a message for 60 s");
+            bail!("the broker did not index a message within 60 s");
         }
         thread::sleep(Duration::from_millis(50));
     }
@@ -155,10 +154,10 @@ pub(super) fn delete(topics: &[Topic], last: &Topic) -> anyhow::Result<()> {
 fn number(header: &crate::remoting::header::Header, name: &str) -> anyhow::Result<usize> {
     let value =
         header.ext.get(name).and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
-    value.with_context(|| format!("the broker's answer, code {}, has no {name}", header.code))
+    value.with_context(|| format!("the broker's response (code {}) has no field {name}", header.code))
 }
 
-/// What a broker stored, as it gives it to consumers.
+/// A message from a pull response.
 #[derive(Debug, PartialEq)]
 struct Stored<'a> {
     at_ms: i64,
@@ -166,17 +165,17 @@ struct Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    /// Takes one message off the front.
+    /// Decodes the first message and advances `rest` past it.
     fn take(rest: &mut &'a [u8]) -> Option<Self> {
         let size = usize::try_from(i32::from_be_bytes(*rest.first_chunk()?)).ok()?;
         let (message, behind) = rest.split_at_checked(size)?;
         *rest = behind;
         let sys_flag = i32::from_be_bytes(*message.get(36..)?.first_chunk()?);
-        // The addresses of who sent and who stored it: IPv4 or IPv6, each with a port.
+        // Sizes of the born host and the store host: an IPv4 or IPv6 address and a port.
         let address = |flag| if sys_flag & flag == 0 { 8 } else { 20 };
         let at = 48 + address(1 << 4);
         let at_ms = i64::from_be_bytes(*message.get(at..)?.first_chunk()?);
-        // Then how often it was consumed, and where its half is.
+        // Skip the store time, store host, reconsume count and prepared transaction offset.
         let at = at + 8 + address(1 << 5) + 4 + 8;
         let len = usize::try_from(i32::from_be_bytes(*message.get(at..)?.first_chunk()?)).ok()?;
         Some(Self { at_ms, body: message.get(at + 4..)?.get(..len)? })

@@ -1,4 +1,4 @@
-//! Where a slice takes place: somebody who takes delayed sends, and what sees the messages come.
+//! The test environment: the system under test, and the stub or topic where messages arrive.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -19,54 +19,54 @@ use super::report::Sample;
 use super::stub_broker::Stub;
 use crate::clock::{Clock, SystemClock};
 
-/// What tables call the proxy.
+/// The proxy's name in reports.
 pub(super) const PROXY: &str = "proxy";
 
-/// What all parts share.
+/// State shared by all scenarios.
 pub(super) struct Bench {
     pub(super) options: Options,
     pub(super) scratch: Arc<Scratch>,
     pub(super) stub: Stub,
-    /// This program.
+    /// The path of the current executable.
     pub(super) binary: PathBuf,
-    /// What was made on targets, by their names.
+    /// The topics created so far, each with the name of its target.
     pub(super) topics: Mutex<Vec<(String, Topic)>>,
 }
 
-/// Who takes delayed sends.
+/// A system under test that accepts delayed sends.
 #[derive(Debug, Clone)]
 pub(super) enum Subject {
-    /// This program, or another build of it, in front of the stub.
+    /// A proxy binary, run in front of the stub broker.
     Build(PathBuf),
-    /// A cluster that is there already.
+    /// An existing cluster.
     Target(Target),
 }
 
-/// One slice's.
+/// The environment of one slice.
 pub(super) struct Stage {
     pub(super) ledger: Arc<Ledger>,
     pub(super) broker: SocketAddr,
-    /// The process whose CPU time and memory count.
+    /// The process whose CPU time and memory are measured.
     process: Option<u32>,
     behind: Behind,
     cpu_us: Option<f64>,
 }
 
 enum Behind {
-    /// Notes by itself what comes.
-    Stub(#[expect(dead_code, reason = "runs until it is dropped")] Proxy),
+    /// A proxy in front of the stub broker, which records arrivals itself.
+    Stub(#[expect(dead_code, reason = "keeps the proxy running until dropped")] Proxy),
     Cluster(Topic),
 }
 
 impl Bench {
-    /// The proxy, behind another build of it if there is one. Those come first that others are compared with.
+    /// The proxy binaries to measure. `--against` comes first, because the first is the baseline.
     pub(super) fn builds(&self) -> Vec<(String, PathBuf)> {
         let other =
             self.options.against.iter().map(|other| ("other build".to_owned(), other.clone()));
         other.chain([(PROXY.to_owned(), self.binary.clone())]).collect()
     }
 
-    /// Everybody that takes delayed sends.
+    /// All targets, followed by all proxy binaries.
     pub(super) fn subjects(&self) -> Vec<(String, Subject)> {
         let targets = self.options.targets.iter().cloned();
         let targets = targets.map(|target| (target.name.clone(), Subject::Target(target)));
@@ -74,7 +74,7 @@ impl Bench {
         targets.chain(builds).collect()
     }
 
-    /// A proxy in front of the stub. Its clock is `ahead` of the machine's.
+    /// Starts a proxy in front of the stub broker, with its clock set `ahead`.
     pub(super) fn start(
         &self,
         binary: &Path,
@@ -84,7 +84,7 @@ impl Bench {
         Proxy::start(&self.scratch, binary, data, self.stub.address, ahead, &[])
     }
 
-    /// A stage for so many messages: a proxy with nothing in it, or a new topic.
+    /// Sets up an empty proxy or a new topic, with a ledger for `messages` messages.
     pub(super) fn stage(&self, subject: &Subject, messages: usize) -> anyhow::Result<Stage> {
         match subject {
             Subject::Build(binary) => {
@@ -104,7 +104,7 @@ impl Bench {
         }
     }
 
-    /// A new topic, deleted at the end of the run.
+    /// Creates a topic that is deleted at the end of the benchmark.
     pub(super) fn topic(&self, target: &Target) -> anyhow::Result<Topic> {
         let topic = Topic::create(target, topic_name())?;
         let mut topics = self.topics.lock();
@@ -112,7 +112,7 @@ impl Bench {
         Ok(topic)
     }
 
-    /// Leaves targets as they were, but for what is in their files.
+    /// Deletes the topics created on targets. Their messages remain in the brokers' files.
     pub(super) fn delete_topics(&self) {
         let topics = std::mem::take(&mut *self.topics.lock());
         for target in &self.options.targets {
@@ -125,14 +125,14 @@ impl Bench {
                 Topic::create(target, topic_name()).and_then(|last| cluster::delete(&made, &last));
             if let Err(error) = deleted {
                 note!(
-                    "topics rocketmq-timer-proxy-bench-... are left on {}: {error:#}",
+                    "cannot delete the topics rocketmq-timer-proxy-bench-* on {}: {error:#}",
                     target.name
                 );
             }
         }
     }
 
-    /// The stage of a proxy that runs already.
+    /// Sets up a testbed around a proxy that is already running.
     pub(super) fn before_stub(&self, proxy: Proxy, ledger: Arc<Ledger>) -> Stage {
         self.stub.note_in(&ledger);
         Stage {
@@ -145,7 +145,7 @@ impl Bench {
     }
 }
 
-/// A topic that nobody has: brokers may keep the files of one that was deleted.
+/// Returns a name that was never used: brokers may keep the files of a deleted topic.
 fn topic_name() -> String {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     let started = SystemClock::new().wall_ms();
@@ -153,7 +153,7 @@ fn topic_name() -> String {
 }
 
 impl Stage {
-    /// The load on this stage, of messages with a delay.
+    /// A workload of delayed messages for this testbed.
     pub(super) fn load(&self, body: usize) -> Load<'_> {
         let topic = match &self.behind {
             Behind::Stub(_) => "bench",
@@ -172,19 +172,18 @@ impl Stage {
         }
     }
 
-    /// CPU time counts from here.
     pub(super) fn begin(&mut self) {
         self.cpu_us = self.process.and_then(cpu_us);
     }
 
-    /// Adds the CPU time of each of so many messages since [`Stage::begin`].
+    /// Adds the CPU time per message since [`Self::start_cpu_timer`] to `sample`.
     pub(super) fn cpu(&self, sample: Sample, messages: usize) -> Sample {
         let used = self.process.and_then(cpu_us).zip(self.cpu_us).map(|(now, then)| now - then);
         sample.known("cpu_us_per_message", used.map(|used| used / messages.max(1) as f64))
     }
 
-    /// Waits until all accepted messages have come, or until none came for so long. Answers the most
-    /// memory that was seen meanwhile, in MiB.
+    /// Waits until all accepted messages have arrived, or none has arrived for `idle_timeout`.
+    /// Returns the peak memory during the wait, in MiB.
     pub(super) fn await_arrivals(&self, silence: Duration) -> anyhow::Result<Option<f64>> {
         let clock = SystemClock::new();
         let mut most: Option<f64> = None;

@@ -1,4 +1,4 @@
-//! What happened to each message, by its number. Times are wall-clock nanoseconds, 0 for not yet.
+//! Timestamps of each message, indexed by message number: wall-clock nanoseconds, or 0 if unset.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -8,8 +8,8 @@ use crate::clock::{EpochMs, SystemClock};
 
 const MS: i64 = 1_000_000;
 
-/// Written by the generator, the readers of answers and whoever sees messages arrive, each its own
-/// column. What a peer says of messages that nobody sent is not written.
+/// The sender, the response readers and the arrival recorder each write their own columns. Message
+/// numbers that are out of range are ignored.
 #[derive(Debug)]
 pub(super) struct Ledger {
     rows: Vec<Row>,
@@ -24,13 +24,13 @@ pub(super) struct Ledger {
 struct Row {
     due_ms: AtomicI64,
     sent: AtomicI64,
-    /// Below 0: refused.
+    /// Negated if the send was rejected.
     answered: AtomicI64,
     arrived: AtomicI64,
 }
 
 impl Ledger {
-    /// With numbers from 0 to `messages`.
+    /// Creates a ledger for the message numbers `0..messages`.
     pub(super) fn new(messages: usize) -> Self {
         Self {
             rows: (0..messages).map(|_| Row::default()).collect(),
@@ -42,12 +42,11 @@ impl Ledger {
         }
     }
 
-    /// Wall time.
+    /// The wall time in nanoseconds.
     pub(super) fn now(&self) -> i64 {
         self.clock.wall_ns()
     }
 
-    /// How many numbers there are.
     pub(super) fn len(&self) -> usize {
         self.rows.len()
     }
@@ -75,22 +74,23 @@ impl Ledger {
         }
     }
 
-    /// Sends answered with code 0.
+    /// The number of responses with code 0.
     pub(super) fn accepted_count(&self) -> usize {
         self.accepted.load(Ordering::Acquire)
     }
 
-    /// Sends answered with another code.
+    /// The number of responses with a nonzero code.
     pub(super) fn refused_count(&self) -> usize {
         self.refused.load(Ordering::Acquire)
     }
 
-    /// Messages that came, each counted once.
+    /// The number of distinct messages that arrived.
     pub(super) fn arrived_count(&self) -> usize {
         self.arrived.load(Ordering::Acquire)
     }
 
-    /// Messages that were accepted and have not come. Others may have: a send that was not confirmed in time.
+    /// The number of accepted messages that have not arrived. This is not accepted minus arrived: a
+    /// send that was not confirmed in time may still arrive.
     pub(super) fn missing_count(&self) -> usize {
         let missing = self.rows.iter().filter(|row| {
             row.answered.load(Ordering::Acquire) > 0 && row.arrived.load(Ordering::Acquire) == 0
@@ -98,13 +98,13 @@ impl Ledger {
         missing.count()
     }
 
-    /// From the write of a send until its answer, sorted.
+    /// The latency of each accepted send, from its write to its response.
     pub(super) fn answer_times(&self) -> Times {
         let always = 0..i64::MAX;
         self.answer_times_in(std::slice::from_ref(&always))
     }
 
-    /// Of what was sent in any of these times.
+    /// Like [`Self::response_times`], for sends written during any of `periods`.
     pub(super) fn answer_times_in(&self, times: &[Range<i64>]) -> Times {
         let accepted = self.rows.iter().filter_map(|row| {
             let (sent, at) =
@@ -114,13 +114,13 @@ impl Ledger {
         Times::of(accepted)
     }
 
-    /// When messages arrived, sorted.
+    /// The arrival times.
     pub(super) fn arrivals(&self) -> Times {
         let arrived = self.rows.iter().map(|row| row.arrived.load(Ordering::Acquire));
         Times::of(arrived.filter(|at| *at != 0))
     }
 
-    /// How late messages came, and what must not have happened.
+    /// Adds lateness percentiles and the counts of early, missing, duplicate and rejected messages.
     pub(super) fn lateness(&self, sample: Sample) -> Sample {
         let late = Times::of(self.rows.iter().filter_map(|row| {
             let arrived = row.arrived.load(Ordering::Acquire);
@@ -138,7 +138,7 @@ impl Ledger {
     }
 }
 
-/// Nanoseconds, sorted.
+/// Timestamps or durations in nanoseconds, in ascending order.
 #[derive(Debug)]
 pub(super) struct Times(Vec<i64>);
 
@@ -149,13 +149,12 @@ impl Times {
         Self(times)
     }
 
-    /// The time that a share `q` of them does not exceed, in milliseconds.
+    /// The quantile `q` in milliseconds, or NaN if there are no values.
     pub(super) fn ms(&self, q: f64) -> f64 {
         let last = self.0.len().saturating_sub(1) as f64;
         self.0.get((last * q).round() as usize).map_or(f64::NAN, |ns| *ns as f64 / MS as f64)
     }
 
-    /// First and last.
     pub(super) fn ends(&self) -> Option<(i64, i64)> {
         Some((*self.0.first()?, *self.0.last()?))
     }

@@ -1,5 +1,5 @@
-//! The generator: sends as a Java client writes them, over blocking connections, as many as are
-//! answered or at an even rate.
+//! The load generator. Sends requests in the Java client's format over blocking connections, either
+//! in a closed loop or at a fixed rate.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,35 +17,33 @@ use crate::disk::side_by_side;
 use crate::remoting::code::request;
 use crate::remoting::command::Command;
 
-/// Queues of every topic that is sent to.
+/// The number of queues in each benchmark topic.
 pub(super) const QUEUES: usize = 8;
-/// So that every opaque has ten digits.
+/// Gives every opaque exactly ten digits, so that it can be overwritten in place.
 const FIRST_OPAQUE: usize = 1_000_000_000;
-/// Stands where the due time will.
 const DUE: &str = "1000000000000";
-/// Stands where the number of the message will.
 const NUMBER: &str = "0000000000";
 
-/// Where messages go, and what they look like.
+/// The destination and the format of the generated messages.
 pub(super) struct Load<'a> {
     pub(super) broker: SocketAddr,
     pub(super) topic: &'a str,
-    /// Bytes of a body.
+    /// Body size in bytes.
     pub(super) body: usize,
-    /// Whether messages ask for a delay.
+    /// Whether the messages have a delay property.
     pub(super) delayed: bool,
-    /// Whether [`Load::closed`] encrypts.
+    /// Whether [`Self::run_closed_loop`] uses TLS.
     pub(super) encrypted: bool,
-    /// How far the clock of whoever holds the messages is ahead of ours.
+    /// How far the proxy's clock is set ahead of the system clock.
     pub(super) ahead: Duration,
-    /// Keys begin with this number.
+    /// The number in the first message's unique key.
     pub(super) first: usize,
     pub(super) ledger: &'a Ledger,
 }
 
 impl Load<'_> {
-    /// Sends what `due` gives a time for, as many at once as `shape` says, until it gives none and all
-    /// are answered.
+    /// Keeps `shape` sends in flight until `due` returns `None` or the ledger is full, then waits
+    /// for the remaining responses. `due` maps a message number to its due time.
     pub(super) fn closed(
         &self,
         shape: Shape,
@@ -59,7 +57,7 @@ impl Load<'_> {
         side_by_side(loops.map(|(first, wire)| move || self.one(wire, first, shape, due))).map(drop)
     }
 
-    /// Sends number `first` and every so many-th behind it over one connection.
+    /// Sends the messages `first`, `first + shape.connections`, and so on, over one connection.
     fn one(
         &self,
         mut wire: Wire,
@@ -89,28 +87,28 @@ impl Load<'_> {
         }
     }
 
-    /// Notes the answers of one read; `None` at the end of the connection.
+    /// Reads once, records the responses and returns their count, or `None` at end of stream.
     fn answers(&self, wire: &mut Wire) -> anyhow::Result<Option<usize>> {
-        if !wire.fill().context("no answer came")? {
+        if !wire.fill().context("no response from the broker")? {
             return Ok(None);
         }
         let now = self.ledger.now();
-        let mut answers = 0;
+        let mut count = 0;
         while let Some(frame) = wire.frame()? {
             let code = integer(frame.header(), b"\"code\":").unwrap_or(-1);
-            let opaque = integer(frame.header(), b"\"opaque\":").context("an answer to nothing")?;
+            let opaque = integer(frame.header(), b"\"opaque\":").context("a response has no opaque")?;
             self.ledger.answered(
                 opaque.saturating_sub(FIRST_OPAQUE as i64) as usize,
                 code as i32,
                 now,
             );
-            answers += 1;
+            count += 1;
         }
-        Ok(Some(answers))
+        Ok(Some(count))
     }
 
-    /// Sends all messages of the ledger, `rate` a second, each due `delay` later. Answers how late each
-    /// send was: what any thread of this machine pays for waking up meanwhile, in nanoseconds.
+    /// Sends all messages of the ledger at `rate` per second, each due after `delay` ms. Returns
+    /// how late each send was, in nanoseconds, which is the machine's thread wakeup latency.
     pub(super) fn even(
         &self,
         connections: usize,
@@ -168,7 +166,7 @@ impl Load<'_> {
         Ok(woken_late)
     }
 
-    /// Returns when every send was answered, or when no answer can be expected any more.
+    /// Waits up to 5 s for the remaining responses.
     fn await_answers(&self) {
         let clock = SystemClock::new();
         let answered = || self.ledger.accepted_count() + self.ledger.refused_count();
@@ -179,23 +177,23 @@ impl Load<'_> {
 }
 
 fn joined(thread: thread::ScopedJoinHandle<'_, anyhow::Result<()>>) -> anyhow::Result<()> {
-    thread.join().map_err(|_| anyhow!("a thread of the generator panicked"))?
+    thread.join().map_err(|_| anyhow!("a load generator thread panicked"))?
 }
 
-/// The number behind `key` in a JSON header as brokers write it.
+/// Parses the unsigned integer after `key` in a JSON header that has no whitespace.
 pub(super) fn integer(header: &[u8], key: &[u8]) -> Option<i64> {
     let at = memchr::memmem::find(header, key)? + key.len();
     let digits = header.get(at..)?.iter().take_while(|byte| byte.is_ascii_digit());
     Some(digits.fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
 }
 
-/// Makes sends by changing digits in one that is complete.
+/// An encoded send request, and the offsets of the fields that are overwritten per message.
 struct Sends {
     frame: Vec<u8>,
     opaque: usize,
     number: usize,
     queue: usize,
-    /// Where the due time stands, if there is one.
+    /// `None` for messages without a delay.
     due: Option<usize>,
     body: usize,
     ahead_ms: i64,
@@ -209,7 +207,7 @@ impl Sends {
              WAIT\u{1}true\u{2}TAGS\u{1}created"
         );
         if load.delayed {
-            // Known to this proxy and to brokers from 5.0 on.
+            // Supported by this proxy and by brokers since 5.0.
             properties.push_str(&format!("\u{2}TIMER_DELIVER_MS\u{1}{DUE}"));
         }
         let queues = QUEUES.to_string();
@@ -236,7 +234,7 @@ impl Sends {
         let frame = command.encode().to_vec();
         let find = |needle: &str| memchr::memmem::find(&frame, needle.as_bytes());
         let behind = |needle: &str| find(needle).map(|at| at + needle.len());
-        let place = "the template of a send has no such place";
+        let place = "the send template lacks a placeholder";
         Ok(Self {
             opaque: behind("\"opaque\":").context(place)?,
             number: find(NUMBER).context(place)?,
@@ -249,7 +247,7 @@ impl Sends {
         })
     }
 
-    /// Message `id`, which also stands in its body.
+    /// Returns the frame for message `id`. The id is also written to the start of the body.
     fn make(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
         put(&mut self.frame[self.opaque..][..10], FIRST_OPAQUE + id);
         put(&mut self.frame[self.number..][..NUMBER.len()], self.first + id);
@@ -269,7 +267,7 @@ fn put(digits: &mut [u8], mut number: usize) {
     }
 }
 
-/// The number that [`Sends::make`] wrote into a body.
+/// Reads the message number that [`SendTemplate::render`] wrote to a body.
 pub(super) fn number_in(body: &[u8]) -> Option<usize> {
     body.first_chunk().and_then(|id| usize::try_from(u64::from_be_bytes(*id)).ok())
 }

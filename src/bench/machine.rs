@@ -1,4 +1,4 @@
-//! What the figures were taken on.
+//! Describes the machine that the benchmark runs on.
 
 use std::fs;
 use std::path::Path;
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 
 use crate::clock::{Clock, SystemClock};
 
-/// How long is watched whether anything else is at work.
+/// How long the background CPU load is sampled before the benchmark.
 const WATCHED: Duration = Duration::from_secs(1);
-/// Share of its time that a quiet machine spends on others.
+/// A higher fraction of background CPU load causes a warning.
 const QUIET: f64 = 0.1;
 
-/// Processor, cores, memory, kernel, and how busy it is without the bench.
+/// Returns the CPU model, core count, memory, kernel version and background load.
 pub(super) fn describe(data_dir: &Path) -> Value {
     let field = |file: &str, name: &str| {
         let text = fs::read_to_string(file).unwrap_or_default();
@@ -36,26 +36,25 @@ pub(super) fn describe(data_dir: &Path) -> Value {
     })
 }
 
-/// The same in one line.
+/// Formats the result of [`describe`] as one line.
 pub(super) fn line(machine: &Value) -> String {
     let [cpu, cores, kernel, busy] =
         ["cpu", "cores", "kernel", "busy_before"].map(|name| &machine[name]);
     let cpu = cpu.as_str().filter(|cpu| !cpu.is_empty()).unwrap_or("unknown processor");
     let kernel = kernel.as_str().unwrap_or_default();
     let busy = busy.as_f64().unwrap_or_default() * 100.0;
-    format!("{cpu}, {cores} cores, Linux {kernel}, busy before: {busy:.0} %")
+    format!("{cpu}, {cores} cores, Linux {kernel}, background load {busy:.0} %")
 }
 
-/// Says so where other work takes its share of the cores.
+/// Returns a warning if the background load is high enough to distort the results.
 pub(super) fn busy(machine: &Value) -> Option<String> {
     let busy = machine["busy_before"].as_f64().filter(|busy| *busy > QUIET)? * 100.0;
     Some(format!(
-        "{busy:.0} % of this machine's time went elsewhere before: do not trust the figures"
+        "the CPU was {busy:.0} % busy before the benchmark, so the results are unreliable"
     ))
 }
 
-/// Which share of their time the cores were not idle for a while, waits for the disk and for other guests
-/// of the host included.
+/// Samples the fraction of CPU time that is not idle, including I/O wait and steal time.
 fn busy_share() -> Option<f64> {
     let (idle, all) = cpu_times()?;
     sleep(WATCHED);
@@ -64,11 +63,11 @@ fn busy_share() -> Option<f64> {
     Some(1.0 - idle_then.saturating_sub(idle) as f64 / passed as f64)
 }
 
-/// Ticks of all cores: idle ones, and all.
+/// Returns the idle and total ticks of all cores.
 fn cpu_times() -> Option<(u64, u64)> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     let ticks = text.lines().next()?.split_whitespace().skip(1);
-    // What guests take is in the first ones, too.
+    // Skip the guest columns, which are already included in user and nice.
     let ticks: Vec<u64> = ticks.take(8).filter_map(|count| count.parse().ok()).collect();
     Some((*ticks.get(3)?, ticks.iter().sum()))
 }

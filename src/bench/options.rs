@@ -1,4 +1,4 @@
-//! What the user wants measured, and how much of it. Made by [`crate::cli`].
+//! Benchmark options, built by [`crate::cli`].
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,55 +8,55 @@ use std::time::Duration;
 
 use crate::config::Invalid;
 
-/// Everything `bench` needs.
+/// The options of the `bench` command.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// What is measured, in this order.
+    /// The scenarios to run, in order.
     pub parts: Vec<Part>,
-    /// Clusters that are measured beside the proxy.
+    /// Existing clusters to compare with the proxy.
     pub targets: Vec<Target>,
-    /// Another build of this program, measured beside it.
+    /// Another proxy binary to compare with this one.
     pub against: Option<PathBuf>,
-    /// Where the directory of the run is made.
+    /// The parent of the benchmark's temporary directory.
     pub data_dir: PathBuf,
-    /// Slices of each case; the median counts.
+    /// The number of runs per case; the median is reported.
     pub runs: usize,
-    /// How long a slice takes.
+    /// The duration of one timed run.
     pub slice: Duration,
-    /// Loads of `hold` and `relay`, where the user set them.
+    /// The concurrency levels of `hold` and `relay`; `None` uses their defaults.
     pub shapes: Option<Vec<Shape>>,
-    /// When the messages of `hold` are due.
+    /// The delay of the messages in `hold`.
     pub delay: Duration,
-    /// Sends a second of `steady`.
+    /// Sends per second in `steady`.
     pub rate: usize,
-    /// Messages of `storm`.
+    /// The number of messages in the burst of `storm`.
     pub messages: usize,
-    /// Far messages of `pending`.
+    /// The number of far messages in `pending`.
     pub pending: usize,
-    /// Near messages of `pending`, besides.
+    /// The number of additional near messages in `pending`.
     pub near: usize,
-    /// Bytes of a body.
+    /// Body size in bytes.
     pub body: usize,
-    /// JSON on stdout in place of tables.
+    /// Print JSON to stdout and the tables to stderr.
     pub json: bool,
 }
 
 impl Options {
-    /// Messages of a second at most, whoever takes them.
+    /// An upper bound on the throughput of any subject.
     const MOST: f64 = 1_000_000.0;
 
-    /// More messages than fit into a slice.
+    /// An upper bound on the messages sent in one slice.
     pub(super) fn most(&self) -> usize {
         (self.slice.as_secs_f64() * Self::MOST) as usize
     }
 
-    /// Messages of a slice of steady.
+    /// The number of messages in one slice of `steady`.
     pub(super) fn even(&self) -> usize {
         (self.slice.as_secs_f64() * self.rate as f64).max(1.0) as usize
     }
 
-    /// Bytes on disk that may be needed at one time: segments made ahead, and messages that are in the log
-    /// and in files.
+    /// Estimates the peak disk usage: preallocated segments, plus each message in both the timerlog
+    /// and a slot file.
     pub(super) fn room(&self) -> u64 {
         let messages = self.parts.iter().map(|part| match part {
             Part::Disk | Part::Hold => self.most() / 6,
@@ -70,52 +70,52 @@ impl Options {
     }
 }
 
-/// One thing to measure.
+/// A benchmark scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
-    /// The disk, bare and under the store.
+    /// Raw disk throughput, compared with the store's.
     Disk,
-    /// Sends with a delay, as many as are taken.
+    /// Throughput and latency of delayed sends.
     Hold,
-    /// Lateness under an even load.
+    /// Delivery lateness at a fixed send rate.
     Steady,
-    /// Many messages due at once.
+    /// A burst of messages that are all due at once.
     Storm,
-    /// Memory and the time of a start with many messages waiting.
+    /// Memory use and startup time with many pending messages.
     Pending,
-    /// Sends without a delay.
+    /// Relay overhead for sends without a delay.
     Relay,
 }
 
 impl Part {
-    /// All of them: name, what it says, and the part.
+    /// Every scenario, with its command-line name and description.
     pub const ALL: [(&'static str, &'static str, Self); 6] = [
         (
             "disk",
-            "bare writes and syncs of this disk, and the store's own rate beside them",
+            "raw write and sync rate of the disk, compared with the store",
             Self::Disk,
         ),
         (
             "hold",
-            "how many sends with a delay are accepted, and how soon they are answered",
+            "throughput and latency of delayed sends",
             Self::Hold,
         ),
-        ("steady", "how late messages are under an even load, delays from 100 ms", Self::Steady),
-        ("storm", "how fast messages leave that are all due at the same moment", Self::Storm),
+        ("steady", "delivery lateness at a fixed send rate, with delays from 100 ms", Self::Steady),
+        ("storm", "delivery rate of a burst of messages that are all due at once", Self::Storm),
         (
             "pending",
-            "memory, and the time of a start after kill -9, with many messages waiting",
+            "memory use, and startup time after kill -9, with many pending messages",
             Self::Pending,
         ),
-        ("relay", "what a send without a delay pays for the way through the proxy", Self::Relay),
+        ("relay", "overhead of the proxy for sends without a delay", Self::Relay),
     ];
 
-    /// As on the command line.
+    /// The name used on the command line and in reports.
     pub fn name(self) -> &'static str {
         self.described().0
     }
 
-    /// What it says.
+    /// A one-line description.
     pub fn about(self) -> &'static str {
         self.described().1
     }
@@ -126,12 +126,12 @@ impl Part {
     }
 }
 
-/// Connections, and sends without an answer on each.
+/// The concurrency of a closed-loop workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
-    /// Connections of the generator.
+    /// The number of connections.
     pub connections: usize,
-    /// Sends in flight on each.
+    /// The number of sends in flight per connection.
     pub window: usize,
 }
 
@@ -144,33 +144,33 @@ impl fmt::Display for Shape {
 impl FromStr for Shape {
     type Err = Invalid;
 
-    /// `4x64`
+    /// Parses `CONNECTIONSxWINDOW`, such as `4x64`.
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let number = |text: &str, most| text.parse().ok().filter(|n| (1..=most).contains(n));
         let read = text.split_once('x').and_then(|(connections, window)| {
             Some(Self { connections: number(connections, 1_000)?, window: number(window, 10_000)? })
         });
         read.ok_or_else(|| {
-            Invalid("CONNECTIONSxWINDOW, such as 4x64; up to 1000 and 10000".to_owned())
+            Invalid("expected CONNECTIONSxWINDOW, such as 4x64, up to 1000x10000".to_owned())
         })
     }
 }
 
-/// A cluster that is there already.
+/// An existing cluster to measure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// What tables call it.
+    /// The name shown in reports.
     pub name: String,
-    /// Its name server, or a proxy.
+    /// The address of its name server, or of a proxy in front of it.
     pub namesrv: SocketAddr,
-    /// The process on this machine whose CPU time and memory count.
+    /// The id of the local process whose CPU time and memory are measured.
     pub process: Option<u32>,
 }
 
 impl FromStr for Target {
     type Err = Invalid;
 
-    /// `[NAME=]IP:PORT[@PID]`
+    /// Parses `[NAME=]IP:PORT[@PID]`.
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let (name, rest) = text.split_once('=').unwrap_or((text, text));
         let (address, process) = match rest.split_once('@') {
@@ -183,8 +183,8 @@ impl FromStr for Target {
                 Ok(Self { name: name.to_owned(), namesrv, process })
             }
             _ => Err(Invalid(
-                "the address of a name server, with a name for the tables and the process id of its \
-                 broker if you like, such as 127.0.0.1:9876 or stock-5=127.0.0.1:9876@4711"
+                "expected a name server address with an optional label and broker process id, \
+                 such as 127.0.0.1:9876 or stock-5=127.0.0.1:9876@4711"
                     .to_owned(),
             )),
         }

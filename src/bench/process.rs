@@ -1,5 +1,4 @@
-//! Processes whose CPU time and memory are measured: this binary's own as children, and brokers that
-//! others started.
+//! Starts child processes, and reads the resource usage of children and of external brokers.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -16,18 +15,18 @@ use super::blocking_client;
 use super::cleanup::Scratch;
 use crate::clock::{Clock, SystemClock};
 
-/// Variables that set flags of `serve`.
+/// The prefix of the environment variables that set `serve` flags.
 const PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
-/// A child. Killed on drop.
+/// A child process that is killed on drop.
 pub(super) struct Process {
     pub(super) id: u32,
     scratch: Arc<Scratch>,
 }
 
 impl Process {
-    /// Starts `binary bench-child ARGS...` (see [`super::child`]) with nothing of this process's settings;
-    /// answers what follows the word `ready`.
+    /// Runs `binary bench-child ARGS...` (see [`super::child`]) without the proxy's environment
+    /// variables. Also returns its ready line, without the word `ready`.
     fn start(
         scratch: &Arc<Scratch>,
         binary: &Path,
@@ -46,9 +45,9 @@ impl Process {
         let (id, stdout) = scratch.spawn(&mut command)?;
         let process = Self { id, scratch: Arc::clone(scratch) };
         let mut line = String::new();
-        BufReader::new(stdout.context("no output")?).read_line(&mut line)?;
+        BufReader::new(stdout.context("the child process has no stdout")?).read_line(&mut line)?;
         let ready =
-            line.strip_prefix("ready ").context("the process under test did not get ready")?;
+            line.strip_prefix("ready ").context("the process under test did not become ready")?;
         Ok((process, ready.trim_end().to_owned()))
     }
 }
@@ -62,13 +61,13 @@ impl Drop for Process {
 /// A running proxy.
 pub(super) struct Proxy {
     pub(super) process: Process,
-    /// The listener that stands for the first master.
+    /// The proxy's endpoint for the first master broker.
     pub(super) broker: SocketAddr,
     pub(super) admin: SocketAddr,
 }
 
 impl Proxy {
-    /// Returns once it accepts holds. Its clock is `ahead` of the machine's. `more` are flags of `serve`.
+    /// Starts a proxy with its clock set `ahead`, and waits until it accepts delayed messages.
     pub(super) fn start(
         scratch: &Arc<Scratch>,
         binary: &Path,
@@ -78,10 +77,10 @@ impl Proxy {
         more: &[&str],
     ) -> anyhow::Result<Self> {
         let (ahead, upstream) = (format!("{}ms", ahead.as_millis()), upstream.to_string());
-        let data = data.to_str().context("--data-dir is no UTF-8")?;
+        let data = data.to_str().context("--data-dir is not valid UTF-8")?;
         let args = ["proxy", "--clock-ahead", &ahead, "--namesrv", &upstream, "--data-dir", data];
         let ports = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--broker-ports", "0"];
-        // Room was looked for before; who reads files for damage brings them into the page cache.
+        // Free space was already checked, and scrubbing would load files into the page cache.
         let spared = ["--min-free", "0B", "--scrub-rate", "0B"];
         let args = [&args[..], &ports, &spared, more].concat();
         let (process, ready) = Process::start(scratch, binary, &args)?;
@@ -95,18 +94,18 @@ impl Proxy {
         Ok(Self { process, broker: blocking_client::master(namesrv)?, admin })
     }
 
-    /// Waits until no more than so many messages are in memory: all far ones are in files.
+    /// Waits until at most `near` messages are in memory and the rest are in slot files.
     pub(super) fn settled(&self, near: usize) -> anyhow::Result<()> {
         let standstill = Duration::from_secs(60);
         self.await_metric("store_near", standstill, |messages| messages <= near as f64)
     }
 
-    /// Waits until it has read all of the files for its index.
+    /// Waits until the key index covers all slot files.
     pub(super) fn indexed(&self) -> anyhow::Result<()> {
         self.await_metric("store_keys_ready", Duration::from_secs(300), |ready| ready == 1.0)
     }
 
-    /// Gives up when the figure has not changed for the time of a `standstill`.
+    /// Polls a metric until `reached` is true. Fails if it does not change for `stall_timeout`.
     fn await_metric(
         &self,
         name: &str,
@@ -124,13 +123,13 @@ impl Proxy {
                 (last, since) = (now, clock.monotonic());
             }
             if clock.monotonic() > since + standstill {
-                bail!("{name} of the proxy has been {now} for {standstill:?}: is the disk full?");
+                bail!("{name} is stuck at {now} after {standstill:?}; check for a full disk");
             }
             thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// A figure of its metrics page.
+    /// Reads one value from `/metrics`.
     pub(super) fn metric(&self, name: &str) -> anyhow::Result<f64> {
         let mut socket = TcpStream::connect(self.admin)?;
         socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
@@ -143,8 +142,8 @@ impl Proxy {
     }
 }
 
-/// A bare copy relay in front of `to`: what any proxy costs at least. `identity` is a certificate and its key, if clients
-/// encrypt.
+/// Starts a copy-only relay to `to`, the lower bound on any proxy's overhead. `identity` is empty,
+/// or the certificate and key paths for TLS.
 pub(super) fn copy(
     scratch: &Arc<Scratch>,
     binary: &Path,
@@ -157,9 +156,9 @@ pub(super) fn copy(
     Ok((process, ready.parse()?))
 }
 
-// === what the system says of a process; nothing where it is gone or not ours to see ===
+// === Resource usage from /proc; `None` if the process has exited or is not accessible ===
 
-/// CPU time since its start, in microseconds.
+/// Total user and system CPU time, in microseconds.
 pub(super) fn cpu_us(id: u32) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
     // After the name in parentheses; fields 14 and 15 of proc(5), in ticks of 10 ms.
@@ -173,7 +172,7 @@ pub(super) fn memory_mib(id: u32) -> Option<f64> {
     Some(number_of(&format!("/proc/{id}/status"), "RssAnon:")? / 1024.0)
 }
 
-/// Bytes that it made the file system write.
+/// Total bytes written to storage.
 pub(super) fn written(id: u32) -> Option<f64> {
     number_of(&format!("/proc/{id}/io"), "write_bytes:")
 }

@@ -1,25 +1,25 @@
-//! What was measured: samples of slices to medians, and these to a table for people or JSON.
+//! Aggregates samples into medians and formats them as tables or JSON.
 //!
-//! The names of figures are the same in both; their unit is the end of the name.
+//! Both formats use the same figure names, which end with the unit.
 
 use std::fmt::Write;
 
 use serde_json::{Map, Value as Json, json};
 
-/// What one slice showed, in the order in which it is printed.
+/// The figures of one slice, in display order.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sample(Vec<(&'static str, Value)>);
 
 #[derive(Debug, Clone, Copy)]
 enum Value {
-    /// Different in each slice: the median counts.
+    /// Reported as the median of all runs.
     Measured(f64),
-    /// Of all slices together.
+    /// Reported as the sum of all runs.
     Counted(u64),
 }
 
 impl Sample {
-    /// Adds a figure. There is none where nothing was there to be measured.
+    /// Adds a measurement, unless it is not finite, which means that there was no data.
     pub(super) fn measured(mut self, name: &'static str, value: f64) -> Self {
         if value.is_finite() {
             self.0.push((name, Value::Measured(value)));
@@ -27,7 +27,7 @@ impl Sample {
         self
     }
 
-    /// Adds a figure, where there is one.
+    /// Adds a measurement if it is available.
     pub(super) fn known(self, name: &'static str, value: Option<f64>) -> Self {
         match value {
             Some(value) => self.measured(name, value),
@@ -41,7 +41,7 @@ impl Sample {
         self
     }
 
-    /// A measured figure.
+    /// Returns a measurement by name.
     pub(super) fn get(&self, name: &str) -> Option<f64> {
         self.0.iter().find_map(|(known, value)| match value {
             Value::Measured(value) if *known == name => Some(*value),
@@ -56,7 +56,7 @@ impl Sample {
         })
     }
 
-    /// Its first figure, for progress.
+    /// Formats the first measurement for a progress line.
     pub(super) fn headline(&self) -> String {
         let first = self.0.iter().find_map(|(name, value)| match value {
             Value::Measured(value) => Some(format!("{} {}", number(*value), words(name))),
@@ -66,34 +66,34 @@ impl Sample {
     }
 }
 
-/// One load, and what each subject made of it: a sample for each run.
+/// The results of one workload: one sample per subject and run.
 #[derive(Debug)]
 pub(super) struct Case {
     pub(super) name: String,
     pub(super) subjects: Vec<(String, Vec<Sample>)>,
 }
 
-/// All runs of a subject in one figure.
+/// One figure of one subject, aggregated over all runs.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Cell {
     Measured {
         median: f64,
         low: f64,
         high: f64,
-        /// To the first subject that has this figure, run by run.
+        /// The median of the per-run ratios to the first subject that has this figure.
         ratio: Option<f64>,
     },
     Counted(u64),
 }
 
 impl Case {
-    /// A count of one subject over all runs.
+    /// Sums one subject's count over all runs.
     pub(super) fn count(&self, subject: &str, name: &str) -> u64 {
         let samples = self.subjects.iter().filter(|(known, _)| known == subject);
         samples.flat_map(|(_, samples)| samples).filter_map(|sample| sample.count(name)).sum()
     }
 
-    /// Names of all figures, in order of their first appearance, counts last.
+    /// All figure names in order of first appearance, with counts last.
     fn figures(&self) -> Vec<&'static str> {
         let (mut measured, mut counted) = (Vec::new(), Vec::new());
         let samples = self.subjects.iter().flat_map(|(_, samples)| samples);
@@ -132,7 +132,7 @@ impl Case {
         Some(Cell::Measured { median: median(values), low, high, ratio: of_first })
     }
 
-    /// Figures down, subjects across.
+    /// Formats a table with one row per figure and one column per subject.
     pub(super) fn table(&self) -> String {
         let mut lines = vec![vec![String::new()]];
         lines[0].extend(self.subjects.iter().map(|(name, _)| name.clone()));
@@ -159,7 +159,7 @@ impl Case {
         table
     }
 
-    /// One object for each subject.
+    /// Returns one JSON object per subject.
     pub(super) fn json(&self) -> impl Iterator<Item = Json> {
         self.subjects.iter().enumerate().map(|(subject, (name, _))| {
             let mut figures = Map::new();
@@ -198,7 +198,7 @@ fn words(name: &str) -> String {
     name.replace('_', " ")
 }
 
-/// Three digits that count; thousands apart.
+/// Formats a number with about three significant digits and thousands separators.
 pub(super) fn number(value: f64) -> String {
     let decimals = match value.abs() {
         size if size >= 100.0 || size == 0.0 || size.fract() == 0.0 => 0,
@@ -219,12 +219,12 @@ pub(super) fn number(value: f64) -> String {
     text
 }
 
-/// A whole number, thousands apart.
+/// Formats an integer with thousands separators.
 pub(super) fn count(count: usize) -> String {
     number(count as f64)
 }
 
-/// The middle one; of an even number the higher of the two.
+/// For an even number of values, returns the higher of the two middle ones.
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)

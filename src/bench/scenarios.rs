@@ -1,4 +1,4 @@
-//! One file for each thing that is measured.
+//! The benchmark scenarios, one per file.
 
 mod admin_api;
 mod batches;
@@ -17,7 +17,7 @@ use super::environment::Bench;
 use super::options::Part;
 use super::report::{Case, Sample};
 
-/// Runs a part.
+/// Runs one scenario.
 pub(super) fn measure(part: Part, bench: &Bench) -> anyhow::Result<Vec<Case>> {
     match part {
         Part::Disk => disk::measure(bench),
@@ -33,7 +33,7 @@ pub(super) fn measure(part: Part, bench: &Bench) -> anyhow::Result<Vec<Case>> {
     }
 }
 
-/// Lets subjects take turns, and says on stderr how it goes.
+/// Measures the subjects alternately, `runs` times each, and prints progress to stderr.
 fn alternate<S>(
     part: Part,
     case: String,
@@ -45,7 +45,7 @@ fn alternate<S>(
     for run in 1..=runs {
         for ((name, subject), (_, taken)) in subjects.iter().zip(&mut taken) {
             let sample = slice(subject)?;
-            note!("{}, {case}, {run} of {runs}: {name}: {}", part.name(), sample.headline());
+            note!("{}, {case}, run {run} of {runs}: {name}: {}", part.name(), sample.headline());
             taken.push(sample);
         }
     }

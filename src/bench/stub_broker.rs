@@ -1,5 +1,5 @@
-//! A name server and a broker in one: knows one broker, which has every topic, stores nothing, and
-//! notes when each message came. Blocking threads, so that a frame is stamped as soon as the kernel has it.
+//! A stub name server and broker that accepts every topic and only records arrival times. It uses
+//! blocking threads, so that a frame is timestamped as soon as the kernel receives it.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::remoting::batch::Entries;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 
-/// Serves until the process ends.
+/// Runs until the process exits.
 pub(super) struct Stub {
     pub(super) address: SocketAddr,
     ledger: Arc<ArcSwap<Ledger>>,
@@ -26,7 +26,7 @@ pub(super) struct Stub {
 
 impl Stub {
     pub(super) fn start() -> anyhow::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no free port")?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot bind a loopback port")?;
         let address = listener.local_addr()?;
         let ledger = Arc::new(ArcSwap::from_pointee(Ledger::new(0)));
         let current = Arc::clone(&ledger);
@@ -34,14 +34,14 @@ impl Stub {
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 let (ledger, halves) = (Arc::clone(&current), Arc::clone(&halves));
-                // Whoever connected sees the connection end.
+                // On an error, the client sees the connection close.
                 thread::spawn(move || serve(socket, address, &ledger, &halves).unwrap_or_default());
             }
         });
         Ok(Self { address, ledger })
     }
 
-    /// From now on, messages are noted here.
+    /// Records all later arrivals in `ledger`.
     pub(super) fn note_in(&self, ledger: &Arc<Ledger>) {
         self.ledger.store(Arc::clone(ledger));
     }
@@ -96,7 +96,7 @@ fn note(ledger: &Ledger, body: &[u8], now: i64) {
     }
 }
 
-/// What a broker answers to a send of so many messages.
+/// Appends a broker's success response to a send of `messages` messages.
 fn stored(opaque: i64, messages: usize, out: &mut Vec<u8>) {
     let ids = vec!["7F000001000078BF000000000000ABCD"; messages].join(",");
     let header = format!(
@@ -110,7 +110,7 @@ fn stored(opaque: i64, messages: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(header.as_bytes());
 }
 
-/// Whatever else is asked.
+/// Responds to requests other than sends and transactions.
 fn answer(asked: &Command, own: SocketAddr) -> anyhow::Result<Command> {
     if asked.header.code == request::GET_KVLIST_BY_NAMESPACE {
         // No topic has an order configuration.

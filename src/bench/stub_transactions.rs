@@ -1,4 +1,4 @@
-//! The halves of the stub broker: kept until their transactions end.
+//! Transaction support for the stub broker.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use crate::remoting::message_id;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 
-/// See the module.
+/// Half messages by commit log offset, kept until their transaction ends.
 #[derive(Debug, Default)]
 pub(super) struct Halves {
     next: AtomicU64,
@@ -21,7 +21,7 @@ pub(super) struct Halves {
 }
 
 impl Halves {
-    /// Answers what has to do with transactions.
+    /// Handles a half message send, a lookup or a commit. Returns `None` for other requests.
     pub(super) fn answer(&self, asked: &Command) -> Option<Command> {
         let place = |key| std::str::from_utf8(asked.header.ext.get(key)?).ok()?.parse::<u64>().ok();
         let mut kept = self.kept.lock();
@@ -39,7 +39,7 @@ impl Halves {
                 let place = self.next.fetch_add(1, Ordering::Relaxed);
                 kept.insert(place, half(asked, place)?);
                 let id = message_id::encode(Ipv4Addr::LOCALHOST.into(), 1, place);
-                // Not one of a timer's.
+                // Use the plain offset, so that the id is not mistaken for a held message's.
                 let id = [&id[..16], format!("{place:016X}").as_bytes()].concat();
                 let fields = [
                     ("msgId", id),
@@ -56,7 +56,7 @@ impl Halves {
     }
 }
 
-/// As a stock broker keeps it.
+/// Builds the half message as a stock broker stores it.
 fn half(send: &Command, place: u64) -> Option<BrokerMessage> {
     let view = Send::of(&send.header)?;
     let topic = std::str::from_utf8(view.topic()).ok()?;

@@ -1,13 +1,13 @@
-//! What the proxy promises, and whether a run has kept it. The promises are in `thresholds.json`, which docs/BENCHMARKS.md is
-//! written from, too.
+//! Checks benchmark results against `thresholds.json`, which is also used to generate
+//! docs/reference/benchmarks.md.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::report::number;
 
-/// A figure: its part, words of its case, its subject and its name. A count is that of all that fit: of every part if
-/// none is named, of every subject that begins so.
+/// Selects a figure by scenario (empty for all), substring of the case name, subject and figure
+/// name. Counts are summed over all matches, and their subject matches as a prefix.
 type Of = [String; 4];
 
 #[derive(Debug, Deserialize)]
@@ -15,17 +15,17 @@ type Of = [String; 4];
 struct Bar {
     what: String,
     of: Of,
-    /// It is the ratio to the first subject.
+    /// Use the ratio to the first subject instead of the median.
     #[serde(default)]
     ratio: bool,
-    /// It is a multiple of this one.
+    /// Divide by this figure.
     over: Option<Of>,
-    /// It is counted from this one on.
+    /// Subtract this figure.
     beyond: Option<Of>,
     most: Option<f64>,
     least: Option<f64>,
-    /// What keeps it from being higher.
-    #[expect(dead_code, reason = "for the page alone")]
+    /// The bottleneck that limits the result.
+    #[expect(dead_code, reason = "only used by benches/report.jq")]
     why: Option<String>,
 }
 
@@ -56,9 +56,9 @@ fn figure(parts: &Map<String, Value>, of: &Of, which: &str) -> Option<f64> {
     })
 }
 
-/// Those that this run can tell, as JSON.
+/// Returns a JSON verdict for each threshold whose figures were measured.
 pub(super) fn judged(parts: &Map<String, Value>) -> Vec<Value> {
-    // A test reads it.
+    // A test checks that the file parses.
     let bars: Vec<Bar> = serde_json::from_str(include_str!("thresholds.json")).unwrap_or_default();
     let judge = |bar: Bar| {
         let seen = bar.seen(parts)?;
@@ -73,7 +73,7 @@ pub(super) fn judged(parts: &Map<String, Value>) -> Vec<Value> {
     bars.into_iter().filter_map(judge).collect()
 }
 
-/// The same as a table.
+/// Formats the verdicts of [`evaluate`] as a table.
 pub(super) fn table(bars: &[Value]) -> String {
     let text = |bar: &Value, key: &str| bar[key].as_str().unwrap_or_default().to_owned();
     let width = bars.iter().map(|bar| text(bar, "what").chars().count()).max().unwrap_or_default();
@@ -113,8 +113,8 @@ mod tests {
         assert_eq!((&late["seen"], &late["met"]), (&json!(0.25), &json!(true)), "{late}");
         assert_eq!(bars.len(), 3, "{bars:?}");
         insta::assert_snapshot!(table(&bars[..2]), @r"
-          messages early, of all runs                       at most 0                1   MISSED
-          lateness at a stub beyond a bare sleep, p99, ms   at most 1            0.250   met
+          early messages, all runs                         at most 0                1   MISSED
+          p99 lateness at a stub beyond a bare sleep, ms   at most 1            0.250   met
         ");
         assert_eq!(judged(&Map::new()), [] as [Value; 0]);
     }

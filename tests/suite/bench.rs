@@ -1,5 +1,5 @@
-//! `bench` with tiny sizes: every part runs, nothing comes early, nothing is missing, nothing is left
-//! behind. Never how fast.
+//! Runs `bench` with tiny sizes. Checks that every scenario runs, no message is early or lost, and
+//! no files remain. Does not check performance.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 const PARTS: [&str; 6] = ["disk", "hold", "steady", "storm", "pending", "relay"];
 
-/// The figures of one subject in one case.
+/// A scenario's rows, one per case and subject.
 fn rows<'a>(report: &'a Value, part: &str) -> &'a Vec<Value> {
     report["parts"][part].as_array().unwrap_or_else(|| panic!("{part}: {report:#}"))
 }
@@ -45,7 +45,7 @@ fn all_parts_count_right_and_leave_nothing() {
         }
     }
     assert!(rows(&report, "disk").iter().all(|row| row["figures"]["messages_per_s"].is_object()));
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the directory is empty again");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "temporary files must be removed");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn the_directory_of_a_proxy_is_not_touched() {
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(
-        said.starts_with("error: ") && said.contains("holds the messages of a proxy"),
+        said.starts_with("error: ") && said.contains("is a proxy's data directory"),
         "{said}"
     );
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);

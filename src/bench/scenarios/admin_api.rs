@@ -1,4 +1,4 @@
-//! What operators are told and get done while many messages wait and others are being accepted.
+//! Admin API latency and throughput with many pending messages and concurrent delayed sends.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,30 +16,25 @@ use crate::bench::report::Sample;
 use crate::clock::{Clock, SystemClock};
 use crate::disk::side_by_side;
 
-/// Connections that cancel at the same time.
 const CONNECTIONS: usize = 8;
-/// Requests of each of them, and looks for a message by its key.
 const REQUESTS: usize = 4_000;
 const FINDS: usize = 1_000;
-/// Messages that one request cancels.
 const BULK: usize = 50_000;
-/// Looks at each page that sums things up.
+/// The number of requests to each of the topics and forecast endpoints.
 const LOOKS: usize = 20;
-/// Looks for a message, each of which waits for a second at most, before the index has to be there.
+/// Maximum lookups, of up to a second each, while waiting for the key index.
 const PATIENCE: usize = 60;
-/// Messages that are accepted meanwhile, at most.
 const MEANWHILE: usize = 500_000;
 const SHAPE: Shape = Shape { connections: 1, window: 1 };
-/// Messages are listed for so long, then not for as long, and so on: whatever else goes on falls into both.
+/// Idle and listing periods of this length alternate, so that noise affects both equally.
 const LISTING: Duration = Duration::from_millis(400);
 const ROUNDS: usize = 10;
-/// Between two of them.
 const APART: Duration = Duration::from_millis(1);
 
-/// A kept connection to an admin address.
+/// A keep-alive HTTP connection to the admin server.
 pub(super) struct Http {
     socket: BufReader<TcpStream>,
-    /// Where the page behind the last answer begins.
+    /// The pagination cursor of the last response.
     pub(super) next: Option<String>,
 }
 
@@ -50,7 +45,7 @@ impl Http {
         Ok(Self { socket: BufReader::new(socket), next: None })
     }
 
-    /// Status and body of an answer.
+    /// Sends a request and returns the response status and body.
     pub(super) fn ask(
         &mut self,
         method: &str,
@@ -69,7 +64,7 @@ impl Http {
         self.next = None;
         while line != "\r\n" {
             line.clear();
-            ensure!(self.socket.read_line(&mut line)? > 0, "the admin address hung up");
+            ensure!(self.socket.read_line(&mut line)? > 0, "the admin server closed the connection");
             let Some((name, value)) = line.split_once(':') else { continue };
             match name.to_ascii_lowercase().as_str() {
                 "content-length" => len = value.trim().parse()?,
@@ -79,10 +74,10 @@ impl Http {
         }
         let mut body = vec![0; len];
         self.socket.read_exact(&mut body)?;
-        Ok((status.context("no status")?, body))
+        Ok((status.context("the response has no HTTP status")?, body))
     }
 
-    /// As [`Http::ask`], where only 200 will do.
+    /// Like [`Self::request`], but any status other than 200 is an error.
     pub(super) fn must(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Vec<u8>> {
         let (status, body) = self.ask(method, path, body)?;
         ensure!(status == 200, "{method} {path}: {status} {}", String::from_utf8_lossy(&body));
@@ -90,18 +85,19 @@ impl Http {
     }
 }
 
-/// The unique key of a message of the generator.
+/// The unique key that the load generator gives to message `id`.
 fn key(id: usize) -> String {
     format!("7F0000010A2B63947C6B1A{id:010}")
 }
 
-/// Adds the figures, unless this build has no such pages. `messages` of the generator wait, from 0 on.
+/// Adds the admin API figures, unless the binary lacks the endpoints or there are too few messages.
+/// The generator's messages `0..messages` must be pending.
 pub(super) fn add_to(sample: Sample, proxy: &Proxy, messages: usize) -> anyhow::Result<Sample> {
     let mut http = Http::open(proxy.admin)?;
     if http.ask("GET", "/api/v1/forecast", "")?.0 == 404 || messages < 4 * BULK {
         return Ok(sample);
     }
-    // The index follows what was accepted last.
+    // Wait for the key index to catch up.
     let first = format!("/api/v1/timers/{}", key(0));
     for _ in 0..PATIENCE {
         if http.ask("GET", &first, "")?.0 != 503 {
@@ -131,12 +127,12 @@ pub(super) fn add_to(sample: Sample, proxy: &Proxy, messages: usize) -> anyhow::
         let figures = beside_lists(sample, &mut http, &ledger)
             .and_then(|sample| figures(sample, proxy, &mut http, messages));
         ended.store(true, Ordering::Relaxed);
-        holds.join().map_err(|_| anyhow::anyhow!("the generator panicked"))??;
+        holds.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))??;
         figures
     })
 }
 
-/// What holds pay while somebody lists messages.
+/// Measures the latency of delayed sends with and without concurrent list requests.
 fn beside_lists(sample: Sample, http: &mut Http, ledger: &Ledger) -> anyhow::Result<Sample> {
     let (mut alone, mut beside) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
@@ -180,7 +176,7 @@ fn figures(
         let mut http = Http::open(proxy.admin)?;
         for i in 0..REQUESTS {
             let path = format!("/api/v1/timers/{}", key(first * REQUESTS + i));
-            // Where the disk is busy it says "ask again", which is safe.
+            // A busy disk causes 503, and a cancel is safe to retry.
             while http.ask("DELETE", &path, "")?.0 == 503 {}
         }
         Ok(())
@@ -195,7 +191,7 @@ fn figures(
     let bulk = BULK as f64 / (clock.monotonic() - start).as_secs_f64();
     let never =
         said.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"never ")).count();
-    ensure!(never == BULK, "{never} of {BULK} messages were cancelled");
+    ensure!(never == BULK, "only {never} of {BULK} messages were cancelled");
     Ok(sample
         .measured("topics_p99_ms", topics_ms)
         .measured("forecast_p99_ms", forecast_ms)

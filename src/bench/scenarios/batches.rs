@@ -1,4 +1,4 @@
-//! The same messages alone and in batches: what one answer for all of them saves.
+//! Compares delayed sends of single messages with batch sends.
 
 use std::sync::Arc;
 
@@ -17,10 +17,9 @@ use crate::remoting::batch::put_entry;
 use crate::remoting::code::request;
 use crate::remoting::command::Command;
 
-/// Messages of a batch.
 const MEMBERS: usize = 32;
-/// Messages that are sent alone: by a producer that waits for each answer, and as many under way as in batches. Each
-/// connection has one batch under way.
+/// The single-send baselines: one synchronous producer, and as many messages in flight as with
+/// batches. The batch runs keep one batch in flight per connection.
 const ALONE: [Shape; 2] =
     [Shape { connections: 1, window: 1 }, Shape { connections: 4, window: MEMBERS }];
 
@@ -60,10 +59,10 @@ fn slice(bench: &Bench, alone: Shape, batches: bool) -> anyhow::Result<Sample> {
     Ok(stage.cpu(sample, accepted).counted("messages", accepted))
 }
 
-/// Keeps the numbers of connections apart.
+/// Gives each connection its own range of message numbers.
 const APART: usize = 1_000_000_000;
 
-/// Sends one batch after the other; answers how many messages were accepted.
+/// Sends batches sequentially and returns the number of accepted messages.
 fn send(
     mut wire: Wire,
     first: usize,
@@ -93,11 +92,11 @@ fn send(
                  WAIT\u{1}true\u{2}TAGS\u{1}created\u{2}TIMER_DELIVER_MS\u{1}{due}"
             );
             put_entry(&mut members, 0, &body, properties.as_bytes())
-                .ok_or_else(|| anyhow!("a body is too long for a batch"))?;
+                .ok_or_else(|| anyhow!("a message body is too large for a batch"))?;
         }
         let batch = Command::request(request::SEND_BATCH_MESSAGE, &ext, members.into());
         let answer = wire.call(&batch)?;
-        ensure!(answer.header.code == 0, "a batch was refused: {answer:?}");
+        ensure!(answer.header.code == 0, "a batch was rejected: {answer:?}");
         accepted += MEMBERS;
     }
     Ok(accepted)

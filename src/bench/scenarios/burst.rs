@@ -1,5 +1,5 @@
-//! How fast messages leave that are all due at the same moment: from the log that they were just written
-//! to, and from a far file that is not in the page cache.
+//! The delivery rate of a burst of messages that are all due at once, read from the recently
+//! written timerlog or from a slot file that is not in the page cache.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use crate::bench::options::Part;
 use crate::bench::report::{Case, Sample, count};
 use crate::clock::{Clock, EpochMs, SystemClock};
 
-/// What others accept in a second at least, so that all is held before it is due.
+/// The lowest expected send rate of a target, used to finish sending before the due time.
 const TARGET_ACCEPTED_PER_S: f64 = 10_000.0;
-/// When nothing has come for so long once it was due, nothing will.
+/// Stop waiting if no message arrives for this long after the due time.
 const SILENCE: Duration = Duration::from_secs(15);
 
 pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
@@ -48,7 +48,7 @@ fn far_slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
 fn drain(mut stage: Stage, due_ms: EpochMs) -> anyhow::Result<Sample> {
     let spare = due_ms - SystemClock::new().wall_ms();
     if spare < 0 {
-        note!("note: ready only {} ms after the messages were due: take fewer --messages", -spare);
+        note!("note: setup finished {} ms after the messages were due; reduce --messages", -spare);
     }
     stage.begin();
     let until_due = Duration::from_millis(spare.max(0).cast_unsigned());

@@ -1,4 +1,4 @@
-//! Messages from a far file that is not in the page cache.
+//! Prepares a proxy to deliver messages from a slot file that is not in the page cache.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use crate::bench::options::Shape;
 use crate::clock::{Clock, EpochMs, SystemClock};
 
 pub(super) const SHAPE: Shape = Shape { connections: 4, window: 256 };
-/// What a proxy accepts in a second at least, so that all is held before it is due.
+/// The lowest expected send rate of a proxy, used to finish sending before the due time.
 pub(super) const ACCEPTED_PER_S: f64 = 25_000.0;
-/// Beyond what is kept in memory.
+/// A delay beyond the near boundary.
 const FAR: Duration = Duration::from_secs(3_600);
 
-/// A proxy that is to deliver so many messages, the first soon, each `after_ms` of its number later; and
-/// when that first one is due.
+/// Returns a testbed with `messages` pending messages, and a base time in the near future. Message
+/// `id` is due `after_ms(id)` after that time.
 ///
-/// They were held for in an hour, which put them into a file, and this proxy has a clock that is ahead by
-/// that hour.
+/// The messages are sent with an extra hour of delay, which puts them in a slot file. The proxy is
+/// then restarted with its clock an hour ahead.
 pub(super) fn stage(
     bench: &Bench,
     binary: &Path,
@@ -32,13 +32,13 @@ pub(super) fn stage(
     let start = |ahead| bench.start(binary, &data, ahead);
     let ledger = Arc::new(Ledger::new(messages));
     let stage = bench.before_stub(start(Duration::ZERO)?, Arc::clone(&ledger));
-    // With time for two starts, and to spare: what is due soon is read ahead.
+    // Allow for two restarts, plus a margin because messages that are due soon are prefetched.
     let until_due = Duration::from_secs_f64(6.0 + messages as f64 / ACCEPTED_PER_S);
     let first_ms = SystemClock::new().wall_ms() + until_due.as_millis() as i64;
     let load = Load { ahead: FAR, ..stage.load(bench.options.body) };
     load.closed(SHAPE, |id| (id < messages).then(|| first_ms + after_ms(id)))?;
     drop(stage);
-    // What the log has of far messages is written to files by the next start.
+    // A restart copies the far messages from the timerlog to slot files.
     start(Duration::ZERO)?.settled(0)?;
     let proxy = start(FAR)?;
     proxy.indexed()?;

@@ -1,8 +1,8 @@
-//! The disk, bare and under the store: batches of records written and synced, one after the other, in a
-//! plain file; and the store with as many holds waiting for their answers. They are due within minutes, so
-//! that both write the same bytes: what is due later is copied once more.
+//! Compares raw disk throughput with the store's. The baseline writes and syncs batches of records
+//! to a plain file; the store gets the same number of holds in flight. The messages are due within
+//! minutes, so that both write the same bytes: far messages would be written twice.
 //!
-//! In this process, since nothing but the disk and the store is meant.
+//! Runs in this process, because only the disk and the store are measured.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -25,11 +25,11 @@ use crate::metrics::Metrics;
 use crate::store::{Hold, LaneKey, Options, Store};
 
 const BATCHES: [usize; 3] = [1, 64, 1_024];
-/// Of the plain file. A slice ends with it.
+/// The size of the baseline file. A slice ends early after writing this much.
 const FILE: u64 = 256 << 20;
 const NEAR_MEMORY: u64 = 128 << 20;
 const MINUTE_MS: i64 = 60_000;
-/// What the store writes of a message beside its body, with the header of a usual send.
+/// The bytes that the store writes per message in addition to the body, for a typical send.
 const RECORD_BESIDES: usize = 72 + HEADER + 73;
 const HEADER: usize = 280;
 
@@ -69,17 +69,17 @@ fn bare(dir: &Path, batch: usize, body: usize, slice: Duration) -> anyhow::Resul
     Ok(messages as f64 / clock.monotonic().as_secs_f64())
 }
 
-/// Keeps `window` holds waiting for their answers.
+/// Keeps `window` holds in flight and returns the messages stored per second.
 fn store(dir: &Path, window: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
     let clock = Arc::new(SystemClock::new());
     let options = Options::new(dir.join("data"), Flush::Sync, NEAR_MEMORY);
     let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new())?;
-    opening.recovered.blocking_recv().context("the store ended")??;
+    opening.recovered.blocking_recv().context("the store stopped during recovery")??;
     let message = message(clock.wall_ms() + MINUTE_MS, body);
     let (told, outcome) = channel();
     let send = || {
         let told = told.clone();
-        // Nobody listens any more once a hold has failed.
+        // The receiver is dropped after the first failed hold.
         let receipt = move |outcome| told.send(outcome).unwrap_or_default();
         opening.store.hold(message.clone(), Box::new(receipt));
     };
@@ -88,7 +88,7 @@ fn store(dir: &Path, window: usize, body: usize, slice: Duration) -> anyhow::Res
     (0..window).for_each(|_| send());
     let (mut sent, mut held) = (window, 0);
     while held < sent {
-        outcome.recv()?.context("the store refused a message")?;
+        outcome.recv()?.context("the store rejected a message")?;
         held += 1;
         if clock.monotonic() < slice && sent < most {
             send();

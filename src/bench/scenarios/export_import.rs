@@ -1,4 +1,4 @@
-//! How fast pending messages are written out and taken in, and what holds pay meanwhile.
+//! Export and import throughput, and the impact of an export on delayed sends.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -16,18 +16,19 @@ use crate::bench::report::Sample;
 use crate::clock::{Clock, SystemClock};
 use crate::disk::side_by_side;
 
-/// Pages of 5,000 messages that are written out and taken in.
+/// The number of pages of 5,000 messages to export and import.
 const PAGES: usize = 20;
-/// With fewer messages there is nothing to measure.
+/// The scenario is skipped with fewer pending messages.
 const LEAST: usize = 200_000;
-/// Requests that take messages in at the same time, as `import` has them.
+/// The same concurrency as the `import` command.
 const AT_ONCE: usize = 3;
-/// Holds are counted for so long, alone and beside an export, in turns: what else the proxy is at falls into both.
+/// Periods of this length alternate with and without an export, so that noise affects both.
 const SLICE: Duration = Duration::from_secs(1);
 const ROUNDS: usize = 4;
 const SHAPE: Shape = Shape { connections: 4, window: 64 };
 
-/// Adds the figures, unless this build has no such pages. `messages` wait.
+/// Adds the export and import figures, unless the binary lacks the endpoints. `messages` is the
+/// number of pending messages.
 pub(super) fn add_to(
     bench: &Bench,
     sample: Sample,
@@ -80,12 +81,12 @@ fn while_exporting<T>(
         });
         let measured = measure();
         ended.store(true, Ordering::Relaxed);
-        exports.join().map_err(|_| anyhow!("the export panicked"))??;
+        exports.join().map_err(|_| anyhow!("the export thread panicked"))??;
         measured
     })
 }
 
-/// The first pages of what is pending.
+/// Exports up to `count` pages from the beginning.
 fn pages(http: &mut Http, count: usize) -> anyhow::Result<Vec<Vec<u8>>> {
     let (mut pages, mut after) = (Vec::new(), String::new());
     while pages.len() < count {
@@ -97,7 +98,7 @@ fn pages(http: &mut Http, count: usize) -> anyhow::Result<Vec<Vec<u8>>> {
     Ok(pages)
 }
 
-/// How many are accepted a second.
+/// Measures the delayed sends accepted per second.
 fn holds(bench: &Bench, proxy: &Proxy) -> anyhow::Result<f64> {
     let ledger = Ledger::new(SLICE.as_secs() as usize * 400_000);
     let load = Load {

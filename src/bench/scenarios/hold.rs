@@ -1,5 +1,4 @@
-//! How many sends with a delay are accepted, and how soon they are answered: as many as are taken,
-//! with so many in flight.
+//! Throughput and latency of delayed sends, with a fixed number of sends in flight.
 
 use super::{alternate, batches};
 use crate::bench::environment::{Bench, Subject};

@@ -1,5 +1,5 @@
-//! What many waiting messages cost: memory, bytes written, and the time of a start after `kill -9` with
-//! nothing in the page cache; and what operators get done meanwhile.
+//! The cost of many pending messages: memory, bytes written, startup time after `kill -9` with a
+//! cold page cache, and admin API performance.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::bench::report::{Case, Sample, count};
 use crate::clock::{Clock, EpochMs, SystemClock};
 
 const SHAPE: Shape = Shape { connections: 4, window: 256 };
-/// Far messages that may wait for their file in memory, which has room for four times as many.
+/// Far messages sent per round. They use up to a quarter of `--near-memory` until they are copied.
 const AT_ONCE: usize = 1_000_000;
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
-/// Near ones are due from here on, after the end of this part.
+/// The minimum delay of near messages, long enough to outlast the scenario.
 const NEAR_MS: i64 = 240_000;
 
 pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
@@ -41,7 +41,7 @@ fn slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
     let (mut refused, mut parts) = (0, Vec::new());
     for first in (0..far).step_by(AT_ONCE) {
         let part = SystemClock::new();
-        // As fast as files follow.
+        // Do not send faster than the proxy copies messages to slot files.
         proxy.settled(AT_ONCE)?;
         let messages = AT_ONCE.min(far - first);
         let ledger = hold(bench, &proxy, first, messages, |id| began + far_delay(first + id))?;
@@ -52,14 +52,15 @@ fn slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
         if far > AT_ONCE {
             let (so_far, per_s) = (count(first + messages), count(per_s as usize));
             note!(
-                "pending, accepted so far: {so_far} of {}, the last ones at {per_s} a second, answers p99 {answer_p99_ms:.1} ms",
+                "pending: accepted {so_far} of {}, currently {per_s} per second, p99 latency \
+                 {answer_p99_ms:.1} ms",
                 count(far)
             );
         }
     }
     let accepted_per_s = far as f64 / clock.monotonic().as_secs_f64();
     if near > 0 {
-        // They need the memory that far ones leave.
+        // Near messages need the memory that the far messages still occupy.
         proxy.settled(0)?;
         let due = clock.wall_ms() + NEAR_MS;
         refused += hold(bench, &proxy, far, near, |id| due + (id % 50_000) as i64)?.refused_count();
@@ -70,13 +71,13 @@ fn slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
     let clock = SystemClock::new();
     let proxy = start()?;
     let started = clock.monotonic().as_secs_f64();
-    // What the disk confirmed too late counts as refused, and is there.
+    // Saturating: a send whose sync timed out is counted as rejected, but is stored.
     let missing = (far + near - refused).saturating_sub(proxy.metric("store_pending")? as usize);
     proxy.settled(near)?;
     let bytes = first_bytes.zip(written(proxy.process.id)).map(|(first, second)| first + second);
     let mut sample = Sample::default().measured("accepted_per_s", accepted_per_s);
     if let [(first, first_p99), .., (last, last_p99)] = parts[..] {
-        // It has to last.
+        // Shows whether performance degrades as the store grows.
         sample = sample
             .measured("first_million_per_s", first)
             .measured("last_million_per_s", last)
@@ -98,7 +99,7 @@ fn slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
     export_import::add_to(bench, sample, &proxy, far)
 }
 
-/// Has so many messages accepted, and tells what became of each.
+/// Sends `messages` delayed messages and returns their ledger.
 fn hold(
     bench: &Bench,
     proxy: &Proxy,
@@ -121,7 +122,7 @@ fn hold(
     Ok(ledger)
 }
 
-/// Scattered, and the same in every run.
+/// A deterministic pseudo-random delay between an hour and a year.
 fn far_delay(id: usize) -> EpochMs {
     let scattered = (id as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 1;
     HOUR_MS + scattered as i64 % (YEAR_MS - HOUR_MS)

@@ -1,7 +1,7 @@
-//! What a send without a delay pays for the way through the proxy: beside the straight way, and beside
-//! a bare copy relay, which does nothing but copy bytes and is what any proxy costs at least.
+//! Relay overhead for sends without a delay, compared with a direct connection and with a copy-only
+//! relay, which is the lower bound for any proxy.
 //!
-//! With targets, the same sends go to them as well. One may be a proxy in front of another one.
+//! Targets get the same workload. One target may be a proxy in front of another target.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::clock::{Clock, SystemClock};
 const SHAPES: [Shape; 2] =
     [Shape { connections: 1, window: 1 }, Shape { connections: 4, window: 16 }];
 
-/// A way to a broker.
+/// A network path to a broker.
 pub(super) struct Way {
     broker: SocketAddr,
     topic: String,
-    /// Who relays, or the broker itself where it is somebody's.
+    /// The process to measure: the relay, or a target's broker.
     process: Option<u32>,
     encrypted: bool,
 }
 
 impl Way {
-    /// To the stub.
+    /// A path to the stub broker.
     pub(super) fn new(broker: SocketAddr, process: Option<u32>, encrypted: bool) -> Self {
         Self { broker, topic: "bench".to_owned(), process, encrypted }
     }
@@ -37,7 +37,7 @@ impl Way {
 
 pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
     let (scratch, stub) = (&bench.scratch, bench.stub.address);
-    // Nobody asks when these messages come.
+    // Arrival times are not needed here.
     bench.stub.note_in(&Arc::new(Ledger::new(0)));
     let way = |broker, process| Way::new(broker, process, false);
     let (copying, copy) = copy(scratch, &bench.binary, stub, &[])?;
@@ -53,7 +53,7 @@ pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
     }
     let mut cases = compare(bench, "to a stub", &to_stub)?;
     let names = proxies.iter().map(|proxy| proxy.broker).zip(bench.builds());
-    // Earlier builds take none with a delay.
+    // Older builds do not accept delayed transactional messages.
     let through = names.map(|(broker, (name, _))| (name.clone(), broker, name == PROXY));
     let straight = ("straight".to_owned(), stub, false);
     cases.push(transactions::measure(bench, [straight].into_iter().chain(through))?);
@@ -81,7 +81,7 @@ pub(super) fn compare(
 ) -> anyhow::Result<Vec<Case>> {
     let shapes = bench.options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec());
     let cases = shapes.into_iter().map(|shape| {
-        // The first way's answer time in the same round.
+        // The first path's median latency in the same run.
         let mut straight = None;
         alternate(
             Part::Relay,

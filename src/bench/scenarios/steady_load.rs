@@ -1,5 +1,5 @@
-//! How late messages are under an even load: with delays from 100 ms to 2 s, and from a far file that is
-//! not in the page cache.
+//! Delivery lateness at a fixed send rate, for delays from 100 ms to 2 s and for messages in a slot
+//! file that is not in the page cache.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::clock::EpochMs;
 
 const CONNECTIONS: usize = 4;
 const DELAYS_MS: std::ops::RangeInclusive<i64> = 100..=2_000;
-/// How far apart neighbours are due: a prime, so that hardly a time is met twice.
+/// Shuffles the due times of adjacent messages. A prime, so that few times are repeated.
 const SCATTER: usize = 7_919;
-/// When nothing has come for so long, nothing will.
+/// Stop waiting if no message arrives for this long.
 const SILENCE: Duration = Duration::from_secs(15);
 
 pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
@@ -36,7 +36,7 @@ pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
 fn cold_slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
     let options = &bench.options;
     let messages = options.even();
-    // Neighbours in the file are due at different times.
+    // Adjacent messages in the file are due at different times.
     let after_ms = |id| (id * SCATTER % messages * 1_000 / options.rate) as EpochMs;
     let (mut stage, _) = cold_read::stage(bench, binary, messages, after_ms)?;
     stage.begin();
@@ -55,7 +55,7 @@ fn slice(bench: &Bench, subject: &Subject) -> anyhow::Result<Sample> {
     stage.await_arrivals(SILENCE)?;
     let sample = stage.ledger.lateness(Sample::default());
     let sample = stage.cpu(sample, messages);
-    // Where this is high, the machine is busy, and every message pays for it.
+    // High wakeup latency means that the machine is busy, which delays every message.
     let woken_late = Times::of(woken_late.into_iter()).ms(0.99);
     Ok(sample
         .measured("answer_p99_ms", stage.ledger.answer_times().ms(0.99))

@@ -1,5 +1,4 @@
-//! What a send pays for the way through the proxy where clients encrypt and brokers do not: beside a bare relay that
-//! does the same.
+//! Relay overhead with TLS clients and a plaintext broker, compared with a copy-only TLS relay.
 
 use std::fs;
 use std::time::Duration;
@@ -19,11 +18,11 @@ pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
     let [cert, key] = [("cert.pem", cert.pem()), ("key.pem", key_pair.serialize_pem())]
         .map(|(name, pem)| fs::write(dir.join(name), pem).map(|()| dir.join(name)));
     let (cert, key) = (cert?, key?);
-    let text = "--data-dir is no UTF-8";
+    let text = "--data-dir is not valid UTF-8";
     let (cert, key) = (cert.to_str().context(text)?, key.to_str().context(text)?);
 
     let (copying, copy) = copy(scratch, &bench.binary, stub, &[cert, key])?;
-    // The bench asks for the route, and does not encrypt that.
+    // Permissive, because the benchmark looks up the broker address in plaintext.
     let flags = ["--tls", "permissive", "--tls-cert", cert, "--tls-key", key];
     let data = scratch.dir("encrypted")?;
     let proxy = Proxy::start(scratch, &bench.binary, &data, stub, Duration::ZERO, &flags)?;

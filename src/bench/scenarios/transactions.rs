@@ -1,5 +1,5 @@
-//! Transactions, each a half and its commit, as many connections at a time as there are: straight, through the proxy, and
-//! there with a delay, so that the message is held at its commit.
+//! Throughput and latency of transactions (a half message and its commit): direct, through the
+//! proxy, and through the proxy with a delay, where the commit holds the message.
 
 use std::net::SocketAddr;
 
@@ -17,13 +17,13 @@ use crate::remoting::code::request;
 use crate::remoting::command::Command;
 use crate::remoting::message_id;
 
-/// Each has one transaction under way, as a Java producer's thread.
+/// Each connection has one transaction in flight, like a Java producer thread.
 const CONNECTIONS: usize = 16;
-/// The delay of a message: beyond the end of all slices.
+/// A delay that outlasts the benchmark.
 const DELAY: &str = "\u{2}TIMER_DELAY_SEC\u{1}86400";
 const GROUP: &str = "rocketmq-timer-proxy-bench";
 
-/// Whom to send to, and with which delay.
+/// The broker address, and the delay property (empty for no delay).
 type Way = (SocketAddr, &'static str);
 
 pub(super) fn measure(
@@ -84,11 +84,11 @@ fn one(wire: &mut Wire, id: usize, delay: &str, body: usize) -> anyhow::Result<(
     ];
     let half = Command::request(request::SEND_MESSAGE_V2, &ext, Bytes::from(vec![b'x'; body]));
     let stored = wire.call(&half)?;
-    ensure!(stored.header.code == 0, "a half was refused: {stored:?}");
+    ensure!(stored.header.code == 0, "a half message was rejected: {stored:?}");
     let text = |key| -> anyhow::Result<&str> {
-        Ok(std::str::from_utf8(stored.header.ext.get(key).context("an answer without a place")?)?)
+        Ok(std::str::from_utf8(stored.header.ext.get(key).context("incomplete send response")?)?)
     };
-    let place = message_id::offset(text("msgId")?).context("an id without a place")?.to_string();
+    let place = message_id::offset(text("msgId")?).context("msgId has no commit log offset")?.to_string();
     let ended = wire.demand(
         request::END_TRANSACTION,
         &[
