@@ -1,8 +1,7 @@
-//! What the user asked for, validated: types that cannot hold a senseless value. No clap below this
-//! line; one default per field.
+//! The validated configuration and its defaults. Does not depend on clap.
 //!
-//! Made by [`crate::cli`], read by everyone. Parsing of single values lives here with their types,
-//! so that a value means the same wherever it is read.
+//! Built by [`crate::cli`]. The parsers are defined here with their types, so that a value has the
+//! same meaning wherever it is used.
 
 pub mod acl;
 pub mod adoption;
@@ -50,78 +49,79 @@ pub const DEFAULT_LAME_DUCK: &str = "0s";
 pub const DEFAULT_GRACE: &str = "10s";
 /// Default of `--near-memory`.
 pub const DEFAULT_NEAR_MEMORY: &str = "128MiB";
-/// Default of `--min-free`: two minutes of 10,000 messages of 1 KiB a second, while somebody is called.
+/// Default of `--min-free`: about two minutes of 10,000 messages of 1 KiB per second, which gives
+/// an operator time to react.
 pub const DEFAULT_MIN_FREE: &str = "2GiB";
 /// Default of `--history`.
 pub const DEFAULT_HISTORY: &str = "3d";
-/// Default of `--scrub-rate`, each second.
+/// Default of `--scrub-rate`, per second.
 pub const DEFAULT_SCRUB_RATE: &str = "4MiB";
 /// Default of `--on-store-failure`.
 pub const DEFAULT_ON_STORE_FAILURE: &str = "serve";
-/// Default of `--max-frame`: that of stock clients and brokers.
+/// Default of `--max-frame`: the limit of stock clients and brokers.
 pub(crate) const DEFAULT_MAX_FRAME: &str = "16MiB";
 /// Default of `--admin`.
 pub const DEFAULT_ADMIN: &str = "127.0.0.1:9878";
 
-/// Most levels a table may have. Brokers set no limit; a longer list is a mistake in a file.
+/// Brokers do not limit the number of delay levels, but a longer list is probably a mistake.
 const MAX_LEVELS: usize = 256;
 
-/// A value or a combination of values that makes no sense; the text says what would.
+/// An invalid value or combination of values. The message says what is expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
 
-/// Everything `serve` needs. What it may be told besides is in [`Settings`].
+/// The core configuration of `serve`. Additional options are in [`Settings`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// Upstream name servers, `host:port`, at least one.
     pub namesrv: Vec<String>,
-    /// Where clients find "their" name server.
+    /// The address that clients use as their name server.
     pub listen: SocketAddr,
-    /// Host put into routes: an IP address or a name, without a port.
+    /// The host advertised in routes: an IP address or a name, without a port.
     pub advertise: String,
-    /// Local ports that stand for brokers.
+    /// Local ports for broker endpoints.
     pub broker_ports: BrokerPorts,
-    /// Ports chosen for some brokers.
+    /// Fixed local ports for specific brokers.
     pub broker_map: BrokerMap,
-    /// Where held messages live.
+    /// The directory that stores held messages.
     pub data_dir: PathBuf,
     /// The delay policy.
     pub policy: Policy,
     /// When holds are acknowledged.
     pub flush: Flush,
-    /// After how long of a broker's failing another one takes its messages.
+    /// How long a broker must fail before its due messages go to another broker.
     pub failover_after: FailoverAfter,
-    /// How long a refused message is retried before it is parked.
+    /// How long a rejected message is retried before it is parked.
     pub park_after: Duration,
-    /// Whether messages go to brokers in batches.
+    /// Whether due messages are delivered in batches.
     pub storm_batches: bool,
-    /// On SIGTERM, how long broker ports stay open after the name-server port closed.
+    /// During shutdown, how long the broker ports stay open after the name server port closes.
     pub lame_duck: Duration,
-    /// Limit for draining.
+    /// After `lame_duck`, how long to wait for in-flight requests.
     pub grace: Duration,
-    /// Budget of the near level, bytes.
+    /// The memory limit for near messages, in bytes.
     pub near_memory: u64,
-    /// Bytes that are to stay free on the file system of the data directory.
+    /// The minimum free bytes on the data directory's file system.
     pub min_free: u64,
-    /// How long it is remembered what became of messages.
+    /// How long the history of completed messages is kept.
     pub history: Duration,
-    /// Bytes of the data directory that are read again each second.
+    /// The bytes of the data directory to check for corruption per second.
     pub scrub_rate: u64,
-    /// What a failed write or sync of the data directory means.
+    /// What to do after a write or sync in the data directory fails.
     pub on_store_failure: OnStoreFailure,
-    /// Whether the messages of the data directory are for the name servers' cluster from now on.
+    /// Whether to rebind the data directory to the cluster of `namesrv`.
     pub adopt_store: bool,
-    /// Admin HTTP.
+    /// The address of the admin HTTP server.
     pub admin: SocketAddr,
 }
 
-/// Local ports that stand for brokers.
+/// Local ports for broker endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerPorts {
     /// Any free ports.
     Any,
-    /// From this range, both ends included.
+    /// An inclusive range.
     Range(u16, u16),
 }
 
@@ -137,32 +137,33 @@ pub enum Flush {
 /// What to do when a write or sync of the data directory has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnStoreFailure {
-    /// Refuse holds, go on with everything else.
+    /// Reject delayed sends, but keep relaying and delivering.
     Serve,
-    /// Stop in order and say so by the exit code.
+    /// Shut down gracefully with exit code 1.
     Exit,
 }
 
-/// What to do with a delay that cannot be read or is too long.
+/// What to do with a delay that is invalid or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BadDelay {
-    /// Answer code 13.
+    /// Reject the send with code 13.
     Refuse,
-    /// Relay it to the broker, counted.
+    /// Relay the send to the broker and count it in `intercept_relayed`.
     Relay,
 }
 
-/// The rules by which sends are judged.
+/// The rules that decide whether a send is relayed, held or rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// Milliseconds of each delay level, level 1 first; empty: levels are relayed. Levels are not
-    /// cut by `max_delay_ms`.
+    /// The delay of each level in milliseconds, level 1 first. If empty, sends with a level are
+    /// relayed. `max_delay_ms` does not apply to levels.
     pub delay_levels_ms: Vec<i64>,
-    /// Longest delay accepted, ms.
+    /// The maximum delay in milliseconds.
     pub max_delay_ms: i64,
-    /// P1, P3, P12.
+    /// How to handle invalid or too long delays (P1, P3 and P12 in docs/reference/semantics.md).
     pub bad_delay: BadDelay,
-    /// P8: topics whose messages are stored in order, beside those that say so themselves.
+    /// Topics with strict ordering (P8), in addition to topics with an order configuration and
+    /// messages with a sharding key.
     pub ordered_topics: TopicPatterns,
 }
 
@@ -185,13 +186,13 @@ impl Default for Policy {
     }
 }
 
-// === single values ===
+// === Value parsers ===
 
 impl std::str::FromStr for BrokerPorts {
     type Err = Invalid;
 
-    /// `20000-20999`, or `0` for any free ports. A range must have room for one broker: a port P
-    /// and the port P-2 beside it, which clients with the VIP channel use.
+    /// Parses `20000-20999`, or `0` for any free ports. A range must fit at least one broker: a
+    /// port P and its VIP channel port P-2.
     fn from_str(text: &str) -> Result<Self, Invalid> {
         if text == "0" {
             return Ok(Self::Any);
@@ -202,21 +203,21 @@ impl std::str::FromStr for BrokerPorts {
         });
         range.ok_or_else(|| {
             Invalid(
-                "a range FIRST-LAST of ports from 1 to 65535 with at least 3 ports (a broker takes \
-                 P and P-2), such as 20000-20999, or 0 for any free ports"
+                "expected a range FIRST-LAST of at least 3 ports from 1 to 65535 (a broker uses P \
+                 and P-2), such as 20000-20999, or 0 for any free ports"
                     .to_owned(),
             )
         })
     }
 }
 
-/// A port above 0, in plain digits.
+/// Parses a nonzero port that consists only of digits.
 fn port(text: &str) -> Option<u16> {
     let plain = text.bytes().all(|b| b.is_ascii_digit());
     text.parse().ok().filter(|port| plain && *port > 0)
 }
 
-/// Whether it is `host:port`, with an IP address or a name for the host.
+/// Whether `text` is `host:port`, where the host is a name or an IP address.
 pub(crate) fn is_address(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, digits)| {
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -225,15 +226,15 @@ pub(crate) fn is_address(text: &str) -> bool {
     })
 }
 
-/// `host:port`, and more of them after semicolons, as clients write the addresses of name servers.
+/// Parses a semicolon-separated `host:port` list, as clients do, and removes duplicates.
 pub fn parse_name_servers(text: &str) -> Result<Vec<String>, Invalid> {
     let mut servers = Vec::new();
-    // Clients accept a semicolon at the end.
+    // Clients accept a trailing semicolon.
     for (i, server) in text.trim_end_matches(';').split(';').enumerate() {
         if !is_address(server) {
             return Err(Invalid(format!(
-                "address {} ({server:?}) is not HOST:PORT, with an IP address or a name for HOST; several are separated by semicolons, \
-                 such as 10.0.0.1:9876;10.0.0.2:9876",
+                "address {} ({server:?}) is not HOST:PORT; use a host name or IP address, and \
+                 separate addresses with semicolons, as in 10.0.0.1:9876;10.0.0.2:9876",
                 i + 1
             )));
         }
@@ -244,49 +245,50 @@ pub fn parse_name_servers(text: &str) -> Result<Vec<String>, Invalid> {
     Ok(servers)
 }
 
-/// An IP address or a host name without a port, fit to be put into routes.
+/// Parses the host to advertise in routes: a name or a non-wildcard IP address, without a port.
 pub fn parse_advertise(text: &str) -> Result<String, Invalid> {
-    // As in a URL.
+    // Accept an IPv6 address in brackets, as in a URL.
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
     let text = bare.filter(|ip| ip.parse::<std::net::Ipv6Addr>().is_ok()).unwrap_or(text);
     match text.parse::<std::net::IpAddr>() {
         Ok(ip) if ip.is_unspecified() => Err(Invalid(
-            "clients cannot connect to a wildcard address; give the address or name under which \
+            "clients cannot connect to a wildcard address; use the address or host name at which \
              they reach this machine"
                 .to_owned(),
         )),
         Ok(_) => Ok(text.to_owned()),
         Err(_) if is_host(text) => Ok(text.to_owned()),
         Err(_) => Err(Invalid(
-            "an IP address or a host name, without scheme or port, such as 10.0.0.7".to_owned(),
+            "expected an IP address or host name without a scheme or port, such as 10.0.0.7".to_owned(),
         )),
     }
 }
 
 fn is_host(text: &str) -> bool {
     let letter = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
-    // `127.0.1` and `10.0.0.256` are mistyped addresses: no domain is a number.
+    // `127.0.1` and `10.0.0.256` are mistyped addresses: top-level domains are never numeric.
     let domain = text.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
     let is_number = domain.bytes().all(|b| b.is_ascii_digit());
     let is_ip4 = text.parse::<std::net::Ipv4Addr>().is_ok();
     text.len() <= 253 && text.bytes().all(letter) && (!is_number || is_ip4)
 }
 
-/// A table in the syntax of the broker's `messageDelayLevel`: numbers with one of the units s, m, h
-/// and d, separated by blanks, in any order. `off` is the empty table.
+/// Parses the broker's `messageDelayLevel` syntax into milliseconds: space-separated numbers with
+/// the unit s, m, h or d, in any order. `off` gives an empty table.
 pub fn parse_delay_levels(text: &str) -> Result<Vec<i64>, Invalid> {
     if text == "off" {
         return Ok(Vec::new());
     }
-    let allowed = "levels are numbers with one of the units s, m, h, d, separated by blanks, such \
-                   as \"1s 5s 10s 1m 1h\"; or off";
+    let allowed =
+        "expected off, or space-separated numbers with the unit s, m, h or d, such as \"1s 5s 10s \
+         1m 1h\"";
     let levels: Vec<_> = text.split(' ').filter(|level| !level.is_empty()).collect();
     if levels.is_empty() {
         return Err(Invalid(format!("the table is empty; {allowed}")));
     }
     if levels.len() > MAX_LEVELS {
         let count = levels.len();
-        return Err(Invalid(format!("{count} levels; a table has {MAX_LEVELS} at most")));
+        return Err(Invalid(format!("{count} levels exceed the maximum of {MAX_LEVELS}")));
     }
     let mut table = Vec::with_capacity(levels.len());
     for (i, level) in levels.into_iter().enumerate() {
@@ -300,13 +302,13 @@ pub fn parse_delay_levels(text: &str) -> Result<Vec<i64>, Invalid> {
     Ok(table)
 }
 
-// === the whole ===
+// === Validation and display ===
 
 impl Config {
-    /// Refuses what makes no sense together.
+    /// Rejects conflicting settings.
     ///
-    /// The stock level table stands whatever `--max-delay` says, since levels are not cut by it; but
-    /// whoever writes a table and a maximum that contradict each other made a mistake.
+    /// The default level table is valid with any `--max-delay`, which does not apply to levels. A
+    /// custom table that exceeds `--max-delay` is treated as a mistake.
     pub fn check(&self) -> Result<(), Invalid> {
         self.check_ports()?;
         let max = self.policy.max_delay_ms;
@@ -314,8 +316,8 @@ impl Config {
         let own = *levels != Policy::default().delay_levels_ms;
         match levels.iter().enumerate().find(|(_, ms)| **ms > max) {
             Some((i, ms)) if own => Err(Invalid(format!(
-                "level {} of --delay-levels is {}, over --max-delay {}: raise --max-delay, or take \
-                 the level out of the table",
+                "level {} of --delay-levels is {}, which exceeds --max-delay {}; raise \
+                 --max-delay or remove the level",
                 i + 1,
                 Millis(i128::from(*ms)),
                 Millis(i128::from(max)),
@@ -330,8 +332,8 @@ impl Config {
             for (flag, address) in listeners {
                 if (first..=last).contains(&address.port()) {
                     return Err(Invalid(format!(
-                        "the port of {flag} {address} lies in --broker-ports {first}-{last}: choose \
-                         a port outside of the range"
+                        "the port of {flag} {address} is within --broker-ports {first}-{last}; \
+                         choose a port outside that range"
                     )));
                 }
             }
@@ -344,29 +346,28 @@ impl Config {
             let taking = self.broker_map.taking(address.port());
             if let Some(entry) = taking.filter(|_| shared) {
                 return Err(Invalid(format!(
-                    "--broker-map {entry} takes the port of {flag} {address} (a broker takes PORT \
-                     and PORT-2): choose another for one of the two"
+                    "--broker-map {entry} conflicts with {flag} {address} (a broker uses PORT and \
+                     PORT-2); change one of the ports"
                 )));
             }
         }
         let shared = listen == admin || listen.is_unspecified() || admin.is_unspecified();
         if shared && self.listen.port() != 0 && self.listen.port() == self.admin.port() {
             return Err(Invalid(format!(
-                "--listen {} and --admin {} have the same port: give each its own",
+                "--listen {} and --admin {} use the same port; change one of them",
                 self.listen, self.admin
             )));
         }
         let own = [self.listen.to_string(), format!("{}:{}", self.advertise, self.listen.port())];
         if let Some(server) = self.namesrv.iter().find(|server| own.contains(server)) {
             return Err(Invalid(format!(
-                "--namesrv {server} is this proxy's own address: it takes the address of the real \
-                 name server"
+                "--namesrv {server} is this proxy's own address; set it to the real name server"
             )));
         }
         Ok(())
     }
 
-    /// Every flag of `serve` and its value, as it could be typed again.
+    /// The flag name and value of each setting, in command-line syntax.
     pub fn flags(&self) -> Vec<(&'static str, String)> {
         let ms = |duration: Duration| Millis::from(duration).to_string();
         let levels = &self.policy.delay_levels_ms;
@@ -426,7 +427,7 @@ impl Config {
     }
 }
 
-/// A level as a broker's table has it: one number, one unit.
+/// Formats a delay level in the broker's syntax: one number and one unit.
 fn level(ms: i64) -> String {
     let seconds = ms / 1_000;
     let units = [("d", 86_400), ("h", 3_600), ("m", 60)];

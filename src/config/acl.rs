@@ -1,33 +1,34 @@
-//! What the flags say of clusters that check who sends.
+//! Settings for clusters with ACL enabled.
 
 use std::path::PathBuf;
 
 use super::Invalid;
 
-/// How the right to send is proved, and what the proxy signs with.
+/// How senders are authorized, and which account the proxy signs with.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct AclSettings {
-    /// The folder `conf` of a broker, whose rules count when a message is accepted; without it only the broker judges.
+    /// A broker's `conf` directory, whose ACL rules are checked before a message is held. If
+    /// `None`, only the broker checks permissions.
     pub rules: Option<PathBuf>,
-    /// Whether the broker is asked when a message is accepted, once in a while, if it knows the sender.
+    /// Whether the broker is periodically asked to verify a sender's signature before a hold.
     pub probes: bool,
-    /// The proxy's own access key, and the file with its secret.
+    /// The proxy's own access key and the path of its secret key file.
     pub own: Option<(String, PathBuf)>,
 }
 
 impl AclSettings {
-    /// Refuses what makes no sense together.
+    /// Rejects an access key that is too short for brokers.
     pub fn check(&self) -> Result<(), Invalid> {
         match &self.own {
             Some((key, _)) if key.trim().len() <= 6 => {
-                Err(Invalid("--access-key: brokers take keys of more than 6 characters".to_owned()))
+                Err(Invalid("--access-key is too short: brokers require more than 6 characters".to_owned()))
             }
             _ => Ok(()),
         }
     }
 
-    /// Every flag and its value, as it could be typed again. The secret stands in its file alone.
+    /// The flag name and value of each setting, in command-line syntax. Never includes the secret.
     pub(super) fn flags(&self) -> Vec<(&'static str, String)> {
         let path = |path: &PathBuf| path.display().to_string();
         let mode = match self.rules {

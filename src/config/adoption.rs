@@ -1,4 +1,4 @@
-//! How much of the traffic the proxy takes part in: all of it, some topics, or none for a first look.
+//! Gradual rollout: hold messages for all topics, for some topics, or only observe.
 
 use super::Invalid;
 use super::topics::TopicPatterns;
@@ -8,25 +8,25 @@ pub const DEFAULT_MODE: &str = "hold";
 /// Default of `--hold-topics`.
 pub const DEFAULT_HOLD_TOPICS: &str = "*";
 
-/// What becomes of sends that ask for a delay.
+/// How delayed sends are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// They are held.
+    /// Hold them until they are due.
     #[default]
     Hold,
-    /// They are relayed as if there was no proxy, and it is noted what would have become of them.
+    /// Relay them unchanged, and record what would have happened to them.
     Observe,
 }
 
-/// See the module.
+/// The rollout settings: `--mode`, `--hold-topics` and `--skip-topics`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Adoption {
-    /// What becomes of sends that ask for a delay.
+    /// How delayed sends are handled.
     pub mode: Mode,
-    /// Topics that this is for.
+    /// The topics that `mode` applies to.
     pub topics: TopicPatterns,
-    /// Of these, topics that are left alone.
+    /// Topics that are relayed unchanged even if they match `topics`.
     pub skipped: TopicPatterns,
 }
 
@@ -38,24 +38,24 @@ impl Default for Adoption {
 }
 
 impl Adoption {
-    /// Refuses what makes no sense.
+    /// Rejects an empty topic list.
     pub fn check(&self) -> Result<(), Invalid> {
         match self.topics == TopicPatterns::default() {
             true => Err(Invalid(
-                "--hold-topics is empty, so that every delayed message would come at once: * is for all topics, and \
-                 --mode observe holds none"
+                "--hold-topics is empty, so no delayed message would be held; use * for all \
+                 topics, or --mode observe to hold none"
                     .to_owned(),
             )),
             false => Ok(()),
         }
     }
 
-    /// Whether messages of this topic are any of the proxy's business.
+    /// Whether `topic` is in scope: it matches `topics` and not `skipped`.
     pub fn concerns(&self, topic: &[u8]) -> bool {
         self.topics.matches(topic) && !self.skipped.matches(topic)
     }
 
-    /// Every flag and its value, as it could be typed again.
+    /// The flag name and value of each setting, in command-line syntax.
     pub(super) fn flags(&self) -> Vec<(&'static str, String)> {
         let mode = match self.mode {
             Mode::Hold => DEFAULT_MODE,

@@ -1,4 +1,4 @@
-//! After how long of a broker's failing other brokers take its messages, topic by topic.
+//! `--failover-after`: per topic, how long a broker must fail before another gets its messages.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::Invalid;
 use super::topics::{Pattern, join, split};
 use super::units::{Millis, parse_duration};
 
-/// Shortest and longest value.
+/// The minimum and maximum failover delay.
 const RANGE: (&str, &str) = ("1s", "30d");
 
 /// `off`, a duration, or a list of `PATTERN=VALUE` with a bare value for all other topics.
@@ -23,17 +23,17 @@ struct Rule {
     after: After,
 }
 
-/// `None`: never.
+/// `None` disables failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct After(Option<Duration>);
 
 impl FailoverAfter {
-    /// The same for all topics, however short.
+    /// Uses one delay for all topics, without checking its range.
     pub fn all(after: Duration) -> Self {
         Self { rules: Vec::new(), others: Some(After(Some(after))) }
     }
 
-    /// For a topic: the first pattern that matches it counts. `None`: never.
+    /// The delay for `topic`; the first matching pattern applies. `None` if failover is disabled.
     pub fn of(&self, topic: &[u8]) -> Option<Duration> {
         let rule = self.rules.iter().find(|rule| rule.topics.matches(topic));
         rule.map(|rule| rule.after).or(self.others)?.0
@@ -53,7 +53,7 @@ impl std::str::FromStr for FailoverAfter {
                 }
                 None if read.others.is_some() => {
                     return Err(Invalid(format!(
-                        "{entry:?} is a second value for all other topics; one is allowed"
+                        "{entry:?} is a second value without a pattern; only one is allowed"
                     )));
                 }
                 None => read.others = Some(entry.parse()?),
@@ -75,9 +75,8 @@ impl std::str::FromStr for After {
         match parse_duration(text) {
             Ok(after) if allowed.contains(&after) => Ok(Self(Some(after))),
             _ => Err(Invalid(format!(
-                "{text:?} is not off or a duration from {least} to {most}; a list has entries \
-                 PATTERN=DURATION or PATTERN=off and one value for all other topics, such as \
-                 pay-*=off,1m"
+                "{text:?} is not off or a duration from {least} to {most}; for per-topic values, \
+                 list PATTERN=DURATION or PATTERN=off entries and one default, as in pay-*=off,1m"
             ))),
         }
     }
@@ -151,8 +150,8 @@ mod tests {
             ("a=1s,", "\"\" is not off"),
             ("a=", "\"\" is not off"),
             ("a=b=1s", "\"b=1s\" is not off"),
-            ("=1s", "\"\" is no pattern of topics"),
-            ("a b=1s", "\"a b\" is no pattern of topics"),
+            ("=1s", "\"\" is not a valid topic pattern"),
+            ("a b=1s", "\"a b\" is not a valid topic pattern"),
             ("1s,2s", "\"2s\" is a second value"),
         ] {
             let refusal = text.parse::<FailoverAfter>().unwrap_err().to_string();

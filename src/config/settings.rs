@@ -1,4 +1,4 @@
-//! All that `serve` can be told: a [`Config`], and what has become a setting since.
+//! The complete configuration of `serve`: a [`Config`] plus additional options.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,24 +15,24 @@ use super::{
     OnStoreFailure, Policy, parse_name_servers,
 };
 
-/// What [`crate::app::run`] takes. Programs build a [`Config`] whole, so that it can have no further field: a
-/// later setting is a field here, with a default for those who bring a `Config`.
+/// The input of [`crate::app::run`]. New options belong here, with a default: callers build
+/// [`Config`] with a struct literal, so adding a field there would be a breaking change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The settings that a program may build whole.
+    /// The core configuration.
     pub config: Config,
-    /// Who may see held messages and change them.
+    /// The token file for admin API authentication.
     pub admin_token_file: Option<PathBuf>,
-    /// Admin addresses of other proxies, `HOST:PORT`, which are asked about held messages, too.
+    /// The admin addresses (`HOST:PORT`) of the proxies that admin requests are forwarded to.
     pub peers: Vec<String>,
-    /// Bytes of the largest frame that clients and brokers may send.
+    /// The maximum size of a frame from a client or broker, in bytes.
     pub max_frame: u64,
-    /// Encryption towards clients, brokers and name servers.
+    /// TLS for client, upstream and admin connections.
     pub tls: TlsSettings,
-    /// Clusters that check who sends.
+    /// Settings for clusters with ACL enabled.
     pub acl: AclSettings,
-    /// How much of the traffic the proxy takes part in.
+    /// The rollout mode and the topics that it applies to.
     pub adoption: Adoption,
 }
 
@@ -54,21 +54,21 @@ impl From<Config> for Settings {
 impl TryFrom<Settings> for Config {
     type Error = Invalid;
 
-    /// Refuses a setting that a `Config` has no field for, unless it has its default: it would be lost.
+    /// Fails if the conversion would lose a setting that differs from its default.
     fn try_from(settings: Settings) -> Result<Self, Invalid> {
         let kept = Settings::from(settings.config.clone()).flags();
         match settings.flags().into_iter().find(|flag| !kept.contains(flag)) {
-            Some((flag, _)) => Err(Invalid(format!("this program has no --{flag}"))),
+            Some((flag, _)) => Err(Invalid(format!("this program does not support --{flag}"))),
             None => Ok(settings.config),
         }
     }
 }
 
 impl Settings {
-    /// What `serve --namesrv` alone means; `namesrv` as [`parse_name_servers`] reads it.
+    /// The default settings for these name servers, in the syntax of [`parse_name_servers`].
     pub fn new(namesrv: &str) -> Result<Self, Invalid> {
         let address = |text: &str| {
-            text.parse::<SocketAddr>().map_err(|_| Invalid(format!("{text} is no address")))
+            text.parse::<SocketAddr>().map_err(|_| Invalid(format!("{text} is not IP:PORT")))
         };
         let listen = address(DEFAULT_LISTEN)?;
         Ok(Self::from(Config {
@@ -95,7 +95,7 @@ impl Settings {
         }))
     }
 
-    /// Every flag of `serve` and its value, as it could be typed again.
+    /// The name and value of every `serve` flag, in command-line syntax.
     pub fn flags(&self) -> Vec<(&'static str, String)> {
         let Self { config, admin_token_file, peers, max_frame, tls, acl, adoption } = self;
         let file = admin_token_file.as_ref().map(|file| file.display().to_string());

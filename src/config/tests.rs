@@ -24,7 +24,7 @@ fn level_tables_are_read_as_the_broker_reads_them() {
     assert_eq!(
         parse_delay_levels("1d 1s 90m 0s ").unwrap(),
         [86_400_000, 1_000, 5_400_000, 0],
-        "unsorted is legal"
+        "levels need not be sorted"
     );
     for (text, position) in [
         ("1s 1x 5s", "level 2 is \"1x\""),
@@ -44,7 +44,7 @@ fn level_tables_are_read_as_the_broker_reads_them() {
         assert!(refusal.starts_with(position), "{text:?}: {refusal}");
     }
     let long = parse_delay_levels(&"1s ".repeat(300)).unwrap_err();
-    assert_eq!(long.to_string(), "300 levels; a table has 256 at most");
+    assert_eq!(long.to_string(), "300 levels exceed the maximum of 256");
 }
 
 #[test]
@@ -124,11 +124,11 @@ fn contradictions_are_refused_with_both_sides_named() {
         c.policy.delay_levels_ms = vec![1_000, 90 * 60_000];
         c.policy.max_delay_ms = 3_600_000;
     });
-    assert!(said.contains("level 2 of --delay-levels is 1h30m, over --max-delay 1h"), "{said}");
+    assert!(said.contains("--delay-levels is 1h30m, which exceeds --max-delay 1h"), "{said}");
     let said = refusal(|c| c.listen.set_port(20_999));
-    assert!(said.contains("--listen 127.0.0.1:20999 lies in --broker-ports 20000-20999"), "{said}");
+    assert!(said.contains("--listen 127.0.0.1:20999 is within --broker-ports 20000-20999"), "{said}");
     let said = refusal(|c| c.admin.set_port(20_000));
-    assert!(said.contains("--admin 127.0.0.1:20000 lies in"), "{said}");
+    assert!(said.contains("--admin 127.0.0.1:20000 is within"), "{said}");
     let said = refusal(|c| c.admin.set_port(9877));
     assert!(said.contains("the same port"), "{said}");
     let said = refusal(|c| c.namesrv.push("127.0.0.1:9877".to_owned()));
@@ -136,9 +136,9 @@ fn contradictions_are_refused_with_both_sides_named() {
 
     let mut stock = config();
     stock.policy.max_delay_ms = 1_000;
-    assert_eq!(stock.check(), Ok(()), "nobody wrote the stock table");
+    assert_eq!(stock.check(), Ok(()), "the default levels may exceed --max-delay");
     stock.admin = "127.0.0.2:9877".parse().unwrap();
-    assert_eq!(stock.check(), Ok(()), "one port on two addresses");
+    assert_eq!(stock.check(), Ok(()), "different IPs may use the same port");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_broker_map_is_read_and_shown() {
     let map: BrokerMap = "broker-b:1=3,broker-a:0=65535,a:b:0=20011,".parse().unwrap();
     assert_eq!(map.port("broker-a", 0), Some(65_535));
     assert_eq!(map.port("broker-b", 1), Some(3));
-    assert_eq!(map.port("a:b", 0), Some(20_011), "a name may hold what separates");
+    assert_eq!(map.port("a:b", 0), Some(20_011), "a broker name may contain a colon");
     assert_eq!(map.port("broker-a", 1), None);
     assert_eq!(map.to_string(), "a:b:0=20011,broker-a:0=65535,broker-b:1=3");
     assert_eq!(map.to_string().parse(), Ok(map.clone()));
@@ -184,14 +184,14 @@ fn a_broker_map_that_clashes_is_refused_with_the_entry_and_what_is_allowed() {
         assert!(said.contains("NAME:ID=PORT with ID 0 for the master and a PORT from 3 to 65535"));
     }
     let said = |text: &str| text.parse::<BrokerMap>().unwrap_err().to_string();
-    assert!(said("a:0=x").starts_with(r#"entry 1 ("a:0=x") cannot be read: "#));
+    assert!(said("a:0=x").starts_with(r#"entry 1 ("a:0=x") is invalid: "#));
     let twice = said("a:0=20011,b:0=20015,a:0=20020");
-    assert!(twice.starts_with(r#"entry 3 ("a:0=20020") names a broker that has an entry"#));
+    assert!(twice.starts_with(r#"entry 3 ("a:0=20020") repeats a broker"#));
     for (port, clash) in [(20_011, true), (20_013, true), (20_009, true), (20_012, false)] {
         let text = format!("a:0=20011,b:0={port}");
         let refused = text.parse::<BrokerMap>().map_err(|err| err.to_string());
         let words =
-            format!(r#"entry 2 ("b:0={port}") overlaps a:0=20011: a broker takes PORT and"#);
+            format!(r#"entry 2 ("b:0={port}") overlaps a:0=20011: a broker uses PORT and"#);
         assert_eq!(refused.is_err(), clash, "{port}");
         assert!(refused.err().is_none_or(|said| said.starts_with(&words)));
     }
@@ -203,18 +203,18 @@ fn pinned_ports_keep_clear_of_the_proxys_own() {
     for (flag, port) in [("--listen 127.0.0.1:9877", 9_877), ("--admin 127.0.0.1:9878", 9_878)] {
         for at in [port, port + 2] {
             let said = refusal(|c| c.broker_map = pin(&format!("a:0={at}")));
-            let words = format!("--broker-map a:0={at} takes the port of {flag} (a broker takes");
+            let words = format!("--broker-map a:0={at} conflicts with {flag} (a broker uses");
             assert!(said.starts_with(&words), "{said}");
         }
     }
     let mut fine = config();
     fine.broker_map = pin("a:0=9881,b:0=20001,c:0=65535");
-    assert_eq!(fine.check(), Ok(()), "in the range and out of it");
+    assert_eq!(fine.check(), Ok(()), "pinned ports may be inside or outside --broker-ports");
     fine.broker_map = pin("a:0=9878");
     fine.admin = "127.0.0.2:9878".parse().unwrap();
-    assert_eq!(fine.check(), Ok(()), "one port on two addresses");
+    assert_eq!(fine.check(), Ok(()), "different IPs may use the same port");
     fine.listen = "0.0.0.0:9877".parse().unwrap();
-    assert!(fine.check().is_err(), "a wildcard takes it everywhere");
+    assert!(fine.check().is_err(), "a wildcard address conflicts with every IP");
 }
 
 #[test]

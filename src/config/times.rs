@@ -1,5 +1,5 @@
-//! Points in time as people write them: `2026-12-20T03:30:00+08:00`, milliseconds since 1970, or `30m` from now. What
-//! is printed can be typed again.
+//! Parses and formats points in time: `2026-12-20T03:30:00+08:00`, Unix milliseconds, or a duration
+//! from now such as `30m`. Formatted dates can be parsed again.
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -8,17 +8,17 @@ use super::Invalid;
 use super::units::parse_duration;
 use crate::clock::EpochMs;
 
-/// Numbers of seconds since 1970 for the years 2001 to 2286: taken for milliseconds they would be in January 1970.
+/// Unix seconds for the years 2001 to 2286. As milliseconds, these values would be in early 1970.
 const SECONDS: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
 
-/// A time as operators read it; milliseconds where no calendar has it.
+/// Formats a time as RFC 3339 in UTC, or as milliseconds if it is out of range.
 pub fn utc(at_ms: EpochMs) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000);
     let text = time.ok().and_then(|time| time.format(&Rfc3339).ok());
     text.unwrap_or_else(|| format!("{at_ms} ms"))
 }
 
-/// As [`utc`], always to the millisecond, so that times stand below each other and sort as text.
+/// Like [`utc`], but always with milliseconds, so that times align and sort as text.
 pub fn stamp(at_ms: EpochMs) -> String {
     let seconds = OffsetDateTime::from_unix_timestamp(at_ms.div_euclid(1_000));
     match seconds.ok().and_then(|time| time.format(&Rfc3339).ok()) {
@@ -27,13 +27,13 @@ pub fn stamp(at_ms: EpochMs) -> String {
     }
 }
 
-/// Reads a time. A duration counts from `now_ms`, backwards if it is negative, so callers that
-/// need a future time must check the result.
+/// Parses a time. A duration is relative to `now_ms` and may be negative, so callers that need a
+/// future time must check the result.
 pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
     let invalid = || {
         Invalid(
-            "a time is a date with its zone, such as 2026-12-20T03:30:00+08:00, milliseconds since 1970, or a \
-             duration from now, such as 30m"
+            "expected a date with a time zone, such as 2026-12-20T03:30:00+08:00, milliseconds \
+             since 1970, or a duration from now, such as 30m"
                 .to_owned(),
         )
     };
@@ -44,10 +44,10 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
     if text != "0" && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return match text.parse() {
             Ok(at_ms) if SECONDS.contains(&at_ms) => Err(Invalid(format!(
-                "{text} seems to be in seconds: times are in milliseconds since 1970, {text}000"
+                "{text} seems to be in seconds; use milliseconds since 1970: {text}000"
             ))),
             Ok(at_ms) if (1..SECONDS.start).contains(&at_ms) => {
-                Err(Invalid(format!("{text} has no unit: {text}s are seconds from now")))
+                Err(Invalid(format!("{text} has no unit; for seconds from now, write {text}s")))
             }
             Ok(at_ms) => Ok(at_ms),
             Err(_) => Err(invalid()),

@@ -1,40 +1,40 @@
-//! What the flags say of encryption.
+//! TLS settings.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use super::Invalid;
 
-/// What clients may speak, on the name-server port and on those of brokers.
+/// The TLS mode of a listening port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ClientTls {
-    /// Plain frames alone.
+    /// Plaintext only.
     #[default]
     Off,
-    /// Either: the first byte tells.
+    /// TLS or plaintext, detected from the first byte.
     Permissive,
-    /// TLS alone.
+    /// TLS only.
     Required,
 }
 
-/// How brokers and name servers are spoken to.
+/// The TLS mode of connections to brokers and name servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum BrokerTls {
-    /// In plain frames.
+    /// Plaintext.
     #[default]
     Off,
-    /// With TLS, if an authority vouches for them.
+    /// TLS, verifying the server certificate.
     On,
-    /// With TLS, whoever they are.
+    /// TLS, accepting any server certificate.
     Unverified,
 }
 
 /// A certificate and its key, as PEM files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The certificate, and behind it those that it rests on.
+    /// The certificate chain, leaf first.
     pub cert: PathBuf,
-    /// Its key, without a password.
+    /// The private key, without a password.
     pub key: PathBuf,
 }
 
@@ -46,54 +46,56 @@ impl Identity {
     pub(crate) fn is_no_pair(&self, err: impl fmt::Display) -> Invalid {
         let (cert, key) = (self.cert.display(), self.key.display());
         Invalid(format!(
-            "the key {key} is not that of the first certificate in {cert}, which has to be this machine's own ({err})"
+            "the private key {key} does not match the first certificate in {cert}, which must be \
+             the leaf certificate ({err})"
         ))
     }
 }
 
-/// Encryption in both directions.
+/// TLS settings for inbound and outbound connections.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct TlsSettings {
-    /// What clients may speak.
+    /// The TLS mode of the name server port and the broker ports.
     pub clients: ClientTls,
-    /// What clients are shown.
+    /// The proxy's server certificate and key.
     pub own: Option<Identity>,
-    /// Authorities, one of which has to vouch for each client.
+    /// CA certificates for verifying clients (mutual TLS).
     pub client_ca: Option<PathBuf>,
-    /// How brokers and name servers are spoken to.
+    /// The TLS mode of connections to brokers and name servers.
     pub brokers: BrokerTls,
-    /// Authorities, one of which has to vouch for each broker and name server.
+    /// CA certificates for verifying brokers and name servers.
     pub broker_ca: Option<PathBuf>,
-    /// What all their certificates are for, if not for the host in their address.
+    /// The name expected in upstream certificates. Defaults to the host in each server's address.
     pub broker_name: Option<String>,
-    /// What they are shown, if they ask.
+    /// The client certificate and key for brokers and name servers that request one.
     pub to_brokers: Option<Identity>,
-    /// What the admin address speaks, with the certificate that clients are shown.
+    /// The TLS mode of the admin server, which also uses the certificate in `own`.
     pub admin: ClientTls,
-    /// Authorities, one of which has to vouch for each of the other proxies.
+    /// CA certificates for verifying other proxies.
     pub admin_ca: Option<PathBuf>,
 }
 
 impl TlsSettings {
-    /// Refuses what makes no sense together.
+    /// Rejects incomplete or conflicting settings.
     pub fn check(&self) -> Result<(), Invalid> {
         let wrong = |why: &str| Err(Invalid(why.to_owned()));
         let is_shown = [self.clients, self.admin].iter().any(|mode| *mode != ClientTls::Off);
         match (self.clients, &self.own) {
             (_, Some(_)) if !is_shown => wrong(
-                "--tls-cert is for --tls permissive, or required: without that clients speak plain",
+                "--tls-cert has no effect unless --tls or --admin-tls is permissive or required",
             ),
             (_, None) if is_shown => wrong(
-                "--tls and --admin-tls need --tls-cert and --tls-key, PEM files; for a trial: openssl req -x509 -newkey rsa:2048 \
-                 -nodes -days 365 -subj /CN=localhost -addext basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:localhost,IP:127.0.0.1 \
-                 -keyout key.pem -out cert.pem",
+                "--tls and --admin-tls need --tls-cert and --tls-key (PEM files); to create a \
+                 test certificate: openssl req -x509 -newkey rsa:2048 -nodes -days 365 -subj \
+                 /CN=localhost -addext basicConstraints=critical,CA:FALSE -addext \
+                 subjectAltName=DNS:localhost,IP:127.0.0.1 -keyout key.pem -out cert.pem",
             ),
             (ClientTls::Off, _) if self.client_ca.is_some() => {
-                wrong("--tls-client-ca is for --tls required")
+                wrong("--tls-client-ca needs --tls required")
             }
             (ClientTls::Permissive, _) if self.client_ca.is_some() => {
-                wrong("--tls-client-ca keeps nobody out who speaks plain: it needs --tls required")
+                wrong("--tls-client-ca needs --tls required: plaintext clients would bypass it")
             }
             _ => self.check_upstream(),
         }
@@ -103,23 +105,23 @@ impl TlsSettings {
         let wrong = |why: &str| Err(Invalid(why.to_owned()));
         match (self.brokers, &self.broker_ca) {
             (BrokerTls::On, None) => wrong(
-                "--upstream-tls on needs --upstream-tls-ca, the authority that vouches for brokers and name servers; \
-                 for those that have no certificate of their own there is --upstream-tls unverified",
+                "--upstream-tls on needs --upstream-tls-ca, the CA of the brokers and name \
+                 servers; if they have no configured certificate, use --upstream-tls unverified",
             ),
             (BrokerTls::Off | BrokerTls::Unverified, Some(_)) => {
-                wrong("--upstream-tls-ca is for --upstream-tls on: nothing else asks an authority")
+                wrong("--upstream-tls-ca needs --upstream-tls on: no other mode verifies servers")
             }
             (BrokerTls::Off, None) if self.to_brokers.is_some() => {
-                wrong("--upstream-tls-cert is for --upstream-tls on, or unverified")
+                wrong("--upstream-tls-cert needs --upstream-tls on or unverified")
             }
             (BrokerTls::Off | BrokerTls::Unverified, None) if self.broker_name.is_some() => {
-                wrong("--upstream-tls-name is for --upstream-tls on")
+                wrong("--upstream-tls-name needs --upstream-tls on")
             }
             _ => Ok(()),
         }
     }
 
-    /// Every flag and its value, as it could be typed again.
+    /// The flag name and value of each setting, in command-line syntax.
     pub(super) fn flags(&self) -> Vec<(&'static str, String)> {
         let path = |path: Option<&PathBuf>| path.map_or(String::new(), |p| p.display().to_string());
         let mode = |mode| match mode {

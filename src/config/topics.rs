@@ -1,5 +1,5 @@
-//! Patterns of topics: `*` stands for any text, `?` for one character. A namespaced topic
-//! (`INST%topic`) is matched as a whole.
+//! Topic patterns: `*` matches any text and `?` one character. A namespaced topic (`INST%topic`) is
+//! matched including its namespace.
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use wildmatch::WildMatch;
 
 use super::Invalid;
 
-/// Patterns in one list. More is a mistake in a file.
+/// A longer list is probably a mistake.
 const MOST: usize = 256;
-/// The longest topic a broker takes.
+/// The longest topic name that a broker accepts.
 const LONGEST: usize = 255;
 
-/// One pattern.
+/// A topic name with optional wildcards.
 #[derive(Debug, Clone)]
 pub struct Pattern {
     text: String,
@@ -20,19 +20,19 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Reads a pattern: what a topic may consist of, and the two wildcards.
+    /// Parses a pattern, which may contain only topic name characters and wildcards.
     pub fn new(text: &str) -> Result<Self, Invalid> {
         let of_topics = |b: u8| b.is_ascii_alphanumeric() || b"%|-_*?".contains(&b);
         if text.is_empty() || text.len() > LONGEST || !text.bytes().all(of_topics) {
             return Err(Invalid(format!(
-                "{text:?} is no pattern of topics: 1 to {LONGEST} letters, digits and the signs \
-                 % | - _, with * for any text and ? for one character, such as orders-*"
+                "{text:?} is not a valid topic pattern; use 1 to {LONGEST} letters, digits or the \
+                 characters % | - _, with * for any text and ? for one character, as in orders-*"
             )));
         }
         Ok(Self { text: text.to_owned(), glob: WildMatch::new(text) })
     }
 
-    /// Whether the whole of `topic` is of this pattern.
+    /// Whether the entire topic name matches.
     pub fn matches(&self, topic: &[u8]) -> bool {
         self.glob.matches(&String::from_utf8_lossy(topic))
     }
@@ -52,7 +52,7 @@ impl fmt::Display for Pattern {
     }
 }
 
-/// A list of patterns, as typed: separated by commas, or empty.
+/// A comma-separated list of patterns, possibly empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopicPatterns(Vec<Pattern>);
 
@@ -80,12 +80,12 @@ impl fmt::Display for TopicPatterns {
     }
 }
 
-/// The entries of a list, of which there are not too many.
+/// Splits a comma-separated list and checks its length.
 pub(super) fn split(text: &str) -> Result<Vec<&str>, Invalid> {
     let entries: Vec<_> = text.split(',').collect();
     match entries.len() {
         count if count > MOST => {
-            Err(Invalid(format!("{count} entries; a list has {MOST} at most")))
+            Err(Invalid(format!("{count} entries exceed the maximum of {MOST}")))
         }
         _ => Ok(entries),
     }
@@ -128,7 +128,7 @@ mod tests {
             assert_eq!(read.to_string(), patterns);
         }
         let any: TopicPatterns = "T?".parse().unwrap();
-        assert!(any.matches(b"T\xFF"), "what is no text is matched, too");
+        assert!(any.matches(b"T\xFF"), "invalid UTF-8 must also match");
     }
 
     #[test]
@@ -149,6 +149,6 @@ mod tests {
         }
         let many = vec!["t"; 257].join(",");
         let refusal = many.parse::<TopicPatterns>().unwrap_err().to_string();
-        assert_eq!(refusal, "257 entries; a list has 256 at most");
+        assert_eq!(refusal, "257 entries exceed the maximum of 256");
     }
 }

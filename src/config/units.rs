@@ -1,8 +1,7 @@
-//! Durations and sizes as people write them: `1h30m`, `500ms`, `128MiB`. What is printed can be
-//! typed again.
+//! Parses and formats durations and sizes: `1h30m`, `500ms`, `128MiB`. The output can be parsed
+//! again.
 //!
-//! Used by the command line, the effective configuration and the remarks of refused sends, so that
-//! all of them show one number in one form.
+//! The command line, the logged configuration and rejection remarks all use these formats.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,11 +23,11 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("B", 1),
 ];
 
-/// Reads `500ms`, `30min`, `1.5h`, `1h 30m`, `2w`: numbers with units, larger units first. Only
-/// zero may stand without a unit.
+/// Parses `500ms`, `30min`, `1.5h`, `1h 30m` or `2w`: numbers with units, larger units first. Only
+/// zero may omit the unit.
 ///
-/// Years and months have no fixed length, and `M` for a month is one key away from `m`: there are
-/// no such units.
+/// Years and months are not supported: they have no fixed length, and `M` is easily confused with
+/// `m`.
 pub fn parse_duration(text: &str) -> Result<Duration, Invalid> {
     let expected = || {
         Invalid("a duration is a number with a unit, such as 500ms, 90s, 1h30m or 366d".to_owned())
@@ -53,7 +52,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, Invalid> {
         total_ms = number
             .checked_mul(unit_ms)
             .and_then(|part| total_ms.checked_add(part)?.checked_add(fraction_ms))
-            .ok_or_else(|| Invalid("longer than can be counted".to_owned()))?;
+            .ok_or_else(|| Invalid("the duration is too long".to_owned()))?;
         finer_than = unit_ms;
         rest = next.trim_start();
     }
@@ -90,7 +89,7 @@ fn fraction_ms(digits: &str, unit_ms: u64) -> Option<u64> {
     })
 }
 
-/// Reads `128MiB`, `2GB`, `4096B`: one whole number with one unit, in any case.
+/// Parses `128MiB`, `2GB` or `4096B` into bytes: one integer and one case-insensitive unit.
 pub fn parse_size(text: &str) -> Result<u64, Invalid> {
     let expected = || {
         Invalid(
@@ -104,17 +103,17 @@ pub fn parse_size(text: &str) -> Result<u64, Invalid> {
         .into_iter()
         .find(|(name, _)| name.eq_ignore_ascii_case(unit))
         .ok_or_else(expected)?;
-    number.checked_mul(bytes).ok_or_else(|| Invalid("larger than can be counted".to_owned()))
+    number.checked_mul(bytes).ok_or_else(|| Invalid("the size is too large".to_owned()))
 }
 
-/// Digits from the front, and what follows them.
+/// Parses the leading digits, and returns the number and the remaining text.
 fn take_number(text: &str) -> Option<(u64, &str)> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, rest) = text.split_at(digits);
     Some((number.parse().ok()?, rest))
 }
 
-/// Prints milliseconds as [`parse_duration`] reads them; negative ones with a sign.
+/// Displays milliseconds in the syntax of [`parse_duration`], with a sign if negative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Millis(pub i128);
 
@@ -144,7 +143,7 @@ impl From<Duration> for Millis {
     }
 }
 
-/// Prints bytes as the smallest number that says it exactly.
+/// Displays a byte count in the largest unit that represents it exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bytes(pub u64);
 
