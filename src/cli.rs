@@ -1,7 +1,6 @@
-//! Command-line flags to [`crate::config::Settings`]; the only reader of arguments and environment.
+//! The command line. No other module parses arguments or environment variables into settings.
 //!
-//! Whatever is wrong with what the user typed comes back as a [`clap::Error`], so that all refusals look alike
-//! and end with the same exit code.
+//! Every usage error is a [`clap::Error`], so that all have the same format and exit code.
 
 pub(crate) mod commands;
 mod run;
@@ -31,57 +30,57 @@ use self::commands::serve::Serve;
 use self::commands::transfer::flags::Moving;
 pub use self::run::main;
 
-/// Exit code of a command line that cannot be used (EX_USAGE).
+/// The exit code for a usage error (`EX_USAGE`).
 pub const EXIT_USAGE: u8 = 64;
 
-/// Environment variables are this and the flag in capitals.
+/// A flag's environment variable is this prefix plus the flag name in upper snake case.
 pub const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
-/// What the user wants done.
+/// A parsed command.
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Run the proxy.
     Serve(Box<Settings>),
-    /// Say what a data directory holds.
+    /// Summarize a data directory.
     Inspect(PathBuf),
     /// Check every record of a data directory.
     Verify(PathBuf),
-    /// Ask a running proxy.
+    /// Send a request to a running proxy's admin API.
     Ask(Proxy, Box<AdminCommand>),
-    /// Take held messages elsewhere.
+    /// Export, import or evacuate held messages.
     Move(Proxy, Move),
-    /// Send a message through one.
+    /// Send messages through a running proxy.
     Send(Errand),
-    /// See whether the proxy could serve.
+    /// Check the configuration and the environment.
     Check(Box<Settings>),
-    /// See who sends around the proxy.
+    /// Find clients that bypass the proxy.
     Audit(Search),
-    /// Measure the proxy on this machine.
+    /// Benchmark the proxy on this machine.
     Bench(Box<Options>),
-    /// Be the proxy that `bench` measures, with a clock that is so far ahead.
+    /// Run the proxy as a child of `bench`, with its clock set ahead by this duration.
     BenchProxy(Box<Settings>, Duration),
-    /// Be the bare relay that it is compared with, for clients that encrypt if there is a certificate.
+    /// Run the copy-only relay as a child of `bench`, with TLS if a certificate is given.
     BenchCopy(SocketAddr, Option<Identity>),
 }
 
-/// What the user wants done, as [`parse`] tells it. Programs match all of it, so that it can have no further
-/// variant.
+/// A command returned by [`parse`]. Callers match it exhaustively, so adding a variant would be a
+/// breaking change.
 #[derive(Debug)]
 pub enum Task {
     /// Run the proxy.
     Serve(Box<Config>),
-    /// Say what a data directory holds.
+    /// Summarize a data directory.
     Inspect(PathBuf),
     /// Check every record of a data directory.
     Verify(PathBuf),
-    /// Measure the proxy on this machine.
+    /// Benchmark the proxy on this machine.
     Bench(Box<Options>),
-    /// Be what `bench` measures.
+    /// Run as a child process of `bench`.
     BenchChild(Role),
 }
 
-/// Reads the command line and the environment. `Err` is also what `--help` and `--version` print;
-/// see [`exit_code`].
+/// Parses the arguments and the environment. `--help` and `--version` also return `Err`; see
+/// [`exit_code`].
 fn read<I>(args: I) -> Result<Action, clap::Error>
 where
     I: IntoIterator<Item = OsString>,
@@ -107,9 +106,9 @@ where
     action.map_err(serve_error)
 }
 
-/// Reads the command line and the environment for programs that do themselves what was asked; [`main`] does it
-/// for them. What a [`Task`] has no room for is refused. `Err` is also what `--help` and `--version` print; see
-/// [`exit_code`].
+/// Parses the arguments and the environment for programs that run the command themselves instead of
+/// calling [`main`]. Rejects commands and flags that a [`Task`] cannot represent. `--help` and
+/// `--version` also return `Err`; see [`exit_code`].
 pub fn parse<I>(args: I) -> Result<Task, clap::Error>
 where
     I: IntoIterator<Item = OsString>,
@@ -124,7 +123,7 @@ where
         | Action::Move(..)
         | Action::Send(_)
         | Action::Check(_)
-        | Action::Audit(_) => Err(Invalid("this program asks no other proxy".to_owned())),
+        | Action::Audit(_) => Err(Invalid("this program does not support that command".to_owned())),
         Action::BenchProxy(settings, ahead) => {
             known(settings).map(|config| Task::BenchChild(Role::Proxy(config, ahead)))
         }
@@ -133,13 +132,13 @@ where
     task.map_err(serve_error)
 }
 
-/// The command line as clap knows it, for completions and manual pages.
+/// The clap definition of the command line, for shell completions and man pages.
 pub fn command() -> clap::Command {
     Cli::command()
 }
 
-/// Joins a flag and a value such as `-1s`, which clap would take for flags of one letter and refuse
-/// without saying whose value it is. No flag is a digit, so this misreads nothing.
+/// Rewrites `--flag -1s` to `--flag=-1s`. Clap would parse `-1s` as short flags, and its error
+/// would not name the flag. This is unambiguous because no short flag is a digit.
 fn join_negative(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut joined: Vec<OsString> = Vec::new();
     for arg in args {
@@ -155,16 +154,16 @@ fn join_negative(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     joined
 }
 
-/// `--flag` without a value of its own.
+/// Whether `arg` is `--flag` without `=value`.
 fn is_bare_flag(arg: &OsStr) -> bool {
     let bytes = arg.as_encoded_bytes();
     bytes.len() > 2 && bytes.starts_with(b"--") && !bytes.contains(&b'=')
 }
 
-/// A refusal that ends with the usage of `serve`, as clap's own do.
+/// Builds an error that ends with the usage of `serve`, like clap's own errors.
 fn serve_error(invalid: Invalid) -> clap::Error {
     let mut command = Cli::command();
-    // Without it the usage of a subcommand lacks the name of the binary.
+    // Without this, a subcommand's usage line lacks the binary name.
     command.build();
     match command.find_subcommand_mut("serve") {
         Some(serve) => serve.error(ErrorKind::ValueValidation, invalid),
@@ -172,13 +171,13 @@ fn serve_error(invalid: Invalid) -> clap::Error {
     }
 }
 
-/// 0 for what was asked for (`--help`, `--version`), [`EXIT_USAGE`] for mistakes.
+/// Returns 0 for `--help` and `--version`, and [`EXIT_USAGE`] for usage errors.
 pub fn exit_code(error: &clap::Error) -> u8 {
     if error.use_stderr() { EXIT_USAGE } else { 0 }
 }
 
-/// Environment variables that look like ours and set no flag: a misspelt one would silently do
-/// nothing. What Kubernetes sets for a service of our name is left out, and what our scripts read.
+/// Returns the variables that start with [`ENV_PREFIX`] but match no flag, and so may be typos.
+/// Excludes those that Kubernetes sets for a service of this name, and those used by our scripts.
 pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = Cli::command();
     let known: Vec<_> = command
@@ -197,18 +196,18 @@ pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
         .collect()
 }
 
-/// Messages at any time on stock RocketMQ 4.x.
+/// Delayed messages with any delivery time for stock RocketMQ 4.x.
 ///
-/// Clients use this proxy as their name server. It answers routes with its own addresses, so that
-/// their traffic passes through it. Sends that ask for a delay are kept on disk and go to the broker
-/// when they are due; everything else passes untouched.
+/// Clients use this proxy as their name server. It returns routes with its own addresses, so all
+/// their traffic passes through it. Delayed messages are held on disk and delivered to the broker
+/// when they are due. All other traffic is relayed unchanged.
 #[derive(Debug, Parser)]
 #[command(
     name = "rocketmq-timer-proxy",
     version,
     max_term_width = 100,
     after_help = "Example: rocketmq-timer-proxy serve --namesrv '10.0.0.1:9876;10.0.0.2:9876'\n\
-                  Then set the name-server address of the clients to 127.0.0.1:9877.\n\
+                  Then set the clients' name server address to 127.0.0.1:9877.\n\
                   `rocketmq-timer-proxy serve --help` explains every flag."
 )]
 struct Cli {
@@ -219,28 +218,35 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Serve(Box<Serve>),
-    /// Say what a data directory holds: messages by broker and topic, and its files.
+    /// Summarize the messages and files in a data directory.
     ///
-    /// Reads and changes nothing; the proxy of the directory must not be running. Of full segments only
-    /// the index is read, so this is quick; `verify` reads everything.
+    /// Lists segments, slot files, and pending messages by topic and broker. The proxy must be
+    /// stopped, and the directory is not modified. This is fast because it uses the indexes of full
+    /// segments; `verify` reads every record.
+    ///
+    /// Exit codes: 0 success, 1 corruption found or directory unreadable, 64 usage error.
     Inspect(Offline),
-    /// Check every record of a data directory.
+    /// Check every record in a data directory for corruption.
     ///
-    /// Reads and changes nothing; the proxy of the directory must not be running. Prints each damaged
-    /// place with file, offset and reason. Exit codes: 0 nothing is damaged, 1 something is, or the
-    /// directory cannot be read, 64 wrong usage.
+    /// Prints the file, offset, length and reason of each corrupt region. The proxy must be
+    /// stopped, and the directory is not modified.
+    ///
+    /// Exit codes: 0 intact, 1 corruption found or directory unreadable, 64 usage error.
     Verify(Offline),
     #[command(flatten)]
     Ask(Ask),
     #[command(flatten)]
     Move(Moving),
-    /// Send a message through a running proxy, as a producer does.
+    /// Send a test message, or resend a backup, as a producer.
     ///
-    /// Exit codes: 0 it is held or sent, 1 it is not.
+    /// Exit codes: 0 all messages were held or sent, 1 a message failed or was delivered early.
     Send(Send),
-    /// Look whether the proxy could serve here: name servers and brokers, ports, open files, clocks, disk.
+    /// Check the configuration and environment before the first start.
     ///
-    /// Takes the flags of `serve`, and changes nothing. Exit codes: 0 it could, 1 it could not.
+    /// Takes the same flags as `serve` and changes nothing. Checks certificates, ACL files, name
+    /// servers, brokers, clock skew, ports, the open file limit, free space and sync latency.
+    ///
+    /// Exit codes: 0 the proxy can run (possibly with warnings), 1 a check failed.
     Check(Box<Serve>),
     Audit(Audit),
     Bench(Box<Bench>),
@@ -250,7 +256,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Offline {
-    /// The --data-dir of a proxy that is not running.
+    /// Data directory (--data-dir) of a stopped proxy, or a snapshot of one.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }

@@ -1,5 +1,5 @@
-//! The program: reads the command line, starts logging and the runtime, does what was asked, and turns the
-//! outcome into an exit code.
+//! The entry point: parses the command line, starts logging and the runtime, runs the command and
+//! returns its exit code.
 
 use std::io::{IsTerminal, stderr};
 use std::process::ExitCode;
@@ -16,17 +16,17 @@ use crate::clock::SystemClock;
 use crate::config::Settings;
 use crate::{app, bench};
 
-/// All of the binary but its allocator. Takes the arguments and the environment of the process, and its log.
+/// Runs the program with the process's arguments and environment. Installs the global logger.
 pub fn main() -> ExitCode {
     let action = match read(std::env::args_os()) {
         Ok(action) => action,
         Err(error) => {
-            // Nothing is left to tell the user if his terminal is gone.
+            // If the terminal is closed, the error cannot be reported anywhere.
             drop(error.print());
             return ExitCode::from(exit_code(&error));
         }
     };
-    // What `bench` starts here and there tells it nothing that the figures do not.
+    // These commands print their own results, which logs would only repeat.
     let quiet = matches!(action, Action::Bench(_) | Action::Send(_) | Action::Check(_));
     let level = if quiet { LevelFilter::ERROR } else { LevelFilter::INFO };
     if let Err(error) = start_log(level) {
@@ -55,13 +55,13 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// On all cores.
+/// Runs a future on a multi-threaded runtime.
 fn run(served: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     run_to_code(async { served.await.map(|()| ExitCode::SUCCESS) })
 }
 
 fn run_to_code(served: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
-    // Two at least: one slow task must not stop the relays.
+    // At least two workers, so that one slow task cannot stall relaying.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
@@ -76,12 +76,12 @@ fn start_log(level: LevelFilter) -> anyhow::Result<()> {
     let filter = EnvFilter::builder()
         .with_default_directive(level.into())
         .from_env()
-        .context("the environment variable RUST_LOG")?;
+        .context("invalid environment variable RUST_LOG")?;
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(stderr)
         .with_ansi(stderr().is_terminal())
-        // They go to stderr, too, by a macro that panics when it is gone.
+        // Internal errors are reported with `eprintln!`, which panics if stderr is closed.
         .log_internal_errors(false)
         .init();
     Ok(())
@@ -94,6 +94,6 @@ fn log_effective(settings: &Settings) {
     tracing::info!(version, flags = %flags.join(" "), "effective configuration");
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for name in stray_variables(names) {
-        tracing::warn!(name, "this environment variable sets no flag");
+        tracing::warn!(name, "ignoring an environment variable that matches no flag");
     }
 }

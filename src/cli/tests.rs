@@ -1,7 +1,7 @@
 use super::*;
 use crate::bench::Part;
 
-/// The outcome of `serve` with these arguments, `--namesrv` given.
+/// Parses `serve` with a fixed `--namesrv` and these arguments.
 fn serve(args: &[&str]) -> Result<Settings, clap::Error> {
     let all = ["rocketmq-timer-proxy", "serve", "--namesrv", "10.0.0.1:9876"];
     match read(all.iter().chain(args).map(OsString::from))? {
@@ -34,16 +34,16 @@ fn programs_of_their_own_are_told_the_same() {
     assert!(matches!(command("x inspect here"), Task::Inspect(dir) if dir.ends_with("here")));
     assert!(matches!(command("x verify here"), Task::Verify(dir) if dir.ends_with("here")));
     assert!(matches!(command("x bench --runs 7"), Task::Bench(options) if options.runs == 7));
-    let Task::Bench(options) = command("x bench hold disk hold") else { panic!("another task") };
-    assert_eq!(options.parts, [Part::Hold, Part::Disk], "each once");
+    let Task::Bench(options) = command("x bench hold disk hold") else { panic!("expected Bench") };
+    assert_eq!(options.parts, [Part::Hold, Part::Disk], "duplicates must be removed");
     let Task::BenchChild(Role::Proxy(config, ahead)) =
         command("x bench-child proxy --clock-ahead 2s --namesrv a:1")
     else {
-        panic!("another role");
+        panic!("expected Role::Proxy");
     };
     assert_eq!((config.namesrv, ahead.as_secs()), (vec!["a:1".to_owned()], 2));
     let Task::BenchChild(Role::Copy(to)) = command("x bench-child copy 127.0.0.1:1") else {
-        panic!("another role");
+        panic!("expected Role::Copy");
     };
     assert_eq!(to.port(), 1);
 }
@@ -91,7 +91,7 @@ fn every_flag_changes_the_configuration() {
         let long = format!("--{flag}");
         let joined = format!("{long}={value}");
         let changed = serve(&[&long, value]).unwrap();
-        assert_eq!(changed, serve(&[&joined]).unwrap(), "blank or equals sign");
+        assert_eq!(changed, serve(&[&joined]).unwrap(), "--flag value must equal --flag=value");
         let changed = changed.flags();
         assert!(changed.contains(&(flag, value.to_owned())), "{changed:?}");
         let others: Vec<_> = changed.iter().filter(|now| !default.contains(now)).collect();
@@ -140,7 +140,7 @@ fn what_a_flag_with_a_range_cannot_read_is_answered_with_the_range() {
         for value in ["-1s", "-1", "-1MiB", "1", "99999999999999999999d"] {
             let said = refusal(&[flag, value]);
             assert!(said.contains(&format!("invalid value '{value}' for '{shown}': ")), "{said}");
-            assert!(said.contains(&format!("; allowed is {range}\n")), "{said}");
+            assert!(said.contains(&format!("; the valid range is {range}\n")), "{said}");
         }
         for forgotten in [&[flag, "--flush", "sync"][..], &[flag]] {
             let said = refusal(forgotten);
@@ -170,7 +170,7 @@ fn a_flag_with_one_letter_changed_is_answered_with_the_right_one() {
     assert!(refusal(&["--flush", "sink"]).contains("[possible values: sync, async]"));
 }
 
-/// Clap does not ask for what `requires` names where that conflicts with something else that is there.
+/// Clap does not enforce `requires` if the required argument conflicts with one that is present.
 #[test]
 fn cancelling_by_time_takes_nothing_that_is_for_a_key() {
     let refused = |args: &str| {

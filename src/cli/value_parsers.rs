@@ -1,4 +1,4 @@
-//! How the values of flags are read, so that all refusals look alike.
+//! Parsers for flag values, with consistent error messages.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::config::times::parse_time;
 use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
 use crate::config::{Invalid, is_address};
 
-/// An IP address and a port. `localhost` means 127.0.0.1, whatever the resolver says.
+/// Parses `IP:PORT`. `localhost` always means 127.0.0.1 and is not resolved.
 pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
     let parsed = match text.split_once(':') {
         Some((host, port)) if host.eq_ignore_ascii_case("localhost") => {
@@ -17,17 +17,17 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
         }
         _ => text.parse(),
     };
-    let expected = "an IP address and a port, such as 127.0.0.1:9877, [::1]:9877 or localhost:9877";
+    let expected = "expected IP:PORT, such as 127.0.0.1:9877, [::1]:9877 or localhost:9877";
     parsed.map_err(|_| Invalid(expected.to_owned()))
 }
 
-/// Where a proxy is asked, as a name or an IP address with its port.
+/// Validates `HOST:PORT`, where the host is a name or an IP address.
 pub(super) fn place(text: &str) -> Result<String, Invalid> {
-    let why = "a name or an IP address, and a port, such as 10.0.0.8:9878";
+    let why = "expected a host name or IP address and a port, such as 10.0.0.8:9878";
     if is_address(text) { Ok(text.to_owned()) } else { Err(Invalid(why.to_owned())) }
 }
 
-/// A duration from `least` to `most`, both included.
+/// Parses a duration in `min..=max`.
 pub(super) fn duration_within(
     (least, most): (&'static str, &'static str),
 ) -> impl Fn(&str) -> Result<Duration, Invalid> + Clone {
@@ -38,11 +38,11 @@ pub(super) fn duration_within(
             return Ok(duration);
         }
         let read = Millis::from(duration);
-        Err(Invalid(format!("{read} is not from {least} to {most}")))
+        Err(Invalid(format!("{read} is outside the range {least} to {most}")))
     }
 }
 
-/// A size from `least` to `most`, both included.
+/// Parses a size in `min..=max`.
 pub(super) fn size_within(
     (least, most): (&'static str, &'static str),
 ) -> impl Fn(&str) -> Result<u64, Invalid> + Clone {
@@ -51,25 +51,25 @@ pub(super) fn size_within(
         if (parse_size(least)?..=parse_size(most)?).contains(&size) {
             return Ok(size);
         }
-        Err(Invalid(format!("{} is not from {least} to {most}", Bytes(size))))
+        Err(Invalid(format!("{} is outside the range {least} to {most}", Bytes(size))))
     }
 }
 
-/// Reads a value of a flag with a range; what cannot be read is answered with the range, too.
+/// Parses a value, adding the valid range to any syntax error.
 fn value_of<T>(
     text: &str,
     parse: impl Fn(&str) -> Result<T, Invalid>,
     (least, most): (&str, &str),
 ) -> Result<T, Invalid> {
-    parse(text).map_err(|Invalid(said)| Invalid(format!("{said}; allowed is {least} to {most}")))
+    parse(text).map_err(|Invalid(said)| Invalid(format!("{said}; the valid range is {least} to {most}")))
 }
 
-/// A time as pages and messages take it, as it was typed: durations count from when it is used.
+/// Validates a time but returns the text, so that a duration is relative to when it is used.
 pub(super) fn time(text: &str) -> Result<String, Invalid> {
     parse_time(text, 0).map(|_| text.to_owned())
 }
 
-/// As [`time`], but not a negative duration.
+/// Like [`time`], but rejects negative durations.
 pub(super) fn delay(text: &str) -> Result<String, Invalid> {
     if text.trim_start().starts_with('-') {
         Err(Invalid("a delay cannot be negative".to_owned()))
@@ -78,7 +78,7 @@ pub(super) fn delay(text: &str) -> Result<String, Invalid> {
     }
 }
 
-/// Messages a second; `None` for as many as brokers take.
+/// Messages per second; `None` for no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rate(pub(crate) Option<u64>);
 
@@ -88,11 +88,12 @@ pub(super) fn rate(text: &str) -> Result<Rate, Invalid> {
     }
     let rate = text.parse().ok().filter(|rate| *rate > 0).map(|rate| Rate(Some(rate)));
     let why =
-        "a number of messages a second, such as 100, or off for no limit; pause stops a topic";
+        "expected messages per second, such as 100, or off for no limit; to stop delivery, use \
+         the pause command";
     rate.ok_or_else(|| Invalid(why.to_owned()))
 }
 
-/// One of some words. Clap lists them in the help and suggests the nearest one.
+/// Parses one of a fixed set of values. Clap lists them in the help and suggests the closest one.
 pub(super) fn one_of<T, const N: usize>(
     words: [(&'static str, T); N],
 ) -> impl TypedValueParser<Value = T>
@@ -101,7 +102,7 @@ where
 {
     PossibleValuesParser::new(words.map(|(word, _)| word)).try_map(move |given| {
         let known = words.iter().find(|(word, _)| *word == given);
-        known.map(|(_, meaning)| *meaning).ok_or_else(|| Invalid(format!("unknown: {given}")))
+        known.map(|(_, meaning)| *meaning).ok_or_else(|| Invalid(format!("unknown value: {given}")))
     })
 }
 

@@ -1,10 +1,10 @@
-//! The binary as a user meets it: exit codes, texts, streams.
+//! Tests the binary's exit codes, messages and output streams.
 
 use std::process::{Command, Output, Stdio};
 
 const PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
-/// The binary with nothing of this process's environment that it would read.
+/// A command for the binary, without inherited environment variables that would affect it.
 fn proxy(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
     for (name, _) in std::env::vars_os() {
@@ -25,7 +25,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Runs what must be refused as wrong usage; its stderr.
+/// Runs the binary, asserts a usage error and returns stderr.
 fn refusal(args: &[&str]) -> String {
     refused(proxy(args))
 }
@@ -34,12 +34,12 @@ fn refused(mut command: Command) -> String {
     let output = command.output().unwrap();
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(64), "{said}");
-    assert!(output.stdout.is_empty(), "stdout is for the ready line");
+    assert!(output.stdout.is_empty(), "errors must not go to stdout");
     assert!(said.starts_with("error: "), "{said}");
     said
 }
 
-/// Starts `serve` where it cannot start, since the admin port is taken; its stderr.
+/// Runs `serve` with an admin port that is in use, asserts that it fails and returns stderr.
 fn failed_start(args: &[&str], variables: &[(&str, &str)]) -> String {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let admin = taken.local_addr().unwrap().to_string();
@@ -51,20 +51,20 @@ fn failed_start(args: &[&str], variables: &[(&str, &str)]) -> String {
     let output = command.output().unwrap();
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(output.stdout.is_empty(), "never ready");
+    assert!(output.stdout.is_empty(), "the ready line must not be printed");
     said
 }
 
 #[test]
 fn a_command_goes_on_when_nobody_reads_what_it_says() {
-    // The second one writes its log before it fails.
+    // `serve` also writes logs before it fails.
     let serve = "serve --namesrv 127.0.0.1:1 --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 --data-dir /dev/null/x";
     for command in ["inspect /nowhere", serve] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let args: Vec<_> = command.split(' ').collect();
         let status = proxy(&args).stderr(writer).status().unwrap();
-        assert_eq!(status.code(), Some(1), "{command}: the exit code is that of the failure");
+        assert_eq!(status.code(), Some(1), "{command}: expected a normal failure, not a panic");
     }
 }
 
@@ -99,20 +99,20 @@ fn wrong_usage_is_named_and_exits_with_64() {
         (&["--max-delai", "1d"][..], "--max-delay"),
         (&["--max-delay", "1d", "--max-delay", "2d"], "--max-delay <DURATION>"),
         (&["--max-delay", "forever"], "'forever' for '--max-delay <DURATION>'"),
-        (&["--max-delay", "3661d"], "3661d is not from 1s to 3660d"),
-        (&["--near-memory", "1KiB"], "1KiB is not from 64KiB to 1TiB"),
+        (&["--max-delay", "3661d"], "3661d is outside the range 1s to 3660d"),
+        (&["--near-memory", "1KiB"], "1KiB is outside the range 64KiB to 1TiB"),
         (&["--near-memory", "128"], "a size is a number with a unit"),
-        (&["--near-memory", "1"], "; allowed is 64KiB to 1TiB"),
+        (&["--near-memory", "1"], "; the valid range is 64KiB to 1TiB"),
         (&["--max-delay", "-1s"], "'-1s' for '--max-delay <DURATION>'"),
         (&["--listen", "localhost"], "'localhost' for '--listen <IP:PORT>'"),
         (&["--listen", "0.0.0.0:9877"], "--advertise is required"),
-        (&["--broker-ports", "9800-9900"], "--listen 127.0.0.1:9877 lies in --broker-ports"),
+        (&["--broker-ports", "9800-9900"], "--listen 127.0.0.1:9877 is within --broker-ports"),
         (
             &["--broker-map", "a:0=5,b:0=7"],
             "'a:0=5,b:0=7' for '--broker-map <NAME:ID=PORT[,NAME:ID=PORT]>': entry 2",
         ),
         (&["--broker-map", "a:0=2"], "a PORT from 3 to 65535"),
-        (&["--broker-map", "a:0=9879"], "a:0=9879 takes the port of --listen 127.0.0.1:9877"),
+        (&["--broker-map", "a:0=9879"], "a:0=9879 conflicts with --listen 127.0.0.1:9877"),
         (&["--delay-levels", "1s 1x"], "level 2 is \"1x\""),
         (&["--delay-levels", ""], "--delay-levels <LIST>"),
         (&["--delay-levels", "1s 3h", "--max-delay", "2h"], "level 2 of --delay-levels is 3h"),
@@ -145,7 +145,7 @@ fn variables_set_flags_and_flags_win() {
     let said = failed_start(&["--grace", "5s"], &variables);
     let effective: Vec<_> =
         said.lines().filter(|line| line.contains("effective configuration")).collect();
-    assert_eq!(effective.len(), 1, "printed once: {said}");
+    assert_eq!(effective.len(), 1, "the configuration must be logged once: {said}");
     for flag in ["--max-delay=\"3d\"", "--grace=\"5s\"", "--flush=\"sync\""] {
         assert!(effective[0].contains(flag), "{flag}: {said}");
     }

@@ -1,4 +1,4 @@
-//! `inspect` and `verify` as an operator meets them: what they print, exit codes, a directory in use.
+//! Tests the output and exit codes of `inspect` and `verify`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -75,7 +75,7 @@ async fn a_sound_directory_and_a_damaged_one() {
         );
     }
 
-    // The body of the first message: two more stand behind it.
+    // Corrupt the first body. Two records follow it, so it cannot be mistaken for a torn write.
     let path = first_segment(dir.path());
     let mut bytes = std::fs::read(&path).unwrap();
     let at = bytes.windows(BODY.len()).position(|window| window == BODY).unwrap();
@@ -86,7 +86,7 @@ async fn a_sound_directory_and_a_damaged_one() {
     let damage = stdout.lines().find(|line| line.starts_with("damaged: ")).unwrap_or_default();
     assert!(damage.contains(&format!("{} offset ", path.display())), "{stdout}");
     assert!(damage.ends_with(": checksum mismatch"), "{stdout}");
-    assert!(stderr.contains("error: damaged places: 1"), "{stderr}");
+    assert!(stderr.contains("error: corrupt regions: 1"), "{stderr}");
 }
 
 #[tokio::test]

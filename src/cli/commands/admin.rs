@@ -22,7 +22,7 @@ use crate::api::problem::Problem;
 use crate::api::{Merged, path};
 use crate::net::tls::Upstream;
 
-/// Lists and pages of many millions of messages take seconds.
+/// Generous, because listing many millions of messages takes seconds.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum Exit {
     Usage = 64,
 }
 
-/// How to reach a proxy.
+/// Connection and output options for a proxy's admin API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proxy {
     /// Its `--admin`, as `HOST:PORT`.
@@ -73,14 +73,14 @@ pub(crate) fn message_path(name: &str) -> String {
 
 pub(crate) async fn run(proxy: &Proxy, command: &AdminCommand) -> anyhow::Result<ExitCode> {
     let mut response = proxy.send(command.request.clone()).await?;
-    // With 503, a peer has not said whether it knows the name.
+    // 503 means that a peer did not respond, so the name may still be a key.
     if let Some(fallback) = &command.fallback
         && matches!(response.0.status(), StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE)
     {
         response = proxy.send(fallback.clone()).await?;
     }
     let json: serde_json::Value = serde_json::from_slice(response.0.body())
-        .context("this is no timer proxy")
+        .context("the server is not a timer proxy")
         .with_context(|| proxy.no_response())?;
     let (text, exit) = match (command.render)(&response, &command.request.method) {
         Ok(rendered) => rendered,
@@ -98,7 +98,7 @@ fn render<T: Render>(response: &Response, method: &Method) -> Rendered {
     text.fact("problems", as_flags(&merged.problems.join(", ")));
     let exit = merged.body.exit(method, merged.is_partial());
     if exit == Exit::Failed && merged.is_partial() {
-        text.line("INCOMPLETE: not done at the proxies named above; repeat it when they respond");
+        text.line("INCOMPLETE: not confirmed by the proxies listed above; retry when they respond");
     }
     Ok((text.0, exit))
 }
@@ -133,15 +133,15 @@ impl Proxy {
     pub(crate) async fn send(&self, request: Request) -> anyhow::Result<Response> {
         let read = |file: &PathBuf| {
             std::fs::read_to_string(file)
-                .with_context(|| format!("--token-file {}", file.display()))
+                .with_context(|| format!("cannot read --token-file {}", file.display()))
         };
         let request = request
             .token(self.token_file.as_ref().map(read).transpose()?.as_deref().map(str::trim));
         let tls = self.admin_ca.clone().map(Upstream::to_proxies).transpose()?.map(Arc::new);
         let name =
             self.admin.parse().map_or_else(|_| self.admin.clone(), |it| reachable(it).to_string());
-        let mut error = anyhow!("the name has no address");
-        for address in lookup_host(&name).await.with_context(|| format!("--admin {name}"))? {
+        let mut error = anyhow!("the host name resolves to no address");
+        for address in lookup_host(&name).await.with_context(|| format!("cannot resolve --admin {name}"))? {
             match (Client { address, name: name.clone(), tls: tls.clone() })
                 .send(&request, TIMEOUT)
                 .await
@@ -155,8 +155,8 @@ impl Proxy {
 
     fn no_response(&self) -> String {
         let hint =
-            if self.admin_ca.is_none() { "; if it requires TLS, give --admin-ca" } else { "" };
-        format!("no response from {} (it must be the --admin of a running proxy{hint})", self.admin)
+            if self.admin_ca.is_none() { "; if it requires TLS, set --admin-ca" } else { "" };
+        format!("no response from {} (check that a proxy is running with this --admin address{hint})", self.admin)
     }
 }
 

@@ -1,7 +1,7 @@
-//! `audit`: reads what a topic has got lately, and names the clients whose delayed messages came before their time: they
-//! went around the proxy.
+//! `audit`: finds clients that bypass the proxy, by scanning a topic for delayed messages that the
+//! broker stored before their due time.
 //!
-//! Reads as a consumer does that belongs to no group: nothing on the cluster changes.
+//! It pulls messages without joining a consumer group, so nothing on the cluster changes.
 
 pub(crate) mod flags;
 
@@ -30,42 +30,39 @@ use crate::remoting::route::{broker_addresses, queue_ids};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::Line;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::util::text::plural;
 
-/// Some message came early.
+/// The exit code if any message was delivered early.
 const FOUND: u8 = 3;
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Clocks differ by as much.
 const CLOCKS_MS: i64 = 1_000;
-/// How often it is said how far it has come.
 const PROGRESS: Duration = Duration::from_secs(5);
 
-/// What to look through.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Search {
     /// The real name servers.
     pub(crate) namesrv: String,
     pub(crate) topic: String,
-    /// How far back.
+    /// How far back to scan.
     pub(crate) since: Duration,
-    /// What to sign with: a key, and the file with its secret.
+    /// The access key and the path of the secret key file.
     pub(crate) account: Option<(String, PathBuf)>,
 }
 
-/// Messages of one client that came early.
+/// One client's messages that were delivered early.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Early {
     messages: usize,
-    /// By how much at most.
     by_ms: i64,
     last_ms: EpochMs,
-    /// What the last one is called.
+    /// The unique key and the keys of the most recent message.
     example: String,
 }
 
 #[derive(Debug, Default)]
 struct Findings {
     read: usize,
-    /// Those that asked for a delay.
+    /// The number of messages with a delay property.
     delayed: usize,
     early: BTreeMap<IpAddr, Early>,
 }
@@ -87,7 +84,7 @@ impl Findings {
             let text = message.properties().get(name).unwrap_or_default();
             String::from_utf8_lossy(text).escape_debug().to_string()
         };
-        let example = format!("{} with the keys {:?}", word(name::UNIQ_KEY), word(name::KEYS));
+        let example = format!("{} with keys {:?}", word(name::UNIQ_KEY), word(name::KEYS));
         let last_ms = message.stored_ms;
         let first = Early { messages: 0, by_ms, last_ms, example: String::new() };
         let early = self.early.entry(message.born_at.ip()).or_insert(first);
@@ -99,7 +96,7 @@ impl Findings {
     }
 }
 
-/// Reads the topic, and says what it has found.
+/// Scans the topic and prints the findings.
 pub(crate) async fn audit(search: &Search) -> anyhow::Result<ExitCode> {
     let (clock, metrics) = (SystemClock::new(), Metrics::new());
     let account = search.account.as_ref().map(|(key, file)| Account::read(key, file));
@@ -110,7 +107,7 @@ pub(crate) async fn audit(search: &Search) -> anyhow::Result<ExitCode> {
     let route = names.route(search.topic.as_bytes()).await?;
     if route.header.code != response::SUCCESS {
         let remark = route.header.remark.unwrap_or_default();
-        bail!("no route of topic {}: {}", search.topic, String::from_utf8_lossy(&remark));
+        bail!("no route for topic {}: {}", search.topic, String::from_utf8_lossy(&remark));
     }
     let from_ms = clock.wall_ms() - i64::try_from(search.since.as_millis()).unwrap_or(i64::MAX);
     let mut found = Findings::default();
@@ -122,17 +119,17 @@ pub(crate) async fn audit(search: &Search) -> anyhow::Result<ExitCode> {
         let queues = Queues { client: client?, topic: &search.topic };
         for queue in 0..queue_ids(&route.body, &broker.name).unwrap_or_default() {
             let read = queues.read(queue, from_ms, &mut found, &clock).await;
-            read.with_context(|| format!("queue {queue} of broker {}", broker.name))?;
+            read.with_context(|| format!("cannot read queue {queue} of broker {}", broker.name))?;
         }
     }
     Ok(told(&found, search))
 }
 
-/// Says it, one client a line.
+/// Prints one line per client and returns the exit code.
 fn told(found: &Findings, search: &Search) -> ExitCode {
-    let (read, delayed) = (found.read, found.delayed);
+    let (read, delayed) = (plural(found.read, "message"), found.delayed);
     note!(
-        "{read} messages of {} in the last {}, {delayed} of them with a delay",
+        "read {read} of topic {} from the last {}, {delayed} with a delay",
         search.topic,
         Millis::from(search.since)
     );
@@ -143,14 +140,14 @@ fn told(found: &Findings, search: &Search) -> ExitCode {
     }
     match found.early.is_empty() {
         true => {
-            say!("none came before its time");
+            say!("no message was delivered early");
             ExitCode::SUCCESS
         }
         false => ExitCode::from(FOUND),
     }
 }
 
-/// Of a topic on one broker.
+/// Reads a topic's queues on one broker.
 struct Queues<'a> {
     client: Client,
     topic: &'a str,
@@ -183,13 +180,13 @@ impl Queues<'_> {
             }
             let next = number(&answer, "nextBeginOffset")?;
             if next <= at {
-                bail!("the broker gives no message at {at}");
+                bail!("the broker returned no message at offset {at}");
             }
             at = next;
             if clock.monotonic() - told > PROGRESS {
                 told = clock.monotonic();
                 let percent = 100 * (at - begin) / (end - begin).max(1);
-                note!("queue {queue}: {percent} %, {} messages read in all", found.read);
+                note!("queue {queue}: {percent} %, total messages read: {}", found.read);
             }
         }
         Ok(())
@@ -199,7 +196,7 @@ impl Queues<'_> {
         let answer = self.ask(code, ext).await?;
         if answer.header.code != response::SUCCESS {
             let remark = answer.header.remark.unwrap_or_default();
-            bail!("code {}: {}", answer.header.code, String::from_utf8_lossy(&remark));
+            bail!("the offset query failed with code {}: {}", answer.header.code, String::from_utf8_lossy(&remark));
         }
         number(&answer, name)
     }
@@ -216,7 +213,7 @@ fn number(answer: &Command, name: &str) -> anyhow::Result<i64> {
     value.and_then(|value| value.parse().ok()).with_context(|| {
         let remark = answer.header.remark.as_deref().unwrap_or_default();
         format!(
-            "the answer, code {}, has no {name}: {}",
+            "the broker's response (code {}) has no field {name}: {}",
             answer.header.code,
             String::from_utf8_lossy(remark)
         )

@@ -1,4 +1,4 @@
-//! The flags of `bench`, and of the processes that it starts.
+//! The flags of `bench` and of its child processes.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -14,91 +14,93 @@ use crate::cli::{Action, Serve};
 use crate::config::Invalid;
 use crate::config::tls::Identity;
 
-/// Measure the proxy on this machine, and other brokers beside it.
+/// Benchmark the proxy on this machine.
 ///
-/// Starts this proxy in front of a stub broker that only counts, both on loopback, and loads it. Takes about
-/// four minutes, half of one with --quick, and wants the machine to itself: where `bare sleep late` is
-/// high, something else was running.
+/// Runs the proxy in front of a stub broker on loopback and generates load. Takes about four
+/// minutes, or 30 seconds with --quick. Use an idle machine: a high `bare sleep late` (thread
+/// wakeup latency) means that other processes were running.
 ///
-/// Figures are medians of --runs, with the lowest and the highest in parentheses. What is compared takes
-/// turns; "= 2 x" is the ratio to the first column that has this figure, taken run by run.
+/// Each result is the median of --runs runs, with the range in parentheses. Compared systems run
+/// alternately; "= 2 x" is the per-run ratio to the first column that has a value. Tables go to
+/// stdout and progress to stderr.
 ///
-/// Tables go to stdout, progress to stderr. Exit codes: 0 done, 1 failed, or a message came early or not
-/// at all, 64 wrong usage.
+/// Exit codes: 0 success, 1 failed or a message was early or lost, 64 usage error.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   rocketmq-timer-proxy bench --data-dir /var/lib
-      is the disk that will hold the messages fast enough, and the machine?
+      Check that this machine and its data disk are fast enough.
   rocketmq-timer-proxy bench hold steady storm --target stock-5=127.0.0.1:9876
-      how do the timers of a 5.x broker do with the same load?
-  rocketmq-timer-proxy bench relay --target straight=127.0.0.1:9876 --target proxy=127.0.0.1:9877
-      what do plain sends to a real broker pay for the way through a proxy?
-Never name a cluster that others use: it gets all the load, and what it holds for later stays in it.")]
+      Compare with the built-in timers of a 5.x broker.
+  rocketmq-timer-proxy bench relay --target direct=127.0.0.1:9876 --target proxy=127.0.0.1:9877
+      Measure the relay overhead with a real broker.
+Never use a shared cluster as --target: it gets the full load and keeps the delayed messages.")]
 pub(crate) struct Bench {
-    /// What to measure [default: all, in this order].
+    /// Scenarios to run [default: all, in the order listed].
     #[arg(value_name = "PART", value_parser = part())]
     parts: Vec<Part>,
 
-    /// The name server of a cluster that gets the loads of hold, steady, storm and relay, too. NAME stands
-    /// in the tables; PID is the process on this machine whose CPU time counts. Delays are asked for with
-    /// TIMER_DELIVER_MS, which brokers know from 5.0 on. Topics named rocketmq-timer-proxy-bench-... are made
-    /// on its first broker and deleted at the end; how late a message was is told by the broker's store time.
+    /// Name server of a test cluster to compare in the hold, steady, storm and relay scenarios;
+    /// repeatable. NAME labels its column, and PID is the local process whose CPU time is measured.
+    /// Delays use TIMER_DELIVER_MS, which needs a 5.x broker or a proxy. Topics named
+    /// rocketmq-timer-proxy-bench-... are created on its first broker and deleted afterwards.
+    /// Lateness is computed from the broker's store time.
     #[arg(long = "target", value_name = "[NAME=]IP:PORT[@PID]")]
     targets: Vec<Target>,
 
-    /// Another build of this program, to be measured beside this one: an older release, or a newer one.
+    /// Another proxy binary, such as an older release, to compare with this one.
     #[arg(long, value_name = "BINARY")]
     against: Option<PathBuf>,
 
-    /// Directory on the disk to be measured. A directory of the run is made in it and removed.
+    /// Directory on the disk to measure. A temporary subdirectory is created and then removed.
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
 
-    /// Smaller sizes, for a first look: what the defaults in brackets name second.
+    /// Use smaller defaults for --runs, --slice, --messages and --pending.
     #[arg(long)]
     quick: bool,
 
-    /// JSON on stdout, with the same figures; the tables go to stderr then.
+    /// Print the results as JSON to stdout, and the tables to stderr.
     #[arg(long)]
     json: bool,
 
-    /// How often each thing is measured, 1 to 100 [default: 3, quick 1].
+    /// Number of runs per measurement, 1 to 100 [default: 3, or 1 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=100))]
     runs: Option<u16>,
 
-    /// How long each measurement of disk, hold, steady and relay takes, 50ms to 10m [default: 1500ms, quick
-    /// 300ms].
+    /// Duration of each run in the disk, hold, steady and relay scenarios, 50ms to 10m [default:
+    /// 1500ms, or 300ms with --quick].
     #[arg(long, value_name = "DURATION", value_parser = duration_within(("50ms", "10m")))]
     slice: Option<Duration>,
 
-    /// Connections and sends in flight on each, for hold and relay [default: 4x64,4x512 and 1x1,4x16].
+    /// Number of connections and of sends in flight per connection [default: 4x64,4x512 for the
+    /// hold scenario and 1x1,4x16 for relay].
     #[arg(long, value_name = "CONNECTIONSxWINDOW,...", value_delimiter = ',')]
     shapes: Option<Vec<Shape>>,
 
-    /// When the messages of hold are due, 1m to 366d. Far ones cost more: they are copied into files
-    /// meanwhile. Brokers of 5.x take 3d at most.
+    /// Message delay in the hold scenario, 1m to 366d. Long delays cost more, because the messages
+    /// are also copied to slot files. By default, 5.x brokers accept at most 3d.
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = duration_within(("1m", "366d")))]
     delay: Duration,
 
-    /// Sends a second of steady.
+    /// Sends per second in the steady scenario, 1 to 100000.
     #[arg(long, value_name = "COUNT", default_value = "1000", value_parser = count(1..=100_000))]
     rate: usize,
 
-    /// Messages of storm [default: 50000, quick 5000].
+    /// Number of messages in the storm (burst) scenario [default: 50000, or 5000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=10_000_000))]
     messages: Option<usize>,
 
-    /// Messages of pending that are due in an hour to a year [default: 200000, quick 20000]. Finding, cancelling and moving
-    /// them is measured from 200,000 on.
+    /// Number of messages due in an hour to a year in the pending scenario. Lookup, cancel, export
+    /// and import are measured only with 200000 or more [default: 200000, or 20000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=100_000_000))]
     pending: Option<usize>,
 
-    /// Messages of pending, besides, that are due within minutes and stay in memory.
+    /// Additional messages in the pending scenario that are due within minutes and kept in memory.
     #[arg(long, value_name = "COUNT", default_value = "0", value_parser = count(0..=100_000_000))]
     near: usize,
 
-    /// Size of a message body, 8B to 1MiB.
+    /// Message body size, 8B to 1MiB.
     #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = size_within(("8B", "1MiB")))]
     body: u64,
 }
@@ -138,36 +140,36 @@ fn part() -> impl TypedValueParser<Value = Part> {
     let values = Part::ALL.map(|(name, about, _)| PossibleValue::new(name).help(about));
     PossibleValuesParser::new(values).try_map(|name| {
         let part = Part::ALL.into_iter().find(|(known, _, _)| *known == name);
-        part.map(|(_, _, part)| part).ok_or_else(|| Invalid("no such part".to_owned()))
+        part.map(|(_, _, part)| part).ok_or_else(|| Invalid("unknown scenario".to_owned()))
     })
 }
 
-/// A whole number in these bounds.
+/// Parses an integer within `bounds`.
 fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> Result<usize, Invalid> + Clone {
     move |text| {
         let read = text.parse().ok().filter(|count| bounds.contains(count));
         let (least, most) = (bounds.start(), bounds.end());
-        read.ok_or_else(|| Invalid(format!("a whole number from {least} to {most}")))
+        read.ok_or_else(|| Invalid(format!("expected an integer from {least} to {most}")))
     }
 }
 
-/// What `bench` starts; nobody types it.
+/// Internal: the child processes of `bench`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchChild {
-    /// The proxy.
+    /// Run the proxy under test.
     Proxy {
-        /// How far its clock is ahead of the machine's.
+        /// How far to set the proxy's clock ahead of the system clock.
         #[arg(long, value_parser = duration_within(("0s", "366d")))]
         clock_ahead: Duration,
         #[command(flatten)]
         serve: Box<Serve>,
     },
-    /// A bare copy relay.
+    /// Run a relay that only copies bytes.
     Copy {
-        /// Where it copies to.
+        /// Address to relay to.
         #[arg(value_parser = address)]
         to: SocketAddr,
-        /// Certificate and key, if clients encrypt.
+        /// Certificate and private key files (PEM), to accept TLS connections.
         #[arg(num_args = 2)]
         identity: Vec<PathBuf>,
     },

@@ -1,4 +1,4 @@
-//! `check`: looks before the first start whether the proxy could serve here, with the flags it is to have.
+//! `check`: tests whether the proxy can run on this machine with the given `serve` flags.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,21 +26,21 @@ use crate::remoting::route::broker_addresses;
 use crate::upstream::broker_config::{self, BrokerConfig, Signatures};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::Line;
+use crate::util::text::plural;
 
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Syncs that are timed.
 const SYNCS: u32 = 20;
-/// A slower disk makes producers wait that send one message after the other.
+/// Slower syncs cause a warning, because synchronous producers wait for each one.
 const SLOW_SYNC: Duration = Duration::from_millis(20);
-/// Files that a small group of producers takes.
+/// Enough file descriptors for a small producer group.
 const FEW_FILES: u64 = 4_096;
-/// Messages come late or early by what clocks differ.
+/// More skew causes a warning, because it makes messages early or late by the same amount.
 const CLOCK_MS: i64 = 5_000;
 
-/// What was found, one line each.
+/// Prints one line per check.
 struct Findings {
-    /// Whether the proxy could not serve.
-    bad: bool,
+    /// Whether any check has failed.
+    failed: bool,
 }
 
 impl Findings {
@@ -52,15 +52,15 @@ impl Findings {
         say!("warn  {what}: {found}");
     }
 
-    fn bad(&mut self, what: &str, found: impl std::fmt::Display) {
-        self.bad = true;
+    fn fail(&mut self, what: &str, found: impl std::fmt::Display) {
+        self.failed = true;
         say!("bad   {what}: {found}");
     }
 }
 
-/// Looks at all there is, and says whether the proxy could serve.
+/// Runs all checks. The exit code is 1 if any of them fails.
 pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
-    let mut found = Findings { bad: false };
+    let mut found = Findings { failed: false };
     let config = &settings.config;
     let line = match Tls::read(&settings.tls) {
         Ok(tls) => {
@@ -68,15 +68,15 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
             Line { tls: tls.upstream, account: None }
         }
         Err(why) => {
-            found.bad("certificates", why);
-            // Nobody is asked in plain words instead.
+            found.fail("certificates", why);
+            // Stop here instead of falling back to plaintext connections.
             return Ok(ExitCode::FAILURE);
         }
     };
     let account = match Acl::read(&settings.acl) {
         Ok(acl) => acl.own,
         Err(why) => {
-            found.bad("accounts", why);
+            found.fail("accounts", why);
             None
         }
     };
@@ -84,11 +84,11 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
     for address in &config.namesrv {
         match brokers(address, &line).await {
             Ok(brokers) => {
-                found.well(&format!("name server {address}"), format!("{} brokers", brokers.len()));
+                found.well(&format!("name server {address}"), plural(brokers.len(), "broker"));
                 masters.extend(brokers);
             }
             Err(err) => {
-                found.bad(&format!("name server {address}"), format!("{err:#}{}", line.hint()));
+                found.fail(&format!("name server {address}"), format!("{err:#}{}", line.hint()));
             }
         }
     }
@@ -103,7 +103,7 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     match files {
         FEW_FILES.. => found.well("open files", files),
-        _ => found.warn("open files", format!("{files}: raise ulimit -n for many producers")),
+        _ => found.warn("open files", format!("only {files}; raise ulimit -n for many clients")),
     }
     let (dir, min_free) = (config.data_dir.clone(), config.min_free);
     let disk = tokio::task::spawn_blocking(move || look_at_disk(&dir, min_free)).await?;
@@ -112,34 +112,34 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
             let (what, free_text) = (format!("disk of {}", dir.display()), Size(free));
             if free < min_free {
                 let least = Size(min_free);
-                found.bad(&what, format!("{free_text} free, --min-free wants {least}"));
+                found.fail(&what, format!("{free_text} free, but --min-free is {least}"));
             } else if Kind::of(&dir).is_ok_and(|kind| kind != Kind::Lasting) {
-                found.warn(&what, "what is in it does not outlive this machine, or this container");
+                found.warn(&what, "the storage is not persistent; use a disk or a volume");
             } else if sync > SLOW_SYNC {
                 found.warn(
                     &what,
-                    format!("a sync takes {sync:?}: each send with a delay waits for one"),
+                    format!("a sync takes {sync:?}, and every delayed send waits for one"),
                 );
             } else {
                 found.well(&what, format!("{free_text} free, a sync takes {sync:?}"));
             }
         }
-        Err(err) => found.bad("disk", format!("{err:#}")),
+        Err(err) => found.fail("disk", format!("{err:#}")),
     }
-    Ok(if found.bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if found.failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// The masters that a name server knows, by broker.
+/// Returns the name and address of each master broker registered with a name server.
 async fn brokers(address: &str, line: &Line) -> anyhow::Result<Vec<(String, String)>> {
     let client = Client::connect_over(address, PATIENCE, &Metrics::new(), line).await?;
     let ask = Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new());
     let answer = client.request(ask, PATIENCE).await?;
-    let brokers = broker_addresses(&answer.body).context("this is no name server")?;
+    let brokers = broker_addresses(&answer.body).context("the server is not a RocketMQ name server")?;
     let masters = brokers.into_iter().filter(|(broker, _)| broker.id == 0);
     Ok(masters.map(|(broker, address)| (broker.name, address)).collect())
 }
 
-/// Whether the broker takes what the proxy signs; one that cannot be reached was told of before.
+/// Checks that the broker accepts the proxy's account. [`check_broker`] reports connection errors.
 async fn look_at_account(found: &mut Findings, name: &str, address: &str, line: &Line) {
     let what = format!("--access-key at broker {name}");
     let ask = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
@@ -149,9 +149,9 @@ async fn look_at_account(found: &mut Findings, name: &str, address: &str, line: 
     let ask = client.signed(ask, Some(Grant::for_operator()));
     let Ok(answer) = client.request(ask, PATIENCE).await else { return };
     match BrokerConfig::of(&answer).map(|config| config.signatures) {
-        Some(Signatures::Checked(words)) => found.bad(&what, words),
+        Some(Signatures::Checked(words)) => found.fail(&what, words),
         None => found.warn(&what, format!("not verified: {}", answer.remark())),
-        Some(_) => found.well(&what, "it is known"),
+        Some(_) => found.well(&what, "accepted"),
     }
 }
 
@@ -170,18 +170,19 @@ async fn look_at_broker(found: &mut Findings, name: &str, address: &str, line: &
         found.warn(&what, broker_config::WHITE_LISTED);
     }
     match asked {
-        Err(err) => found.bad(&what, format!("{err:#}{}", line.hint())),
+        Err(err) => found.fail(&what, format!("{err:#}{}", line.hint())),
         Ok((answer, _)) => match clock_of(&answer.body) {
-            None => found.well(&what, "it answers"),
+            None => found.well(&what, "reachable"),
             Some(theirs_ms) => {
                 let ahead_ms = SystemClock::new().wall_ms() - theirs_ms;
                 match ahead_ms.abs() < CLOCK_MS {
-                    true => found.well(&what, "it answers, and its clock agrees with this one"),
+                    true => found.well(&what, "reachable, clocks in sync"),
                     false => {
                         let seconds = ahead_ms / 1_000;
                         found.warn(
                             &what,
-                            format!("this clock is {seconds} s ahead of its: set both by NTP"),
+                            format!("the local clock differs from the broker's by {seconds:+} s; \
+                                 synchronize both with NTP"),
                         );
                     }
                 }
@@ -190,7 +191,7 @@ async fn look_at_broker(found: &mut Findings, name: &str, address: &str, line: &
     }
 }
 
-/// What a broker's clock shows: it says when it began and for how long it has been running.
+/// Derives the broker's current time from its boot time and uptime.
 fn clock_of(body: &[u8]) -> Option<EpochMs> {
     let info: serde_json::Value = serde_json::from_slice(body).ok()?;
     let table = &info["table"];
@@ -207,7 +208,7 @@ async fn look_at_ports(found: &mut Findings, settings: &Settings, brokers: usize
     for (flag, address) in [("--listen", config.listen), ("--admin", config.admin)] {
         match TcpListener::bind(address).await {
             Ok(_) => found.well(&format!("{flag} {address}"), "free"),
-            Err(err) => found.bad(&format!("{flag} {address}"), err),
+            Err(err) => found.fail(&format!("{flag} {address}"), err),
         }
     }
     if let BrokerPorts::Range(first, last) = config.broker_ports {
@@ -223,13 +224,13 @@ async fn look_at_ports(found: &mut Findings, settings: &Settings, brokers: usize
         let what = format!("--broker-ports {first}-{last}");
         match free >= wanted {
             true if brokers == 0 => found.well(&what, "has free ports"),
-            true => found.well(&what, format!("room for {brokers} brokers")),
-            false => found.bad(&what, format!("{free} ports are free, and {wanted} are needed")),
+            true => found.well(&what, format!("enough free ports for {}", plural(brokers, "broker"))),
+            false => found.fail(&what, format!("needs {wanted} free ports, but has {free}")),
         }
     }
 }
 
-/// The directory that was looked at, its free bytes, and how long a sync takes there.
+/// Returns `dir` or its nearest existing ancestor, its free bytes and its mean sync latency.
 fn look_at_disk(dir: &Path, min_free: u64) -> anyhow::Result<(PathBuf, u64, Duration)> {
     let there = dir.ancestors().find(|dir| dir.as_os_str().is_empty() || dir.exists());
     let there = match there {
@@ -253,7 +254,7 @@ fn look_at_disk(dir: &Path, min_free: u64) -> anyhow::Result<(PathBuf, u64, Dura
         Ok::<_, std::io::Error>(clock.monotonic().saturating_sub(start) / SYNCS)
     };
     let took = timed();
-    // It may not even have come to be.
+    // The file may not have been created.
     let _gone = std::fs::remove_file(&path);
     Ok((there.to_path_buf(), free, took.with_context(named)?))
 }

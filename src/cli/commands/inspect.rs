@@ -1,7 +1,7 @@
-//! The commands `inspect` and `verify`: a data directory that no proxy uses, in words.
+//! `inspect` and `verify`: reports on the data directory of a stopped proxy.
 //!
-//! The report goes to stdout, progress and the verdict to stderr. What is looked at, and what counts
-//! as damage, is decided by [`crate::store::survey`].
+//! The report goes to stdout; progress and the verdict go to stderr. [`crate::store::survey`] reads
+//! the directory and detects corruption.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write, stdout};
@@ -15,10 +15,9 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::times::utc;
 use crate::store::{Damaged, Depth, Pending, Survey, survey};
 
-/// Time between two lines of progress.
 const PROGRESS: Duration = Duration::from_secs(2);
 
-/// Prints what a directory holds; damage that shows on the way is printed, too.
+/// Prints a summary of a data directory, including any corruption that it encounters.
 pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
     let found = survey(dir, Depth::Index, &mut progress())?;
     print(|out| {
@@ -31,7 +30,7 @@ pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
     Ok(verdict(&found))
 }
 
-/// Checks every record; prints what is damaged, and what is pending.
+/// Checks every record, and prints the pending messages and all corrupt regions.
 pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
     let found = survey(dir, Depth::Records, &mut progress())?;
     print(|out| {
@@ -45,7 +44,7 @@ pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
         let far: u64 = found.slots.iter().map(|slot| slot.held).sum();
         note!(
             "ok: segments: {}, messages in them: {held}, slot files: {}, messages in them: {far}, \
-             damaged: none",
+             no corruption",
             found.segments.len(),
             found.slots.len()
         );
@@ -63,12 +62,12 @@ fn verdict(found: &Survey) -> ExitCode {
         0 => ExitCode::SUCCESS,
         count => {
             let then = match found.refused {
-                true => "The proxy refuses to start until what is named above is put right",
+                true => "The proxy will not start until the problems above are fixed",
                 false => {
-                    "The proxy starts all the same: it sets them aside and serves what is readable"
+                    "The proxy can still start: it skips them and delivers the intact messages"
                 }
             };
-            note!("error: damaged places: {count}. {then}");
+            note!("error: corrupt regions: {count}. {then}");
             ExitCode::FAILURE
         }
     }
@@ -126,7 +125,7 @@ fn levels(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out)
 }
 
-/// By topic and broker; a proxy has few of these, and far more queues.
+/// Prints pending messages by topic and broker; one row per queue would be too many.
 fn pending(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
     let mut topics = BTreeMap::<(String, &str), Pending>::new();
     for (lane, pending) in &found.pending {

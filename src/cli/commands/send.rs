@@ -21,14 +21,13 @@ use crate::upstream::UpstreamError;
 pub(crate) struct Errand {
     /// The `--listen` of the proxy.
     pub(crate) namesrv: String,
-    /// Whether to encrypt.
+    /// Whether to connect with TLS.
     pub(crate) tls: bool,
-    /// What to sign with: a key, and the file with its secret.
+    /// The access key and the path of the secret key file.
     pub(crate) account: Option<(String, PathBuf)>,
     pub(crate) what: What,
 }
 
-/// One message, or those of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum What {
     One(One),
@@ -36,11 +35,11 @@ pub(crate) enum What {
     File(PathBuf),
 }
 
-/// A message as somebody types it.
+/// A message given on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct One {
     pub(crate) topic: String,
-    /// When it is to be delivered; at once if nothing is said.
+    /// The unparsed due time; `None` for no delay.
     pub(crate) due: Option<String>,
     pub(crate) keys: Option<String>,
     pub(crate) tag: Option<String>,
@@ -68,7 +67,7 @@ pub(crate) async fn send(errand: &Errand) -> anyhow::Result<ExitCode> {
         }
         Err(err) => {
             let is_closed = matches!(err.downcast_ref(), Some(UpstreamError::Closed { .. }));
-            let hint = if is_closed && !errand.tls { " (if it wants TLS: --tls)" } else { "" };
+            let hint = if is_closed && !errand.tls { " (if the proxy requires TLS, add --tls)" } else { "" };
             note!("error: {location}{err:#}{hint}");
             Outcome::Failed
         }
@@ -87,8 +86,8 @@ impl One {
     fn record(&self, now_ms: EpochMs) -> anyhow::Result<Record> {
         let mut record = Record::new(&self.topic, self.body.clone().into(), now_ms);
         if let Some(due) = &self.due {
-            // As for any producer, a past date means at once and a negative delay is an error.
-            ensure!(!due.trim().starts_with('-'), "--delay: {due} is negative; 0s sends at once");
+            // As for any producer, a past date means no delay and a negative delay is an error.
+            ensure!(!due.trim().starts_with('-'), "--delay: {due} is negative; use 0s for no delay");
             record.due_ms = Some(parse_time(due, now_ms).context("--delay")?);
         }
         let properties = [(name::KEYS, &self.keys), (name::TAGS, &self.tag)].into_iter();

@@ -21,17 +21,19 @@ use crate::config::{
     self, BadDelay, BrokerPorts, Config, Flush, Invalid, OnStoreFailure, Policy, Settings,
 };
 
-/// Shortest and longest `--max-delay`.
+/// The minimum and maximum of `--max-delay`.
 const MAX_DELAY_RANGE: (&str, &str) = ("1s", "3660d");
 
 /// Run the proxy.
 ///
-/// The first line on stdout, once messages are accepted, is `ready namesrv=IP:PORT admin=IP:PORT`;
-/// logs go to stderr (RUST_LOG sets the level, default info). SIGTERM or SIGINT stops in order.
-/// Exit codes: 0 stopped in order, 64 wrong usage, 1 failed.
+/// When it accepts delayed messages, the proxy prints `ready namesrv=IP:PORT admin=IP:PORT` as the
+/// first line on stdout. Logs go to stderr; RUST_LOG sets the level (default: info). SIGTERM or
+/// SIGINT starts a graceful shutdown.
 ///
-/// Each flag can be set by the environment variable shown with it; the flag wins. Durations are numbers
-/// with the units ms, s, m, h and d, such as 1h30m; sizes with B, KiB, MiB, GiB, TiB, KB, MB, GB and TB.
+/// Every flag has an environment variable; the flag takes precedence. Durations use the units ms,
+/// s, m, h and d, as in 1h30m. Sizes use B, KiB, MiB, GiB, TiB, KB, MB, GB and TB.
+///
+/// Exit codes: 0 graceful shutdown, 1 failed, 64 usage error.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example, for clients on the same machine:
@@ -40,8 +42,8 @@ Example, for clients on the same machine:
 For clients on other machines:
   rocketmq-timer-proxy serve --namesrv '10.0.0.1:9876;10.0.0.2:9876' \\
       --data-dir /var/lib/rocketmq-timer-proxy --listen 0.0.0.0:9877 --advertise 10.0.0.7
-Then set the name-server address of the clients to 127.0.0.1:9877 or 10.0.0.7:9877, and never list
-a real name server beside it: a client that falls back to it sends its delayed messages at once.")]
+Then set the clients' name server address to 127.0.0.1:9877 or 10.0.0.7:9877. Never list a real
+name server as well: a client that uses it bypasses the proxy, and its messages arrive early.")]
 pub(crate) struct Serve {
     /// Addresses of the real name servers, separated by semicolons (quote them for the shell).
     #[arg(
@@ -53,7 +55,8 @@ pub(crate) struct Serve {
     )]
     namesrv: NameServers,
 
-    /// Address on which clients find their name server. Port 0 takes a free port.
+    /// Address that clients use as their name server. The broker ports use the same IP. Port 0
+    /// selects a free port.
     #[arg(
         long,
         value_name = "IP:PORT",
@@ -64,9 +67,9 @@ pub(crate) struct Serve {
     )]
     listen: SocketAddr,
 
-    /// Host that routes tell clients to connect to, without a port [default: the IP of --listen].
-    /// Required when --listen is a wildcard such as 0.0.0.0. Java clients before 4.6.0 cannot read an IPv6
-    /// address.
+    /// Host name or IP address, without a port, that clients get in routes. Required if --listen is
+    /// a wildcard such as 0.0.0.0. Java clients before 4.6.0 cannot parse IPv6 addresses [default:
+    /// the IP of --listen].
     #[arg(
         long,
         value_name = "HOST",
@@ -76,8 +79,8 @@ pub(crate) struct Serve {
     )]
     advertise: Option<String>,
 
-    /// Local ports that stand for brokers; each broker takes two, P and P-2, and keeps them over
-    /// restarts. 0 takes any free ports
+    /// Local port range for proxied broker connections. Each master and slave uses two ports, P and
+    /// P-2 (VIP channel), and keeps them across restarts. 0 selects any free ports.
     #[arg(
         long,
         value_name = "FIRST-LAST",
@@ -87,8 +90,8 @@ pub(crate) struct Serve {
     )]
     broker_ports: BrokerPorts,
 
-    /// Ports of certain brokers, from 3 to 65535, in --broker-ports or not; ID 0 is the master. A broker
-    /// takes PORT and PORT-2. For firewalls and port maps that are written down [default: none].
+    /// Fixed local ports for specific brokers, for firewalls and port mappings. ID 0 is the master.
+    /// PORT is 3 to 65535, inside or outside --broker-ports; PORT-2 is also used [default: none].
     #[arg(
         long,
         value_name = "NAME:ID=PORT[,NAME:ID=PORT]",
@@ -99,7 +102,8 @@ pub(crate) struct Serve {
     )]
     broker_map: BrokerMap,
 
-    /// Directory of the held messages, created if missing. One process at a time may use it.
+    /// Directory that stores held messages, created if missing. It must be on persistent storage,
+    /// and only one process can use it at a time.
     #[arg(
         long,
         value_name = "DIR",
@@ -109,8 +113,8 @@ pub(crate) struct Serve {
     )]
     data_dir: PathBuf,
 
-    /// What the delay levels (property DELAY) mean, level 1 first, in the syntax of the broker's
-    /// messageDelayLevel; must agree with the brokers'. "off" leaves levels to the broker.
+    /// Delay of each level (message property DELAY), level 1 first. Must match the brokers'
+    /// messageDelayLevel, and uses the same syntax. "off" leaves delay levels to the broker.
     #[arg(
         long,
         value_name = "LIST",
@@ -121,8 +125,8 @@ pub(crate) struct Serve {
     )]
     delay_levels: Levels,
 
-    /// Longest delay accepted, 1s to 3660d; longer ones are refused with code 13. Levels are not cut
-    /// by it.
+    /// Maximum delay, 1s to 3660d. Longer delays are rejected with code 13, unless --bad-delay is
+    /// "relay". Does not apply to delay levels.
     #[arg(
         long,
         value_name = "DURATION",
@@ -133,8 +137,8 @@ pub(crate) struct Serve {
     )]
     max_delay: Duration,
 
-    /// When a held message is acknowledged: "sync" after it is on disk, "async" after the write (up
-    /// to 500ms of acknowledged messages are lost if the machine fails).
+    /// When to acknowledge a held message: "sync" after it is synced to disk, "async" before the
+    /// sync. With "async", a machine failure loses up to 500ms of acknowledged messages.
     #[arg(
         long,
         value_name = "MODE",
@@ -145,8 +149,8 @@ pub(crate) struct Serve {
     )]
     flush: Flush,
 
-    /// What happens to a delay that cannot be read or is too long: "refuse" answers code 13, "relay"
-    /// sends the message to the broker at once.
+    /// How to handle a delay that is invalid or exceeds --max-delay: "refuse" rejects the send with
+    /// code 13; "relay" passes the message to the broker immediately.
     #[arg(
         long,
         value_name = "MODE",
@@ -157,10 +161,10 @@ pub(crate) struct Serve {
     )]
     bad_delay: BadDelay,
 
-    /// Patterns of topics (* any text, ? one character) whose messages go to the broker one at a time
-    /// per queue, and wait for one that is refused. Other queues are stored in order, too, but go past
-    /// that one. Topics with an order configuration and messages with a sharding key always wait
-    /// [default: none].
+    /// Topics with strict ordering (* matches any text, ? one character). Each queue delivers one
+    /// message at a time, and a rejected message blocks its queue until it is delivered or parked.
+    /// Other queues also deliver in order, but skip past rejected messages. Topics with an order
+    /// configuration and messages with a sharding key are always strictly ordered [default: none].
     #[arg(
         long,
         value_name = "PATTERN[,PATTERN]",
@@ -171,9 +175,10 @@ pub(crate) struct Serve {
     )]
     ordered_topics: TopicPatterns,
 
-    /// How long a broker must have taken nothing of a queue before another broker of the topic gets its
-    /// due messages, 1s to 30d, or "off": they wait for their broker. A list sets it by topic: the first
-    /// pattern that matches counts, a bare value is for all other topics. Never for ordered queues.
+    /// Deliver a queue's due messages to another broker of the topic after their own broker has
+    /// accepted none for this long, 1s to 30d. "off" waits for the original broker. Can be set per
+    /// topic, as in `pay-*=off,1m`: the first matching pattern applies, and a value without a
+    /// pattern covers all other topics. Strictly ordered queues never fail over.
     #[arg(
         long,
         value_name = "DURATION|off|PATTERN=DURATION,...",
@@ -183,8 +188,8 @@ pub(crate) struct Serve {
     )]
     failover_after: FailoverAfter,
 
-    /// How long a due message that the broker refuses is tried again before it is parked, 1s to 30d.
-    /// Parked messages are kept and counted, never dropped.
+    /// How long to retry a due message that the broker rejects before parking it, 1s to 30d. Parked
+    /// messages stay on disk and are retried every hour, or by `redrive`.
     #[arg(
         long,
         value_name = "DURATION",
@@ -195,10 +200,10 @@ pub(crate) struct Serve {
     )]
     park_after: Duration,
 
-    /// Whether messages of a queue that are due together go to a broker in batches, which it stores several
-    /// times as fast. Only what consumers then see unchanged does, but for the born time: a batch has one,
-    /// and each message its own in the property BORN_TIMESTAMP. "off": messages arrive without the level
-    /// that they were sent with, and a queue that is over 1s late may swap neighbours.
+    /// Deliver messages of a queue that are due together in batches, which 4.x brokers store
+    /// several times faster. Consumers see one born time per batch; each message's own is in the
+    /// property BORN_TIMESTAMP. With "off", messages arrive without their DELAY property, and
+    /// adjacent messages may be reordered while a queue is more than 1s late.
     #[arg(
         long,
         value_name = "MODE",
@@ -210,8 +215,9 @@ pub(crate) struct Serve {
     )]
     storm_batches: bool,
 
-    /// On SIGTERM, how long the broker ports go on serving after the name-server port closed, up to
-    /// 1h; clients move to another proxy in this time.
+    /// During a graceful shutdown, how long the broker ports keep serving after the name server
+    /// port closes, up to 1h. With multiple proxies use 40s: clients switch to another proxy when
+    /// they refresh their routes, every 30s.
     #[arg(
         long,
         value_name = "DURATION",
@@ -222,8 +228,8 @@ pub(crate) struct Serve {
     )]
     lame_duck: Duration,
 
-    /// After --lame-duck, how long accepted requests may take to be answered before connections are
-    /// cut, up to 1h.
+    /// After --lame-duck, how long to wait for in-flight requests before closing connections, up to
+    /// 1h. The supervisor's stop timeout must cover both periods.
     #[arg(
         long,
         value_name = "DURATION",
@@ -234,9 +240,9 @@ pub(crate) struct Serve {
     )]
     grace: Duration,
 
-    /// Memory for messages due within minutes or overdue, and for others until a file has them, which takes
-    /// seconds; 64KiB to 1TiB. Each takes 32 bytes, its body stays on disk. Holds beyond it are refused
-    /// with code 2.
+    /// Memory limit for messages that are overdue or due within minutes, 64KiB to 1TiB. Other
+    /// messages count for a few seconds after they are accepted. Each uses 32 bytes; bodies stay on
+    /// disk. At the limit, delayed sends are rejected with code 2.
     #[arg(
         long,
         value_name = "SIZE",
@@ -247,8 +253,8 @@ pub(crate) struct Serve {
     )]
     near_memory: u64,
 
-    /// Space that is to stay free on the file system of --data-dir, up to 1TiB: with less, holds are
-    /// refused with code 2 while due messages go on leaving. 0B refuses only on a disk that is full.
+    /// Minimum free space on the file system of --data-dir, up to 1TiB. Below it, delayed sends are
+    /// rejected with code 2 and delivery continues. 0B rejects them only when the disk is full.
     #[arg(
         long,
         value_name = "SIZE",
@@ -259,8 +265,10 @@ pub(crate) struct Serve {
     )]
     min_free: u64,
 
-    /// How long it is kept what became of a held message: delivered or cancelled, and when. Up to 12GiB of
-    /// --data-dir, about 300 million messages; the oldest goes first. 0s: nothing is kept.
+    /// How long to keep the history of delivered and cancelled messages, up to 3660d. It uses up to
+    /// 12GiB of --data-dir (about 300 million messages), or less if space is low; the oldest
+    /// entries are dropped first. 0s disables it, and `find` may then show a completed message as
+    /// pending.
     #[arg(
         long,
         value_name = "DURATION",
@@ -271,7 +279,8 @@ pub(crate) struct Serve {
     )]
     history: Duration,
 
-    /// How much of --data-dir is read again each second to find damage early, up to 1GiB. 0B: nothing is.
+    /// Bytes of --data-dir to verify per second in the background, to detect corruption before
+    /// messages are due, up to 1GiB. 0B disables scrubbing.
     #[arg(
         long,
         value_name = "SIZE",
@@ -282,8 +291,8 @@ pub(crate) struct Serve {
     )]
     scrub_rate: u64,
 
-    /// What happens when a write or sync of --data-dir fails: "serve" refuses holds with code 2 and
-    /// goes on with everything else, "exit" stops in order with exit code 1.
+    /// What to do after a write or sync in --data-dir fails: "serve" rejects delayed sends with
+    /// code 2 but keeps relaying and delivering; "exit" shuts down gracefully with exit code 1.
     #[arg(
         long,
         value_name = "MODE",
@@ -294,8 +303,9 @@ pub(crate) struct Serve {
     )]
     on_store_failure: OnStoreFailure,
 
-    /// Give the messages of --data-dir to the cluster of --namesrv, where they were for another one.
-    /// Without it such a directory holds and delivers nothing. For one start: take it out again.
+    /// Bind a --data-dir that has another cluster's messages to the cluster of --namesrv, and
+    /// deliver them to its brokers of the same names. Without this flag, the proxy neither holds
+    /// nor delivers messages with such a directory. Use it for one start only.
     #[arg(
         long,
         env = "ROCKETMQ_TIMER_PROXY_ADOPT_STORE",
@@ -308,9 +318,10 @@ pub(crate) struct Serve {
     )]
     adopt_store: bool,
 
-    /// Who may see held messages and change them: a file with lines NAME read TOKEN and NAME full TOKEN. It is
-    /// read again while the proxy runs. Without it anybody on this machine may, if --admin is a loopback
-    /// address, and nobody otherwise.
+    /// Token file for admin API authentication, reloaded when it changes. Each line is `NAME read
+    /// TOKEN` or `NAME full TOKEN`, with a token of at least 16 characters. Without it, held
+    /// messages are accessible to all local users if --admin is a loopback address, and to nobody
+    /// otherwise.
     #[arg(
         long,
         value_name = "FILE",
@@ -319,8 +330,8 @@ pub(crate) struct Serve {
     )]
     admin_token_file: Option<PathBuf>,
 
-    /// Admin addresses of the other proxies of this cluster, or one name that stands for all of them: a question
-    /// about held messages to any of them is answered for all [default: none].
+    /// Admin addresses of the cluster's other proxies, or one DNS name that resolves to all of
+    /// them. Lookups, cancels and other admin requests then cover all proxies [default: none].
     #[arg(
         long,
         value_name = "HOST:PORT[,HOST:PORT]",
@@ -330,8 +341,8 @@ pub(crate) struct Serve {
     )]
     peers: Option<Peers>,
 
-    /// Largest frame that is taken from clients and brokers, 16MiB to 128MiB: as much as those allow that were
-    /// given a com.rocketmq.remoting.frameMaxLength of their own.
+    /// Maximum size of a frame from a client or broker, 16MiB to 128MiB. Raise it if they set a
+    /// larger com.rocketmq.remoting.frameMaxLength.
     #[arg(
         long,
         value_name = "SIZE",
@@ -342,8 +353,8 @@ pub(crate) struct Serve {
     )]
     max_frame: u64,
 
-    /// Address of health, metrics and held messages over HTTP. Health and metrics have no access control:
-    /// keep it private.
+    /// HTTP address for health checks, metrics, the web console and the admin API. Health checks
+    /// and metrics have no authentication, so keep it on loopback or a private network.
     #[arg(
         long,
         value_name = "IP:PORT",
@@ -364,11 +375,10 @@ pub(crate) struct Serve {
     adoption: Adoption,
 }
 
-/// Named types, since clap takes a `Vec` for a flag that may be given several times.
+/// A newtype, because clap treats a plain `Vec` as a repeatable flag.
 #[derive(Debug, Clone)]
 struct NameServers(Vec<String>);
 
-/// As [`NameServers`], since clap takes lists apart.
 #[derive(Debug, Clone)]
 struct Peers(Vec<String>);
 
@@ -381,8 +391,8 @@ impl Serve {
             Some(host) => host,
             None if self.listen.ip().is_unspecified() => {
                 return Err(Invalid(format!(
-                    "--advertise is required, since --listen {} is a wildcard: give the address or \
-                     name under which clients reach this machine",
+                    "--advertise is required because --listen {} is a wildcard; set it to the \
+                     address or host name that clients use to reach this machine",
                     self.listen
                 )));
             }

@@ -1,4 +1,4 @@
-//! `export`, `import` and `evacuate`: held messages in a file, from a file, and over to another proxy, page by page.
+//! `export`, `import` and `evacuate`: transfer held messages, one page at a time.
 
 pub(crate) mod flags;
 
@@ -26,34 +26,32 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::times::stamp;
 use crate::timers::export_format::Entry;
 use crate::util::line_reader::LineReader;
+use crate::util::text::plural;
 
-/// How long a handoff in doubt is waited for, and the pause between two requests.
+/// How long to wait for a handoff in doubt to be resolved.
 const DOUBT_TIMEOUT: Duration = Duration::from_mins(10);
 const PAUSE: Duration = Duration::from_secs(2);
-/// Lines and bytes that are taken in together.
+/// An import page is full when it reaches either limit.
 const LINES: usize = 5_000;
 const BYTES: usize = 15 << 20;
-/// Pages under way: one is read while another one is written.
+/// Lets the proxy parse one page while it writes another.
 const AT_ONCE: usize = 3;
-/// Bytes of a last line at most.
+/// Only shorter lines are parsed as a possible trailer.
 const SHORT: usize = 100;
-/// How often it is said how far it has come.
 const PROGRESS: Duration = Duration::from_secs(2);
-/// Refusals that are shown.
 const SHOWN: usize = 10;
 
-/// What to move, and where.
 #[derive(Debug, Clone)]
 pub(crate) enum Move {
-    /// All that this asks for goes to stdout.
+    /// Write the matching messages to stdout.
     Export(ExportQuery),
-    /// From a file, or from stdin; `again`: what was given away, too.
+    /// Import a file, or stdin. `again` also accepts messages that this proxy transferred away.
     Import { file: Option<PathBuf>, again: bool },
-    /// To the proxy with this admin address, `HOST:PORT`.
+    /// Transfer all messages to the proxy with the admin address `to` (`HOST:PORT`).
     Evacuate { to: String, ids: bool },
 }
 
-/// The last line of a file, without which it is not whole.
+/// The last line of an export. A file without it is incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct End {
@@ -61,7 +59,7 @@ struct End {
     complete: bool,
 }
 
-/// Says now and then how far it has come.
+/// Prints progress periodically.
 struct Progress {
     clock: SystemClock,
     told: Duration,
@@ -78,7 +76,7 @@ impl Progress {
         let now = self.clock.monotonic();
         if now - self.told > PROGRESS {
             self.told = now;
-            note!("{} {what}, {:.0} a second", self.done, self.rate());
+            note!("{} {what}, {:.0} per second", self.done, self.rate());
         }
     }
 
@@ -86,19 +84,19 @@ impl Progress {
         self.done as f64 / self.clock.monotonic().as_secs_f64()
     }
 
-    /// As [`Progress::add`], where it is known how many are left.
+    /// Like [`Self::add`], but also prints the estimated completion time.
     fn add_of(&mut self, messages: usize, what: &str, left: u64) {
         let told = self.told;
         self.add(messages, what);
         if self.told > told && left > 0 {
             let seconds = left as f64 / self.rate().max(1.0);
             let done_ms = self.clock.wall_ms() + (seconds * 1e3) as i64;
-            note!("{left} are left: done about {}", stamp(done_ms));
+            note!("{left} remaining, estimated completion at {}", stamp(done_ms));
         }
     }
 }
 
-/// Does it, and says what has come of it.
+/// Runs the command and prints a summary.
 pub(crate) async fn run(proxy: &Proxy, wanted: &Move) -> anyhow::Result<ExitCode> {
     match wanted {
         Move::Export(what) => export(proxy, what).await,
@@ -117,7 +115,7 @@ async fn hand_off(proxy: &Proxy, query: &EvacuateQuery) -> anyhow::Result<Evacua
     loop {
         let response = proxy.send(Request::new(Method::POST, path::EVACUATE).query(query)).await;
         let problem = match response
-            .context("the evacuation is incomplete; repeat it when the proxy runs again")?
+            .context("the evacuation is incomplete; retry when the proxy is running again")?
             .json()
         {
             Ok(page) => return Ok(page),
@@ -138,32 +136,33 @@ async fn hand_off(proxy: &Proxy, query: &EvacuateQuery) -> anyhow::Result<Evacua
 
 async fn export(proxy: &Proxy, what: &ExportQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
-        bail!("messages go to stdout: send it to a file, as in export > timers.jsonl");
+        bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), Progress::new());
     let mut query = what.clone();
     let excluded = loop {
         let page = proxy.send(Request::get(path::EXPORT).query(&query)).await?;
-        out.write_all(page.bytes()?).context("stdout")?;
-        progress.add(memchr::memchr_iter(b'\n', page.bytes()?).count(), "written");
+        out.write_all(page.bytes()?).context("cannot write to stdout")?;
+        progress.add(memchr::memchr_iter(b'\n', page.bytes()?).count(), "exported");
         query.after = page.header(header::NEXT);
         if query.after.is_none() {
             break page.header(header::EXCLUDES);
         }
     };
     let end = End { messages: progress.done, complete: true };
-    writeln!(out, "{}", serde_json::to_string(&end)?).context("stdout")?;
-    out.flush().context("stdout")?;
-    note!("{} messages", progress.done);
+    writeln!(out, "{}", serde_json::to_string(&end)?).context("cannot write to stdout")?;
+    out.flush().context("cannot write to stdout")?;
+    note!("exported {}", plural(progress.done, "message"));
     if let Some(peers) = excluded {
         note!(
-            "PARTIAL: the export has only this proxy's messages. Export each of its peers too: {peers}"
+            "PARTIAL: the export has only this proxy's messages. Export each of its peers too: \
+             {peers}"
         );
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// What has come of the lines of a file.
+/// The number of imported lines with each outcome.
 #[derive(Debug, Default)]
 struct Taken {
     held: usize,
@@ -193,18 +192,18 @@ async fn import(
         while let Some(said) = asked.next().await {
             let (numbers, results) = said.with_context(|| {
                 let done = taken.held + taken.known + taken.ended;
-                format!("{done} messages are held, and it is safe to begin anew")
+                format!("the import stopped after {} and is safe to retry", plural(done, "message"))
             })?;
             taken.note(&numbers, results);
-            progress.add(numbers.len(), "taken in");
+            progress.add(numbers.len(), "processed");
         }
     }
     let Taken { held, known, ended, refused } = taken;
-    note!("{held} messages are held, {known} were before, {refused} are refused");
+    note!("{held} imported, {known} already held, {refused} rejected");
     if ended > 0 {
         note!(
-            "{ended} stay as they are: this proxy has delivered or cancelled them, or they are in the file twice. \
-             send --from sends cancelled messages again"
+            "{ended} skipped: already delivered or cancelled by this proxy, or duplicated in the \
+             file. To restore cancelled messages, use send --from"
         );
     }
     let Pages { read, end, is_backup, .. } = pages;
@@ -213,27 +212,30 @@ async fn import(
     match lacks {
         Some(0) => {}
         Some(lacks) => note!(
-            "{name} is not whole: {lacks} messages fewer than its last line says. What was not refused is held"
+            "{name} is incomplete: it has {} fewer than its last line states. Imported messages \
+             remain held",
+            plural(lacks, "message")
         ),
         None => note!(
-            "{name} is not whole: it has no last line, which says how many there are. What was not refused is held"
+            "{name} is incomplete: the last line, with the message count, is missing. Imported \
+             messages remain held"
         ),
     }
     Ok(if refused == 0 && is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Reads a file by some thousand lines.
+/// Splits a file into import pages.
 struct Pages<R: Read> {
     lines: LineReader<R>,
-    /// Messages so far.
+    /// The number of messages read so far.
     read: usize,
     end: Option<End>,
-    /// The backup of a cancel has no last line with the count.
+    /// A cancel backup has no trailer.
     is_backup: bool,
 }
 
 impl<R: Read> Pages<R> {
-    /// The next lines, after their numbers; `None` at the end.
+    /// Returns the line numbers and the bytes of the next page, or `None` at end of file.
     fn next(&mut self) -> io::Result<Option<(Vec<usize>, Vec<u8>)>> {
         let (mut numbers, mut page) = (Vec::new(), Vec::new());
         while numbers.len() < LINES && page.len() < BYTES {
@@ -274,7 +276,7 @@ impl Taken {
                 ImportOutcome::Known(None) => self.ended += 1,
                 ImportOutcome::Refused(cause) => self.refuse(*number, &cause),
                 ImportOutcome::Undecided => {
-                    self.refuse(*number, "the disk has not confirmed it: repeat the import")
+                    self.refuse(*number, "the disk write is unconfirmed; retry the import")
                 }
             }
         }
@@ -291,7 +293,7 @@ impl Taken {
 async fn evacuate(proxy: &Proxy, to: &str, ids: bool) -> anyhow::Result<ExitCode> {
     let (mut progress, mut refused) = (Progress::new(), BTreeMap::<String, usize>::new());
     let mut after = None;
-    // Messages may come while others leave: a round that finds none is the last one.
+    // New messages may arrive meanwhile, so repeat until a full pass transfers none.
     let mut moved = 0;
     loop {
         let given =
@@ -301,27 +303,28 @@ async fn evacuate(proxy: &Proxy, to: &str, ids: bool) -> anyhow::Result<ExitCode
         }
         if given.twice > 0 {
             bail!(
-                "{} messages are in both proxies, since the disk of this one fails: stop it, and do not start it again on this directory",
-                given.twice
+                "this proxy's disk failed, leaving {} in both proxies; to avoid duplicates, stop \
+                 this proxy and never start it on this data directory again",
+                plural(given.twice, "message")
             );
         }
         for refusal in &given.refused {
             *refused.entry(escaped(&refusal.why)).or_default() += 1;
         }
         moved += given.moved;
-        progress.add_of(given.moved, "moved", given.pending);
-        // One that takes nothing, since it is full for one, is not asked for the rest.
+        progress.add_of(given.moved, "transferred", given.pending);
+        // Stop if the target rejects a whole page, for example because its disk is full.
         let takes_none = given.moved == 0 && !given.refused.is_empty();
         after = given.next;
-        // What comes from now on goes there at the end of the proxy.
+        // A proxy that is shutting down transfers later messages itself before it exits.
         let rest_follows = given.stopping && after.is_none();
         if takes_none || rest_follows || after.is_none() && (moved == 0 || !refused.is_empty()) {
-            note!("{} messages are at {to} now, {} are left here", progress.done, given.pending);
+            note!("transferred {} to {to}, {} remaining at this proxy", plural(progress.done, "message"), given.pending);
             for (why, messages) in refused.iter().take(SHOWN) {
-                note!("{messages} not taken: {why}");
+                note!("{messages} not transferred: {why}");
             }
             if rest_follows {
-                note!("it is being stopped: what it accepts until then goes there at its end");
+                note!("the proxy is shutting down and will transfer new messages before it exits");
             }
             let is_done = refused.is_empty() && (given.pending == 0 || rest_follows);
             return Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE });

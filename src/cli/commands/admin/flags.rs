@@ -1,4 +1,4 @@
-//! The commands that ask a running proxy.
+//! The flags of the admin commands and of `send`.
 
 mod requests;
 
@@ -13,12 +13,12 @@ use crate::cli::commands::send::{Errand, One, What};
 use crate::cli::value_parsers::{Rate, delay, place, rate, time};
 use crate::config;
 
-const TRIAL: &str = "a trial";
+const TRIAL: &str = "test message";
 
-/// Which proxy.
+/// How to connect to the admin API.
 #[derive(Debug, Args)]
 pub(crate) struct Door {
-    /// Admin address of the proxy.
+    /// Admin address of the running proxy.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -29,7 +29,7 @@ pub(crate) struct Door {
     )]
     admin: String,
 
-    /// A file with nothing but your token, if the proxy has an --admin-token-file.
+    /// File that contains only your admin token. Required if the proxy has --admin-token-file.
     #[arg(
         long,
         value_name = "FILE",
@@ -38,7 +38,8 @@ pub(crate) struct Door {
     )]
     token_file: Option<PathBuf>,
 
-    /// Ask over HTTPS, a proxy that one of these authorities vouches for: for one with --admin-tls required.
+    /// CA certificates (PEM) for verifying the proxy. Enables HTTPS, which a proxy with --admin-tls
+    /// required needs.
     #[arg(
         long,
         value_name = "FILE",
@@ -55,210 +56,241 @@ impl Door {
     }
 }
 
-/// Which proxy, and how its answer is printed.
+/// Connection and output flags of the admin commands.
 #[derive(Debug, Args)]
 pub(crate) struct Reach {
     #[command(flatten)]
     door: Door,
 
-    /// Print the answer as JSON.
+    /// Print the response as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Which messages are meant.
+/// Selects messages by id or key.
 #[derive(Debug, Args)]
 pub(crate) struct Which {
-    /// A message id as the producer got it, or one of its keys. To change messages by key takes --topic.
+    /// Message id, unique key, recall handle or message key. Rescheduling by key requires --topic.
     name: String,
 
-    /// All messages of this topic with NAME among their keys.
+    /// Treat NAME as a message key, and select all messages of this topic that have it.
     #[arg(long)]
     topic: Option<String>,
 
-    /// Of these, those with this tag.
+    /// Select only messages with this tag.
     #[arg(long, requires = "topic")]
     tag: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Ask {
-    /// Say what became of a message: where it waits, until when, or when it ended.
+    /// Look up a message by id or key and show its state.
     ///
-    /// Exit codes: 0 found, 4 no such message is known.
+    /// Also finds delivered and cancelled messages, for as long as the proxy's --history.
+    ///
+    /// Exit codes: 0 found, 1 failed, 4 not found.
     Find {
         #[command(flatten)]
         which: Which,
         #[command(flatten)]
         reach: Reach,
     },
-    /// List held messages in the order in which they are due.
+    /// List held messages by due time.
     List {
-        /// Of this topic.
+        /// List only this topic.
         #[arg(long)]
         topic: Option<String>,
-        /// Due from then on: 2026-12-20T03:30:00+08:00, milliseconds since 1970, or 30m from now.
+        /// List messages due at or after this time: a date (2026-12-20T03:30:00+08:00), Unix
+        /// milliseconds, or a duration from now (30m, -1h).
         #[arg(long, value_name = "TIME", value_parser = time)]
         from: Option<String>,
-        /// Due before.
+        /// List messages due before this time, in the same formats as --from.
         #[arg(long, value_name = "TIME", value_parser = time)]
         to: Option<String>,
-        /// In this state.
+        /// List only messages in this state. Completed messages are listed most recent first.
         #[arg(long)]
         state: Option<StateFilter>,
-        /// So many at most, up to 10000.
+        /// Maximum number of messages, up to 10000 [default: 100].
         #[arg(long, value_name = "COUNT")]
         limit: Option<usize>,
-        /// Behind a former list: what that said as "next".
-        #[arg(long, value_name = "NEXT")]
+        /// Pagination cursor: the "next" value printed with the previous page.
+        #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Cancel held messages: by name, or all of a topic that are due in some time.
+    /// Cancel held messages by id, key or due time range.
     ///
-    /// Exit codes: 0 they will never come, 3 one was delivered or may have been, 4 no such message is known,
-    /// 1 not decided yet: ask again, which is safe.
+    /// With --from or --to, it first prints a preview and a token for --confirm. The proxy backs up
+    /// those messages to cancelled/ in its data directory; `send --from` restores them.
+    ///
+    /// Exit codes: 0 cancelled, 1 undecided, incomplete or failed (safe to retry), 3 a message was
+    /// or may have been delivered, 4 not found.
     #[command(group(ArgGroup::new("which").required(true).multiple(true).args(["name", "from", "to"])))]
     Cancel {
-        /// A message id as the producer got it, or one of its keys. To cancel by key takes --topic.
+        /// Message id, unique key or recall handle; with --topic, a message key.
         name: Option<String>,
-        /// All messages of this topic with NAME among their keys, or due from --from to --to.
+        /// Cancel the messages of this topic that have the key NAME, or are due in the time range.
         #[arg(long)]
         topic: Option<String>,
-        /// Of this key, those with this tag.
+        /// When cancelling by key, cancel only messages with this tag.
         #[arg(long, requires = "topic", conflicts_with_all = ["from", "to"])]
         tag: Option<String>,
-        /// How many messages are meant; needed for more than 100 of a key.
+        /// Expected number of matches. Required if more than 100 messages have the key.
         #[arg(long, value_name = "COUNT", requires = "topic", conflicts_with_all = ["from", "to"])]
         expect: Option<usize>,
-        /// Those due from then on: 2026-12-20T03:30:00+08:00, milliseconds since 1970, or 30m from now.
+        /// Cancel messages due at or after this time: a date (2026-12-20T03:30:00+08:00), Unix
+        /// milliseconds, or a duration from now (30m, -1h).
         #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "name", value_parser = time)]
         from: Option<String>,
-        /// Those due before.
+        /// Cancel messages due before this time, in the same formats as --from.
         #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "name", value_parser = time)]
         to: Option<String>,
-        /// Confirmation token, printed when run without --confirm. Cancels the messages shown then.
-        #[arg(long, value_name = "MARK", conflicts_with = "name")]
+        /// Confirmation token, printed when run without --confirm. Cancels the previewed messages.
+        #[arg(long, value_name = "TOKEN", conflicts_with = "name")]
         confirm: Option<String>,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Have held messages delivered at another time.
+    /// Change the due time of held messages.
     ///
-    /// Exit codes as those of cancel.
+    /// The messages keep their ids.
+    ///
+    /// Exit codes: 0 rescheduled, 1 undecided, incomplete or failed (safe to retry), 3 a message
+    /// was cancelled or may already have been delivered, 4 not found.
     Reschedule {
         #[command(flatten)]
         which: Which,
-        /// The new time: 2026-12-20T03:30:00+08:00, milliseconds since 1970, or 30m from now; 0s is at once.
+        /// New due time: a date (2026-12-20T03:30:00+08:00), Unix milliseconds, or a duration from
+        /// now (30m). 0s delivers immediately.
         #[arg(long, value_name = "TIME", value_parser = time)]
         due: String,
-        /// How many messages are meant; needed for more than 100.
+        /// Expected number of matches. Required if more than 100 messages have the key.
         #[arg(long, value_name = "COUNT", requires = "topic")]
         expect: Option<usize>,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Say whether the process is alive, for health checks of containers.
+    /// Check that the proxy is alive, for container health checks.
     ///
-    /// Exit codes: 0 it is, 1 it is not, or does not answer.
+    /// Exit codes: 0 alive, 1 stuck or not responding.
     Health {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Say how things are: what is late, why, and whether messages are accepted.
+    /// Show overall status, late messages and their causes.
     Status {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Say how much of each topic is pending, late and paused.
+    /// Show message counts, pauses and rate limits per topic.
     Topics {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Say what waits for each broker, and why.
+    /// Show overdue messages and delivery errors per broker.
     Brokers {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Say by client and topic what would become of delayed messages, where the proxy runs with --mode observe.
+    /// Show what a proxy in observe mode would hold or reject.
+    ///
+    /// Groups the delayed sends seen under `serve --mode observe` by client and topic.
     Observed {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Say how much falls due when.
+    /// Show how many messages become due in each time interval.
     Forecast {
-        /// Of this topic.
+        /// Count only this topic.
         #[arg(long)]
         topic: Option<String>,
-        /// In steps of this length.
+        /// Length of each interval, 10s to 366d [default: intervals of increasing length].
         #[arg(long, value_name = "DURATION")]
         step: Option<String>,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Have the messages of a topic wait, whatever their time.
+    /// Pause delivery for a topic.
+    ///
+    /// The proxy still accepts new messages. The pause persists across restarts.
     Pause {
+        /// Topic to pause.
         topic: String,
-        /// For so long, or until then.
+        /// Length of the pause (2h), or its end time (2026-12-20T03:30:00+08:00).
         #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = time)]
         lasts: String,
-        /// Why, for whoever wonders.
+        /// Reason for the pause, shown by `topics`.
         #[arg(long, default_value = "")]
         reason: String,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Let a paused topic go on.
+    /// Resume delivery for a paused topic.
+    ///
+    /// All overdue messages are delivered immediately. To avoid a burst, set a `rate` first.
     Resume {
+        /// Topic to resume.
         topic: String,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Let so many messages of a topic go a second, of each proxy.
+    /// Set or remove the delivery rate limit of a topic.
+    ///
+    /// The limit applies to each proxy separately and persists across restarts.
     Rate {
+        /// Topic to limit.
         topic: String,
-        /// How many, or "off" for as many as brokers take.
+        /// Messages per second, 1 to 1000000, or "off" to remove the limit.
         #[arg(value_parser = rate)]
         per_second: Rate,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Give what waits for a broker to another one, until that is undone.
+    /// Deliver a broker's held messages to another broker.
+    ///
+    /// The redirect applies until you remove it, and persists across restarts.
     Redirect {
-        /// The broker that the messages are for.
+        /// Name of the broker that the messages were sent to.
         from: String,
-        /// The one that gets them, or "off" to undo it.
+        /// Name of the broker to deliver them to, or "off" to remove the redirect.
         to: String,
         #[command(flatten)]
         reach: Reach,
     },
-    /// List the messages that brokers refuse, and why.
+    /// List parked messages and why their broker rejects them.
+    ///
+    /// A message is parked after its broker has rejected it for the proxy's --park-after. It stays
+    /// on disk and is retried every hour, or immediately with `redrive`.
     Parked {
         #[command(flatten)]
         reach: Reach,
     },
-    /// List the other proxies, and whether they respond.
+    /// List the peer proxies and whether they are reachable.
     Peers {
-        /// Forget a peer that is gone for good, by address or store id. Cancels no longer wait for it.
+        /// Remove a permanently lost peer, by address or store id, so that cancels no longer wait
+        /// for it. Also remove it from --peers.
         #[arg(long, value_name = "ADDRESS")]
         remove: Option<String>,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Show whether an interrupted evacuation has left messages in doubt at this proxy.
+    /// Show or resolve messages in doubt after an interrupted evacuation.
     ///
-    /// The proxy resolves that by itself as soon as the target responds. `list --state in-doubt` shows the messages.
+    /// Messages in doubt are not delivered by this proxy. They are resolved automatically when the
+    /// target responds. `list --state in-doubt` lists them.
     Handoff {
-        /// Decide who has the messages. Use it only if the target cannot be reached again.
+        /// Decide which proxy owns the messages. Use only if the target is permanently unreachable.
+        /// After "source", never start the target on its old data directory: it would deliver
+        /// duplicates.
         #[arg(long)]
         owner: Option<Owner>,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Have parked messages tried again.
+    /// Retry parked messages now.
     Redrive {
-        /// Of this topic.
+        /// Retry only this topic.
         #[arg(long)]
         topic: Option<String>,
         #[command(flatten)]
@@ -266,10 +298,10 @@ pub(crate) enum Ask {
     },
 }
 
-/// What to send.
+/// The flags of `send`.
 #[derive(Debug, Args)]
 pub(crate) struct Send {
-    /// Where clients find the proxy: its --listen.
+    /// Name server address of the proxy (its --listen).
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -279,37 +311,41 @@ pub(crate) struct Send {
     )]
     namesrv: String,
 
+    /// Topic to send to. Required unless --from is given.
     #[arg(long, required_unless_present = "from")]
     topic: Option<String>,
 
-    /// When it is to be delivered: 30s from now, or 2026-12-20T03:30:00+08:00 [default: at once].
+    /// Delivery time: a duration from now (30s), a date (2026-12-20T03:30:00+08:00), or Unix
+    /// milliseconds [default: no delay].
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = delay)]
     delay: Option<String>,
 
-    /// Its keys, separated by blanks.
+    /// Message keys, separated by spaces.
     #[arg(long, conflicts_with = "from")]
     keys: Option<String>,
 
+    /// Message tag.
     #[arg(long, conflicts_with = "from")]
     tag: Option<String>,
 
-    /// What is in it; without it a few words, since stock consumers cannot read nothing.
+    /// Message body. If empty, a placeholder is sent: stock consumers cannot read an empty body.
     #[arg(long, default_value = "", conflicts_with = "from")]
     body: String,
 
-    /// In place of one message, all of this file: what a cancellation by filter has saved.
+    /// Send all messages in this cancel backup or export file, even if they are still held. The
+    /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
     #[arg(long, value_name = "FILE", conflicts_with = "topic")]
     from: Option<PathBuf>,
 
-    /// Encrypt, as a proxy with --tls required wants it. Whoever answers at the address is taken for the proxy.
+    /// Connect with TLS. Does not verify the proxy's certificate or present a client certificate.
     #[arg(long)]
     tls: bool,
 
-    /// Account to sign with, where brokers check signatures.
+    /// Access key for signing requests, if the brokers have ACL enabled.
     #[arg(long, value_name = "KEY", requires = "secret_key_file")]
     access_key: Option<String>,
 
-    /// File with the secret of --access-key, and nothing else.
+    /// File that contains only the secret key for --access-key.
     #[arg(long, value_name = "FILE", requires = "access_key")]
     secret_key_file: Option<PathBuf>,
 }
@@ -321,7 +357,7 @@ impl Send {
         let body = if body.is_empty() { TRIAL.to_owned() } else { body };
         let what = match from {
             Some(file) => What::File(file),
-            // Clap has seen to it that there is a topic.
+            // Clap requires --topic unless --from is given.
             None => What::One(One { topic: topic.unwrap_or_default(), due, keys, tag, body }),
         };
         Errand { namesrv, tls, account, what }

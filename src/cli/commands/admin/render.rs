@@ -1,4 +1,4 @@
-//! Responses as text for a terminal.
+//! Formats admin API responses for a terminal.
 
 use std::fmt::Display;
 
@@ -33,7 +33,7 @@ impl Text {
         self.0.push('\n');
     }
 
-    /// Left out if the value is empty.
+    /// Appends `name: value`, unless the value is empty.
     pub(super) fn fact(&mut self, name: &str, value: impl Display) {
         named(&format!("{name}:"), Some(value)).into_iter().for_each(|line| self.line(line));
     }
@@ -57,7 +57,7 @@ impl Text {
     }
 }
 
-/// Users' text must not control the terminal.
+/// Escapes control characters, so that user-supplied text cannot control the terminal.
 pub(crate) fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
@@ -100,10 +100,10 @@ impl Render for Message {
         for (name, value) in [
             ("id", Some(it.id)),
             ("state", state(self)),
-            ("ended", it.ended),
+            ("completed", it.ended),
             ("delivered", delivered),
-            ("refusals", nonzero(it.refusals).and_then(cell)),
-            ("why", it.why),
+            ("rejections", nonzero(it.refusals).and_then(cell)),
+            ("reason", it.why),
             ("due", it.due),
             ("dueMs", it.due_ms.and_then(cell)),
             ("accepted", it.accepted),
@@ -143,7 +143,8 @@ impl Render for Messages {
         text.optional("count", self.count);
         text.optional("next", self.next.as_ref());
         if self.messages.len() > MAX_MESSAGES {
-            note!("there may be more than these: `list --topic` pages through all held messages");
+            note!("the result may be truncated; use `list --topic` to page through all held \
+                 messages");
         }
     }
 }
@@ -185,12 +186,12 @@ impl Render for Status {
             ("paused", self.paused),
             ("parked", self.parked),
             ("in doubt", self.in_doubt),
-            ("damaged", self.damaged),
+            ("corrupt", self.damaged),
         ] {
             text.optional(name, nonzero(count));
         }
         text.optional("oldest", self.oldest_ms.map(stamp));
-        text.optional("refuses", self.refuses.as_ref());
+        text.optional("rejecting delayed sends", self.refuses.as_ref());
         for (name, values) in
             [("closed", &self.closed), ("missing", &self.missing), ("warnings", &self.warnings)]
         {
@@ -224,7 +225,7 @@ impl Render for Topics {
                 named("parked", nonzero(it.parked)),
                 named("oldest", it.oldest_ms.map(stamp)),
                 named("next about", it.next_due.as_ref()),
-                named("delivered a second", nonzero(it.per_second)),
+                named("delivered per second", nonzero(it.per_second)),
                 named("limit", it.limit),
                 named("NOT LIMITED at", Some(it.not_limited_at.join(", "))),
                 paused,
@@ -244,7 +245,7 @@ impl Render for Brokers {
                 named("parked", nonzero(it.parked)),
                 named("oldest", it.oldest_ms.map(stamp)),
                 named("failingSince", it.failing_since.as_ref()),
-                named("why", it.why.as_ref()),
+                named("reason", it.why.as_ref()),
                 named("redirectedTo", it.redirected_to.as_ref()),
             ]
         });
@@ -347,7 +348,7 @@ impl Render for PeerList {
 impl Render for PeerRemoved {
     fn render(&self, text: &mut Text) {
         text.fact("removed", &self.removed);
-        text.line("if --peers lists it, take it out there too");
+        text.line("if it is listed in --peers, remove it there too");
     }
 }
 
@@ -365,11 +366,11 @@ impl Render for HandoffResolved {
         if !self.forced {
             text.line("the target has responded, so --owner was not needed");
         }
-        text.fact("left to the target", self.moved);
+        text.fact("transferred to the target", self.moved);
         text.fact("kept here", self.kept);
         if self.forced && self.kept > 0 {
             text.line(
-                "do not start the target on its data directory again: it may deliver them too",
+                "never start the target on its old data directory: it may deliver duplicates",
             );
         }
     }

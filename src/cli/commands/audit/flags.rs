@@ -8,12 +8,15 @@ use clap::Args;
 use crate::cli::commands::audit::Search;
 use crate::cli::value_parsers::duration_within;
 
-/// Name the clients whose delayed messages went around the proxy: they came before their time.
+/// Find clients whose delayed messages bypass the proxy.
 ///
-/// Reads what a topic has got lately, as a consumer does that belongs to no group, and changes nothing. Exit codes: 0 none
-/// came early, 3 some did, 1 failed.
+/// Scans a topic's recent messages for any that reached the broker before their due time. It needs
+/// no running proxy, joins no consumer group and changes nothing.
+///
+/// Exit codes: 0 no early messages, 1 failed, 3 early messages found.
 #[derive(Debug, Args)]
 pub(crate) struct Audit {
+    /// Topic to scan.
     topic: String,
 
     /// Addresses of the real name servers, separated by semicolons (quote them for the shell).
@@ -25,15 +28,15 @@ pub(crate) struct Audit {
     )]
     namesrv: String,
 
-    /// How far back to read. What is old a broker may have to fetch from its disk.
+    /// How far back to scan, 1s to 3660d. The broker may have to read older messages from disk.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration_within(("1s", "3660d")))]
     since: Duration,
 
-    /// Account to sign with, where brokers check signatures: it needs SUB on the topic.
+    /// Access key with SUB permission on the topic, if the brokers have ACL enabled.
     #[arg(long, value_name = "KEY", requires = "secret_key_file")]
     access_key: Option<String>,
 
-    /// File with the secret of --access-key, and nothing else.
+    /// File that contains only the secret key for --access-key.
     #[arg(long, value_name = "FILE", requires = "access_key")]
     secret_key_file: Option<PathBuf>,
 }

@@ -27,7 +27,7 @@ struct Progress {
 }
 
 /// Calls `send` with each record and its line number. Returns whether all were sent as intended.
-#[expect(clippy::disallowed_methods, reason = "this is a user's file, and none of the store's")]
+#[expect(clippy::disallowed_methods, reason = "renames a user's file, not a store file")]
 pub(super) async fn send_all(
     path: &Path,
     now_ms: EpochMs,
@@ -36,10 +36,10 @@ pub(super) async fn send_all(
     let name = path.display();
     let (done, rest) = (path.with_added_extension(SENT), path.with_added_extension("rest"));
     if path.extension().is_some_and(|extension| extension == SENT) {
-        bail!("{name} has been sent: rename it to send all of it again");
+        bail!("{name} was already sent; rename it to send all its messages again");
     }
     let metadata = fs::metadata(path).with_context(|| match done.exists() {
-        true => format!("{name} has been sent, and is called {} now", done.display()),
+        true => format!("{name} was already sent and renamed to {}", done.display()),
         false => name.to_string(),
     })?;
     ensure!(metadata.is_file(), "{name} is not a regular file: save the messages to one first");
@@ -49,7 +49,7 @@ pub(super) async fn send_all(
     file.rewind().with_context(|| name.to_string())?;
 
     fs::rename(path, &done).with_context(|| format!("nothing was sent: cannot rename {name}"))?;
-    note!("{name} is called {} from now on, so that nobody sends it twice", done.display());
+    note!("renamed {name} to {} to prevent sending it twice", done.display());
     let mut progress = Progress::default();
     let result = send_lines(file, &rest, now_ms, send, &mut progress).await;
     let Progress { sent, unsent, last_sent, stopped } = progress;
@@ -58,13 +58,13 @@ pub(super) async fn send_all(
         if rest.exists() {
             fs::remove_file(&rest).with_context(|| rest.display().to_string())?;
         }
-        note!("none of {unsent} was sent, and {name} has its name again");
+        note!("0 sent, {unsent} not sent; renamed the file back to {name}");
         return result.map(|()| false);
     }
     result.with_context(|| format!("{sent} sent, none after line {last_sent}"))?;
     match unsent {
         0 => say!("{sent} sent"),
-        _ => note!("{sent} sent, {unsent} not: send --from {} sends these", rest.display()),
+        _ => note!("{sent} sent, {unsent} not sent; retry with send --from {}", rest.display()),
     }
     Ok(unsent == 0 && !stopped)
 }
@@ -158,14 +158,14 @@ mod tests {
         let send = async |_, number| if number <= 2 { Outcome::Failed } else { Outcome::Sent };
         assert!(!send_all(&file, NOW, send).await.unwrap());
         let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
-        assert!(err.contains("has been sent, and is called"), "{err}");
+        assert!(err.contains("was already sent and renamed"), "{err}");
         fs::write(&file, EXPORT).unwrap();
         let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
         assert!(err.contains("left from an earlier run"), "{err}");
 
         assert!(!send_all(&rest, NOW, async |_, _| Outcome::Early).await.unwrap());
         let expected = format!("{}\n{}\n", EXPORT.lines().nth(1).unwrap(), trailer(1));
-        assert_eq!(fs::read_to_string(&last).unwrap(), expected, "none after an early one");
+        assert_eq!(fs::read_to_string(&last).unwrap(), expected, "must stop after an early delivery");
         assert!(send_all(&last, NOW, async |_, _| Outcome::Sent).await.unwrap());
     }
 

@@ -81,7 +81,7 @@ impl Producer {
         let response = client.request(request, TIMEOUT).await?;
         self.connections.insert(to.address, client);
         if !STORED.contains(&response.header.code) {
-            bail!("refused with code {}: {}", response.header.code, response.remark());
+            bail!("rejected with code {}: {}", response.header.code, response.remark());
         }
         let id = String::from_utf8_lossy(response.header.ext.get("msgId").map_or(&[], |id| id));
         if to.is_substitute {
@@ -98,7 +98,7 @@ impl Producer {
             Some(due_ms) if due_ms > now_ms + SOON_MS => {
                 let why = "--namesrv must be the --listen of a timer proxy that holds this topic \
                            (--mode, --hold-topics)";
-                (Outcome::Early, format!("delivered at once, before its time  id {id}: {why}"))
+                (Outcome::Early, format!("delivered early  id {id}: {why}"))
             }
             _ => (Outcome::Sent, format!("sent at once  id {id}")),
         })
@@ -114,7 +114,7 @@ impl Producer {
             route = self.nameservers.route(TEMPLATE_TOPIC.as_bytes()).await?;
         }
         if route.header.code != response::SUCCESS {
-            bail!("no route of topic {topic}: {}", route.remark());
+            bail!("no route for topic {topic}: {}", route.remark());
         }
         let (addresses, all) = (broker_addresses(&route.body)?, queues(&route.body)?);
         let writable = all.iter().filter(|queues| queues.takes_messages()).filter_map(|queues| {
@@ -124,7 +124,7 @@ impl Producer {
         let is_other = |broker: &str| record.broker().is_some_and(|own| own != broker);
         let (queues, address) = writable
             .min_by_key(|(queues, _)| is_other(&queues.broker))
-            .with_context(|| format!("no broker takes messages of topic {topic}"))?;
+            .with_context(|| format!("topic {topic} has no writable broker"))?;
         let has_queue = send.queue_id() < queues.write_queues;
         Ok(Destination {
             broker: queues.broker.clone(),
@@ -150,8 +150,8 @@ fn request(mut record: Record, to: &Destination) -> anyhow::Result<Command> {
     Ok(Command { header, ..record.send })
 }
 
-/// Makes the properties ask for `due_ms`: a relative delay would start again, and an absolute
-/// time is out of date after a reschedule.
+/// Sets the due time in the properties to `due_ms`. A relative delay would start again, and an
+/// absolute time is out of date after a reschedule.
 fn with_due_time(properties: Properties<'_>, due_ms: Option<EpochMs>) -> Vec<u8> {
     const ABSOLUTE: [&str; 2] = [name::START_DELIVER_TIME, name::TIMER_DELIVER_MS];
     let delays = Kind::ALL.map(Kind::property);

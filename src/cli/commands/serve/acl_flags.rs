@@ -1,4 +1,4 @@
-//! The flags of `serve` for clusters that check who sends.
+//! The ACL flags of `serve`.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::cli::value_parsers::one_of;
 use crate::config::Invalid;
 use crate::config::acl::AclSettings;
 
-/// See `--acl`.
+/// The values of `--acl`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
     None,
@@ -16,13 +16,14 @@ enum Mode {
     File,
 }
 
-// No documentation: it would become that of `serve`.
+// No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Clusters that check signatures (aclEnable)")]
+#[command(next_help_heading = "ACL (for brokers with aclEnable=true)")]
 pub(crate) struct Acl {
-    /// What is proved when a message with a delay is accepted: "none" nothing, its broker judges it when it is due;
-    /// "probe" its signature, by a question to the broker, once in five minutes for each key; "file" its signature and
-    /// the sender's right to the topic, by the rules in --acl-dir.
+    /// How to authenticate and authorize a delayed send before holding it. "none" leaves both to
+    /// the broker at the due time. "probe" has the broker verify one signature per access key and
+    /// client host every five minutes. "file" verifies the signature and the topic permission
+    /// against --acl-dir. A held message that the broker later rejects is parked.
     #[arg(
         long,
         value_name = "MODE",
@@ -33,12 +34,14 @@ pub(crate) struct Acl {
     )]
     acl: Mode,
 
-    /// The folder conf of a broker, or a copy of it, with plain_acl.yml and acl/*.yml. Read again when they change.
+    /// A broker's conf directory or an up-to-date copy, with plain_acl.yml and the YAML files in
+    /// acl/. Required by --acl file. Reloaded when the files change.
     #[arg(long, value_name = "DIR", env = "ROCKETMQ_TIMER_PROXY_ACL_DIR", hide_env_values = true)]
     acl_dir: Option<PathBuf>,
 
-    /// Account of the proxy itself, with PUB on the topics of delayed messages. It signs what changes on its way (levels,
-    /// relative times, batches) for senders who may send it, which --acl file tells.
+    /// Access key of the proxy's own account, which needs PUB permission on the delayed topics.
+    /// With --acl file, it signs the messages of authorized senders on delivery. Under ACL, this is
+    /// required for delay levels, batches, delayed transactions, and relative delays on 5.x.
     #[arg(
         long,
         value_name = "KEY",
@@ -48,7 +51,7 @@ pub(crate) struct Acl {
     )]
     access_key: Option<String>,
 
-    /// File with the secret of --access-key, and nothing else.
+    /// File that contains only the secret key for --access-key. Reloaded when it changes.
     #[arg(
         long,
         value_name = "FILE",
@@ -63,11 +66,11 @@ impl Acl {
     pub(crate) fn into_settings(self) -> Result<AclSettings, Invalid> {
         let rules = match (self.acl, self.acl_dir) {
             (Mode::File, None) => {
-                let why = "--acl file needs --acl-dir, the folder conf of a broker or a copy of it";
+                let why = "--acl file requires --acl-dir, a broker's conf directory or a copy";
                 return Err(Invalid(why.to_owned()));
             }
             (Mode::None | Mode::Probe, Some(_)) => {
-                return Err(Invalid("--acl-dir is for --acl file".to_owned()));
+                return Err(Invalid("--acl-dir requires --acl file".to_owned()));
             }
             (_, dir) => dir,
         };

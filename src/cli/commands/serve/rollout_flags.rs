@@ -1,4 +1,4 @@
-//! The flags of `serve` for those who try it out.
+//! The `serve` flags for a gradual rollout.
 
 use clap::Args;
 
@@ -7,12 +7,12 @@ use crate::config::Invalid;
 use crate::config::adoption::{self, DEFAULT_HOLD_TOPICS, DEFAULT_MODE, Mode};
 use crate::config::topics::TopicPatterns;
 
-// No documentation: it would become that of `serve`.
+// No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Trying it out")]
+#[command(next_help_heading = "Gradual rollout")]
 pub(crate) struct Adoption {
-    /// "hold" messages that ask for a delay, or "observe": relay everything as if there was no proxy, and note by client
-    /// and topic what would be held, changed or refused, which `observed` shows.
+    /// "hold" holds delayed messages until they are due. "observe" relays everything unchanged and
+    /// records what would be held, changed or rejected; the `observed` command shows the result.
     #[arg(
         long,
         value_name = "MODE",
@@ -23,8 +23,8 @@ pub(crate) struct Adoption {
     )]
     mode: Mode,
 
-    /// Topics whose messages are held, as patterns with * and ?. Those of others go to the broker as they are, which
-    /// delivers all but levels at once.
+    /// Topics whose delayed messages are held (* matches any text, ? one character). Other topics
+    /// are relayed unchanged, so a 4.x broker ignores their delays, except for delay levels.
     #[arg(
         long,
         value_name = "PATTERN,...",
@@ -34,7 +34,7 @@ pub(crate) struct Adoption {
     )]
     hold_topics: TopicPatterns,
 
-    /// Of these, topics that are left alone [default: none].
+    /// Topic patterns to relay unchanged even if they match --hold-topics [default: none].
     #[arg(
         long,
         value_name = "PATTERN,...",

@@ -1,4 +1,4 @@
-//! The flags of `serve` that say what is encrypted.
+//! The TLS flags of `serve`.
 
 use std::path::PathBuf;
 
@@ -14,14 +14,15 @@ const MODES: [(&str, ClientTls); 3] = [
     ("required", ClientTls::Required),
 ];
 
-// No documentation: it would become that of `serve`.
+// No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
 #[command(
-    next_help_heading = "Encryption (files are PEM, and are read again while the proxy runs)"
+    next_help_heading = "TLS (files are reloaded when they change)"
 )]
 pub(crate) struct Tls {
-    /// What clients speak, to the name-server port and to those of brokers: "off" plain frames, "permissive" TLS or
-    /// plain frames (what stock brokers do), "required" TLS alone.
+    /// TLS for client connections to the name server port and the broker ports. "off" accepts only
+    /// plaintext, "permissive" accepts both like a stock broker, and "required" accepts only TLS.
+    /// TLS needs --tls-cert and --tls-key.
     #[arg(
         long,
         value_name = "MODE",
@@ -32,7 +33,7 @@ pub(crate) struct Tls {
     )]
     tls: ClientTls,
 
-    /// Certificate that clients are shown, and behind it those that it rests on.
+    /// Server certificate chain (PEM), leaf first. Used by --tls and --admin-tls.
     #[arg(
         long,
         value_name = "FILE",
@@ -42,7 +43,7 @@ pub(crate) struct Tls {
     )]
     tls_cert: Option<PathBuf>,
 
-    /// Key of --tls-cert, without a password.
+    /// Private key (PEM, no password) for --tls-cert.
     #[arg(
         long,
         value_name = "FILE",
@@ -52,7 +53,8 @@ pub(crate) struct Tls {
     )]
     tls_key: Option<PathBuf>,
 
-    /// Authorities: clients need a certificate of one of them. With --tls required.
+    /// CA certificates (PEM) for mutual TLS: clients must present a certificate issued by one of
+    /// them. Needs --tls required.
     #[arg(
         long,
         value_name = "FILE",
@@ -61,8 +63,9 @@ pub(crate) struct Tls {
     )]
     tls_client_ca: Option<PathBuf>,
 
-    /// What brokers and name servers are spoken to in: "off" plain frames, "on" TLS, with those that an authority of
-    /// --upstream-tls-ca vouches for, "unverified" TLS with anybody, as stock clients do by default.
+    /// TLS for connections to brokers and name servers. "off" uses plaintext. "on" verifies their
+    /// certificates against --upstream-tls-ca. "unverified" accepts any certificate, as stock
+    /// clients do by default, and does not prevent man-in-the-middle attacks.
     #[arg(
         long,
         value_name = "MODE",
@@ -77,7 +80,7 @@ pub(crate) struct Tls {
     )]
     upstream_tls: BrokerTls,
 
-    /// Authorities that vouch for brokers and name servers.
+    /// CA certificates (PEM) for verifying brokers and name servers. Required by --upstream-tls on.
     #[arg(
         long,
         value_name = "FILE",
@@ -86,7 +89,8 @@ pub(crate) struct Tls {
     )]
     upstream_tls_ca: Option<PathBuf>,
 
-    /// Name that the certificates of brokers and name servers are for [default: the host in the address of each].
+    /// Name (subjectAltName) to expect in all broker and name server certificates, with
+    /// --upstream-tls on [default: the host in each server's address].
     #[arg(
         long,
         value_name = "NAME",
@@ -95,7 +99,7 @@ pub(crate) struct Tls {
     )]
     upstream_tls_name: Option<String>,
 
-    /// Certificate that brokers and name servers are shown, if they ask for one.
+    /// Client certificate chain (PEM) for brokers and name servers that require mutual TLS.
     #[arg(
         long,
         value_name = "FILE",
@@ -105,7 +109,7 @@ pub(crate) struct Tls {
     )]
     upstream_tls_cert: Option<PathBuf>,
 
-    /// Key of --upstream-tls-cert, without a password.
+    /// Private key (PEM, no password) for --upstream-tls-cert.
     #[arg(
         long,
         value_name = "FILE",
@@ -115,8 +119,8 @@ pub(crate) struct Tls {
     )]
     upstream_tls_key: Option<PathBuf>,
 
-    /// What --admin speaks, as --tls for clients and with the same certificate: "off" HTTP, "permissive" either,
-    /// "required" HTTPS alone.
+    /// TLS for the --admin address, using --tls-cert. "off" accepts only HTTP, "permissive" accepts
+    /// HTTP and HTTPS, and "required" accepts only HTTPS.
     #[arg(
         long,
         value_name = "MODE",
@@ -127,7 +131,7 @@ pub(crate) struct Tls {
     )]
     admin_tls: ClientTls,
 
-    /// Authorities that vouch for the other proxies: those of --peers are asked over HTTPS.
+    /// CA certificates (PEM) for verifying other proxies. Enables HTTPS for requests to --peers.
     #[arg(
         long,
         value_name = "FILE",

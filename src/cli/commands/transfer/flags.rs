@@ -1,4 +1,4 @@
-//! The commands that take held messages elsewhere.
+//! The flags of `export`, `import` and `evacuate`.
 
 use std::path::PathBuf;
 
@@ -12,48 +12,55 @@ use crate::cli::value_parsers::{place, time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Moving {
-    /// Write pending messages to stdout, a line of JSON each: a backup of a running proxy, or to look through them.
+    /// Back up pending messages to stdout as JSON Lines.
     ///
-    /// Covers this proxy only, not its peers. The proxy goes on meanwhile. The last line says how many there are; without it the file is not whole.
+    /// Covers only this proxy, not its peers. The proxy keeps serving. The last line has the
+    /// message count; a file without it is incomplete.
     #[command(visible_alias = "backup")]
     Export {
-        /// Of this topic.
+        /// Export only this topic.
         #[arg(long)]
         topic: Option<String>,
-        /// Due from then on: 2026-12-20T03:30:00+08:00, milliseconds since 1970, or 30m from now.
+        /// Export messages due at or after this time: a date (2026-12-20T03:30:00+08:00), Unix
+        /// milliseconds, or a duration from now (30m, -1h).
         #[arg(long, value_name = "TIME", value_parser = time)]
         from: Option<String>,
-        /// Due before.
+        /// Export messages due before this time, in the same formats as --from.
         #[arg(long, value_name = "TIME", value_parser = time)]
         to: Option<String>,
         #[command(flatten)]
         door: Door,
     },
-    /// Have a proxy hold the messages of such a file. Safe to repeat: each is held once by this proxy, and what it has delivered
-    /// or cancelled stays so.
+    /// Restore messages from an export file.
     ///
-    /// Prints each line's id and the message's id here. Exit codes: 0 all are held, 1 some are not, or the
-    /// file is not whole.
+    /// Safe to repeat: messages that this proxy holds, has delivered or has cancelled are skipped.
+    /// Messages that another proxy holds or has delivered are not detected and become duplicates.
+    /// Prints each message's id in the file and at this proxy.
+    ///
+    /// Exit codes: 0 success, 1 failed, a message was rejected or the file is incomplete.
     #[command(visible_alias = "restore")]
     Import {
-        /// The file; without it, stdin.
+        /// File written by `export` [default: stdin].
         file: Option<PathBuf>,
-        /// Hold what this proxy had given to another one, too, since that one is gone with its messages.
+        /// Also import messages that this proxy transferred to another proxy. Use only if that
+        /// proxy has lost them.
         #[arg(long)]
         again: bool,
         #[command(flatten)]
         door: Door,
     },
-    /// Give all pending messages to another proxy, so that this one can be taken away.
+    /// Transfer all pending messages to another proxy.
     ///
-    /// Point clients to the other proxy first. Messages keep their ids; pauses, rate limits and redirects
-    /// move too. If it is interrupted, repeat it: no message is lost or duplicated. Exit codes: 0 nothing
-    /// is left, 1 something is.
+    /// Use it to retire a proxy, after pointing its clients to the target. Messages keep their ids;
+    /// pauses, rate limits and redirects are copied. If it is interrupted, run it again: no message
+    /// is lost or duplicated.
+    ///
+    /// Exit codes: 0 all messages transferred, 1 failed or messages remain.
     Evacuate {
-        /// Admin address of the other proxy. Your token has to count there, too.
+        /// Admin address of the target proxy. Your token must also be valid there.
         #[arg(long, value_name = "HOST:PORT", value_parser = place)]
         to: String,
-        /// Print each message's id here and at the target. They differ only with older releases.
+        /// Print each message's id at the source and target. They differ only with older releases.
         #[arg(long)]
         ids: bool,
         #[command(flatten)]
