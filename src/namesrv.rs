@@ -1,4 +1,4 @@
-//! The name-server facade: answers route queries with our listeners in place of the brokers.
+//! The name server facade: serves routes that list the proxy's ports instead of the brokers'.
 
 pub mod endpoints;
 pub mod facade;

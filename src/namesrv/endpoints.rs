@@ -1,9 +1,9 @@
-//! Which of our ports stands for which broker: chosen once, kept on disk, bound before it is named.
+//! Assigns proxy ports to brokers. A port is chosen once, persisted, and bound before it appears in
+//! a route. A broker's real address is never advertised.
 //!
-//! Called by the facade (which port goes into this answer) and started by the composition root,
-//! which gets every new pair of listeners through a channel and runs sessions on it. One task owns
-//! the table, binds and writes the file; readers see snapshots. Never hands out a port that is not
-//! bound, and never a real address.
+//! The facade looks up ports here. The application receives each new pair of listeners through a
+//! channel and runs sessions on it. One task owns the table, binds the ports and writes the file;
+//! readers see snapshots.
 
 mod file_format;
 mod port_lease;
@@ -32,40 +32,40 @@ use crate::disk::json_file;
 use crate::remoting::route::{BrokerId, Ours};
 use crate::upstream::cluster::Cluster;
 
-/// A pair without route and without connection for so long is free for others.
+/// A port pair is freed after this long without a route or a connection.
 const UNUSED_FOR: Duration = Duration::from_secs(24 * 3600);
-/// Pause between two looks for such pairs.
+/// How often unused port pairs are checked for expiry.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
-/// What the table is made from.
+/// Settings for [`Endpoints`].
 #[derive(Clone)]
 pub struct EndpointSettings {
     /// Address on which the listeners are bound.
     pub ip: IpAddr,
-    /// Host put into routes.
+    /// The host advertised in routes.
     pub advertise: String,
     /// The ports to choose from.
     pub ports: BrokerPorts,
-    /// Ports chosen by the user.
+    /// Ports pinned with `--broker-map`.
     pub map: BrokerMap,
-    /// Where the choice is kept.
+    /// The file that persists the port assignments.
     pub file: PathBuf,
-    /// Says how long a pair has been unused.
+    /// Measures how long a port pair has been unused.
     pub clock: Arc<dyn Clock>,
 }
 
-/// A broker that now has its ports.
+/// A newly bound port pair for one broker.
 #[derive(Debug)]
 pub struct NewEndpoint {
-    /// Whom the listeners stand for.
+    /// The broker that the listeners relay to.
     pub broker: BrokerId,
-    /// The port that routes name.
+    /// The port advertised in routes.
     pub port: u16,
     /// Both listeners, bound: P, and P-2 for the VIP channel.
     pub listeners: [EndpointListener; 2],
-    /// Counts the connections on the pair, and says when it has to be closed.
+    /// Counts connections to the pair, and signals when its listeners must close.
     pub lease: Lease,
-    /// The broker's real address as it changes; `None` while the cluster does not have it.
+    /// The broker's current real address; `None` while it is not in the cluster.
     pub target: watch::Receiver<Option<String>>,
 }
 
@@ -76,7 +76,7 @@ pub struct EndpointListener {
     pub listener: TcpListener,
     /// The port it is bound to.
     pub port: u16,
-    /// Whether this is P-2.
+    /// Whether this is the VIP channel port, P-2.
     pub vip: bool,
 }
 
@@ -84,7 +84,8 @@ pub struct EndpointListener {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EndpointError {
     /// No pair of ports is left.
-    #[error("no free pair of ports in --broker-ports for broker {broker} (id {id}, {cluster})")]
+    #[error("no free pair of ports in --broker-ports for broker {broker} (id {id}, {cluster}); widen \
+         the range")]
     NoPorts {
         /// Broker name.
         broker: String,
@@ -93,10 +94,10 @@ pub enum EndpointError {
         /// Its id.
         id: i64,
     },
-    /// The user chose a port that is not to be had.
+    /// A port pinned with `--broker-map` cannot be bound.
     #[error(
-        "--broker-map gives broker {broker} (id {id}) port {port}, and {port} or {} is taken: free \
-         both, or choose another",
+        "--broker-map gives broker {broker} (id {id}) port {port}, but {port} or {} is in use; \
+         free both or choose another port",
         port - 2
     )]
     Pinned {
@@ -107,20 +108,20 @@ pub enum EndpointError {
         /// The port.
         port: u16,
     },
-    /// The choice could not be kept, so that a restart would break the routes given out.
-    #[error("cannot keep the broker ports in {file}: {why}")]
+    /// The assignment could not be persisted, so a restart would invalidate clients' routes.
+    #[error("cannot save the broker ports to {file}: {why}")]
     Kept {
         /// The file.
         file: String,
-        /// The system's words.
+        /// The operating system's error message.
         why: String,
     },
-    /// The process is stopping.
-    #[error("no new broker ports while stopping")]
+    /// The process is shutting down.
+    #[error("cannot open a broker port: the proxy is shutting down")]
     Stopping,
 }
 
-/// The table; clones share it. Dropping the last clone ends its task.
+/// A shared handle to the endpoint table. Dropping the last clone stops its task.
 #[derive(Debug, Clone)]
 pub struct Endpoints {
     given: Arc<ArcSwap<BTreeMap<BrokerId, Given>>>,
@@ -130,7 +131,6 @@ pub struct Endpoints {
     _task: Arc<DropGuard>,
 }
 
-/// A bound pair.
 #[derive(Debug, Clone)]
 struct Given {
     port: u16,
@@ -145,8 +145,8 @@ struct Ask {
 // === impl Endpoints ===
 
 impl Endpoints {
-    /// Reads the kept table, binds what it names, and goes on with the cluster's brokers as they
-    /// come. Whatever is bound is sent through `created`.
+    /// Binds the saved ports, then assigns ports to new brokers as they join the cluster. Each
+    /// bound pair is sent to `created`.
     pub fn start(
         settings: EndpointSettings,
         cluster: Cluster,
@@ -177,7 +177,7 @@ impl Endpoints {
         Self { given, advertise, cluster, ask, _task: Arc::new(stop.drop_guard()) }
     }
 
-    /// Returns once each of `brokers` has its ports, bound and kept.
+    /// Waits until the ports of all `brokers` are bound and persisted.
     pub async fn ensure(
         &self,
         brokers: impl IntoIterator<Item = &BrokerId>,
@@ -201,17 +201,17 @@ impl Endpoints {
         outcome.await.unwrap_or(Err(EndpointError::Stopping))
     }
 
-    /// Returns once the brokers known at the start have their ports, as far as they can have them.
+    /// Waits until port assignment has succeeded or failed for every broker known at startup.
     pub async fn settled(&self) {
         let (done, outcome) = oneshot::channel();
         let brokers = Vec::new();
         if self.ask.send(Ask { brokers, done }).await.is_ok() {
-            // An error means that the task has ended: nothing more will come.
+            // An error means that the task has stopped, so there is nothing to wait for.
             drop(outcome.await);
         }
     }
 
-    /// The ports given out so far.
+    /// The ports that are currently bound, by broker.
     pub fn ports(&self) -> BTreeMap<BrokerId, u16> {
         let given = self.given.load();
         given.iter().map(|(broker, given)| (broker.clone(), given.port)).collect()
@@ -231,22 +231,23 @@ impl Ours for Endpoints {
     }
 }
 
-// === Owner ===
+// === EndpointTask ===
 
 /// The task that owns the table.
 struct Owner {
     ports: Ports,
-    /// The choice as it stands, of brokers without listeners too.
+    /// The current assignments, including brokers that have no listeners.
     kept: BTreeMap<BrokerId, u16>,
-    /// What the file holds. Where nothing changes nothing is written: a full disk stops no restart.
+    /// The file's contents. Unchanged assignments are not rewritten, so a full disk does not
+    /// prevent a restart.
     written: BTreeMap<BrokerId, u16>,
     file: PathBuf,
-    /// Brokers with listeners, and where they lead.
+    /// The target address of each broker that has listeners.
     open: BTreeMap<BrokerId, watch::Sender<Option<String>>>,
-    /// When each kept pair was last seen in use (monotonic clock): not before this process began.
+    /// When each assigned pair was last used (monotonic clock). Resets on restart.
     used: BTreeMap<BrokerId, Duration>,
     clock: Arc<dyn Clock>,
-    /// Brokers that got none, as logged.
+    /// The last error logged for each broker without ports.
     refused: BTreeMap<BrokerId, String>,
     published: Arc<ArcSwap<BTreeMap<BrokerId, Given>>>,
     cluster: watch::Receiver<BTreeMap<BrokerId, String>>,
@@ -270,10 +271,10 @@ impl Owner {
                 },
                 ask = asked.recv() => match ask {
                     Some(Ask { brokers, done }) => {
-                        // Those asked for may need what others have left.
+                        // Free expired pairs first, since the new brokers may need them.
                         self.sweep().await;
                         let outcome = self.open_all(&brokers).await;
-                        // Whoever asked may have left.
+                        // The caller may have stopped waiting.
                         drop(done.send(outcome));
                     }
                     None => return,
@@ -282,7 +283,7 @@ impl Owner {
         }
     }
 
-    /// Leads every listener to where the cluster now has its broker.
+    /// Points each listener at its broker's current address, and opens ports for new brokers.
     async fn follow(&mut self) {
         let cluster = self.cluster.borrow_and_update().clone();
         for (broker, target) in &self.open {
@@ -301,7 +302,7 @@ impl Owner {
                 Err(err) => {
                     let why = err.to_string();
                     if self.refused.get(&broker) != Some(&why) {
-                        tracing::error!(%why, "routes to this broker are refused");
+                        tracing::error!(%why, "cannot open ports for a broker; rejecting its routes");
                         self.refused.insert(broker, why);
                     }
                 }
@@ -309,7 +310,7 @@ impl Owner {
         }
     }
 
-    /// Binds, keeps, publishes, and only then hands the listeners on.
+    /// Binds the ports and persists them before publishing them.
     async fn open_all(&mut self, brokers: &[BrokerId]) -> Result<(), EndpointError> {
         let mut pairs = Vec::new();
         let mut outcome = Ok(());
@@ -345,14 +346,14 @@ impl Owner {
         outcome
     }
 
-    /// Frees the pairs that nobody has used for long.
+    /// Frees the pairs that have been unused for [`UNUSED_PORT_EXPIRY`].
     async fn sweep(&mut self) {
         let now = self.clock.monotonic();
         let (given, cluster) = (self.published.load_full(), self.cluster.borrow().clone());
         let mut unused = Vec::new();
         for broker in self.kept.keys() {
             let lease = given.get(broker).map(|given| &given.lease);
-            // Asked first: the answer covers the time since the last sweep.
+            // Always query the lease, because that resets its flag for the next sweep.
             let in_use = lease.is_some_and(Lease::was_used) || cluster.contains_key(broker);
             let used = self.used.entry(broker.clone()).or_insert(now);
             if in_use {
@@ -368,8 +369,8 @@ impl Owner {
             self.free(broker);
         }
         if let Err(err) = self.keep().await {
-            // A restart would open them again, for 24 h more; the next change tries to write.
-            tracing::error!(%err, "freed broker ports are still in the file");
+            // A restart would reopen them for another 24 h. The next change retries the write.
+            tracing::error!(%err, "cannot remove freed broker ports from the file");
         }
     }
 
@@ -377,9 +378,9 @@ impl Owner {
         let port = self.kept.remove(broker);
         self.used.remove(broker);
         self.refused.remove(broker);
-        tracing::info!(?broker, port, "broker's ports are free: unused for 24 h");
+        tracing::info!(?broker, port, "freed a broker's ports after 24 h without use");
         let Some(target) = self.open.remove(broker) else { return };
-        // Whoever connects at this very moment is cut.
+        // Disconnects any client that is connecting right now.
         target.send_replace(None);
         let given = self.published.load_full();
         self.published.rcu(|given| {

@@ -1,9 +1,8 @@
-//! The port where clients find "their" name server.
+//! The listener that clients use as their name server.
 //!
-//! Started by the composition root. Accepts connections, reads frames within their limits, and lets
-//! [`answer`] say what comes back; several requests of one connection are under way at once and
-//! answered as they come. Never allocates what a peer only announces, and never waits for one
-//! connection on behalf of another.
+//! Accepts connections, reads frames and passes them to the `response` module. A connection's
+//! requests run concurrently, and responses are written as they complete. Memory is allocated for
+//! bytes received, not for a declared length, and a slow connection does not block the others.
 
 mod acting_master;
 mod replicas;
@@ -38,54 +37,53 @@ use crate::upstream::nameservers::NameServers;
 use crate::util::budget::{Budget, Spent};
 use crate::util::log_limit::Quiet;
 
-/// A connection that is silent for so long is closed, as a stock name server does it.
+/// The same idle timeout as a stock name server's.
 const IDLE: Duration = Duration::from_secs(120);
-/// The same for a client that is to go elsewhere since the proxy stops, and how long it may go on asking.
+/// During shutdown: the idle time after which a client is disconnected, and the maximum wait.
 const STOPPING: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
-/// The same where there is nothing to answer it with: each question costs it a send.
+/// As above, when the proxy cannot serve routes. Shorter, because each failed query fails a send.
 const IN_VAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
-/// Requests of one connection that may wait for their answers; further ones wait in the socket.
+/// Concurrent requests per connection. Further requests stay in the socket.
 const IN_FLIGHT: usize = 64;
-/// A large frame has to be whole within this time, since it holds a part of the budget.
+/// The time limit for receiving a large frame, which occupies part of the memory budget.
 const STALLED: Duration = Duration::from_secs(30);
 /// Frames up to this size are not counted against the budget.
 const SMALL: usize = 16 * 1024;
-/// Room for one read.
 const READ: usize = 4 * 1024;
-/// Largest step in which the buffer of a large frame grows.
+/// The largest step in which a frame's buffer grows.
 const GROW: usize = 256 * 1024;
 
-/// What the facade works with.
+/// The facade's dependencies and limits.
 #[derive(Clone)]
 pub struct Parts {
-    /// Whom to ask.
+    /// The real name servers.
     pub nameservers: NameServers,
-    /// Learns from route answers.
+    /// The broker table, which route responses update.
     pub cluster: Cluster,
-    /// Which ports to name.
+    /// The proxy ports to advertise.
     pub endpoints: Endpoints,
-    /// What to say while no name server answers.
+    /// Cached routes, served while no name server responds.
     pub routes: LastRoutes,
-    /// For frames over 16 KiB.
+    /// The memory budget for frames over 16 KiB.
     pub budget: Budget,
-    /// Rejected connections.
+    /// Counts rejected connections.
     pub metrics: Metrics,
-    /// Paces the log.
+    /// The clock for log rate limiting.
     pub clock: Arc<dyn Clock>,
-    /// When to stop.
+    /// The shutdown signal.
     pub stopping: Stopping,
-    /// Connections at once; further ones are closed as they come.
+    /// The connection limit. Further connections are closed immediately.
     pub max_connections: usize,
 }
 
-/// Serves until stopping reaches [`Stage::LameDuck`], then closes the port and returns once every
-/// connection has ended: each at the next pause of its client, or at [`Stage::Draining`] with what it
-/// has accepted answered; at [`Stage::Cut`] in any case.
+/// Serves until shutdown reaches [`Stage::LameDuck`], then closes the listener and waits for all
+/// connections to close. A connection closes when its client goes idle, at [`Stage::Draining`] once
+/// its in-flight requests have completed, or at [`Stage::Cut`] at the latest.
 pub async fn serve(listener: TcpListener, parts: Parts) {
     serve_with(listener, parts, None).await;
 }
 
-/// The same, with clients let in by `doorman`.
+/// Like [`serve`], with optional TLS for clients.
 pub(crate) async fn serve_with(listener: TcpListener, parts: Parts, doorman: Option<Arc<Doorman>>) {
     let facade = Arc::new(Facade {
         answering: Answering {
@@ -124,7 +122,7 @@ impl Facade {
         let connections_stop = stopping.clone();
         let failed = |err| {
             if let Some(unlogged) = self.may_log("accept") {
-                tracing::error!(%err, unlogged, "cannot accept on the name-server port");
+                tracing::error!(%err, unlogged, "cannot accept on the name server port");
             }
         };
         loop {
@@ -140,7 +138,7 @@ impl Facade {
     fn open(self: &Arc<Self>, socket: TcpStream, peer: SocketAddr, stopping: Stopping) {
         let Ok(place) = Arc::clone(&self.connections).try_acquire_owned() else {
             if let Some(unlogged) = self.may_log("full") {
-                tracing::error!(%peer, unlogged, "refused: too many name-server connections");
+                tracing::error!(%peer, unlogged, "client rejected: too many name server connections");
             }
             return;
         };
@@ -149,7 +147,7 @@ impl Facade {
             if let Err(Rejected { kind, why }) = facade.serve_one(socket, stopping).await {
                 facade.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
                 if let Some(unlogged) = facade.may_log(kind) {
-                    tracing::warn!(%peer, kind, why, unlogged, "name-server connection closed");
+                    tracing::warn!(%peer, kind, why, unlogged, "name server connection closed");
                 }
             }
             drop(place);
@@ -191,14 +189,14 @@ impl Facade {
     }
 }
 
-/// Why a connection was closed for what it sent.
+/// Why a client's input caused its connection to be closed.
 struct Rejected {
-    /// From a fixed set: the protocol it looks like, or what was wrong.
+    /// A metric label: the detected protocol, or the kind of error.
     kind: &'static str,
     why: String,
 }
 
-/// The share of the budget that a large frame under way has.
+/// The memory budget reserved for a large frame while it is being read.
 struct Share {
     spent: Spent,
     whole_by: Instant,
@@ -208,15 +206,14 @@ struct Connection<'a> {
     socket: Wire,
     facade: &'a Arc<Facade>,
     buffer: BytesMut,
-    /// For the large frame that is being read.
     spent: Option<Share>,
-    /// No frame has been complete yet: what is wrong may be another protocol.
+    /// No frame has been decoded yet, so invalid input may be another protocol.
     fresh: bool,
     requests: JoinSet<Answered>,
-    /// When something last came or went.
+    /// The time of the last read or write.
     busy_at: Instant,
-    /// After which pause the client is sent away, and by when, if it is to take the next address of its list: it does
-    /// so when its connection has ended, and not before.
+    /// The idle timeout and the deadline of a scheduled disconnect. A client only tries its next
+    /// name server address after its connection has closed.
     leaves: Option<(Duration, Instant)>,
 }
 
@@ -234,9 +231,9 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Ends with `Ok` when the peer or the process ends it. Requests under way are given up then.
+    /// Returns `Ok` on a disconnect or shutdown. Requests still in flight are abandoned.
     async fn run(&mut self, mut stopping: Stopping) -> Result<(), Rejected> {
-        // Without it answers wait for the peer's delayed acknowledgement; nothing else depends on it.
+        // Avoids waiting for delayed ACKs. A failure only affects latency.
         drop(self.socket.socket().set_nodelay(true));
         let mut stopping_soon = stopping.clone();
         let mut stage = Stage::Running;
@@ -281,12 +278,12 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// The client is to go elsewhere, once it has asked what it is about to ask.
+    /// Disconnects the client after its current run of requests, so that it fails over.
     fn leave(&mut self, (pause, within): (Duration, Duration)) {
         self.leaves.get_or_insert_with(|| (pause, Instant::now() + within));
     }
 
-    /// When the connection ends, if nothing is under way then.
+    /// When to close the connection, provided that no request is in flight.
     fn ends_at(&self) -> Instant {
         match self.leaves {
             Some((pause, by)) => by.min(self.busy_at + pause),
@@ -294,7 +291,7 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Whether the peer took it: one that is gone, or that has stopped reading, does not.
+    /// Returns `false` if the client has disconnected or stopped reading, or shutdown timed out.
     async fn write(&mut self, answer: &[u8], stopping: &mut Stopping) -> bool {
         tokio::select! {
             written = timeout(IDLE, self.socket.write_all(answer)) => matches!(written, Ok(Ok(()))),
@@ -302,7 +299,7 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Starts what is complete, up to the limit.
+    /// Spawns a task for each complete frame, up to [`MAX_IN_FLIGHT`].
     fn take_requests(&mut self) -> Result<(), Rejected> {
         while self.requests.len() < IN_FLIGHT {
             let taken = Frame::take(&mut self.buffer);
@@ -321,7 +318,7 @@ impl<'a> Connection<'a> {
             });
         }
         if self.buffer.is_empty() {
-            // A connection that is silent holds no memory.
+            // Release the buffer, so that idle connections use no memory.
             self.buffer = BytesMut::new();
         }
         Ok(())
@@ -333,9 +330,8 @@ impl<'a> Connection<'a> {
     }
 }
 
-/// Reads what there is. The rest of a large frame waits for the budget before it takes memory, and
-/// takes it only as it comes, up to its deadline. Nothing is lost when this is dropped before it
-/// returns.
+/// Reads the available bytes. A large frame first reserves memory budget; its buffer then grows as
+/// data arrives, until its deadline. Cancel safe.
 async fn read(
     socket: &mut Wire,
     buffer: &mut BytesMut,

@@ -1,8 +1,7 @@
-//! The routes last known: what clients are told while no name server answers, or none knows a broker.
+//! The route cache, served while the name servers are down or have no registered brokers.
 //!
-//! Filled and asked by the facade. Bodies are kept as the name server wrote them, with real
-//! addresses; whoever serves one rewrites it as any other answer. One task writes the file; the
-//! table is behind a lock that is held for a look-up and no longer.
+//! Bodies are stored with the brokers' real addresses, and the facade rewrites them when it serves
+//! them. One task persists the cache. The lock is never held during I/O.
 
 mod file_format;
 mod lru_cache;
@@ -22,23 +21,23 @@ use crate::disk;
 use crate::metrics::Metrics;
 use crate::remoting::route::{RouteError, ids_are_quoted, with_ids_quoted};
 
-/// Where and how the routes are kept.
+/// How the route cache is persisted.
 #[derive(Debug, Clone)]
 pub struct RouteSettings {
-    /// The file.
+    /// The cache file.
     pub file: PathBuf,
-    /// How long changes are gathered before they are written.
+    /// How long changes are batched before they are written.
     pub write_after: Duration,
 }
 
 impl RouteSettings {
-    /// The ordinary ones, with the file in this directory.
+    /// The default settings, with the file in `data_dir`.
     pub fn in_dir(data_dir: &Path) -> Self {
         Self { file: data_dir.join("routes.json"), write_after: Duration::from_secs(2) }
     }
 }
 
-/// The table; clones share it. Dropping the last clone ends its task.
+/// A shared handle to the route cache. Dropping the last clone stops its task.
 #[derive(Clone)]
 pub struct LastRoutes {
     shared: Arc<Inner>,
@@ -54,17 +53,17 @@ struct Inner {
 
 struct State {
     table: RouteTable,
-    /// Whether the file lacks something.
+    /// Whether there are unsaved changes.
     unwritten: bool,
-    /// Answers served since the name servers fell silent; `None` while they answer.
+    /// Cached responses served during the current outage; `None` if there is no outage.
     outage: Option<u64>,
 }
 
 impl LastRoutes {
-    /// Reads the file, or begins with nothing where it cannot be read; the log says why.
+    /// Loads the cache file. If it is unreadable, logs the error and starts empty.
     pub fn start(settings: RouteSettings, clock: Arc<dyn Clock>, metrics: Metrics) -> Self {
         let table = file_format::read(&settings.file);
-        tracing::debug!(routes = table.len(), "kept routes");
+        tracing::debug!(routes = table.len(), "loaded cached routes");
         let state = Mutex::new(State { table, unwritten: false, outage: None });
         let shared = Arc::new(Inner { state, changed: Notify::new(), clock, metrics });
         let (flush, asked) = mpsc::channel(1);
@@ -72,11 +71,11 @@ impl LastRoutes {
         Self { shared, flush }
     }
 
-    /// A name server has answered. `standard`: the client can read JSON alone, so that a name server
-    /// from 4.9.4 on has quoted the ids.
+    /// Caches a route from a name server. `standard` means that the client expects standard JSON,
+    /// for which name servers since 4.9.4 quote the broker ids.
     pub fn learn(&self, topic: &str, body: &Bytes, standard: bool) -> Result<(), RouteError> {
         let quoted = ids_are_quoted(body)?;
-        // One form for both kinds of clients, since they ask in turn.
+        // Normalize, so that alternating old and new clients do not keep changing the entry.
         let plain = with_ids_quoted(body, false)?;
         let changed = {
             let mut state = self.shared.state();
@@ -93,8 +92,8 @@ impl LastRoutes {
         Ok(())
     }
 
-    /// A name server has said that there is no such topic. Believed once it has said so for a while:
-    /// one that was just restarted knows no topic.
+    /// Records that a name server does not know the topic. The route is only evicted if that
+    /// persists, because a restarted name server knows no topics at first.
     pub fn unknown(&self, topic: &str) {
         let now = self.shared.clock.monotonic();
         let gone = {
@@ -108,7 +107,7 @@ impl LastRoutes {
         }
     }
 
-    /// The last body for this topic, in the form that this client would have got.
+    /// The cached route body, with ids quoted as the name server would for this client.
     pub fn last(&self, topic: &str, standard: bool) -> Option<Bytes> {
         let (body, quotes) = {
             let mut state = self.shared.state();
@@ -118,12 +117,12 @@ impl LastRoutes {
         with_ids_quoted(&body, quotes).ok().map(Bytes::from)
     }
 
-    /// Whether no name server answered when one was last asked.
+    /// Whether routes are currently served from the cache.
     pub fn is_outage(&self) -> bool {
         self.shared.state().outage.is_some()
     }
 
-    /// An answer was served in the place of the name servers.
+    /// Records that a response was served from the cache, which starts an outage.
     pub fn served(&self) {
         self.shared.metrics.namesrv_last_known.inc();
         let began = {
@@ -134,24 +133,25 @@ impl LastRoutes {
         };
         if began {
             tracing::error!(
-                "no name server answers, or none knows a broker: clients get the routes last known"
+                "name servers are unreachable or have no registered brokers; serving cached \
+                 routes"
             );
         }
     }
 
-    /// A name server has answered.
+    /// Records that a name server has responded, which ends an outage.
     pub fn answered(&self) {
         let ended = self.shared.state().outage.take();
         if let Some(served) = ended {
-            tracing::info!(served, "a name server knows the brokers again: routes come from there");
+            tracing::info!(served, "name servers have recovered; no longer serving cached routes");
         }
     }
 
-    /// Returns when everything known so far is in the file, or could not be written.
+    /// Waits until all changes are persisted, or the write has failed.
     pub async fn flush(&self) {
         let (done, written) = oneshot::channel();
         if self.flush.send(done).await.is_ok() {
-            // An error means that the task has ended with the runtime.
+            // An error means that the runtime has shut down.
             drop(written.await);
         }
     }
@@ -163,7 +163,7 @@ impl Inner {
     }
 }
 
-/// Writes the file some time after each change, and when asked.
+/// Writes the file shortly after each change, and on each flush request.
 async fn keep(
     shared: Arc<Inner>,
     settings: RouteSettings,
@@ -192,11 +192,11 @@ async fn keep(
             },
         };
         let written = write(&shared, &settings.file).await;
-        // What could not be written is tried again; the log says so once.
+        // Retry a failed write, but log only the first failure.
         due = written.is_err().then(|| Instant::now() + settings.write_after);
         match written {
             Err(why) if !failing => {
-                tracing::error!(file = %settings.file.display(), why, "cannot keep the routes");
+                tracing::error!(file = %settings.file.display(), why, "cannot save the route cache");
                 failing = true;
             }
             Err(_) => {}

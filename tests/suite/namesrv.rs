@@ -1,4 +1,4 @@
-//! The name-server facade: what clients are told, and what stands behind it.
+//! Tests of the name server facade, the route cache and the endpoint table.
 
 mod client_failover;
 mod election;
@@ -39,7 +39,7 @@ fn broker(name: &str, id: i64) -> BrokerId {
     BrokerId { cluster: "DefaultCluster".to_owned(), name: name.to_owned(), id }
 }
 
-/// A loopback address of this process's own, so that fixed ranges of ports meet nobody else's.
+/// A loopback address specific to this process, so that fixed port ranges do not collide.
 fn own_ip() -> Ipv4Addr {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 100 + high % 100, low, 1)
@@ -56,7 +56,7 @@ fn endpoint_settings(directory: &Path, ports: BrokerPorts) -> EndpointSettings {
     }
 }
 
-/// Limits that nothing here may run into.
+/// Timeouts long enough that no test reaches them.
 fn patient() -> NameServerSettings {
     NameServerSettings {
         next_after: PATIENCE,
@@ -66,7 +66,7 @@ fn patient() -> NameServerSettings {
     }
 }
 
-/// A facade with everything behind it, on a free port.
+/// A facade and its dependencies, on a free port.
 struct Proxy {
     address: String,
     endpoints: Endpoints,
@@ -95,7 +95,7 @@ impl Proxy {
         let cluster = Cluster::start(
             nameservers.clone(),
             ClusterSettings {
-                // Only when asked: what tests see comes from their own requests.
+                // No periodic polling, so tests see only the effects of their own requests.
                 every: Duration::from_secs(3600),
                 ..ClusterSettings::in_dir(directory.path())
             },

@@ -1,4 +1,4 @@
-//! The table of ports on disk.
+//! The JSON file that persists broker port assignments.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -33,8 +33,8 @@ impl Saved {
     }
 }
 
-/// An empty table where there is none that can be read. Ports are then chosen by the same hash again, so that
-/// little changes.
+/// Returns an empty table if the file is missing or unreadable. Ports are derived from a stable
+/// hash, so most brokers then get the same port again.
 pub(super) fn read(file: &Path) -> BTreeMap<BrokerId, u16> {
     let saved = json_file::read::<Saved>(file).unwrap_or_default();
     let endpoints = saved.endpoints.into_iter().map(|endpoint| {

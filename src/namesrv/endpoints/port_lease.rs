@@ -1,46 +1,46 @@
-//! Whether anybody still uses a pair of ports.
+//! Tracks whether a port pair is still in use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio_util::sync::CancellationToken;
 
-/// Shared by the table, which frees what nobody used for long, and the sessions on the pair. Clones
-/// are the same lease.
+/// The usage of one port pair. Sessions update it, and the endpoint table frees pairs that stay
+/// unused. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub struct Lease(Arc<Uses>);
 
 #[derive(Debug, Default)]
 struct Uses {
     connections: AtomicUsize,
-    /// A route named it, or a connection came or went, since somebody last looked.
+    /// Whether a route listed the pair, or a connection opened or closed, since the last sweep.
     touched: AtomicBool,
     freed: CancellationToken,
 }
 
-/// A connection on the pair, until it is dropped.
+/// A guard that counts one connection to the pair until it is dropped.
 #[derive(Debug)]
 pub struct InUse(Lease);
 
 impl Lease {
-    /// A client has connected.
+    /// Records a new client connection.
     pub fn connected(&self) -> InUse {
         self.0.connections.fetch_add(1, Ordering::Relaxed);
         self.touch();
         InUse(self.clone())
     }
 
-    /// Returns when the pair is no longer this broker's: its listeners have to be closed.
+    /// Waits until the pair is freed. The caller must then close its listeners.
     pub async fn freed(&self) {
         self.0.freed.cancelled().await;
     }
 
-    /// A route has named the pair.
+    /// Marks the pair as recently used.
     pub(crate) fn touch(&self) {
         self.0.touched.store(true, Ordering::Relaxed);
     }
 
-    /// Whether anybody used it since this was last asked, or uses it now.
+    /// Whether the pair is in use, or was used since the previous call.
     pub(crate) fn was_used(&self) -> bool {
         let touched = self.0.touched.swap(false, Ordering::Relaxed);
         touched || self.0.connections.load(Ordering::Relaxed) > 0

@@ -1,8 +1,8 @@
-//! Chooses and binds pairs of ports: P, named in routes, and P-2, which clients with the VIP channel
-//! derive from it.
+//! Chooses and binds port pairs: P, which routes advertise, and P-2, which clients derive from it
+//! for the VIP channel.
 //!
-//! A range is cut into groups of four, which hold two pairs each (P and P+1 with P-2 and P-1), so
-//! that no choice leaves a gap that fits nobody.
+//! A range is divided into groups of four ports. Each group has two pairs, (P, P-2) and (P+1, P-1),
+//! so no assignment leaves an unusable gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,22 +15,20 @@ use crate::config::BrokerPorts;
 use crate::config::broker_map::{BrokerMap, VIP};
 use crate::remoting::route::BrokerId;
 
-/// Connections that wait to be accepted.
+/// The listen backlog, in connections.
 pub(crate) const BACKLOG: u32 = 1024;
-/// Random tries before we give up on any free pair.
+/// How many ephemeral ports to try when no range is configured.
 const ANY_TRIES: usize = 256;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Ports {
     ip: IpAddr,
     choice: BrokerPorts,
     map: BrokerMap,
-    /// Ports that are bound.
     bound: BTreeSet<u16>,
 }
 
-/// Two bound ports.
+/// A broker's main and VIP listeners.
 #[derive(Debug)]
 pub(super) struct Pair {
     pub(super) port: u16,
@@ -43,8 +41,8 @@ impl Ports {
         Self { ip, choice, map, bound: BTreeSet::new() }
     }
 
-    /// Binds the ports pinned for `broker`; without a pin those kept for it, or else others that are
-    /// kept or pinned for nobody.
+    /// Binds the pair pinned for `broker`. Without a pin, tries its saved pair, then any pair that
+    /// is not assigned or pinned to another broker.
     pub(super) fn open(
         &mut self,
         broker: &BrokerId,
@@ -84,12 +82,12 @@ impl Ports {
         })
     }
 
-    /// Closes a pair that was not handed on.
+    /// Closes a pair that was never published.
     pub(super) fn release(&mut self, pair: Pair) {
         self.freed(pair.port);
     }
 
-    /// The listeners of this pair have been closed, or will be at once.
+    /// Makes a pair available again. Its listeners are closed, or about to be.
     pub(super) fn freed(&mut self, port: u16) {
         self.bound.remove(&port);
         self.bound.remove(&(port - VIP));
@@ -135,11 +133,11 @@ impl Ports {
         match listen(address) {
             Ok(listener) => Some(listener),
             Err(err) if is_taken(&err) => {
-                tracing::debug!(%address, %err, "port is taken");
+                tracing::debug!(%address, %err, "port is unavailable");
                 None
             }
             Err(err) => {
-                tracing::warn!(%address, %err, "cannot listen");
+                tracing::warn!(%address, %err, "cannot listen on a broker port");
                 None
             }
         }
@@ -158,19 +156,19 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     bind(address)?.listen(BACKLOG)
 }
 
-/// Takes a port without listening on it: connections are refused, and nobody else gets it.
+/// Reserves a port without listening on it, so connections to it are refused.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    // Connections that are open, or linger in TIME_WAIT, must not keep a port from us.
+    // Allow rebinding while old connections are open or in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)
 }
 
-/// Every P in the range whose P-2 is in it too, without overlaps, beginning where `hash` says.
+/// The main ports of all non-overlapping pairs in the range, starting at a position set by `hash`.
 pub(super) fn candidates(first: u16, last: u16, hash: u32) -> impl Iterator<Item = u16> {
     let all: Vec<u16> =
         (first..=last).filter(|port| (port - first) % 4 >= VIP && port - VIP > 0).collect();
@@ -180,7 +178,7 @@ pub(super) fn candidates(first: u16, last: u16, hash: u32) -> impl Iterator<Item
     turned.into_iter()
 }
 
-/// The same on every machine and in every release.
+/// A hash that is stable across machines and releases.
 pub(super) fn hash(broker: &BrokerId) -> u32 {
     let text = format!("{}\0{}\0{}", broker.cluster, broker.name, broker.id);
     crc32fast::hash(text.as_bytes())

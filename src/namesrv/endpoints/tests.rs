@@ -31,7 +31,7 @@ fn pairs_of_a_range_never_overlap_and_fill_it() {
 
 #[test]
 fn the_first_choice_is_the_same_everywhere() {
-    // Fixed numbers: another hash would give every proxy that lost its file other ports.
+    // The hash must never change, or a proxy that lost its file would choose different ports.
     assert_eq!(hash(&broker("broker-a", 0)), 0xAF14_5619);
     let first = candidates(20_000, 20_999, hash(&broker("broker-a", 0))).next();
     assert_eq!(first, Some(20_123));
@@ -57,7 +57,7 @@ async fn a_pair_takes_both_ports_or_none() {
     let mut any = Ports::new(ip, BrokerPorts::Any, BrokerMap::default());
     let pair = any.open(&broker("broker-a", 0), &BTreeMap::new()).unwrap();
     let port = pair.port;
-    // The same pair is wanted by name: its main port is free again, its VIP port is not.
+    // Request the same pair while its main port is free but its VIP port is still bound.
     let [main, vip] = pair.listeners();
     assert_eq!((main.vip, vip.vip, vip.port), (false, true, port - 2));
     assert_eq!(vip.listener.local_addr().unwrap().port(), port - 2);
@@ -81,7 +81,8 @@ async fn ports_kept_for_others_are_left_alone() {
     let mut range = Ports::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
     let refused = range.open(&broker("broker-b", 0), &kept).unwrap_err();
     let words =
-        "no free pair of ports in --broker-ports for broker broker-b (id 0, DefaultCluster)";
+        "no free pair of ports in --broker-ports for broker broker-b (id 0, DefaultCluster); \
+         widen the range";
     assert_eq!(refused.to_string(), words);
     assert_eq!(range.open(&broker("broker-a", 0), &kept).unwrap().port, port);
 }

@@ -1,8 +1,8 @@
 //! Ports for routes in which a slave acts as the master.
 //!
 //! With `supportActingMaster`, a 5.x name server lists a slave under id 0 in the read-only routes
-//! of a broker without a master, but under its own id in the broker list. Consumers get the
-//! slave's port, because the master's leads nowhere.
+//! of a broker without a master, but under its own id in the broker list. Consumers get the slave's
+//! port, because the master's port has no target.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::namesrv::endpoints::Endpoints;
 use crate::remoting::route::{BrokerId, Ours, broker_addresses, queues};
 use crate::upstream::cluster::replica_ids;
 
-/// The endpoints as one route should name them.
+/// Maps the brokers of one route to proxy addresses.
 pub(super) struct RoutePorts<'a> {
     endpoints: &'a Endpoints,
-    /// The acting slave, by the master that it stands in for.
+    /// Maps each missing master to the slave that acts for it.
     acting: BTreeMap<BrokerId, BrokerId>,
 }
 

@@ -1,6 +1,7 @@
-//! What comes back for one name-server request: our own ports in route answers, one outcome for
-//! writes that every name server must have, a refusal for what only brokers may say, and the name
-//! server's own bytes for everything else. While no name server answers, routes are those last known.
+//! Builds the response to a name server request.
+//!
+//! Routes are rewritten to list the proxy's ports, and come from the cache during an outage. Writes
+//! go to every name server. Broker-only requests are rejected. Everything else is relayed.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -30,16 +31,15 @@ use crate::upstream::client::{Answer, Request};
 use crate::upstream::cluster::{Cluster, replica_ids};
 use crate::upstream::nameservers::NameServers;
 
-/// During an outage, how long the name servers have before the last known route is served: a client
-/// waits 3 s and a silent name server takes all of them.
+/// During an outage, how long to wait for a name server before serving the cached route. An
+/// unresponsive name server would use up the client's whole 3 s timeout.
 const OUTAGE_WAIT: Duration = Duration::from_millis(500);
 /// How long a route that contradicts the broker table waits for the table to be refreshed.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
-/// The first release whose name server quotes ids, for clients of that release: the ordinal of 4.9.4
-/// [protocol: MQVersion].
+/// The `MQVersion` ordinal of 4.9.4. Name servers quote broker ids if both they and the client have
+/// at least this version.
 const STANDARD_JSON: i32 = 401;
 
-/// See the module.
 pub(super) struct Answering {
     pub(super) nameservers: NameServers,
     pub(super) cluster: Cluster,
@@ -47,13 +47,12 @@ pub(super) struct Answering {
     pub(super) routes: LastRoutes,
 }
 
-/// What comes back for a request.
 #[derive(Default)]
 pub(super) struct Answered {
-    /// Nothing where no answer is due: to one-way requests, to answers, and to requests that the name
-    /// server does not answer either.
+    /// `None` for one-way requests, for response frames, and for requests that the name server does
+    /// not respond to either.
     pub(super) frame: Option<Bytes>,
-    /// Another proxy may know better.
+    /// Disconnect the client, because another proxy may be able to serve it.
     pub(super) elsewhere: bool,
 }
 
@@ -82,7 +81,7 @@ impl Answering {
                 if is_for_all(code) {
                     self.nameservers.notify_all(&request).await;
                 } else if let Err(err) = self.nameservers.notify(request).await {
-                    tracing::debug!(%err, code, "one-way request lost");
+                    tracing::debug!(%err, code, "cannot relay a one-way request");
                 }
                 return Answered::default();
             }
@@ -113,7 +112,7 @@ impl Answering {
         Ok(frame?.into())
     }
 
-    /// Routes, or the addresses of the cluster: from a name server, or as last known.
+    /// Serves a route or cluster info query from a name server, or else from the cache.
     async fn route(&self, asked: &Command, request: Request) -> Result<Answered, Refusal> {
         let mut asking = pin!(self.nameservers.ask(request));
         let known_down = self.routes.is_outage() && !*self.cluster.answered().borrow();
@@ -149,8 +148,8 @@ impl Answering {
         }
     }
 
-    /// Whether this is the answer of a name server that knows no broker: it was just restarted, and
-    /// they have not come back to it yet.
+    /// Whether the response comes from a name server that has just restarted, so that no broker has
+    /// registered with it yet.
     fn is_blank(&self, asked: &Command, answer: &Answer) -> bool {
         match (asked.header.code, answer.header.code) {
             (GET_BROKER_CLUSTER_INFO, SUCCESS) => {
@@ -161,18 +160,17 @@ impl Answering {
         }
     }
 
-    /// Remembers what a name server said about a topic.
     fn note(&self, asked: &Command, answer: &Answer) {
         let Some(topic) = topic(asked) else { return };
         match answer.header.code {
-            // A body that cannot be read is answered with that, when it is rewritten.
+            // An invalid body is reported to the client later, when rewriting fails.
             SUCCESS => drop(self.routes.learn(topic, &answer.frame.body(), is_standard(asked))),
             TOPIC_NOT_EXIST => self.routes.unknown(topic),
             _ => {}
         }
     }
 
-    /// The answer from what is known, if anything is.
+    /// Builds a response from the route cache or the broker table, if they have the data.
     async fn last_known(&self, asked: &Command) -> Result<Option<Bytes>, Refusal> {
         let body = if asked.header.code == GET_BROKER_CLUSTER_INFO {
             let brokers = self.cluster.watch().borrow().clone();
@@ -181,7 +179,7 @@ impl Answering {
             topic(asked).and_then(|topic| self.routes.last(topic, is_standard(asked)))
         };
         let Some(body) = body else { return Ok(None) };
-        // The table knows better than an old route where its brokers are: it learns nothing here.
+        // The broker table is newer than a cached route, so it is not updated here.
         let brokers = broker_addresses(&body).map_err(unreadable)?;
         let table = self.cluster.watch().borrow().clone();
         let current = brokers.keys().flat_map(|broker| table.range(replica_ids(broker)));
@@ -201,13 +199,13 @@ impl Answering {
     fn as_it_came(&self, answer: Result<Answer, UpstreamError>) -> Result<Option<Bytes>, Refusal> {
         match answer {
             Ok(answer) => relayed(&answer),
-            // A name server leaves unknown codes unanswered; so do we.
+            // A name server does not respond to unknown codes, so neither does the proxy.
             Err(UpstreamError::Timeout { .. }) => Ok(None),
             Err(err) => Err(self.unanswered(&err)),
         }
     }
 
-    /// Makes sure that every broker in a route has its ports, and tells the cluster table.
+    /// Adds a route's brokers to the broker table, and ensures that each has its ports.
     async fn prepare(&self, answer: &Answer) -> Result<(), Refusal> {
         let brokers = broker_addresses(&answer.frame.body()).map_err(unreadable)?;
         if self.cluster.add_unless_conflicting(&brokers) {
@@ -227,7 +225,8 @@ impl Answering {
         let body = match rewrite(&body, &ports) {
             Ok(body) => body,
             Err(_) => {
-                // An address that came without its broker: the table knows who it is, if anyone.
+                // The body may list an address without a broker name. Refresh the table to resolve
+                // it.
                 self.cluster.refresh().await;
                 let brokers = self.cluster.watch().borrow().clone();
                 let ensured = self.endpoints.ensure(brokers.keys()).await;
@@ -238,7 +237,8 @@ impl Answering {
         fitting(answer.to_bytes(Some(&body)))
     }
 
-    /// 0 only if every name server said 0; else the first failure, with its address.
+    /// Sends a write to every name server. Succeeds only if all of them do; otherwise returns the
+    /// first failure with that server's address.
     async fn write(&self, request: &Request) -> Result<Option<Bytes>, Refusal> {
         let mut first = None;
         for (address, outcome) in self.nameservers.ask_all(request).await {
@@ -249,7 +249,7 @@ impl Answering {
                 Ok(answer) => {
                     let remark = answer.header.remark.unwrap_or_default();
                     let remark = String::from_utf8_lossy(&remark);
-                    let remark = ours(&format!("name server {address} refused: {remark}"));
+                    let remark = ours(&format!("name server {address} rejected the request: {remark}"));
                     return Err((answer.header.code, remark));
                 }
                 Err(err) => {
@@ -260,17 +260,17 @@ impl Answering {
         }
         match first {
             Some(answer) => relayed(&answer),
-            None => Err((SYSTEM_ERROR, ours("no name server"))),
+            None => Err((SYSTEM_ERROR, ours("no name server is available"))),
         }
     }
 
     fn unanswered(&self, err: &UpstreamError) -> Refusal {
         let all = self.nameservers.describe();
-        (SYSTEM_ERROR, ours(&format!("no name server answered: {err}; asked: {all}")))
+        (SYSTEM_ERROR, ours(&format!("no name server responded: {err}; tried: {all}")))
     }
 }
 
-/// Whether clients address this write to every name server that they know.
+/// Whether clients send this write to all of their name servers.
 fn is_for_all(code: i32) -> bool {
     matches!(
         code,
@@ -283,7 +283,7 @@ fn is_for_all(code: i32) -> bool {
     )
 }
 
-/// The topic that a route is asked for.
+/// The topic of a route query.
 fn topic(asked: &Command) -> Option<&str> {
     if asked.header.code != GET_ROUTEINFO_BY_TOPIC {
         return None;
@@ -291,7 +291,7 @@ fn topic(asked: &Command) -> Option<&str> {
     asked.header.ext.get("topic").and_then(|topic| std::str::from_utf8(topic).ok())
 }
 
-/// Whether the client is answered with quoted ids, by a name server that knows how to.
+/// Whether the client expects standard JSON, with quoted broker ids.
 fn is_standard(asked: &Command) -> bool {
     let flag = asked.header.ext.get("acceptStandardJsonOnly");
     asked.header.version >= STANDARD_JSON
@@ -303,13 +303,14 @@ fn relayed(answer: &Answer) -> Result<Option<Bytes>, Refusal> {
 }
 
 fn fitting(bytes: Option<Bytes>) -> Result<Option<Bytes>, Refusal> {
-    let too_large = || (SYSTEM_ERROR, ours("the answer does not fit into a frame"));
+    let too_large = || (SYSTEM_ERROR, ours("the response exceeds the maximum frame size"));
     bytes.ok_or_else(too_large).map(Some)
 }
 
 fn refused(code: i32) -> Refusal {
     let remark = format!(
-        "code {code} is for brokers, which must be given the real name servers as namesrvAddr"
+        "request code {code} is only for brokers; set the broker's namesrvAddr to the real name \
+         servers"
     );
     (REQUEST_CODE_NOT_SUPPORTED, ours(&remark))
 }
@@ -318,7 +319,7 @@ fn unreadable(err: impl std::fmt::Display) -> Refusal {
     (SYSTEM_ERROR, ours(&format!("cannot rewrite the route: {err}")))
 }
 
-/// A remark that says who speaks.
+/// Prefixes a remark to show that it comes from the proxy.
 fn ours(remark: &str) -> String {
     format!("rocketmq-timer-proxy: {remark}")
 }

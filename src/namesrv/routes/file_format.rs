@@ -1,5 +1,4 @@
-//! The routes on disk: bodies stand there as strings, since those of a name
-//! server are not JSON (ids without quotes).
+//! The route cache file. Bodies are stored as strings, because their unquoted ids are invalid JSON.
 
 use std::path::Path;
 
@@ -23,7 +22,7 @@ struct SavedRoute {
 }
 
 impl Saved {
-    /// A body that is no text is left out: nobody could read it.
+    /// Skips bodies that are not valid UTF-8.
     pub(super) fn of(routes: &[(String, Bytes)], quotes: Option<bool>) -> Self {
         let routes = routes.iter().filter_map(|(topic, body)| {
             let body = String::from_utf8(body.to_vec()).ok()?;
@@ -33,7 +32,7 @@ impl Saved {
     }
 }
 
-/// An empty table where there is none that can be read.
+/// Returns an empty table if the file is missing or unreadable.
 pub(super) fn read(file: &Path) -> RouteTable {
     disk::json_file::read(file).map(|saved| of(saved, file)).unwrap_or_default()
 }
@@ -47,7 +46,7 @@ fn of(saved: Saved, file: &Path) -> RouteTable {
                 table.put(&topic, body.into());
             }
             Err(err) => {
-                tracing::error!(file = %file.display(), topic, %err, "a kept route is damaged");
+                tracing::error!(file = %file.display(), topic, %err, "skipping a corrupt cached route");
             }
         }
     }

@@ -1,25 +1,23 @@
-//! Routes by topic, bounded in number and in bytes: what was not used for longest goes first.
+//! An LRU cache of routes by topic, limited by entry count and total size.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-/// Topics at most.
 pub(super) const TOPICS: usize = 10_000;
-/// Bytes of topics and bodies at most.
+/// The limit on the total size of topic names and bodies.
 pub(super) const BYTES: usize = 16 << 20;
-/// A name server that was just restarted knows no topic until the brokers have registered again,
-/// which they do every 30 s.
+/// How long a topic must stay unknown before it is evicted. A restarted name server knows no topics
+/// until the brokers register again, which they do every 30 s.
 const UNKNOWN_FOR: Duration = Duration::from_secs(40);
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct RouteTable {
-    /// Whether the name servers quote ids for clients that ask for it, as far as they have shown it.
+    /// Whether the name servers quote ids for standard JSON clients; `None` until observed.
     pub(super) quotes: Option<bool>,
     topics: HashMap<String, Known>,
-    /// Topics by their latest use, the oldest first.
+    /// Topics, least recently used first.
     by_use: BTreeMap<u64, String>,
     uses: u64,
     bytes: usize,
@@ -29,12 +27,12 @@ pub(super) struct RouteTable {
 struct Known {
     body: Bytes,
     used: u64,
-    /// Since when the name servers have said that there is no such topic (monotonic clock).
+    /// Since when the name servers have reported the topic as unknown (monotonic clock).
     denied: Option<Duration>,
 }
 
 impl RouteTable {
-    /// Whether this changes the table.
+    /// Returns whether the table changed.
     pub(super) fn put(&mut self, topic: &str, body: Bytes) -> bool {
         if let Some(known) = self.topics.get_mut(topic)
             && known.body == body
@@ -68,7 +66,7 @@ impl RouteTable {
         Some(body)
     }
 
-    /// The name servers say that there is no such topic; whether it is out of the table now.
+    /// Records that the name servers do not know the topic. Returns whether it was evicted.
     pub(super) fn deny(&mut self, topic: &str, now: Duration) -> bool {
         let Some(known) = self.topics.get_mut(topic) else { return false };
         let since = *known.denied.get_or_insert(now);
@@ -79,7 +77,7 @@ impl RouteTable {
         self.topics.len()
     }
 
-    /// All routes, those used last at the end.
+    /// All routes, least recently used first.
     pub(super) fn all(&self) -> Vec<(String, Bytes)> {
         let known = self.by_use.values().filter_map(|topic| {
             let body = self.topics.get(topic)?.body.clone();

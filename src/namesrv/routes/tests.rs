@@ -47,7 +47,7 @@ async fn each_client_gets_the_form_that_it_asks_for() {
         assert_eq!(last(&routes, "T", true), Some(standard), "{quotes:?}");
         assert_eq!(last(&routes, "T", false), Some(plain.clone()));
     }
-    // A client that is content with less shows nothing about what others get.
+    // A response to an old client does not show whether the name server quotes ids.
     routes.learn("T", &plain.clone().into(), false).unwrap();
     assert_eq!(last(&routes, "T", true), Some(quoted(&plain)));
     assert_eq!(last(&routes, "U", true), None);
@@ -70,7 +70,7 @@ async fn what_was_learnt_is_in_the_file_soon_and_read_at_the_next_start() {
     let again = rig.start();
     assert_eq!(last(&again, "T \"\u{e9}", true), Some(quoted(&body("h:1"))));
     assert_eq!(last(&again, "U", false), Some(body("h:2")));
-    // Nothing new is nothing to write.
+    // An unchanged route causes no write.
     std::fs::remove_file(&rig.settings.file).unwrap();
     again.learn("U", &body("h:2").into(), false).unwrap();
     again.flush().await;
@@ -119,7 +119,7 @@ async fn a_topic_is_forgotten_when_it_has_been_unknown_for_a_while() {
     rig.clock.advance(Duration::from_secs(39));
     routes.unknown("T");
     assert!(last(&routes, "T", false).is_some());
-    // Known again in between: the count begins anew.
+    // A successful response restarts the grace period.
     routes.learn("T", &body("h:1").into(), false).unwrap();
     rig.clock.advance(Duration::from_secs(1));
     routes.unknown("T");
@@ -148,9 +148,9 @@ fn the_table_is_bounded_and_the_least_used_go_first() {
         table.put(topic, half.clone());
     }
     assert_eq!((table.len(), table.get("a")), (2, None));
-    // What would not fit alone takes the place of nobody.
+    // An oversized route evicts no other topic.
     assert!(!table.put("d", vec![b'x'; BYTES].into()));
     assert_eq!((table.len(), table.all().len()), (2, 2));
-    assert!(table.put("b", vec![b'x'; BYTES].into()), "the old body is wrong now");
+    assert!(table.put("b", vec![b'x'; BYTES].into()), "the stale body is removed");
     assert_eq!(table.len(), 1);
 }

@@ -1,5 +1,5 @@
-//! Clients stay with the name server that they have for as long as their connection lives. Where
-//! another proxy of their list serves them better, it ends, and never with a question unanswered.
+//! Clients keep their name server while the connection is open. The proxy closes it when another
+//! proxy may serve them better, but never with a request in flight.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -16,17 +16,16 @@ use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
-/// The connection ends as soon as nothing is asked on it, in the way that fails what clients up to
-/// 5.1.2 wait for.
+/// Expects a reset once the client is idle. Clients up to 5.1.2 fail fast only on a reset.
 async fn sent_away(client: &mut RawClient) {
     let begun = Instant::now();
     let end = client.socket.read(&mut [0]).await.unwrap_err();
     assert_eq!(end.kind(), ErrorKind::ConnectionReset);
-    // A second of silence, and up to one more for the client to acknowledge its last answer.
+    // One second of idle time, plus up to one for the client to acknowledge its last response.
     assert!(begun.elapsed().as_secs() <= 2, "{:?}", begun.elapsed());
 }
 
-/// It does not end before it was silent for two minutes, and then in order.
+/// Expects the connection to stay open until the idle timeout, and then to close normally.
 async fn welcome(client: &mut RawClient) {
     let begun = Instant::now();
     assert_eq!(client.socket.read(&mut [0]).await.unwrap(), 0);
@@ -77,12 +76,12 @@ async fn who_cannot_be_told_anything_may_ask_another_proxy() {
     let mut client = proxy.client().await;
     assert_eq!(code(&mut client, ask("T")).await, 0);
     names.stop().await;
-    // What was known before is still told, and no reason to go.
+    // A cached route is still served, so the client stays connected.
     assert_eq!(code(&mut client, ask("T")).await, 0);
     welcome(&mut client).await;
     for question in [ask("new"), Command::request(206, &[], bytes(""))] {
         let mut client = proxy.client().await;
-        // Each question is answered, for the sake of those who have no other proxy.
+        // Every request gets a response, since the client may have no other proxy.
         assert_eq!(code(&mut client, question.clone()).await, 1);
         assert_eq!(code(&mut client, question).await, 1);
         sent_away(&mut client).await;
@@ -99,7 +98,7 @@ async fn who_cannot_be_given_a_port_may_ask_another_proxy() {
     sent_away(&mut client).await;
 }
 
-/// It knows no broker and so no topic until the brokers have come back to it.
+/// A restarted name server knows no topics until the brokers register again.
 #[tokio::test(start_paused = true)]
 async fn a_name_server_that_was_just_restarted_unsays_nothing() {
     const NOBODY: &str = r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#;
@@ -122,7 +121,7 @@ async fn a_name_server_that_was_just_restarted_unsays_nothing() {
     let mut client = proxy.client().await;
     assert_eq!(code(&mut client, ask("new")).await, 17);
     sent_away(&mut client).await;
-    // Once it knows brokers, its word counts.
+    // Once brokers have registered, its "topic not found" is relayed.
     names.script(|seen| {
         Act::Reply(if seen.code() == 106 { Reply::body(CLUSTER) } else { Reply::code(17) })
     });

@@ -1,4 +1,4 @@
-//! Which port stands for which broker.
+//! The assignment of proxy ports to brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,12 +52,12 @@ async fn each_broker_gets_a_pair_that_is_bound_and_leads_to_it() {
         assert_eq!(endpoints.by_id(&broker("a", id)), Some(ours.clone()));
         assert_eq!(endpoints.by_address(address), Some(ours));
         if id == 1 {
-            // The address changes, then the broker is gone.
+            // The address changes, then the broker is removed.
             cluster.learn(&table(&[(broker("a", 1), "h:9")]));
             soon("the change", endpoint.target.changed()).await.unwrap();
             assert_eq!(endpoint.target.borrow_and_update().as_deref(), Some("h:9"));
             cluster.forget(&broker("a", 1));
-            soon("the end", endpoint.target.changed()).await.unwrap();
+            soon("the removal", endpoint.target.changed()).await.unwrap();
             assert_eq!(endpoint.target.borrow_and_update().as_deref(), None);
         }
     }
@@ -104,7 +104,8 @@ async fn a_full_range_refuses_and_keeps_what_it_has() {
     let brokers = ["a", "b", "c"].map(|name| broker(name, 0));
     let refused = endpoints.ensure(&brokers).await.unwrap_err();
     assert!(matches!(refused, EndpointError::NoPorts { .. }));
-    let words = "no free pair of ports in --broker-ports for broker c (id 0, DefaultCluster)";
+    let words = "no free pair of ports in --broker-ports for broker c (id 0, DefaultCluster); widen the \
+         range";
     assert_eq!(refused.to_string(), words);
     let given: BTreeSet<u16> = endpoints.ports().values().copied().collect();
     assert_eq!(given, BTreeSet::from([24_002, 24_003]));
@@ -121,7 +122,7 @@ async fn a_port_that_cannot_be_kept_is_not_given_out() {
     let refused = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
     assert!(matches!(refused, EndpointError::Kept { .. }), "{refused}");
     assert_eq!(endpoints.by_id(&broker("a", 0)), None);
-    // It works again as soon as the disk does.
+    // It recovers as soon as the file can be written.
     std::fs::create_dir(directory.path().join("missing")).unwrap();
     endpoints.ensure([&broker("a", 0)]).await.unwrap();
     assert!(endpoints.by_id(&broker("a", 0)).is_some());
@@ -137,7 +138,7 @@ async fn pinned_brokers_get_their_port_and_nobody_else_does() {
         (Endpoints::start(settings, Cluster::fixed(table(&[])), sender), created)
     };
     let [a, b, c] = ["a", "b", "c"].map(|name| broker(name, 0));
-    // Outside of the range too.
+    // Pins may be outside the range.
     let (endpoints, mut created) = start("a:0=25002,b:0=25101,b:1=25105");
     endpoints.ensure([&c, &b, &a]).await.unwrap();
     let given = endpoints.ports();
@@ -148,14 +149,14 @@ async fn pinned_brokers_get_their_port_and_nobody_else_does() {
     }
     drop((endpoints, created));
 
-    // A pin on what another broker had: that one moves, and the pin holds from the start.
+    // Pinning another broker's saved port reassigns that broker at startup.
     let (endpoints, created) = start("a:0=25003,b:0=25101");
     endpoints.settled().await;
     let given = endpoints.ports();
     assert_eq!((given[&a], given[&c]), (25_003, 25_002));
     drop((endpoints, created));
 
-    // Pins reserve their ports before their brokers are there, those of others 2 apart as well.
+    // Pins of unknown brokers reserve their ports too, and block overlapping pairs.
     let (endpoints, created) = start("x:0=25001,y:0=25004");
     endpoints.settled().await;
     let refused = endpoints.ensure([&a]).await.unwrap_err();
@@ -172,7 +173,8 @@ async fn a_pinned_port_that_is_taken_refuses_the_route_until_it_is_free() {
     let (sender, _created) = mpsc::channel(8);
     let endpoints = Endpoints::start(settings, Cluster::fixed(table(&[])), sender);
     let refused = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
-    let words = "--broker-map gives broker a (id 0) port 25202, and 25202 or 25200 is taken: free both, or choose another";
+    let words = "--broker-map gives broker a (id 0) port 25202, but 25202 or 25200 is in use; free both \
+         or choose another port";
     assert_eq!(refused.to_string(), words);
     assert_eq!(endpoints.by_id(&broker("a", 0)), None);
     drop(taken);
@@ -186,7 +188,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     let directory = tempfile::tempdir().unwrap();
     let clock = ManualClock::new(0);
-    // Room for two.
+    // The range fits two pairs.
     let ports = BrokerPorts::Range(26_000, 26_003);
     let mut settings = endpoint_settings(directory.path(), ports);
     settings.clock = Arc::new(clock.clone());
@@ -201,7 +203,7 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     assert_eq!(range, BTreeSet::from([26_002, 26_003]));
     assert!(endpoints.ensure([&c]).await.is_err(), "the range is full");
 
-    // A connection, though its broker is in no route, and then the route alone.
+    // First only a connection keeps the pair in use, then only a route.
     let connection = of_b.lease.connected();
     for day in 0..3 {
         clock.advance(DAY);
@@ -215,22 +217,22 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     endpoints.settled().await;
     clock.advance(DAY - Duration::from_secs(1));
     endpoints.settled().await;
-    assert!(endpoints.by_id(&b).is_some(), "a second is missing");
+    assert!(endpoints.by_id(&b).is_some(), "one second before expiry");
     endpoints.settled().await;
 
-    // That look-up named it in a route. A day later nobody has.
+    // That lookup counted as a use. The pair expires a day later.
     let port = endpoints.ports()[&b];
     clock.advance(DAY);
     drop(of_b.listeners);
     endpoints.ensure([&c]).await.unwrap();
-    soon("the notice to the listeners", of_b.lease.freed()).await;
+    soon("the lease to be freed", of_b.lease.freed()).await;
     assert_eq!(*of_b.target.borrow(), None);
     assert_eq!(endpoints.by_id(&b), None);
     assert_eq!(endpoints.ports()[&c], port);
     assert_eq!(next(&mut created).await.broker, c);
     assert!(endpoints.ensure([&d]).await.is_err(), "full again");
 
-    // The cluster's own keep their pairs, and the file says the same as the table.
+    // Brokers in the cluster keep their pairs, and the file matches the table.
     clock.advance(DAY);
     endpoints.settled().await;
     assert_eq!(endpoints.ports().into_keys().collect::<Vec<_>>(), std::slice::from_ref(&a));
@@ -254,7 +256,7 @@ async fn a_kept_pair_that_nobody_wants_again_is_freed_too() {
     let (endpoints, created) = start();
     endpoints.ensure([&broker("a", 0)]).await.unwrap();
     drop((endpoints, created));
-    // The day begins with the process.
+    // A restart resets the expiry period.
     clock.advance(DAY);
     let (endpoints, created) = start();
     endpoints.settled().await;

@@ -1,4 +1,4 @@
-//! What clients are told.
+//! The facade's responses to clients.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::{bytes, soon};
 
-/// What a 4.9.8 name server answers to a client before 4.9.4: keys without quotes.
+/// A 4.9.8 name server's response to a client older than 4.9.4, with unquoted ids.
 fn route(address: &str) -> String {
     format!(
         r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{address}",1:"10.0.0.9:10911"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}}]}}"#
@@ -59,7 +59,7 @@ async fn routes_name_our_ports_and_every_other_byte_stays() {
         assert_eq!(answer.header.code, 0);
         assert_eq!(answer.body, expected, "code {code}");
     }
-    // The request left as it came, apart from the opaque.
+    // The request was relayed unchanged, except for its opaque.
     let seen = names.requests_of(105).remove(0);
     let mut request = ask(105);
     request.header.opaque = seen.request.header.opaque;
@@ -93,7 +93,7 @@ async fn the_one_address_in_304_is_rewritten_even_when_nobody_asked_for_a_route(
     let ours = proxy.ours(&broker("broker-a", 0));
     let expected = format!(r#"{{"brokerAddr":"{ours}","topicList":["broker-a"]}}"#);
     assert_eq!(answer.body, expected);
-    // An address that no broker has is not handed out.
+    // An address that belongs to no known broker is not advertised.
     names.script(|seen| {
         Act::Reply(match seen.code() {
             106 => Reply::body(cluster(MASTER)),
@@ -107,7 +107,7 @@ async fn the_one_address_in_304_is_rewritten_even_when_nobody_asked_for_a_route(
 
 #[tokio::test]
 async fn everything_else_comes_back_as_the_name_server_wrote_it() {
-    // Member order, blanks and unknown members that our own encoder would not write.
+    // Field order, whitespace and unknown fields that the proxy's encoder would not produce.
     let names = ScriptedPeer::start(|seen| {
         let opaque = seen.request.header.opaque;
         let header = format!(
@@ -155,7 +155,8 @@ async fn what_only_brokers_may_say_is_refused() {
     for code in [103, 104, 322] {
         let answer = client.call(ask(code), code).await;
         let remark = format!(
-            "rocketmq-timer-proxy: code {code} is for brokers, which must be given the real name servers as namesrvAddr"
+            "rocketmq-timer-proxy: request code {code} is only for brokers; set the broker's \
+             namesrvAddr to the real name servers"
         );
         assert_eq!((answer.header.code, text(&answer)), (3, remark));
     }
@@ -214,7 +215,7 @@ async fn writes_reach_every_name_server_and_fail_with_the_first_that_failed() {
     second.script(|_| Act::Reply(Reply::code(22).remark("no such key")));
     let answer = client.call(ask(102), 2).await;
     let words =
-        format!("rocketmq-timer-proxy: name server {} refused: no such key", second.address());
+        format!("rocketmq-timer-proxy: name server {} rejected the request: no such key", second.address());
     assert_eq!((answer.header.code, text(&answer)), (22, words));
     second.stop().await;
     let answer = client.call(ask(102), 3).await;
@@ -239,7 +240,7 @@ async fn without_name_servers_a_route_query_is_answered_with_the_reason() {
         assert_eq!(answer.header.code, 1);
         let why = format!("cannot connect to {address}: Connection refused (os error 111)");
         let words = format!(
-            "rocketmq-timer-proxy: no name server answered: {why}; asked: {address} ({why})"
+            "rocketmq-timer-proxy: no name server responded: {why}; tried: {address} ({why})"
         );
         assert_eq!(text(&answer), words);
     }
@@ -251,7 +252,8 @@ async fn a_full_range_refuses_the_route() {
     let ports = BrokerPorts::Range(24_100, 24_102);
     let proxy = Proxy::with(&[names.address()], ports, patient()).await;
     let answer = proxy.client().await.call(ask(105), 1).await;
-    let words = "rocketmq-timer-proxy: no free pair of ports in --broker-ports for broker broker-a (id 1, DefaultCluster)";
+    let words = "rocketmq-timer-proxy: no free pair of ports in --broker-ports for broker broker-a (id 1, \
+         DefaultCluster); widen the range";
     assert_eq!((answer.header.code, text(&answer).as_str()), (1, words));
     assert_eq!(answer.body.len(), 0);
 }
@@ -274,7 +276,7 @@ async fn nobody_answers_a_oneway_request_or_an_unknown_code() {
     client.send(ask(9_998), 3).await;
     names.until_requests(9_999, 1).await;
     names.until_requests(9_998, 1).await;
-    // The limit of unanswered requests is not used up by those that expired.
+    // Expired requests no longer count toward the in-flight limit.
     for opaque in 1_000..1_100 {
         client.send(ask(9_998), opaque).await;
     }
@@ -296,7 +298,7 @@ async fn stopping_closes_the_port_first_and_answers_what_was_accepted() {
         }
     })
     .await;
-    // Open connections are served on.
+    // Open connections are still served.
     idle.send(ask(206), 2).await;
     let second = names.until_requests(206, 2).await.remove(1);
     names.answer(&second, &Reply::body("served"));
@@ -306,7 +308,7 @@ async fn stopping_closes_the_port_first_and_answers_what_was_accepted() {
     names.answer(&held, &Reply::body("held"));
     assert_eq!(busy.answer(1).await.body, "held");
     busy.closed().await;
-    soon("the end", proxy.served).await.unwrap();
+    soon("the facade to stop", proxy.served).await.unwrap();
 }
 
 #[tokio::test]
@@ -319,5 +321,5 @@ async fn the_last_stage_cuts_what_is_still_open() {
     proxy.stop.enter(Stage::Draining);
     proxy.stop.enter(Stage::Cut);
     client.closed().await;
-    soon("the end", proxy.served).await.unwrap();
+    soon("the facade to stop", proxy.served).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! What is not our protocol.
+//! Other protocols, malformed frames and slow clients on the name server port.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ async fn other_protocols_are_closed_at_once_and_named() {
         (b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c", PROXY),
         (&[0; 4], OTHER),
         (b"\x7f\xff\xff\xff", OTHER),
-        // The header is longer than the frame; an unknown form; no header.
+        // A header longer than its frame; an unknown serialize type; invalid JSON.
         (b"\0\0\0\x08\0\0\0\x09", OTHER),
         (b"\0\0\0\x06\x07\0\0\x02{}", OTHER),
         (b"\0\0\0\x06\0\0\0\x02{x", OTHER),
@@ -83,7 +83,7 @@ async fn large_frames_take_budget_while_they_are_held_and_no_longer() {
     names.answer(&seen, &Reply::code(0));
     client.answer(1).await;
     assert_eq!(proxy.budget.used(), 0);
-    // What is announced but does not come is given back with the connection.
+    // Disconnecting releases the budget of an incomplete frame.
     let mut liar = proxy.client().await;
     liar.send_bytes(b"\x00\x40\x00\x00\x00\x00\x00\x10{").await;
     drop(liar);
@@ -99,7 +99,7 @@ async fn large_frames_take_budget_while_they_are_held_and_no_longer() {
 async fn connections_that_say_nothing_disturb_nobody_up_to_the_limit() {
     let (_names, proxy) = proxy().await;
     let mut silent = Vec::new();
-    // The limit in these tests is 2,000; descriptors of both sides are in this process.
+    // Stay well below the limit of 2,000: both sides' file descriptors are in this process.
     for _ in 0..300 {
         silent.push(RawClient::connect(&proxy.address).await);
     }
@@ -115,9 +115,9 @@ async fn a_connection_that_falls_silent_is_closed_after_two_minutes() {
     let (mut silent, mut half) = (proxy.client().await, proxy.client().await);
     silent.call(ask(), 1).await;
     half.send_bytes(&ask().encode()[..30]).await;
-    // One more round trip: what was sent before it has arrived.
+    // One more round trip ensures that the earlier bytes have arrived.
     proxy.client().await.call(ask(), 1).await;
-    // From here on waiting for a timer takes no time.
+    // From here on, the clock skips ahead to each timer.
     tokio::time::pause();
     let paused = Instant::now();
     for client in [&mut silent, &mut half] {
@@ -137,7 +137,7 @@ async fn a_large_frame_has_half_a_minute_to_be_whole() {
     while proxy.budget.used() < 4 * 1024 * 1024 {
         tokio::task::yield_now().await;
     }
-    // From here on waiting for a timer takes no time.
+    // From here on, the clock skips ahead to each timer.
     tokio::time::pause();
     let paused = Instant::now();
     let mut every_7_s = tokio::time::interval(Duration::from_secs(7));
@@ -166,8 +166,8 @@ async fn a_client_that_reads_no_answers_does_not_keep_the_process() {
     for opaque in 0..8 {
         client.send(ask(), opaque).await;
     }
-    // The first bytes are there; the rest does not fit into the sockets.
+    // The first bytes have arrived; the rest does not fit in the socket buffers.
     client.socket.readable().await.unwrap();
     proxy.stop.enter(Stage::Cut);
-    soon("the end", proxy.served).await.unwrap();
+    soon("the facade to stop", proxy.served).await.unwrap();
 }

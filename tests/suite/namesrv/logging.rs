@@ -1,4 +1,4 @@
-//! What an operator reads in the log of the real binary about name servers that fail.
+//! What the real binary logs about failing name servers.
 
 use std::time::Duration;
 
@@ -23,13 +23,13 @@ fn start(upstream: &[String]) -> (ProxyProcess, TempDir) {
     (ProxyProcess::start(settings), directory)
 }
 
-/// Lines of the log with all of `words` in them.
+/// Counts the log lines that contain all `patterns`.
 fn lines(proxy: &ProxyProcess, words: &[&str]) -> usize {
     let log = proxy.log();
     log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
 }
 
-/// A line is written by whoever finds out first, which may be just after another's answer.
+/// Waits for exactly one matching line. Another task may log it just after the response.
 async fn until_logged(proxy: &ProxyProcess, words: &[&str]) {
     let what = format!("a line with {words:?}");
     soon(&what, async {
@@ -61,19 +61,19 @@ async fn each_bad_name_server_is_named_once_and_routes_are_prompt_in_every_order
         for topic in ["T", "U"] {
             assert_prompt(&mut client, ask(topic), &format!("{order:?} {topic}")).await;
         }
-        // What is behind the healthy one has not been asked: nothing is known of it.
+        // Servers listed after the healthy one have not been tried, so they are not logged.
         for bad in order.iter().take_while(|i| **i != 2) {
             let why = if *bad == 0 { "no answer in time" } else { "Connection refused" };
             until_logged(&proxy, &["name server is down", &three[*bad], why]).await;
         }
         assert_eq!(lines(&proxy, &["name server is down", &three[2]]), 0, "{order:?}");
 
-        // It dies, and the one that refused comes back.
+        // The healthy server stops, and the one that refused connections recovers.
         healthy.stop().await;
         let mut back = ScriptedPeer::start_at(refusing.socket_address(), names).await;
         assert_prompt(&mut client, ask("T"), &format!("{order:?} after the change")).await;
         until_logged(&proxy, &["name server is down", &three[2]]).await;
-        assert_eq!(lines(&proxy, &["clients get the routes last known"]), 0, "{order:?}");
+        assert_eq!(lines(&proxy, &["serving cached routes"]), 0, "{order:?}");
         back.stop().await;
     }
 }
@@ -92,8 +92,8 @@ async fn an_outage_and_its_end_are_logged_once_whoever_asks() {
         assert_eq!(client.call(cluster(), 1).await.header.code, 0);
     }
     let began =
-        ["no name server answers, or none knows a broker: clients get the routes last known"];
-    let ended = ["a name server knows the brokers again: routes come from there", "served=40"];
+        ["name servers are unreachable or have no registered brokers; serving cached routes"];
+    let ended = ["name servers have recovered; no longer serving cached routes", "served=40"];
     until_logged(&proxy, &began).await;
     until_logged(&proxy, &["name server is down", &only.address()]).await;
     let _back = ScriptedPeer::start_at(only.socket_address(), names).await;
@@ -104,7 +104,7 @@ async fn an_outage_and_its_end_are_logged_once_whoever_asks() {
     until_logged(&proxy, &began).await;
 }
 
-/// It is down for less time than lines about it lie apart: the last line is true in the end.
+/// The outage is shorter than the log rate limit, but the recovery must still be logged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_server_that_was_down_for_a_moment_is_not_called_down_for_ever() {
     let mut only = ScriptedPeer::start(names).await;

@@ -1,4 +1,4 @@
-//! What clients are told while no name server answers.
+//! Cached routes during a name server outage.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
 
 const MASTER: &str = "10.0.0.8:10911";
 
-/// A route with a slave; `q` stands around the ids.
+/// A route with a slave. `q` is the quote around the ids, if any.
 fn route(master: &str, slave: &str, q: &str) -> String {
     format!(
         r#"{{"brokerDatas":[{{"brokerAddrs":{{{q}0{q}:"{master}",{q}1{q}:"{slave}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}}]}}"#
@@ -28,7 +28,7 @@ fn cluster(master: &str, slave: &str) -> String {
     )
 }
 
-/// A name server from 4.9.4 on, which quotes for clients of these releases.
+/// Acts as a name server of 4.9.4 or later, which quotes ids for clients of those versions.
 fn names(seen: &Seen) -> Act {
     let quote = if seen.request.header.version >= 401 { "\"" } else { "" };
     Act::Reply(match (seen.code(), seen.ext("topic").as_str()) {
@@ -49,7 +49,7 @@ fn text(command: &Command) -> String {
     String::from_utf8_lossy(&command.header.remark.clone().unwrap_or_default()).into_owned()
 }
 
-/// Expects the routes and the cluster last known, in the client's own form.
+/// Expects the cached routes and cluster info, in the format for each client version.
 async fn assert_last_known(proxy: &Proxy, client: &mut RawClient) {
     let [master, slave] = [0, 1].map(|id| proxy.ours(&broker("broker-a", id)));
     for (version, quote) in [(399, ""), (401, "\"")] {
@@ -78,18 +78,18 @@ async fn routes_last_known_are_served_while_every_name_server_is_down() {
     second.stop().await;
     assert_last_known(&proxy, &mut client).await;
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 5);
-    // A binary request is answered in binary.
+    // A binary request gets a binary response.
     let mut binary = ask("T", 399);
     binary.serialize = SerializeType::RocketMq;
     let answer = client.call(binary, 1).await;
     assert_eq!((answer.serialize, answer.header.code), (SerializeType::RocketMq, 0));
-    // What nobody asked for before is not made up.
+    // Topics without a cached route get an error.
     for topic in ["none", "new"] {
         let answer = client.call(ask(topic, 399), 1).await;
         assert_eq!((answer.header.code, answer.body.len()), (1, 0));
-        assert!(text(&answer).contains("no name server answered"), "{}", text(&answer));
+        assert!(text(&answer).contains("no name server responded"), "{}", text(&answer));
     }
-    // The first answer of a name server counts again.
+    // A recovered name server takes precedence immediately.
     let _second =
         ScriptedPeer::start_at(second.socket_address(), |_| Act::Reply(Reply::body("{}"))).await;
     assert_eq!(client.call(ask("T", 399), 1).await.body, "{}");
@@ -128,8 +128,8 @@ async fn silent_name_servers_are_waited_for_once_and_not_for_each_client() {
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 2);
 }
 
-/// The route is older than the table: its broker has moved since. The port that stands for it is the
-/// same, under every address in the body, and each client gets the quoting that it asks for.
+/// The broker's address changed after the route was cached. Every occurrence of the old address
+/// still maps to the same proxy port, and each client gets the quoting that it expects.
 #[tokio::test]
 async fn a_route_of_a_broker_that_has_moved_is_still_served() {
     let body = |master: &str, slave: &str, quote: &str| {
@@ -159,7 +159,7 @@ async fn a_route_of_a_broker_that_has_moved_is_still_served() {
     let (request, quote) = form(forms[1]);
     let answer = client.call(request, 1).await;
     let [our_master, our_slave] = [0, 1].map(|id| proxy.ours(&broker("broker-a", id)));
-    assert_eq!(answer.body, body(&our_master, &our_slave, quote), "while the name server answers");
+    assert_eq!(answer.body, body(&our_master, &our_slave, quote), "before the outage");
 
     only.script(move |_| Act::Reply(Reply::body(cluster(moved, slave))));
     proxy.cluster.refresh().await;
@@ -169,7 +169,7 @@ async fn a_route_of_a_broker_that_has_moved_is_still_served() {
         assert_eq!(answer.header.code, 0, "{}", text(&answer));
         assert_eq!(answer.body, body(&our_master, &our_slave, quote));
     }
-    // An old route moves nobody back.
+    // The stale route does not revert the broker table.
     let table = proxy.cluster.watch().borrow().clone();
     assert_eq!(table[&broker("broker-a", 0)], moved);
 }

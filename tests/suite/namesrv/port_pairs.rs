@@ -1,5 +1,4 @@
-//! Each broker takes P and P-2: whatever the range, the pins and the file say, no two brokers share
-//! one of the two.
+//! Each broker uses ports P and P-2. No range, pin or saved file may make two brokers share a port.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,20 +12,20 @@ use tokio::sync::mpsc;
 
 use super::{broker, endpoint_settings, own_ip};
 
-/// Masters and slaves of 20 names.
+/// 20 broker groups, each with a master and two slaves.
 fn brokers() -> Vec<BrokerId> {
     let ids = (0..20).flat_map(|n| (0..3).map(move |id| (format!("broker-{n}"), id)));
     ids.map(|(name, id)| broker(&name, id)).collect()
 }
 
-/// Opens all of them; what each has when it is done.
+/// Opens ports for all `brokers`, and returns the assignments.
 async fn opened(settings: &EndpointSettings, brokers: &[BrokerId]) -> BTreeMap<BrokerId, u16> {
     let (sender, mut created) = mpsc::channel(256);
     let endpoints = Endpoints::start(settings.clone(), Cluster::fixed(BTreeMap::new()), sender);
     endpoints.ensure(brokers).await.unwrap();
     let given = endpoints.ports();
     drop(endpoints);
-    // Every listener is bound where the table says, and on nothing that another one has.
+    // Every listener is bound to its assigned port, and no port is used twice.
     let mut bound = BTreeSet::new();
     let mut count = 0;
     while let Some(endpoint) = created.recv().await {
@@ -52,7 +51,7 @@ fn saved(ports: &[(BrokerId, u16)]) -> Vec<u8> {
 async fn pairs_never_collide_in_a_range_with_pins_in_it_and_out_of_it() {
     let directory = tempfile::tempdir().unwrap();
     let mut settings = endpoint_settings(directory.path(), BrokerPorts::Range(27_000, 27_299));
-    // One at each end, one across two groups of four, one outside.
+    // One pin at each end of the range, one spanning two groups of four, and one outside.
     let map = "broker-0:0=27002,broker-1:0=27299,broker-2:0=27101,broker-3:0=27500";
     settings.map = map.parse().unwrap();
     let all = brokers();
@@ -65,15 +64,15 @@ async fn pairs_never_collide_in_a_range_with_pins_in_it_and_out_of_it() {
     assert_eq!(opened(&settings, &all).await, given, "the same after a restart");
 }
 
-/// Somebody has edited the file, or the flags are others than when it was written.
+/// The file was edited, or the flags have changed since it was written.
 #[tokio::test]
 async fn a_file_that_clashes_or_leaves_the_range_is_put_right() {
     let range = BrokerPorts::Range(28_000, 28_099);
     let [a, b, c, d, e, f] = ["a", "b", "c", "d", "e", "f"].map(|name| broker(name, 0));
     let kept = [
         (a.clone(), 28_010),
-        // Its VIP port is the first one's port; the same port; its P-2 or itself out of the range;
-        // none at all.
+        // In order: a VIP port equal to a's port, a duplicate, a VIP port out of range, a main port
+        // out of range, and an invalid port.
         (b.clone(), 28_012),
         (c.clone(), 28_010),
         (d.clone(), 28_001),
@@ -85,9 +84,9 @@ async fn a_file_that_clashes_or_leaves_the_range_is_put_right() {
     std::fs::write(&settings.file, saved(&kept)).unwrap();
     let all = [&a, &b, &c, &d, &e, &f].map(BrokerId::clone);
     let given = opened(&settings, &all).await;
-    assert_eq!((given.len(), given[&a]), (6, 28_010), "the first keeps what it had");
+    assert_eq!((given.len(), given[&a]), (6, 28_010), "the first broker keeps its port");
     assert!(given.values().all(|port| (28_002..=28_099).contains(port)), "{given:?}");
-    // What was put right is what the file says now.
+    // The corrected assignments are persisted.
     let text = std::fs::read(&settings.file).unwrap();
     let file: Value = serde_json::from_slice(&text).unwrap();
     for entry in file["endpoints"].as_array().unwrap() {
@@ -97,7 +96,7 @@ async fn a_file_that_clashes_or_leaves_the_range_is_put_right() {
     assert_eq!(opened(&settings, &all).await, given);
 }
 
-/// Another process has one port of a pair: the pair is left, not cut in two.
+/// Another process has bound one port of a pair.
 #[tokio::test]
 async fn a_pair_with_one_port_taken_by_others_is_passed_over() {
     let directory = tempfile::tempdir().unwrap();

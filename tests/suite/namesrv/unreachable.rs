@@ -1,5 +1,4 @@
-//! Some of several name servers cannot be reached: nothing is slow, nothing is asked twice of those
-//! that can.
+//! When some name servers are unreachable, queries stay fast and reach a healthy one exactly once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,14 +18,13 @@ use crate::support::peer::{Act, Reply, ScriptedPeer};
 pub(super) const ROUTE: &str = r#"{"brokerDatas":[{"brokerAddrs":{0:"10.0.0.8:10911"},"brokerName":"broker-a","cluster":"DefaultCluster"}],"queueDatas":[]}"#;
 pub(super) const CLUSTER: &str = r#"{"brokerAddrTable":{"broker-a":{"brokerAddrs":{0:"10.0.0.8:10911"},"brokerName":"broker-a","cluster":"DefaultCluster"}},"clusterAddrTable":{"DefaultCluster":["broker-a"]}}"#;
 const CLIENTS: usize = 50;
-/// From a query to its answer.
 pub(super) const PROMPT: Duration = Duration::from_secs(1);
 
 pub(super) fn ask(topic: &str) -> Command {
     Command::request(105, &[("topic", topic)], bytes(""))
 }
 
-/// Every client on a connection of its own asks for a topic of its own, all at once.
+/// Queries a different topic from each of many concurrent connections.
 async fn all_ask(proxy: &Proxy) {
     let mut asking = JoinSet::new();
     let begin = Instant::now();
@@ -43,7 +41,7 @@ async fn all_ask(proxy: &Proxy) {
     assert!(begin.elapsed() < PROMPT, "{:?}", begin.elapsed());
 }
 
-/// How often each topic was asked of a name server.
+/// How many route queries a name server received, by topic.
 fn times(names: &ScriptedPeer) -> BTreeMap<String, usize> {
     let mut times = BTreeMap::new();
     for seen in names.requests_of(105) {
@@ -67,13 +65,13 @@ async fn routes_come_within_a_second_and_each_is_asked_once() {
         let times = times(&healthy);
         assert_eq!(times.len(), CLIENTS, "{order:?}");
         assert!(times.values().all(|times| *times == 1), "{order:?}: {times:?}");
-        // Once one answers, the others cost nothing at all.
+        // Once one server responds, the others are no longer tried.
         silent.forget();
         all_ask(&proxy).await;
         assert_eq!(silent.requests_of(105).len(), 0, "{order:?}");
         assert_eq!(proxy.metrics.namesrv_last_known.get(), 0, "{order:?}");
 
-        // It dies, and one that refused comes back.
+        // The healthy server stops, and the one that refused connections recovers.
         healthy.stop().await;
         let mut back = ScriptedPeer::start_at(refusing.socket_address(), |seen| {
             Act::Reply(Reply::body(if seen.code() == 105 { ROUTE } else { CLUSTER }))
@@ -94,7 +92,7 @@ async fn a_write_that_one_name_server_does_not_confirm_fails_with_its_address() 
     let mut client = proxy.client().await;
     let asked = Instant::now();
     let answer = client.call(Command::request(216, &[("topic", "T")], bytes("")), 1).await;
-    assert!(asked.elapsed() < Duration::from_secs(3), "a client waits no longer");
+    assert!(asked.elapsed() < Duration::from_secs(3), "exceeded the client timeout");
     let remark = String::from_utf8(answer.header.remark.unwrap().to_vec()).unwrap();
     let words = format!("rocketmq-timer-proxy: name server {} failed: ", silent.address());
     assert_eq!(answer.header.code, 1);

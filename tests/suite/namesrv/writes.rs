@@ -1,4 +1,4 @@
-//! Writes that clients address to every name server: all must have said 0.
+//! Writes that go to every name server succeed only if all of them succeed.
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::SerializeType;
@@ -11,7 +11,7 @@ use crate::support::peer::{Act, Reply, ScriptedPeer};
 
 const WRITES: [i32; 6] = [100, 102, 205, 216, 318, 327];
 
-/// A write with everything that must arrive: fields, a body, an odd release.
+/// A write with fields, a body and a non-default version, all of which must be preserved.
 fn write(code: i32, form: SerializeType) -> Command {
     let fields = [("namespace", "ORDER_TOPIC_CONFIG"), ("key", "T"), ("value", "broker-a:4;b:2")];
     let mut request = Command::request(code, &fields, bytes("a=b\nc=\u{e9}\n"));
@@ -40,7 +40,7 @@ async fn each_write_arrives_whole_at_every_name_server() {
             let answer = client.call(write(code, form), code).await;
             assert_eq!((answer.header.code, answer.serialize), (0, form), "code {code}");
             for names in &three {
-                let [seen] = &names.requests_of(code)[..] else { panic!("once, code {code}") };
+                let [seen] = &names.requests_of(code)[..] else { panic!("expected one request with code {code}") };
                 let mut expected = write(code, form);
                 expected.header.opaque = seen.request.header.opaque;
                 assert_eq!(seen.frame.bytes(), &expected.encode(), "code {code}");
@@ -49,7 +49,7 @@ async fn each_write_arrives_whole_at_every_name_server() {
     }
 }
 
-/// Whatever fails, wherever it stands: all were asked, and the first of those that failed is named.
+/// Every server is tried, regardless of which ones fail.
 #[tokio::test]
 async fn the_first_failure_in_the_order_of_the_addresses_is_the_answer() {
     let good = answering(0, "").await;
@@ -58,7 +58,7 @@ async fn the_first_failure_in_the_order_of_the_addresses_is_the_answer() {
     dead.set(Fault::Refuse).await;
     let all = [good.address(), bad.address(), worse.address(), dead.address()];
     let refused = |address: &str, why: &str| {
-        format!("rocketmq-timer-proxy: name server {address} refused: {why}")
+        format!("rocketmq-timer-proxy: name server {address} rejected the request: {why}")
     };
     let lost = format!(
         "rocketmq-timer-proxy: name server {} failed: cannot connect to {}: Connection refused (os error 111)",
@@ -91,8 +91,7 @@ async fn the_first_failure_in_the_order_of_the_addresses_is_the_answer() {
     }
 }
 
-/// Nobody waits for these, but they are writes all the same: one that does not listen keeps none of
-/// the others from them.
+/// An unreachable server must not keep the write from reaching the others.
 #[tokio::test]
 async fn a_write_without_an_answer_reaches_every_name_server_too() {
     let good = [answering(0, "").await, answering(0, "").await];
