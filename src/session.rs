@@ -1,16 +1,15 @@
-//! One accepted client connection and its twin to the real broker.
+//! A session: one client connection and its upstream connection to the broker.
 //!
 //! ```text
 //! client ──► inbound ──┬──────────── relay ────────────► broker
-//!                      └─► intercept ─► store ─► outbox
-//! client ◄── outbound ◄─┬─ answers of held sends, between two frames ─┘
+//!                      └─► intercept ─► store ─► response queue
+//! client ◄── outbound ◄─┬─ proxy responses, between two frames ─┘
 //!                       └──────────── relay ──────────── broker
 //! ```
 //!
-//! A session is one task. Both directions run in it side by side, so relayed bytes never cross a
-//! channel and nothing is spawned per frame. It parses no more than it must: the eight bytes before
-//! each frame of the client, the length word of each frame of the broker, and whole frames only
-//! where a delay may be asked for. Started by [`listener`]; nothing else opens sessions.
+//! Both directions run concurrently in one task, so relaying needs no channel and no task per
+//! frame. Relayed frames only have their prefix read and their header scanned. A frame is fully
+//! decoded only if it may request a delay or refer to held messages. [`listener`] starts sessions.
 
 mod broker_port;
 mod buffer_pool;
@@ -55,27 +54,27 @@ use crate::upstream::order::OrderTopics;
 use crate::util::budget::Budget;
 use crate::util::log_limit::{Quiet, QuietTopics};
 
-/// Takes messages to hold. The store does; tests put other things in its place.
+/// Accepts messages to hold. Implemented by the store and by test doubles.
 pub trait Holder: Send + Sync {
-    /// Queues a message; the receipt tells what became of it. Must not block.
+    /// Queues a message, and calls `receipt` with the result. Must not block.
     fn hold(&self, hold: Hold, receipt: Receipt);
 
-    /// As [`Holder::hold`]. Who can tell more of the outcome than a receipt takes does so here.
+    /// Like [`Holder::hold`], with a callback that receives a more detailed outcome.
     fn submit(&self, hold: Hold, tell: Tell) {
         self.hold(hold, Box::new(move |outcome| tell(outcome.into())));
     }
 
-    /// As [`Holder::submit`], messages that came together: all of them are held, or none.
+    /// Like [`Holder::submit`], for a batch: either all messages are held or none.
     fn submit_all(&self, holds: Vec<(Hold, Tell)>) {
         holds.into_iter().for_each(|(hold, tell)| self.submit(hold, tell));
     }
 
-    /// Whether messages of that lane that were due by then are still on their way to the broker.
+    /// Whether the lane has undelivered messages that were due by the given time.
     fn is_leaving(&self, _lane: &LaneKey, _by_ms: EpochMs) -> bool {
         false
     }
 
-    /// Why nothing would be held now, if that is so.
+    /// The error with which any hold would currently be rejected, if there is one.
     fn refusal(&self) -> Option<HoldError> {
         None
     }
@@ -103,7 +102,7 @@ impl Holder for Store {
     }
 }
 
-/// What all sessions of the process share.
+/// State shared by all sessions.
 pub struct Shared {
     clock: Arc<dyn Clock>,
     policy: Policy,
@@ -115,14 +114,14 @@ pub struct Shared {
     stopping: Stopping,
     /// `None`: messages are held without any check against their brokers.
     brokers: Option<Arc<Brokers>>,
-    /// `None`: requests about held messages are the broker's, too.
+    /// `None`: commits, recalls and queries are relayed to the broker.
     requests: Option<Arc<Requests>>,
     connections: Arc<Semaphore>,
     tasks: TaskTracker,
     log: Quiet,
-    /// Topics with levels above the table.
+    /// Rate-limits warnings about out-of-range delay levels, per topic.
     levels: QuietTopics,
-    /// Names of the brokers whose ports are closed, since they refuse connections.
+    /// The brokers whose proxy ports are closed because they refuse connections.
     closed: watch::Sender<BTreeSet<String>>,
     tls: Tls,
     acl: Acl,
@@ -130,7 +129,7 @@ pub struct Shared {
     observed: Observed,
 }
 
-/// What sessions have come to know since programs build [`Parts`].
+/// Further dependencies. Adding fields to the public [`SessionParts`] would break its users.
 #[derive(Default)]
 pub(crate) struct More {
     pub(crate) tls: Tls,
@@ -139,36 +138,35 @@ pub(crate) struct More {
     pub(crate) observed: Observed,
 }
 
-/// What [`Shared`] is made of.
+/// The dependencies and limits of [`SessionShared`].
 pub struct Parts {
-    /// Wall time of arrivals.
+    /// Provides the arrival time of messages.
     pub clock: Arc<dyn Clock>,
     /// The delay policy.
     pub policy: Policy,
     /// Topics with an order configuration.
     pub ordered: watch::Receiver<Arc<OrderTopics>>,
-    /// Clusters that messages are held for.
+    /// The clusters that the data directory is bound to.
     pub bound: watch::Receiver<Bound>,
-    /// Where held messages go.
+    /// Stores held messages.
     pub holder: Arc<dyn Holder>,
-    /// For frames that are buffered whole, until the store has them on disk.
+    /// The memory budget for buffered frames, reserved until they are on disk.
     pub budget: Budget,
     /// The process's metrics.
     pub metrics: Metrics,
-    /// The stages of stopping.
+    /// The shutdown signal.
     pub stopping: Stopping,
-    /// Client connections at the same time, over all listeners.
+    /// The limit on client connections across all listeners.
     pub max_connections: usize,
 }
 
 impl Shared {
-    /// From its parts.
+    /// Creates the state, without TLS, ACL or broker checks.
     pub fn new(parts: Parts) -> Arc<Self> {
         Self::with(parts, None, None, Default::default())
     }
 
-    /// The same, with encryption, with brokers asked for new topics before messages are held for them, and with clients' requests
-    /// about held messages answered.
+    /// Like [`Self::new`], with optional TLS, ACL, broker checks and local request handling.
     pub(crate) fn with(
         parts: Parts,
         brokers: Option<Arc<Brokers>>,
@@ -198,12 +196,13 @@ impl Shared {
         })
     }
 
-    /// Names of the brokers that refuse connections: producers can send nothing to them.
+    /// The names of the brokers that refuse connections, so that producers cannot send to them.
     pub(crate) fn closed(&self) -> watch::Receiver<BTreeSet<String>> {
         self.closed.subscribe()
     }
 
-    /// Says whether the port of this door is closed. Producers send to masters.
+    /// Records whether a port is closed. Only a master's main port counts, since producers send to
+    /// masters.
     fn note_port(&self, door: &Door, is_closed: bool) {
         if door.vip || door.broker.id != 0 {
             return;
@@ -215,7 +214,7 @@ impl Shared {
         });
     }
 
-    /// Holds a message for a broker of this cluster, if the data directory is for it.
+    /// Holds a message, unless the data directory is bound to another cluster.
     fn hold(&self, cluster: &str, hold: Hold, tell: Tell) {
         let refusal = self.bound.borrow().refusal(cluster);
         match refusal {
@@ -224,7 +223,7 @@ impl Shared {
         }
     }
 
-    /// As [`Shared::hold`], messages that came together.
+    /// Like [`Self::hold`], for a batch.
     fn hold_all(&self, cluster: &str, holds: Vec<(Hold, Tell)>) {
         let refusal = self.bound.borrow().refusal(cluster);
         match refusal {
@@ -236,35 +235,35 @@ impl Shared {
         }
     }
 
-    /// Why nothing can be held for a broker of this cluster, if that is so.
+    /// The error with which any hold for this cluster would currently be rejected.
     fn refusal(&self, cluster: &str) -> Option<HoldError> {
         let foreign = self.bound.borrow().refusal(cluster).map(HoldError::OtherCluster);
         foreign.or_else(|| self.holder.refusal())
     }
 
-    /// Returns when no listener and no session runs any more. To be awaited once stopping has
-    /// reached [`crate::shutdown::Stage::Draining`].
+    /// Waits for all listeners and sessions to finish. Call it once shutdown has reached
+    /// [`crate::shutdown::Stage::Draining`].
     pub async fn ended(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }
 }
 
-/// What a listener stands for.
+/// A listener's advertised address and the broker that it relays to.
 #[derive(Debug, Clone)]
 pub struct Door {
-    /// The broker behind it.
+    /// The broker that the listener relays to.
     pub broker: BrokerId,
-    /// IP put into the ids of held messages; `None`: the address the client connected to.
+    /// The IP in the ids of held messages. `None` uses the address that the client connected to.
     pub host: Option<IpAddr>,
-    /// Port put into the ids of held messages: that of the listener in the routes, for the VIP
-    /// listener too, since clients subtract two themselves.
+    /// The port in the ids of held messages. It is the main port even for the VIP listener, because
+    /// clients subtract 2 themselves.
     pub port: u16,
-    /// Whether this is the VIP listener, two below the other.
+    /// Whether this is the VIP channel listener, on the main port minus 2.
     pub vip: bool,
-    /// Counts the connections, and says when the port has to be closed.
+    /// Counts connections, and signals when the listener must close.
     pub lease: Lease,
-    /// `host:port` of the broker now; `None` while it has none.
+    /// The broker's current `host:port`; `None` while it is unknown.
     pub target: watch::Receiver<Option<String>>,
 }
 

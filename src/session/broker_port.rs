@@ -1,9 +1,9 @@
-//! A port that stands for a broker: closed while the broker refuses connections.
+//! A broker's proxy port, which is closed while the broker refuses connections.
 //!
-//! To be accepted and then reset is no refusal to every client. By then those in C++ and Go, and some
-//! threads of one in Java, have written a request, and wait for its timeout. The listener's task owns
-//! the socket and looks at the broker; a session whose broker is gone asks it to, and lets its client
-//! go only when the port tells the truth.
+//! Accepting and then resetting is not enough: by then, C++ and Go clients, and some Java threads,
+//! have written a request and wait for its timeout. The listener task owns the socket and probes
+//! the broker. A session that loses its broker requests a probe, and disconnects its client only
+//! after the port reflects the result.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,15 +19,15 @@ use crate::namesrv::endpoints::{BACKLOG, bind};
 use crate::net::stream::Wire;
 use crate::net::tls::Upstream;
 
-/// How soon a broker that takes connections again is noticed.
+/// How often a broker is probed while its port is closed.
 const LOOKS_EVERY: Duration = Duration::from_millis(200);
-/// For what a session asks. A host that is gone refuses nothing.
+/// How long a session waits for a probe. An unreachable host never refuses the connection.
 const FOUND_WITHIN: Duration = Duration::from_millis(100);
 
-/// For the twin to connect: a Java client's own connect timeout.
+/// Matches the Java client's connect timeout.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// A broker endpoint, with the probe state that its listener and sessions share.
 #[derive(Debug)]
 pub(super) struct Port {
     door: Door,
@@ -46,17 +46,18 @@ impl Port {
         Self { door, asked: Notify::new(), found: watch::Sender::default() }
     }
 
-    /// Returns once the port is closed, if the broker refuses connections.
+    /// Requests a probe and waits for it. If the broker refuses connections, the port is closed by
+    /// then.
     pub(super) async fn look(&self) {
         let mut found = self.found.subscribe();
         let before = found.borrow().looks;
         self.asked.notify_one();
         let told = found.wait_for(|found| found.closed || found.looks > before);
-        // A port that stays open costs the client one more session.
+        // After a timeout the port is still open, which costs the client one more connection.
         drop(timeout(FOUND_WITHIN, told).await);
     }
 
-    /// Looks whenever a session asks, and returns when the broker refuses connections.
+    /// Runs the probes that sessions request, until the broker refuses a connection.
     pub(super) async fn refused(&self) {
         loop {
             self.asked.notified().await;
@@ -67,9 +68,9 @@ impl Port {
         }
     }
 
-    /// Opens the port again when the broker takes connections.
+    /// Waits until the broker accepts connections, then listens again.
     pub(super) async fn reopen(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        // Bound all the while, so that it does not become another's.
+        // Stay bound meanwhile, to reserve the port.
         let socket = bind(address)?;
         self.found.send_modify(|found| found.closed = true);
         while self.reach().await.is_err() {
@@ -98,7 +99,7 @@ fn is_refusal(reached: &io::Result<()>) -> bool {
     reached.as_ref().is_err_and(|err| err.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-/// A connection to the broker as a client of this port has one.
+/// Opens the upstream connection for a client.
 pub(super) async fn connect(
     address: &str,
     vip: bool,
@@ -120,7 +121,7 @@ async fn within<T>(connecting: impl Future<Output = io::Result<T>>) -> io::Resul
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// The broker's port; for the VIP listener its VIP port, or the ordinary one where it has none.
+/// Connects to the broker. With `vip`, tries its VIP port first and falls back to the main port.
 async fn open(address: &str, vip: bool) -> io::Result<TcpStream> {
     let socket = match vip.then(|| vip_address(address)).flatten() {
         Some(vip) => match TcpStream::connect(vip).await {

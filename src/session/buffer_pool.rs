@@ -1,7 +1,7 @@
-//! Read buffers that sessions borrow for the time between a read and the writes it leads to.
+//! A thread-local pool of read buffers. A session borrows one from a read until the data is
+//! written.
 //!
-//! An idle session owns none, so ten thousand of them cost no buffer at all; a busy worker uses the
-//! same warm one again and again.
+//! Idle sessions own no buffer, and a busy worker thread reuses one that is in its CPU cache.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -12,16 +12,15 @@ use std::task::Poll;
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// Bytes of a chunk.
 pub(super) const CHUNK: usize = 64 * 1024;
-/// Chunks a thread keeps when nobody uses them.
+/// Unused buffers kept per thread.
 const KEPT: usize = 4;
 
 thread_local! {
     static SPARE: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// [`CHUNK`] bytes, given back to the thread when dropped. Contents are whatever was there before.
+/// A buffer of [`CHUNK_BYTES`], returned to the pool on drop. It is not cleared between uses.
 #[derive(Debug)]
 pub(super) struct Chunk(Box<[u8]>);
 
@@ -41,7 +40,7 @@ impl Drop for Chunk {
                 spare.push(bytes);
             }
         });
-        // A thread that is going away has no place for spares any more.
+        // The pool is already destroyed if the thread is exiting.
         kept.unwrap_or_default();
     }
 }
@@ -59,10 +58,10 @@ impl DerefMut for Chunk {
     }
 }
 
-/// Reads once into `into` without waiting; `None` when nothing is there after all.
+/// Reads once without waiting. Returns `None` if the read would block.
 ///
-/// Preferred to `try_read` since a read that fills `into` only in part is known to have emptied the
-/// socket: the next wait then needs no further read to find that out.
+/// Unlike `try_read`, this clears the socket's readiness after a short read, which saves a system
+/// call before the next wait.
 pub(super) async fn read_now<R: AsyncRead + Unpin>(
     from: &mut R,
     into: &mut [u8],

@@ -1,4 +1,4 @@
-//! Decides what a decoded request asks of the proxy, before any authorization or I/O.
+//! Classifies a decoded request, before any authorization or I/O.
 
 use super::context::RequestContext;
 use super::hold::Messages;
@@ -50,7 +50,8 @@ impl RequestContext {
                 }
                 None => request.header.code == RECALL_MESSAGE,
             };
-            // Messages accepted under earlier flags can be found and cancelled out of scope, too.
+            // Messages held under an earlier configuration can be queried and cancelled even if
+            // their topic is now out of scope.
             let may_hold = || scope == Scope::Held || !requests.store().is_known_empty();
             if is_cancel && is_half(request) {
                 if scope == Scope::Held {
@@ -131,7 +132,7 @@ impl RequestContext {
             && !is_half
             && let Err(fault) = validate::check(send, &self.door.broker.cluster)
         {
-            let remark = format!("no broker takes this message: {fault}");
+            let remark = format!("invalid message: {fault}");
             decision = Decision::Refuse { code: MESSAGE_ILLEGAL, remark, why: why::ILLEGAL };
         }
         let client = &self.admission.client;

@@ -1,4 +1,4 @@
-//! One client connection, as both of its directions know it, and why it ends.
+//! The connection state that both relay directions share, and the reasons for closing.
 
 use std::future::pending;
 use std::io;
@@ -26,12 +26,12 @@ use crate::remoting::{message_id, scan};
 use crate::session::local_requests::relayed_half_cache::{ConnectionToken, KeyHash};
 use crate::shutdown::Stage;
 
-/// Both sides silent for this long: nobody is there any more. A broker closes after 120 s itself.
+/// Closes a session that is idle in both directions. A live broker closes it after 120 s.
 const SILENCE: Duration = Duration::from_secs(150);
-/// For what is under way when one side ends: within a second all of it is over.
+/// Time for in-flight requests after one side closes, so that the session ends within a second.
 pub(super) const LAST_WORDS: Duration = Duration::from_millis(500);
 
-/// What both directions know.
+/// The state that both directions share.
 pub(super) struct Session {
     pub(super) shared: Arc<Shared>,
     pub(super) door: Arc<Port>,
@@ -46,28 +46,28 @@ pub(super) struct Session {
     last_read_ms: AtomicU64,
 }
 
-/// Why a session is over.
+/// Why a session closed.
 #[derive(Debug)]
 pub(super) enum Ended {
     /// The client closed (`None`) or its connection failed.
     Client(Option<io::Error>),
     /// The broker closed (`None`) or its connection failed.
     Broker(Option<io::Error>),
-    /// The same, and the client may go on: nothing was under way between them.
+    /// The broker closed an idle VIP connection. The client stays connected.
     Outlived,
     /// There is no broker, or it cannot be reached.
     Down,
-    /// The client sent what cannot be relayed.
+    /// The client sent invalid data.
     Rejected(ProtocolError),
-    /// A frame that took part of the byte budget did not go on.
+    /// A frame that had reserved memory budget was not received in time.
     Stalled,
-    /// Stopping, and everything accepted is answered.
+    /// Graceful shutdown: every accepted request has its response.
     Drained,
-    /// Stopping, and the time for it is over.
+    /// The shutdown timeout expired.
     Cut,
     /// The broker's address changed.
     Moved,
-    /// Nothing came from either side for [`SILENCE`].
+    /// Neither side sent data for [`IDLE_TIMEOUT`].
     Silent,
 }
 
@@ -108,12 +108,12 @@ impl Session {
         }
     }
 
-    /// Something was read from either side.
+    /// Resets the idle timer after a read from either side.
     pub(super) fn heard(&self) {
         self.last_read_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
-    /// A frame of the client goes on to the broker as it came.
+    /// Tracks a client frame that is relayed unchanged.
     pub(super) fn relays(&self, numbers: Option<Numbers>, header: &[u8]) {
         if let Some(numbers) = numbers {
             let is_half = request::SENDS.contains(&numbers.code) && scan::may_be_half(header);
@@ -123,7 +123,7 @@ impl Session {
         }
     }
 
-    /// The broker has responded to a relayed half message, whose commit can be relayed too.
+    /// Caches the broker's response to a relayed half message, so its commit can be relayed too.
     pub(super) fn note_plain_half(&self, key: KeyHash, head: Head<'_>) {
         let Some(requests) = &self.shared.requests else { return };
         let Ok(header) = Header::decode(head.serialize, head.bytes) else { return };
@@ -135,23 +135,23 @@ impl Session {
         }
     }
 
-    /// The broker owes the client an answer.
+    /// Tracks a request until the broker responds.
     pub(super) fn awaits(&self, numbers: Numbers, plain_half: Option<KeyHash>) {
         self.awaited.asked(numbers, self.last_read_ms.load(Ordering::Relaxed), plain_half);
     }
 
-    /// For how long an answer of the broker is worth waiting for, if one is to come.
+    /// How much longer to wait for the broker's responses; `None` if none is expected.
     pub(super) fn awaits_for(&self) -> Option<Duration> {
         let now = self.now_ms();
         self.awaited.until(now).map(|until| Duration::from_millis(until - now))
     }
 
-    /// The client is not to be read beyond the frame under way.
+    /// Stops reading from the client after the current frame.
     pub(super) fn halt(&self) {
         self.halt.cancel();
     }
 
-    /// Returns after [`Session::halt`].
+    /// Waits until [`Session::halt`] is called.
     pub(super) async fn halted(&self) {
         self.halt.cancelled().await;
     }
@@ -160,7 +160,7 @@ impl Session {
         self.shared.clock.wall_ms()
     }
 
-    /// Logs trouble that a peer can cause at will, at most once a second for each kind.
+    /// Rate-limits log lines that a peer can trigger, to one per second for each kind.
     pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
         self.shared.log.may_log(kind, self.shared.clock.monotonic())
     }
@@ -180,7 +180,7 @@ impl Session {
         }
     }
 
-    /// Returns when the session has to end though both sides are well.
+    /// Waits for a broker address change, the idle timeout or shutdown.
     pub(super) async fn called_off(
         &self,
         mut target: watch::Receiver<Option<String>>,
@@ -194,7 +194,8 @@ impl Session {
         }
     }
 
-    /// Returns when what was under way at the halt has had its time. Stopping sets a limit of its own.
+    /// Waits until [`CLOSE_GRACE`] after a halt. Never returns during shutdown, which has its own
+    /// timeout.
     pub(super) async fn overdue(&self) {
         self.halted().await;
         match self.shared.stopping.stage() {
@@ -207,13 +208,13 @@ impl Session {
 /// Why a client's bytes cannot be relayed.
 #[derive(Debug)]
 pub(super) struct ProtocolError {
-    /// What it looks like; a metric label.
+    /// A metric label: the detected protocol, or the kind of error.
     pub(super) guess: &'static str,
-    /// What is wrong, for the log.
+    /// The error message for the log.
     pub(super) detail: String,
 }
 
-/// Returns when the address is no longer `address`. A table that is gone changes nothing any more.
+/// Waits until the target differs from `address`. Never returns if the endpoint table is dropped.
 async fn moved(target: &mut watch::Receiver<Option<String>>, address: &str) {
     if target.wait_for(|now| now.as_deref() != Some(address)).await.is_err() {
         pending().await

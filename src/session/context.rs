@@ -1,4 +1,4 @@
-//! What handling a request needs to know about its connection, and how it responds.
+//! The connection state that request handlers use, and helpers for responding.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl RequestContext {
                 (None, "request rejected")
             }
             true => (Some(&metrics.intercept_dropped), "one-way delayed send dropped"),
-            false => (Some(&metrics.intercept_refused), "delayed send refused"),
+            false => (Some(&metrics.intercept_refused), "delayed send rejected"),
         };
         if let Some(counter) = counter {
             counter.get_or_create(&Why { why }).inc();
@@ -81,7 +81,7 @@ impl RequestContext {
         self.respond((response, None), reservation.permit);
     }
 
-    /// What is needed to respond to a send the way its broker would.
+    /// Captures the data needed to respond to a send as its broker would.
     pub(super) fn pending(&self, send: &Command, config: &ConfigState) -> Pending {
         let pending = Pending::of(send, self.host, self.door.port);
         match config.value() {

@@ -1,21 +1,21 @@
-//! Where frames end in a stream that is passed on as it comes, and the numbers of their headers.
+//! Tracks frame boundaries in a relayed stream, and peeks at each header's code, opaque and flag.
 
 use super::buffer_pool::CHUNK;
 use crate::remoting::frame::{PREFIX_LEN, Prefix, SerializeType};
 use crate::remoting::header_peek::Numbers;
 
-/// How far the stream has come.
+/// The position within the current frame.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
-    /// Bytes of the frame under way that are still to come.
+    /// Bytes of the current frame that have not arrived yet.
     left: u64,
-    /// The start of a frame whose header is not all there.
+    /// The start of a frame whose header is incomplete.
     begun: Vec<u8>,
 }
 
-/// What the first bytes of a frame tell.
+/// The result of parsing the start of a frame.
 enum Start<'a> {
-    /// Nothing before there are so many of them.
+    /// At least this many bytes are needed in total.
     Short(usize),
     Known {
         frame_len: u64,
@@ -23,7 +23,7 @@ enum Start<'a> {
     },
 }
 
-/// The header of a frame that passes.
+/// The undecoded header of a relayed frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head<'a> {
     pub(super) serialize: SerializeType,
@@ -31,12 +31,12 @@ pub(super) struct Head<'a> {
 }
 
 impl Frames {
-    /// Whether nothing of a frame is under way.
+    /// Whether the stream is between two frames.
     pub(super) fn between(&self) -> bool {
         self.left == 0 && self.begun.is_empty()
     }
 
-    /// Moves on over `bytes`; the last place in them where a frame ended.
+    /// Consumes `bytes`, and returns the offset of the last frame boundary in them.
     pub(super) fn pass(
         &mut self,
         bytes: &[u8],
@@ -56,14 +56,14 @@ impl Frames {
         last_end
     }
 
-    /// Moves on within the frame under way, over so many bytes at most.
+    /// Consumes up to `max` bytes of the current frame, and returns the count.
     fn skip(&mut self, most: usize) -> usize {
         let here = usize::try_from(self.left).map_or(most, |left| left.min(most));
         self.left -= here as u64;
         here
     }
 
-    /// Moves on over the start of a frame, or what is there of it.
+    /// Consumes the start of a frame, buffering an incomplete header. Returns the bytes consumed.
     fn begin(&mut self, bytes: &[u8], see: &mut impl FnMut(Numbers, Head<'_>)) -> usize {
         if self.begun.is_empty()
             && let Start::Known { frame_len, seen } = start(bytes)
@@ -100,7 +100,7 @@ fn start(bytes: &[u8]) -> Start<'_> {
         return Start::Short(size_of::<u32>());
     };
     let frame_len = size_of::<u32>() as u64 + u64::from(u32::from_be_bytes(*word));
-    // What is no frame is passed on all the same: it is the client's to judge.
+    // Invalid frames are relayed too; the client decides how to handle them.
     let seen = match Prefix::parse(bytes) {
         Ok(None) => return Start::Short(PREFIX_LEN),
         Ok(Some(prefix)) if PREFIX_LEN + prefix.header_len <= CHUNK => {
@@ -163,11 +163,11 @@ mod tests {
                 let found = found.map(|end| at + end);
                 let within = at + 1..=at + piece.len();
                 let expected = ends.iter().rev().find(|end| within.contains(end));
-                assert_eq!(found.as_ref(), expected, "pieces of {cut}, at {at}");
+                assert_eq!(found.as_ref(), expected, "read size {cut}, offset {at}");
                 at += piece.len();
                 assert_eq!(frames.between(), ends.contains(&at));
             }
-            assert_eq!(opaques, [1, 2, 3], "pieces of {cut}");
+            assert_eq!(opaques, [1, 2, 3], "read size {cut}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Handles the requests that [`super::inbound`] decodes: classify, admit, execute, respond.
 //!
-//! With every fact cached, all of this happens inside the read loop. Otherwise the request continues
-//! in a task of its own, and the connection keeps relaying.
+//! If admission needs only cached data, all of this happens inside the read loop. Otherwise the
+//! request continues in its own task, and the connection keeps relaying.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -18,7 +18,7 @@ use crate::remoting::command::Command;
 use crate::session::local_requests::{Origin, Requests};
 use crate::upstream::config_cache::ConfigState;
 
-/// What the broker gets for a request.
+/// The frame to write to the broker for a request.
 pub(super) enum Forward {
     /// The original frame.
     Unchanged,
@@ -30,7 +30,7 @@ pub(super) enum Forward {
 struct Decided {
     request: Command,
     intent: Intent,
-    /// `Ok(None)`: it is for the broker after all.
+    /// `Ok(None)`: relay the request to the broker instead.
     result: Result<Option<Admitted>, Rejection>,
 }
 

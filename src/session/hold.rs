@@ -40,7 +40,7 @@ enum Contents {
 }
 
 impl Messages {
-    /// What `request`, which these came from, has to be admitted for.
+    /// The admission action for `request`, which contained these messages.
     pub(super) fn action<'a>(&'a self, request: &'a Command) -> Action<'a> {
         let (first, cancels) = match &self.contents {
             Contents::Single { .. } => (request, false),
@@ -54,7 +54,7 @@ impl Messages {
 }
 
 impl RequestContext {
-    /// Splits a request into its messages, and rejects it if no broker would take one of them.
+    /// Splits a request into its messages, and rejects it if any of them is invalid.
     pub(super) fn messages_of(
         &self,
         send: &Command,
@@ -66,7 +66,7 @@ impl RequestContext {
             validate::check(send, &self.door.broker.cluster).map_err(|fault| {
                 let which =
                     position.map(|at| format!(" {} of the batch", at + 1)).unwrap_or_default();
-                let remark = format!("no broker takes this message{which}: {fault}");
+                let remark = format!("invalid message{which}: {fault}");
                 Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark)
             })
         };
@@ -138,8 +138,8 @@ impl RequestContext {
                 topic = %view.topic().escape_ascii(),
                 level,
                 levels = policy.delay_levels_ms.len(),
-                "a delay level above the table (--delay-levels) gives its last; for a time in seconds there is \
-                 TIMER_DELAY_SEC"
+                "delay level exceeds --delay-levels; using the highest level (for a delay in \
+                 seconds, set TIMER_DELAY_SEC)"
             );
         }
     }

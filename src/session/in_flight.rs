@@ -1,8 +1,7 @@
-//! Requests that were relayed and have no answer yet.
+//! Tracks relayed requests that have no response yet.
 //!
-//! The client sends again what the end of its connection leaves unanswered, and the broker would have
-//! it twice. So the end waits for these, but not for long polls, which are answered when a message
-//! comes and lose nothing.
+//! A client retries these when its connection closes, which would create duplicates at the broker.
+//! So a closing session waits for them, except for long polls, which are safe to repeat.
 
 use std::collections::VecDeque;
 
@@ -12,14 +11,14 @@ use crate::remoting::code::request;
 use crate::remoting::header_peek::Numbers;
 use crate::session::local_requests::relayed_half_cache::KeyHash;
 
-/// After this a client has given up on an answer: Java and Go after 3 s, the ONS SDK after 5 s.
+/// The longest default client timeout: Java and Go wait 3 s, the ONS SDK 5 s.
 const PATIENCE_MS: u64 = 5_000;
-/// Requests remembered for each client. Beyond that the oldest are forgotten.
+/// The limit per connection. Beyond it, the oldest requests are dropped from the list.
 const MOST: usize = 4096;
-/// Room that is kept while there are none.
+/// The capacity retained while the list is empty.
 const KEPT: usize = 32;
 
-/// See the module. Times are milliseconds since the session began.
+/// Requests in relay order. Times are milliseconds since the session started.
 #[derive(Debug, Default)]
 pub(super) struct Awaited(Mutex<VecDeque<Request>>);
 
@@ -31,7 +30,7 @@ struct Request {
 }
 
 impl Awaited {
-    /// A frame of the client is relayed; `plain_half` is its key if it is a half message.
+    /// Records a relayed client frame. `half_key` is its key if it is a half message.
     pub(super) fn asked(&self, numbers: Numbers, now_ms: u64, plain_half: Option<KeyHash>) {
         if !numbers.wants_answer() || request::LONG_POLLS.contains(&numbers.code) {
             return;
@@ -44,13 +43,13 @@ impl Awaited {
         requests.push_back(Request { opaque: numbers.opaque, relayed_ms: now_ms, plain_half });
     }
 
-    /// A frame of the broker is relayed. Returns the key if it responds to a relayed half message.
+    /// Records a relayed broker frame. Returns the key if it responds to a relayed half message.
     pub(super) fn answered(&self, numbers: Numbers) -> Option<KeyHash> {
         if !numbers.is_answer() {
             return None;
         }
         let mut requests = self.lock();
-        // Mostly the first: brokers answer sends in their order.
+        // Usually the first, since brokers respond to sends in order.
         let at = requests.iter().position(|request| request.opaque == numbers.opaque);
         let answered = at.and_then(|at| requests.remove(at));
         if requests.is_empty() {
@@ -59,14 +58,13 @@ impl Awaited {
         answered?.plain_half
     }
 
-    /// When the last answer that is still to come is given up; `None` if there is none.
+    /// When the newest request times out; `None` if none is in flight.
     pub(super) fn until(&self, now_ms: u64) -> Option<u64> {
         let mut requests = self.lock();
         forget_old(&mut requests, now_ms);
         requests.back().map(|request| request.relayed_ms + PATIENCE_MS)
     }
 
-    /// None of them is waited for any more.
     pub(super) fn forget(&self) {
         self.lock().clear();
     }

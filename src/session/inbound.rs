@@ -1,9 +1,8 @@
-//! Client to broker: finds the frames that may ask for a delay, and lets everything else through.
+//! Client to broker: intercepts frames that may request a delay, and relays all others.
 //!
-//! A plain frame is never buffered whole: once its header was looked at, header and body are passed
-//! on as they arrive, and all plain frames of one read leave in one write. A frame that may ask for
-//! a delay is read whole, paid for by the byte budget, and judged by [`crate::intercept`]. Owns the
-//! client's read half and the broker's write half.
+//! A relayed frame is streamed once its header has been scanned, and all relayed frames of one read
+//! go out in one write. A frame that may request a delay is buffered under the memory budget and
+//! classified by [`crate::intercept`]. Owns the client's read half and the broker's write half.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -33,8 +32,8 @@ use crate::remoting::header_peek::Numbers;
 use crate::remoting::scan;
 use crate::session::local_requests;
 
-/// A frame that holds a part of the byte budget has to be whole within this time, however steadily
-/// it comes: its sender gave up long ago, and others wait for the budget.
+/// The total time limit for receiving a frame that has reserved memory budget. By then its client
+/// has timed out, and other frames may be waiting for the budget.
 const STALLED: Duration = Duration::from_secs(30);
 
 /// The direction from client to broker.
@@ -42,43 +41,43 @@ pub(super) struct Inbound<'a> {
     session: &'a Session,
     client: ReadSide<'a>,
     broker: WriteSide<'a>,
-    /// Bytes of a plain frame under way that are still to come.
+    /// Remaining bytes of the frame being relayed.
     body_left: usize,
-    /// The same of a frame that is over the limit: the broker gets nothing of it.
+    /// Remaining bytes of an oversized frame being discarded.
     dropped_left: usize,
     /// The start of a frame whose header is not complete; shorter than a chunk.
     begun: Vec<u8>,
-    /// Whether any frame of this connection has been understood.
+    /// Whether this connection has sent a valid frame prefix.
     spoke: bool,
 }
 
-/// What the bytes at hand ask for.
+/// The next action for the buffered bytes.
 enum Step {
-    /// That many bytes go on to the broker.
+    /// Relay this many bytes to the broker.
     Pass(usize),
-    /// The rest is the start of a frame, or nothing.
+    /// The buffer is empty or has an incomplete header.
     More,
-    /// A whole frame to look into.
+    /// Decode and handle a complete frame.
     Judge(Prefix),
-    /// The start of a frame that has to be buffered beyond a chunk.
+    /// Read the rest of the frame into its own buffer.
     Collect(Prefix),
-    /// The start of a request that is over the limit.
+    /// Reject an oversized request.
     Refuse(Prefix, Numbers),
-    /// That many bytes of such a request.
+    /// Discard this many bytes of an oversized request.
     Drop(usize),
 }
 
-/// Where a frame may name a delay.
+/// The part of a frame that may request a delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Doubt {
     Header,
     Body,
 }
 
-/// What became of a frame that was looked into.
+/// The result of handling a decoded frame.
 enum Fate {
     Relay(Frame),
-    /// The broker gets this in its place.
+    /// Send these bytes to the broker instead.
     Replaced(Bytes),
     Taken,
 }
@@ -96,8 +95,8 @@ impl<'a> Inbound<'a> {
         }
     }
 
-    /// Runs until either side is gone or the client sends what cannot be relayed: `Err`. After a halt
-    /// the end of the frame under way is the end.
+    /// Returns `Err` if either side disconnects or the client sends invalid data. After a halt,
+    /// returns `Ok` at the next frame boundary.
     pub(super) async fn run(mut self) -> Result<(), Ended> {
         let mut halted = pin!(self.session.halted());
         let mut halts = false;
@@ -138,8 +137,8 @@ impl<'a> Inbound<'a> {
         self.walk(&mut chunk, begun + n).await
     }
 
-    /// Bytes up to the next place where more is known about the frame under way: after a halt it is read no
-    /// further than that.
+    /// Bytes to the end of the current prefix, header or body. After a halt, this limits each read
+    /// so that it cannot reach into the next frame.
     fn missing(&self) -> usize {
         if self.body_left + self.dropped_left > 0 {
             return self.body_left + self.dropped_left;
@@ -152,8 +151,8 @@ impl<'a> Inbound<'a> {
         .max(1)
     }
 
-    /// Takes the first `filled` bytes of the chunk apart. What is relayed is moved together at its
-    /// front, so that it leaves in one write even with held frames in between.
+    /// Processes the first `filled` bytes of the chunk. Relayed frames are compacted at its front,
+    /// so they go out in one write even with held frames in between.
     async fn walk(&mut self, chunk: &mut Chunk, filled: usize) -> Result<(), Ended> {
         let mut relayed = 0;
         let mut at = 0;
@@ -265,7 +264,7 @@ impl<'a> Inbound<'a> {
         self.broker.write_all(bytes).await.map_err(|err| Ended::Broker(Some(err)))
     }
 
-    /// Waits until a frame may be looked into; what is relayed does not wait with it.
+    /// Reserves capacity to decode a frame. If that has to wait, flushes the relayed bytes first.
     async fn reserved(
         &mut self,
         len: usize,
@@ -280,9 +279,9 @@ impl<'a> Inbound<'a> {
         Ok(reservation.await)
     }
 
-    /// Reads a frame beyond a chunk: its header, and its body only if the header leaves a doubt.
-    /// The whole of it is paid for at once, since two that each wait for the other's second half
-    /// would wait for ever.
+    /// Reads a frame that extends beyond the chunk. The body is only buffered if the frame may
+    /// request a delay. Budget is reserved for the whole frame at once, since partial reservations
+    /// could deadlock.
     async fn collect(&mut self, prefix: Prefix, begun: &[u8]) -> Result<(), Ended> {
         let reservation = reserve(self.session, prefix.frame_len()).await;
         let whole_by = Instant::now() + STALLED;
@@ -328,7 +327,7 @@ impl<'a> Inbound<'a> {
         Ok(())
     }
 
-    /// Decides on a whole frame, and holds or answers it.
+    /// Decodes a complete frame and passes it to the request handler.
     fn judge(
         &mut self,
         mut bytes: BytesMut,
@@ -343,7 +342,7 @@ impl<'a> Inbound<'a> {
         let numbers = Numbers::of(frame.serialize(), frame.header());
         let command = match Command::decode(&frame) {
             Ok(command) => command,
-            // What only asks for messages makes none come early.
+            // A query is safe to relay: it cannot cause an early delivery.
             Err(_) if numbers.is_some_and(|numbers| local_requests::only_looks(numbers.code)) => {
                 self.session.relays(numbers, frame.header());
                 return Ok(Fate::Relay(frame));
@@ -369,8 +368,8 @@ impl<'a> Inbound<'a> {
         })
     }
 
-    /// A frame that names a delay, with a header that its broker may read in another way: relayed it might
-    /// come early. It is refused if it says whom to answer.
+    /// Rejects a frame that mentions a delay but has an invalid or ambiguous header, since relaying
+    /// it could deliver it early. Closes the connection if no response can be addressed.
     fn unread(
         &self,
         frame: &Frame,
@@ -379,7 +378,7 @@ impl<'a> Inbound<'a> {
     ) -> Result<(), Ended> {
         let (serialize, header) = (frame.serialize(), frame.header());
         let numbers = Numbers::of(serialize, header).or_else(|| {
-            // Brokers take `CODE`, too.
+            // Brokers also accept uppercase keys such as `CODE`.
             let is_text = serialize == SerializeType::Json;
             is_text.then(|| Numbers::of(serialize, &header.to_ascii_lowercase())).flatten()
         });
@@ -388,17 +387,17 @@ impl<'a> Inbound<'a> {
         };
         let request = bare(numbers, serialize);
         let remark =
-            format!("{err}: it cannot be told what delay is asked for; nothing was stored");
+            format!("{err}: cannot determine the requested delay; nothing was stored");
         let rejection = Rejection { code: MESSAGE_ILLEGAL, remark, why: why::UNREADABLE };
         self.session.context.reject(&request, &rejection, reservation);
         Ok(())
     }
 
-    /// Tells its sender, who would send it again if the connection were closed.
+    /// Responds with an error, because closing the connection would make the client retry.
     fn refuse_too_long(&mut self, prefix: Prefix, numbers: Numbers, reservation: Reservation) {
         self.dropped_left = prefix.frame_len();
         let remark = format!(
-            "a request of {} bytes: at most {} pass here (--max-frame); nothing of it was stored",
+            "request of {} bytes exceeds the limit of {} (--max-frame); nothing was stored",
             prefix.frame_len(),
             frame::largest(),
         );
@@ -418,7 +417,7 @@ impl<'a> Inbound<'a> {
     }
 }
 
-/// What is to be done about a frame over the limit that says whom to answer.
+/// The next step for an oversized request; `None` if no response can be addressed.
 fn too_long(bytes: &[u8]) -> Option<Step> {
     let Some(prefix) = Prefix::parse_too_long(bytes).ok()? else { return Some(Step::More) };
     let head = PREFIX_LEN + prefix.header_len;
@@ -430,7 +429,7 @@ fn too_long(bytes: &[u8]) -> Option<Step> {
     Some(Step::Refuse(prefix, numbers))
 }
 
-/// A request of which no more is known.
+/// A request with just enough fields to build a response.
 fn bare(numbers: Numbers, serialize: SerializeType) -> Command {
     let mut request = Command::request(numbers.code, &[], Bytes::new());
     request.serialize = serialize;
@@ -439,14 +438,14 @@ fn bare(numbers: Numbers, serialize: SerializeType) -> Command {
     request
 }
 
-/// The permit first: a client that does not read its answers must not keep budget meanwhile.
+/// Takes the permit first, so that a client that does not read its responses holds no budget.
 async fn reserve(session: &Session, len: usize) -> Reservation {
     let permit = session.outbox.permit().await;
     let spent = session.shared.budget.take(len).await;
     Reservation { spent, permit }
 }
 
-/// One look at whether a future is ready.
+/// Returns the future's output if it is ready now.
 async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
     poll_fn(|cx| match future.as_mut().poll(cx) {
         Poll::Ready(output) => Poll::Ready(Some(output)),
@@ -455,7 +454,8 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
     .await
 }
 
-/// Where a frame with this header may name a delay, or ask for what is held; `None` is certain.
+/// The part of the frame that may request a delay or refer to held messages. `None` means that the
+/// frame is certainly safe to relay.
 fn doubt(serialize: SerializeType, header: &[u8], numbers: Option<Numbers>) -> Option<Doubt> {
     let asks = match numbers {
         Some(numbers) => local_requests::CODES.contains(&numbers.code) && !numbers.is_answer(),
@@ -472,7 +472,7 @@ fn body_names_a_delay(frame: &[u8], head: usize, len: usize) -> bool {
     scan::body_names_a_delay(frame.get(head..len).unwrap_or_default())
 }
 
-/// A frame that names a delay and cannot be read, nor answered.
+/// The close reason for a possibly delayed send that can be neither decoded nor responded to.
 fn unreadable(why: impl ToString) -> Ended {
     Ended::Rejected(ProtocolError { guess: "unreadable delayed send", detail: why.to_string() })
 }

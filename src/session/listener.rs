@@ -1,7 +1,7 @@
 //! Accepts the clients of one broker port.
 //!
-//! Started by the composition root for every pair of ports that the endpoint table opens. Never
-//! reads a byte.
+//! The application starts listeners for each port pair that the endpoint table opens. Reading is
+//! left to each connection's own task.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,11 +19,10 @@ use crate::net::reset::Client;
 use crate::net::tls::Unwelcome;
 use crate::shutdown::Stage;
 
-/// Pause between two tries to open a port again.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Serves both ports of an endpoint. `host` is the advertised IP, put into the ids of held messages;
-/// `None`, where a host name is advertised, puts the address in that each client connected to.
+/// Serves both ports of an endpoint. `host` is the advertised IP for the ids of held messages. Pass
+/// `None` if a host name is advertised; the ids then use the address each client connected to.
 pub fn open(endpoint: NewEndpoint, host: Option<IpAddr>, shared: &Arc<Shared>) {
     for EndpointListener { listener, vip, .. } in endpoint.listeners {
         let door = Door {
@@ -38,7 +37,7 @@ pub fn open(endpoint: NewEndpoint, host: Option<IpAddr>, shared: &Arc<Shared>) {
     }
 }
 
-/// Accepts until stopping reaches [`Stage::Draining`] or the port is another's, then closes the port.
+/// Spawns a task that accepts clients until [`Stage::Draining`], or until the port is freed.
 pub fn spawn(listener: TcpListener, door: Door, shared: Arc<Shared>) {
     let tasks = shared.tasks.clone();
     tasks.spawn(async move {
@@ -54,7 +53,7 @@ pub fn spawn(listener: TcpListener, door: Door, shared: Arc<Shared>) {
     });
 }
 
-/// Accepts while the broker does, for ever.
+/// Accepts clients forever, closing the port while the broker refuses connections.
 async fn serve(mut listener: TcpListener, port: &Arc<Port>, shared: &Arc<Shared>) {
     let Ok(address) = listener.local_addr() else { return };
     let broker = port.broker.name.as_str();
@@ -65,16 +64,16 @@ async fn serve(mut listener: TcpListener, port: &Arc<Port>, shared: &Arc<Shared>
         }
         drop(listener);
         shared.note_port(port, true);
-        tracing::warn!(broker, %address, "the broker refuses connections, and so does its port");
+        tracing::warn!(broker, %address, "broker refuses connections; closed its proxy port");
         listener = loop {
             match port.reopen(address).await {
                 Ok(listener) => break listener,
-                Err(err) => tracing::error!(broker, %address, %err, "cannot open the port again"),
+                Err(err) => tracing::error!(broker, %address, %err, "cannot reopen the proxy port"),
             }
             sleep(PAUSE).await;
         };
         shared.note_port(port, false);
-        tracing::info!(broker, %address, "the broker takes connections again");
+        tracing::info!(broker, %address, "broker accepts connections again; reopened its proxy port");
     }
 }
 
@@ -119,7 +118,7 @@ fn turn_away(peer: SocketAddr, port: &Port, shared: &Shared, why: &Unwelcome) {
     shared.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
     if let Some(unlogged) = shared.log.may_log(kind, shared.clock.monotonic()) {
         let broker = &port.broker.name;
-        tracing::warn!(%peer, %broker, %why, unlogged, "a client was turned away");
+        tracing::warn!(%peer, %broker, %why, unlogged, "client rejected during TLS negotiation");
     }
 }
 
@@ -127,7 +126,7 @@ fn admit(client: Client, peer: SocketAddr, port: &Arc<Port>, shared: &Arc<Shared
     let Ok(place) = Arc::clone(&shared.connections).try_acquire_owned() else {
         if let Some(unlogged) = shared.log.may_log("full", shared.clock.monotonic()) {
             let broker = &port.broker.name;
-            tracing::error!(%peer, %broker, unlogged, "refused: too many connections");
+            tracing::error!(%peer, %broker, unlogged, "client rejected: too many connections");
         }
         return;
     };

@@ -1,13 +1,12 @@
-//! Requests of clients that are no sends and concern held messages: these get their answers here.
+//! Handles client requests that refer to held messages: commits, recalls and queries.
 //!
 //! ```text
-//!  37 END_TRANSACTION, a commit ─► commit: what is committed before its time is held
-//! 370 RECALL_MESSAGE            ─► recall: held messages are taken back
-//!  12 QUERY_MESSAGE, 33 VIEW_MESSAGE_BY_ID ─► look: what is held is shown beside what brokers have
+//!  37 END_TRANSACTION ─► commit: holds a message that is committed before it is due
+//! 370 RECALL_MESSAGE  ─► recall: cancels held messages
+//!  12 QUERY_MESSAGE, 33 VIEW_MESSAGE_BY_ID ─► query: adds held messages to the broker's results
 //! ```
 //!
-//! Whatever else these codes ask for is the broker's. Called by [`crate::session`], which goes on relaying
-//! meanwhile.
+//! Other requests with these codes go to the broker. The session keeps relaying meanwhile.
 
 mod commit;
 mod query;
@@ -43,11 +42,11 @@ use crate::upstream::pool::Pool;
 use crate::util::budget::Budget;
 use crate::util::log_limit::Quiet;
 
-/// For a broker's answer: less than a client waits for ours.
+/// How long to wait for a broker's response. Shorter than the client's own timeout.
 const ANSWER_WITHIN: Duration = Duration::from_millis(2_500);
-/// Look-ups at the same time, until their answers are written.
+/// A lookup counts until its response is written.
 const LOOK_UPS: usize = 32;
-/// A broker that searches its index may take longer, and so do clients.
+/// Longer, because the broker searches its index. Clients also wait longer for queries.
 const SEARCHED_WITHIN: Duration = Duration::from_secs(15);
 
 /// Codes of requests that may concern held messages.
@@ -58,13 +57,13 @@ pub(crate) const CODES: [i32; 4] = [
     request::VIEW_MESSAGE_BY_ID,
 ];
 
-/// Whether a request changes nothing.
+/// Whether the request is a lookup by key or by id.
 pub(crate) fn only_looks(code: i32) -> bool {
     matches!(code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID)
 }
 
-/// Whether a request is a lookup that may find held messages. `may_hold` tells whether there can be
-/// any in the request's topic.
+/// Whether a request is a lookup that may find held messages. `may_hold` returns whether the
+/// request's topic can have any.
 pub(crate) fn looks_at_held(
     request: &Command,
     broker: &BrokerId,
@@ -79,17 +78,17 @@ pub(crate) fn looks_at_held(
     }
 }
 
-/// Answers them.
+/// The handler for commits, recalls and queries, shared by all sessions.
 pub(crate) struct Requests {
     parts: Parts,
     pub(crate) plain_halves: PlainHalves,
     commits: Commits,
-    /// Answers to look-ups may be large.
+    /// Limits concurrent lookups, whose responses may be large.
     look_ups: Arc<Semaphore>,
     log: Quiet,
 }
 
-/// What [`Requests`] is made of.
+/// The dependencies of [`LocalRequests`].
 pub(crate) struct Parts {
     pub(crate) store: Store,
     pub(crate) clock: Arc<dyn Clock>,
@@ -105,17 +104,17 @@ pub(crate) struct Parts {
     pub(crate) peers: Arc<Peers>,
 }
 
-/// Where a request came in.
+/// The connection on which a request arrived.
 pub(crate) struct Origin {
     pub(crate) admission: Arc<Admission>,
     /// The broker's address.
     pub(crate) address: String,
-    /// What is in the ids of messages that are held for this broker.
+    /// The IP address in the ids of messages held for this broker.
     pub(crate) host: IpAddr,
     pub(crate) port: u16,
 }
 
-// === impl Requests ===
+// === impl LocalRequests ===
 
 impl Requests {
     pub(crate) fn new(parts: Parts) -> Self {
@@ -154,7 +153,7 @@ impl Requests {
         self.ask(&origin.address, request, None, SEARCHED_WITHIN).await
     }
 
-    /// Asks a broker in the client's place; `None`: there is no answer.
+    /// Calls a broker on behalf of a client. Returns `None` if there is no response.
     async fn ask(
         &self,
         broker: &str,
@@ -164,7 +163,7 @@ impl Requests {
     ) -> Option<Command> {
         let asked = async {
             let client = match request.header.code {
-                // An answer that is too large ends its connection.
+                // Use a dedicated connection, because an oversized response closes it.
                 request::QUERY_MESSAGE => self.parts.pool.own(broker).await?,
                 _ => self.parts.pool.client(broker).await?,
             };
@@ -174,7 +173,7 @@ impl Requests {
             Ok(answer) => Some(answer),
             Err(err) => {
                 if let Some(unlogged) = self.log.may_log("ask", self.parts.clock.monotonic()) {
-                    tracing::warn!(broker, %err, unlogged, "a client's request has no answer");
+                    tracing::warn!(broker, %err, unlogged, "no response to a forwarded request");
                 }
                 None
             }
@@ -186,7 +185,7 @@ impl Requests {
     }
 }
 
-// === impl Origin ===
+// === impl RequestOrigin ===
 
 impl Origin {
     fn door(&self) -> SocketAddr {
@@ -194,18 +193,18 @@ impl Origin {
     }
 }
 
-/// A number among the ext fields, as wide as an offset.
+/// Parses an ext field as a non-negative Java `long`.
 fn number(request: &Command, key: &str) -> Option<u64> {
     let text = std::str::from_utf8(request.header.ext.get(key)?).ok()?;
     text.parse::<i64>().ok()?.try_into().ok()
 }
 
-/// A text among the ext fields; empty when absent.
+/// The value of an ext field; empty if it is absent.
 fn text<'a>(request: &'a Command, key: &str) -> &'a [u8] {
     request.header.ext.get(key).map_or(&[], |text| text)
 }
 
-/// An answer with ext fields.
+/// Builds a response with ext fields.
 fn reply(request: &Command, code: i32, ext: &[(&'static str, &str)]) -> Command {
     let mut answer = request.reply(code, None);
     for (key, value) in ext {

@@ -1,8 +1,8 @@
 //! A held batch that also has members without a delay, or members that cancel other messages.
 //!
 //! The batch is stored first, so a rejected one cancels nothing. The response then waits until the
-//! cancels are applied and the broker has the members that are due, so that the producer's next send
-//! cannot overtake them.
+//! cancels are applied and the broker has the members that are due, so that the producer's next
+//! send cannot overtake them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,8 +75,8 @@ impl RequestContext {
         });
     }
 
-    /// Applies the cancels, even after the response has been sent. Reports whether each was decided.
-    /// One that comes too late is only logged, since a batch has a single response code.
+    /// Applies the cancels, even after the response has been sent. Reports whether each was
+    /// decided. One that comes too late is only logged, since a batch has a single response code.
     fn start_cancels(
         self: &Arc<Self>,
         requests: Arc<Requests>,

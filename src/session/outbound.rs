@@ -1,7 +1,7 @@
-//! Broker to client: bytes pass as they come, and the proxy's own answers go between two frames.
+//! Broker to client: streams the broker's bytes, and inserts the proxy's responses between frames.
 //!
-//! Of the broker's frames only the lengths are read, to know where one ends, and the numbers that say
-//! which request one answers. Owns the broker's read half and the client's write half.
+//! Broker frames are only parsed far enough to find their boundaries and match them to requests.
+//! Owns the broker's read half and the client's write half.
 
 use std::future::pending;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::metrics::Why;
 use crate::net::stream::{ReadSide, WriteSide};
 use crate::store::Outcome;
 
-/// Bytes of answers collected for one write.
+/// Responses are combined into writes of about this size.
 const GATHER: usize = 64 * 1024;
 
 /// The direction from broker to client.
@@ -32,8 +32,8 @@ impl<'a> Outbound<'a> {
         Self { session, broker, client, frames: Frames::default() }
     }
 
-    /// Runs until the client is gone, or until it is not read any more and has its answers: those of
-    /// the proxy and, as long as the broker is there, those of the broker.
+    /// Runs until the client disconnects, or until reading has stopped and the client has all its
+    /// responses: the proxy's, and the broker's while it is still connected.
     pub(super) async fn run(mut self) -> Ended {
         let mut broker_gone = None;
         loop {
@@ -47,8 +47,8 @@ impl<'a> Outbound<'a> {
                     return Ended::Drained;
                 }
             }
-            // In this order: on a busy machine an answer may be there when it is given up, and the
-            // answer counts. Our own answers go out below whichever came.
+            // Biased, so that a broker response wins over a timeout that is ready at the same time.
+            // The proxy's own responses are written below in every case.
             tokio::select! {
                 biased;
                 () = self.broker.readable(), if broker_gone.is_none() => {
@@ -73,7 +73,7 @@ impl<'a> Outbound<'a> {
         }
     }
 
-    /// Passes on what is there, with the answers that wait at the last place where they fit.
+    /// Relays the available bytes, inserting queued responses at the last frame boundary.
     async fn relay(&mut self) -> Result<(), Ended> {
         let mut chunk = Chunk::take();
         let n = match read_now(&mut self.broker, &mut chunk).await {
@@ -101,10 +101,10 @@ impl<'a> Outbound<'a> {
         }
     }
 
-    /// Writes every answer that waits, several at once.
+    /// Writes all queued responses, in batches.
     async fn answer(&mut self) -> Result<(), Ended> {
         let mut frames = Vec::new();
-        // Held until they are written: the permits in them are what bounds a slow reader.
+        // Keep the permits until the write completes, as backpressure on a slow client.
         let mut unwritten = Vec::new();
         for owed in self.session.outbox.take() {
             self.encode(&owed, &mut frames);

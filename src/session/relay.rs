@@ -1,10 +1,10 @@
-//! One accepted connection and its upstream twin: opened together, closed together.
+//! Runs a client connection and its upstream connection, which open and close together.
 //!
-//! Nothing is read from a client before its twin is open, so a broker that is down looks down. The
-//! client of a VIP listener may outlive its twin: it sends and never says who it is, so that brokers
-//! close what is idle to them while the client sends delayed messages.
-//! Called by the listener, once per connection; the two directions are [`super::inbound`] and
-//! [`super::outbound`].
+//! No request is read before the upstream connection is open, so the client notices a broker that
+//! is down. Only a VIP client may outlive its upstream connection: it registers no identity there,
+//! and the broker closes it as idle while the client sends only delayed messages.
+//!
+//! The two directions are [`super::inbound`] and [`super::outbound`].
 
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -23,10 +23,10 @@ use crate::net::reset::Client;
 use crate::net::stream::Wire;
 use crate::shutdown::Stage;
 
-/// Bytes thrown away at most so that a close is not turned into a reset by them.
+/// How much unread data is discarded before a close, to avoid a TCP reset.
 const UNREAD: usize = 1024 * 1024;
 
-/// Serves one accepted connection to its end.
+/// Serves an accepted connection until it closes.
 pub(super) async fn serve(
     mut client: Client,
     peer: SocketAddr,
@@ -47,7 +47,7 @@ pub(super) async fn serve(
         match ended {
             Ended::Outlived => outlived = true,
             Ended::Client(_) => return,
-            // Nobody waits for an answer, so that nobody is about to try again.
+            // No request is in flight, so no retry is imminent and no probe is needed.
             Ended::Broker(_) if session.awaits_for().is_none() => break,
             Ended::Broker(_) | Ended::Down => break door.look().await,
             _ => break,
@@ -56,12 +56,12 @@ pub(super) async fn serve(
     client.end().await;
 }
 
-/// Opens a twin and relays until one of them ends. Where the client has `outlived` another twin, it
-/// has to speak first.
+/// Connects to the broker and relays until either side closes. With `is_reconnect`, first waits for
+/// the client to send data.
 async fn with_a_twin(session: &Session, client: &mut Wire, outlived: bool) -> Ended {
     let mut target = session.door.target.clone();
     let Some(address) = target.borrow_and_update().clone() else {
-        tracing::debug!(client = session.client, broker = %session.door.broker.name, "no address known");
+        tracing::debug!(client = session.client, broker = %session.door.broker.name, "broker has no address");
         return Ended::Down;
     };
     let mut called_off = pin!(session.called_off(target, &address));
@@ -77,7 +77,7 @@ async fn with_a_twin(session: &Session, client: &mut Wire, outlived: bool) -> En
         connect(&address, session.door.vip, upstream).await.map_err(|err| {
             if let Some(unlogged) = session.may_log("unreachable") {
                 let broker = &session.door.broker.name;
-                tracing::warn!(%broker, address, %err, unlogged, "broker down; client closed");
+                tracing::warn!(%broker, address, %err, unlogged, "cannot reach broker; closing client");
             }
             Ended::Down
         })
@@ -92,7 +92,7 @@ async fn with_a_twin(session: &Session, client: &mut Wire, outlived: bool) -> En
         Err(ended) => return ended,
     };
     let ended = relay(session, client, &mut broker, called_off).await;
-    // The broker sees the end that the client made.
+    // Close the upstream connection as the client closed its own: with a reset or normally.
     match &ended {
         Ended::Client(Some(_)) => drop(broker.socket().set_zero_linger()),
         Ended::Broker(Some(_)) => {}
@@ -101,8 +101,8 @@ async fn with_a_twin(session: &Session, client: &mut Wire, outlived: bool) -> En
     ended
 }
 
-/// Relays until either side ends or the session is called off; then the client is not read any
-/// more, and gets what it is owed.
+/// Relays until either side closes or the session is interrupted. Then stops reading from the
+/// client and writes its outstanding responses.
 async fn relay(
     session: &Session,
     client: &mut Wire,
@@ -125,7 +125,7 @@ async fn relay(
                 match read {
                     Ok(()) => {}
                     Err(ended @ Ended::Client(_)) => return ended,
-                    // It may have answered before it went.
+                    // The broker may have responded before it disconnected.
                     Err(ended @ Ended::Broker(_)) => why = Some(ended),
                     Err(ended) => {
                         session.awaited.forget();
@@ -145,11 +145,11 @@ async fn relay(
         }
     };
     match ended {
-        // It may have sent more before it went.
+        // The client may have sent more before it disconnected.
         Ended::Client(_) if reading => {
             timeout(LAST_WORDS, inbound).await.ok().and_then(Result::err).unwrap_or(ended)
         }
-        // Nobody waits for it, and it knows the client by nothing but this connection's requests.
+        // Nothing is in flight, and the broker keeps no client state for a VIP connection.
         Ended::Broker(_)
             if !reading && why.is_none() && session.door.vip && session.awaits_for().is_none() =>
         {
@@ -159,10 +159,10 @@ async fn relay(
     }
 }
 
-/// Ends a connection so that what was written still arrives: unread bytes would make the system
-/// reset it, and with that drop what the peer has not read yet.
+/// Closes a connection without losing written data. Unread input would make the kernel send a
+/// reset, which discards data that the peer has not received.
 async fn close(broker: &mut Wire) {
-    // A peer that is gone already needs no goodbye.
+    // This fails if the peer has already disconnected.
     drop(broker.shutdown().await);
     let mut chunk = Chunk::take();
     let mut unread = 0;
@@ -192,7 +192,7 @@ fn report(session: &Session, ended: &Ended) {
                 tracing::info!(client, broker, unlogged, "connection closed: {ended:?}");
             }
         }
-        Ended::Moved => tracing::info!(client, broker, "connection closed: the broker moved"),
+        Ended::Moved => tracing::info!(client, broker, "connection closed: broker address changed"),
         _ => tracing::debug!(client, broker, "connection closed: {ended:?}"),
     }
 }

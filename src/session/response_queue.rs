@@ -1,7 +1,7 @@
-//! Answers of the proxy itself to one client, on their way from the store's threads to the session.
+//! Queues the proxy's own responses to one client, from the store's threads to the session.
 //!
-//! Bounded by permits: a frame that may need an answer takes one before it is judged and gives it
-//! back when the answer is written. An idle session's outbox owns no memory beyond itself.
+//! Permits bound the queue: a frame takes one before it is decoded, and releases it once its
+//! response is written. An empty queue has no buffer allocated.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +14,10 @@ use crate::intercept::hold::Pending;
 use crate::store::{HoldError, Outcome, Tell};
 use crate::util::budget::Spent;
 
-/// Answers a client may be owed at the same time; it is not read any further until some are taken.
+/// The limit per connection. When it is reached, reading stops until responses are written.
 pub(super) const MAX_OWED: usize = 4096;
 
-/// Answers waiting to be written.
+/// Responses waiting to be written.
 #[derive(Debug)]
 pub(super) struct Outbox {
     answers: Mutex<Vec<Owed>>,
@@ -27,31 +27,31 @@ pub(super) struct Outbox {
     permits: Arc<Semaphore>,
 }
 
-/// One answer; the permit goes back when this is dropped.
+/// A response and its permit, which is released on drop.
 #[derive(Debug)]
 pub(super) struct Owed {
     pub(super) answer: Answer,
     _permit: Permit,
 }
 
-/// What to answer.
+/// The content of a queued response.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// What became of a hold.
+    /// The outcome of holding one message.
     Held { pending: Pending, outcome: Outcome },
-    /// What became of holds that came together.
+    /// The outcomes of holding a batch.
     AllHeld { pending: Pending, outcomes: Vec<Outcome> },
     /// A complete frame. The permit limits how many large lookup results are in memory.
     Frame { frame: Bytes, _lookup: Option<OwnedSemaphorePermit> },
 }
 
-/// The right to owe the client one more answer.
+/// Capacity for one response in the queue.
 #[derive(Debug)]
 pub(super) struct Permit {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// What decoding a frame reserves: its bytes in the memory budget, and room for its response.
+/// What decoding a frame reserves: its bytes in the memory budget, and a permit for its response.
 pub(super) struct Reservation {
     pub(super) spent: Spent,
     pub(super) permit: Permit,
@@ -68,14 +68,14 @@ impl Outbox {
         })
     }
 
-    /// Waits until the client is owed fewer than [`MAX_OWED`] answers.
+    /// Waits until fewer than [`MAX_PENDING_RESPONSES`] responses are outstanding.
     pub(super) async fn permit(&self) -> Permit {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         // The semaphore is never closed.
         Permit { _permit: permit.ok() }
     }
 
-    /// Adds an answer, from any thread.
+    /// Queues a response. May be called from any thread.
     pub(super) fn push(&self, answer: Answer, permit: Permit) {
         let owed = Owed { answer, _permit: permit };
         let mut answers = self.answers.lock();
@@ -88,9 +88,9 @@ impl Outbox {
         }
     }
 
-    /// A receipt that brings the outcome of a hold here. One that is dropped uncalled says that the
-    /// store is gone, so that every client gets exactly one answer. `spent` pays for the message
-    /// until then.
+    /// A callback that queues the response to a hold. If it is dropped without being called, it
+    /// reports that the store is closed, so every request gets exactly one response. The memory
+    /// budget stays reserved until then.
     pub(super) fn receipt(
         self: &Arc<Self>,
         pending: Pending,
@@ -102,7 +102,7 @@ impl Outbox {
         Box::new(move |outcome| ticket.settle(outcome))
     }
 
-    /// As [`Outbox::receipt`], for `count` holds that came together and have one answer.
+    /// Like [`Self::hold_callback`], for a batch of `count` holds with a single response.
     pub(super) fn receipts(
         self: &Arc<Self>,
         pending: Pending,
@@ -124,30 +124,30 @@ impl Outbox {
         (0..count).map(receipt).collect()
     }
 
-    /// Takes all answers.
+    /// Removes and returns all queued responses.
     pub(super) fn take(&self) -> Vec<Owed> {
         self.any.store(false, Ordering::Release);
         let mut answers = self.answers.lock();
         std::mem::take(&mut *answers)
     }
 
-    /// Whether answers wait, as far as one atomic tells.
+    /// A lock-free hint that responses are queued.
     pub(super) fn any(&self) -> bool {
         self.any.load(Ordering::Acquire)
     }
 
-    /// Returns after answers were added or the client was read to the end of a drain.
+    /// Waits until a response is queued or [`Self::drain`] is called.
     pub(super) async fn rung(&self) {
         self.bell.notified().await;
     }
 
-    /// The client is not read any more, and what it is owed is all it will be owed.
+    /// Signals that reading has stopped, so no further requests will arrive.
     pub(super) fn drain(&self) {
         self.drained.store(true, Ordering::Release);
         self.bell.notify_one();
     }
 
-    /// Whether [`Outbox::drain`] was called and every answer has been written.
+    /// Whether [`Self::drain`] was called and every response has been written.
     pub(super) fn is_drained(&self) -> bool {
         self.drained.load(Ordering::Acquire) && self.permits.available_permits() == MAX_OWED
     }
@@ -167,7 +167,7 @@ impl Ticket {
     }
 }
 
-/// What is owed for several holds, once the last of them has its outcome.
+/// Collects a batch's outcomes, and queues its response when the last callback is dropped.
 struct Joint {
     outbox: Arc<Outbox>,
     owed: Option<(Pending, Permit)>,

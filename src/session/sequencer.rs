@@ -29,7 +29,7 @@ impl Sequencer {
         Position { previous: self.lock().insert(topic.clone(), receiver), topic, done }
     }
 
-    /// Runs `action` after those of all earlier positions.
+    /// Runs `action` after the actions of all earlier requests for the topic.
     pub(super) async fn run<T>(&self, position: Position, action: impl FnOnce() -> T) -> T {
         let Position { topic, previous, done } = position;
         if let Some(previous) = previous {

@@ -1,4 +1,4 @@
-//! Sessions over real sockets: the test is the client and the broker, and says what the store does.
+//! Session tests over real sockets. The test acts as the client, the broker and the store.
 
 mod closing;
 mod holds;
@@ -31,7 +31,7 @@ use crate::util::budget::Budget;
 
 const NOW: i64 = 1_700_000_000_000;
 
-/// Hands every hold to the test.
+/// Forwards every hold to the test.
 struct ToTest(mpsc::UnboundedSender<(Hold, Tell)>);
 
 impl Holder for ToTest {
@@ -70,11 +70,11 @@ impl Default for Setup {
     }
 }
 
-/// Fails instead of waiting for ever; no measure of speed.
+/// Panics instead of hanging. The timeout is generous and does not test speed.
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(Duration::from_secs(20), future).await {
         Ok(value) => value,
-        Err(_) => panic!("waited in vain for {what}"),
+        Err(_) => panic!("timed out waiting for {what}"),
     }
 }
 
@@ -88,7 +88,7 @@ impl Rig {
     }
 
     async fn with(setup: Setup) -> Self {
-        // Nobody else listens two ports below, where the VIP port would be.
+        // A separate IP ensures that no other test listens on the broker's VIP port.
         let ip = if setup.vip { [127, 0, 80, 1] } else { [127, 0, 0, 1] };
         let broker = TcpListener::bind((IpAddr::from(ip), 0)).await.unwrap();
         let (target, seen) = watch::channel(Some(broker.local_addr().unwrap().to_string()));
@@ -122,7 +122,7 @@ impl Rig {
         Self { address, broker, target, holds, stop, budget, metrics, clock, shared, door }
     }
 
-    /// A client and the broker's end of its twin.
+    /// Returns a new client and the broker's side of its upstream connection.
     async fn pair(&self) -> (TcpStream, TcpStream) {
         let client = TcpStream::connect(self.address).await.unwrap();
         let (broker, _) = self.broker.accept().await.unwrap();
@@ -139,11 +139,11 @@ impl Rig {
     }
 }
 
-/// Small numbers that look random and are the same for the same seed.
+/// A deterministic pseudorandom number generator.
 struct Dice(u64);
 
 impl Dice {
-    /// A seed of its own for each call, printed, so that a failure can be run again.
+    /// Picks a new seed and prints it. Set `SEED` to reproduce a failure.
     fn new() -> Self {
         static CALLS: AtomicU64 = AtomicU64::new(0);
         let seed = std::env::var("SEED").map_or_else(
@@ -168,7 +168,7 @@ impl Dice {
     }
 }
 
-/// A frame with whatever header and body.
+/// A frame with an arbitrary header and body.
 fn raw(serialize: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     let mut frame = u32::try_from(4 + header.len() + body.len()).unwrap().to_be_bytes().to_vec();
     let [_, a, b, c] = u32::try_from(header.len()).unwrap().to_be_bytes();
@@ -200,7 +200,7 @@ fn plain(opaque: i32, body: &[u8]) -> Bytes {
     send(opaque, "KEYS\u{1}k\u{2}", body).encode()
 }
 
-/// The broker's answer to [`plain`].
+/// The broker's response to [`plain`].
 fn answer(opaque: i32) -> Bytes {
     send(opaque, "", b"").reply(0, None).encode()
 }
@@ -215,7 +215,7 @@ fn oneway(mut command: Command) -> Bytes {
     command.encode()
 }
 
-/// A time that no parser takes.
+/// A send with an invalid delivery time.
 fn refused(opaque: i32) -> Command {
     send(opaque, "__STARTDELIVERTIME\u{1}bad\u{2}", b"x")
 }
@@ -227,22 +227,22 @@ async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
     assert_eq!(differs, None, "first byte that differs");
 }
 
-/// The peer closed, by whichever end.
+/// Expects EOF or a reset.
 async fn expect_closed(stream: &mut TcpStream) {
     let mut byte = [0];
     match stream.read(&mut byte).await {
-        Ok(n) => assert_eq!(n, 0, "a byte instead of the end"),
+        Ok(n) => assert_eq!(n, 0, "expected EOF, got data"),
         Err(err) => assert_eq!(err.kind(), ErrorKind::ConnectionReset),
     }
 }
 
-/// The client sees a reset: clients wait for their timeouts after anything else.
+/// Expects a reset, since real clients wait for their timeout after a normal close.
 async fn expect_reset(client: &mut TcpStream) {
     let end = client.read(&mut [0]).await;
     assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
-/// A client that is not served is refused or sees a reset, which may come with the connection.
+/// Expects the connection to be refused, or to be reset during or after the connect.
 async fn expect_refusal(address: SocketAddr) {
     match TcpStream::connect(address).await {
         Ok(mut client) => expect_reset(&mut client).await,

@@ -1,4 +1,4 @@
-//! Sessions between bare clients and a scripted broker, with all that may break between them.
+//! Sessions between raw clients and a scripted broker, with injected network faults.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -79,7 +79,7 @@ impl Proxy {
         RawClient::connect(self.address).await
     }
 
-    /// Every session comes to its end by itself: none leaks.
+    /// Drains the proxy, and checks that no session leaks.
     async fn ended(self) {
         self.stop.enter(Stage::Draining);
         soon("the sessions to end", self.shared.ended()).await;
@@ -157,8 +157,7 @@ async fn a_long_poll_is_answered_after_later_requests() {
     proxy.ended().await;
 }
 
-/// What the broker's side does to a connection with requests in flight, the client sees at once;
-/// other connections go on.
+/// A client with requests in flight sees an upstream fault immediately.
 #[tokio::test]
 async fn each_fault_upstream_reaches_its_own_client_only() {
     let acts: [fn() -> Act; 6] = [
@@ -185,7 +184,7 @@ async fn each_fault_upstream_reaches_its_own_client_only() {
         }
         client.send(ask(99), 50).await;
         if n < 4 {
-            // Be it before or within an answer, as a direct client would see it.
+            // The client is disconnected whether the fault is before or inside a response.
             client.reset().await;
         } else if n == 4 {
             client.answer(50).await;
@@ -196,7 +195,7 @@ async fn each_fault_upstream_reaches_its_own_client_only() {
         }
         assert_eq!(other.call(ask(34), 2).await.header.code, 0);
         drop((client, other));
-        broker.until("all twins to end", |log| log.open == 0).await;
+        broker.until("all upstream connections to close", |log| log.open == 0).await;
         proxy.ended().await;
     }
 }
@@ -231,7 +230,7 @@ async fn a_broken_line_breaks_both_ends_and_a_mended_one_serves_again() {
         line.set(fault).await;
         client.reset().await;
         if fault == Fault::Refuse {
-            // Not even a delayed send, since a direct client would not get through either.
+            // Even delayed sends are impossible, since a direct client could not connect either.
             RawClient::turned_away(proxy.address).await;
         }
         line.set(Fault::Pass).await;
@@ -265,5 +264,5 @@ async fn a_line_that_went_dead_is_cut_at_both_ends() {
     assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
     assert!(begun.elapsed() >= Duration::from_secs(120));
     assert!(begun.elapsed() <= Duration::from_secs(151));
-    broker.until("the twin to end", |log| log.open == 0).await;
+    broker.until("the upstream connection to close", |log| log.open == 0).await;
 }

@@ -1,5 +1,5 @@
-//! Commits of transactions. A half message with a delay is held when it is committed, and then rolled
-//! back at its broker; the broker commits all others.
+//! Handles transaction commits. A half message with a delay is held when it is committed, and then
+//! rolled back at its broker; the broker commits all others.
 //!
 //! ```text
 //! commit ─► fetch the half ─┬─ no delay, or out of scope ─► forward the commit
@@ -172,7 +172,8 @@ impl Requests {
         }
     }
 
-    /// Beyond the limits, the commit is left to the broker's check-back.
+    /// Spawns a retry task. If the request is too large, or too many commits are open, it is left
+    /// to the broker's check-back.
     fn retry_in_background(self: &Arc<Self>, mut commit: Commit, pending: Option<PendingCommit>) {
         // Copies, so that the frame's memory is released.
         let (header, body) = (stored::encode(&commit.request.header), &commit.request.body);
@@ -270,7 +271,7 @@ impl Requests {
             other => other,
         };
         if let Some(cause) = self.parts.store.poisoned() {
-            // What a lookup finds now may be gone after a restart.
+            // The store has failed, so a record found now may be missing after a restart.
             return Err(CommitError::Retry(cause));
         }
         let marks = Marks::of(half, &admission.broker.name, is_check_back(request));

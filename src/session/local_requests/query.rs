@@ -1,5 +1,5 @@
-//! Shows held messages to clients and tools that ask brokers for messages, in the form of a broker's. What was
-//! delivered is the broker's to show.
+//! Serves message lookups by id or key. Held messages are encoded in the broker's format, and
+//! delivered messages are fetched from the broker.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -25,18 +25,18 @@ use crate::timers::{State, Timer};
 use crate::upstream::broker_config::Signatures;
 use crate::upstream::config_cache::ConfigState;
 
-/// A broker that has an answer does not wait longer for ours.
+/// How long the search of held messages may delay the broker's response.
 const WITHIN: Duration = Duration::from_millis(1_500);
-/// Messages that one question is answered with, and bytes of them. Brokers show 64.
+/// Limits on the held messages in one response. Brokers also return at most 64.
 const MOST: usize = 64;
 const BYTES: usize = 4 << 20;
-/// Messages with one key that are looked at: those of other brokers are among them.
+/// How many messages with the key are examined, including those held for other brokers.
 const LOOKED_AT: usize = 1_000;
-/// By this property people see that a message has not been delivered.
+/// The property that marks a result as not yet delivered.
 const HELD_UNTIL: &str = "HELD_UNTIL";
 
 impl Requests {
-    /// The held message with an id, or what the broker has of one that was delivered.
+    /// Looks up a message by id: in the store if it is held, or at its broker if it was delivered.
     pub(super) async fn view(
         &self,
         request: &Command,
@@ -57,13 +57,13 @@ impl Requests {
         match (body, &timer.state) {
             (Some(body), _) => Command { body, ..reply(request, SUCCESS, &[]) },
             (None, State::Delivered) => {
-                nothing(&format!("it was delivered at {at}, and its broker does not show it"))
+                nothing(&format!("the message was delivered at {at}, but the broker did not return it"))
             }
             (None, State::Cancelled | State::MaybeDelivered) => {
-                nothing(&format!("it was cancelled at {at}"))
+                nothing(&format!("the message was cancelled at {at}"))
             }
             (None, state) => nothing(
-                state.explanation().as_deref().unwrap_or("the held message cannot be shown"),
+                state.explanation().as_deref().unwrap_or("cannot read the held message"),
             ),
         }
     }
@@ -81,7 +81,7 @@ impl Requests {
         Ok(held.and_then(|held| shown(&held, origin)?.write(&mut bytes)).map(|()| bytes))
     }
 
-    /// The message at the place where its broker has put it.
+    /// Pulls a delivered message from its broker, at the queue offset recorded in the history.
     async fn delivered(&self, life: &Life, grant: Option<Grant>) -> Option<Bytes> {
         let story = life.story.as_ref()?;
         let (queue, offset) = (story.queue.to_string(), story.offset?.to_string());
@@ -100,7 +100,7 @@ impl Requests {
         (found.header.code == SUCCESS && size <= found.body.len()).then(|| found.body.slice(..size))
     }
 
-    /// What the broker knows of a key, and what is held for it.
+    /// Looks up messages by key, and appends the held ones to the broker's results.
     pub(super) async fn query(
         &self,
         request: &Command,
@@ -137,7 +137,7 @@ impl Requests {
         Command { body: held.into(), ..reply(request, SUCCESS, &ext) }
     }
 
-    /// What is held for this broker and has the key, one message behind the other.
+    /// The messages with the key that are held for this broker, encoded and concatenated.
     async fn held_messages(
         &self,
         request: &Command,
@@ -161,7 +161,7 @@ impl Requests {
         let (mut timers, mut body) = (Timer::join(records, Vec::new()), Vec::new());
         self.parts.timers.inspect(&mut timers).await;
         for timer in timers.iter().filter(|it| it.state.may_be_held()).take(most) {
-            // What does not fit is left out.
+            // Skip messages that would exceed the size limit.
             let fitting =
                 self.encoded(timer, origin).await?.filter(|one| body.len() + one.len() <= BYTES);
             body.extend(fitting.unwrap_or_default());
@@ -170,7 +170,7 @@ impl Requests {
     }
 }
 
-/// A held message as its broker would show it, had it been delivered by now.
+/// Converts a held message to the form in which a broker returns stored messages.
 fn shown(held: &Held, origin: &Origin) -> Option<BrokerMessage> {
     let header = stored::decode(&held.hold.header).ok()?;
     let send = Send::of(&header)?;

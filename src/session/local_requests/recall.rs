@@ -1,5 +1,5 @@
-//! Cancels by clients: a recall with the handle from a send's response, or a message that names
-//! another's unique key. Only what will certainly never be delivered gets a success.
+//! Cancellation by clients: a recall with the handle from a send response, or a send with
+//! `TIMER_DEL_UNIQKEY`. It succeeds only if the message is certain never to be delivered.
 
 use hyper::Method;
 
@@ -35,7 +35,7 @@ impl Requests {
         }
     }
 
-    /// Whether this proxy has a message with the key that a recall or a cancelling send names.
+    /// Whether this proxy holds a message with the key of a recall or a cancelling send.
     pub(crate) async fn holds_target(&self, request: &Command) -> Result<bool, LookupError> {
         let Ok(Recall { topic, key, .. }) = target_of(request) else { return Ok(false) };
         Ok(!self
@@ -69,11 +69,13 @@ impl Requests {
             RecallOutcome::Cancelled if missing.is_empty() => return Ok(()),
             // A client whose send to that proxy timed out has sent it again, with the same key.
             RecallOutcome::Cancelled => undecided(format!(
-                "it is cancelled, but a retried send may have left a copy elsewhere: {missing}"
+                "the message is cancelled, but a retried send may have left a copy on another \
+                 proxy: {missing}"
             )),
             _ if !missing.is_empty() => undecided(missing),
             RecallOutcome::Mismatch => illegal(
-                "recallHandle: damaged; the message with its key has another time or broker",
+                "recallHandle: corrupt; the message with this key has a different due time or \
+                 broker",
             ),
             RecallOutcome::Unknown => illegal(TimerError::NotFound.to_string()),
         })
@@ -84,19 +86,19 @@ fn illegal(remark: impl Into<String>) -> Rejection {
     Rejection::new(ILLEGAL_OPERATION, why::ILLEGAL, remark)
 }
 
-/// The messages that a recall or a cancelling send names.
+/// Parses the target of a recall or a cancelling send.
 fn target_of(request: &Command) -> Result<Recall, String> {
     if let Some(named) = names_others(request) {
         return Ok(named);
     }
     let handle =
         std::str::from_utf8(text(request, "recallHandle")).ok().and_then(RecallHandle::decode);
-    let handle = handle.ok_or("recallHandle: no handle of a delayed message, or a damaged one")?;
+    let handle = handle.ok_or("recallHandle: corrupt, or not the handle of a delayed message")?;
     // Authorization has checked the request's topic, not the handle's.
     let topic = String::from_utf8_lossy(text(request, "topic"));
     if topic != handle.topic {
         return Err(format!(
-            "recallHandle: it is of a message for {:?}, not {topic:?}",
+            "recallHandle: issued for topic {:?}, not {topic:?}",
             handle.topic
         ));
     }
@@ -108,16 +110,16 @@ fn target_of(request: &Command) -> Result<Recall, String> {
     })
 }
 
-/// The messages that a send wants taken back: it is none to deliver.
+/// The target of a send with `TIMER_DEL_UNIQKEY`. Such a send is not delivered itself.
 pub(crate) fn names_others(send: &Command) -> Option<Recall> {
     let view = Send::of(&send.header).filter(|view| !view.is_batch())?;
     let properties = view.properties();
     let named = properties.get(name::TIMER_DEL_UNIQKEY)?;
     let topic = view.topic();
-    // From 5.3.2 on, the topic stands before it.
+    // Since 5.3.2, the key is prefixed with `topic+`.
     let with_topic = named.strip_prefix(topic).and_then(|rest| rest.strip_prefix(b"+"));
     let key = with_topic.unwrap_or(named);
-    // Brokers look for it among those that are due at that time.
+    // Brokers only match messages with this due time.
     let due = properties.get(name::TIMER_DELIVER_MS).and_then(|due| std::str::from_utf8(due).ok());
     Some(Recall {
         topic: String::from_utf8_lossy(topic).into_owned(),

@@ -1,7 +1,7 @@
 //! A cache of relayed half messages, whose commits can be relayed without fetching them first.
 //!
-//! A replaced broker reuses offsets. So an entry also names the message's unique key, and is valid
-//! only while the connection on which the broker acknowledged it stays open. A miss costs one fetch.
+//! A replaced broker reuses offsets. So an entry includes the message's unique key, and is valid
+//! only while the connection on which the broker acknowledged it is open. A miss costs one fetch.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

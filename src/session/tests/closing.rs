@@ -1,4 +1,4 @@
-//! How sessions end: together, at once, and orderly when the process stops.
+//! How sessions close: disconnects, timeouts and graceful shutdown.
 
 use tokio::time::Instant;
 
@@ -36,7 +36,7 @@ async fn a_reset_is_passed_on_both_ways() {
     assert_eq!(err.kind(), ErrorKind::ConnectionReset);
 }
 
-/// A pair whose session has begun to relay.
+/// Connects a client and relays one frame, so that its session is known to be running.
 async fn running(rig: &Rig) -> (TcpStream, TcpStream) {
     let (mut client, mut broker) = rig.pair().await;
     client.write_all(&plain(1, b"x")).await.unwrap();
@@ -52,24 +52,24 @@ async fn a_broker_that_is_down_looks_down() {
     expect_refusal(address).await;
 }
 
-/// A client that is accepted before it is reset may have written a request, and wait for the answer.
+/// A client that is accepted and then reset may already be waiting for a response.
 #[tokio::test]
 async fn the_port_refuses_connections_while_the_broker_does() {
     let rig = Rig::new().await;
     let broker = rig.broker.local_addr().unwrap();
     let (mut client, twin) = running(&rig).await;
     drop((twin, rig.broker));
-    // From the moment on that a client is let go.
+    // The port must be closed by the time the client is disconnected.
     expect_reset(&mut client).await;
     for _ in 0..10 {
         let refused = TcpStream::connect(rig.address).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
     }
     let mut closed = rig.shared.closed();
-    assert_eq!(closed.borrow_and_update().len(), 1, "operators see it, too");
+    assert_eq!(closed.borrow_and_update().len(), 1, "the closed port is reported");
     let broker = TcpListener::bind(broker).await.unwrap();
-    // First comes a look at whether it is there.
-    soon("a look", broker.accept()).await.unwrap();
+    // The first connection is the proxy's probe.
+    soon("a probe", broker.accept()).await.unwrap();
     let mut client = soon("the port to open", async {
         loop {
             if let Ok(client) = TcpStream::connect(rig.address).await {
@@ -78,7 +78,7 @@ async fn the_port_refuses_connections_while_the_broker_does() {
         }
     })
     .await;
-    let (mut twin, _) = soon("a twin", broker.accept()).await.unwrap();
+    let (mut twin, _) = soon("an upstream connection", broker.accept()).await.unwrap();
     client.write_all(&plain(1, b"x")).await.unwrap();
     expect(&mut twin, &plain(1, b"x")).await;
     assert!(closed.borrow().is_empty());
@@ -91,7 +91,7 @@ async fn a_broker_that_goes_leaves_the_answers_of_held_sends_to_their_client() {
     client.write_all(&delayed(1, b"x")).await.unwrap();
     let (_, receipt) = rig.hold().await;
     drop(broker);
-    // The session has seen that when another one, begun later, relays.
+    // Once a later session relays, the first one has seen the disconnect.
     running(&rig).await;
     receipt(Ok(TimerId(1)));
     let mut client = Commands::of(client);
@@ -110,7 +110,7 @@ async fn a_broker_without_an_address_looks_down() {
 async fn a_broker_that_moves_cuts_its_twins() {
     let rig = Rig::new().await;
     let (mut client, mut broker) = rig.pair().await;
-    // The same address again is no move.
+    // Setting the same address again is not a change.
     let same = rig.broker.local_addr().unwrap().to_string();
     rig.target.send_replace(Some(same));
     client.write_all(&plain(1, b"x")).await.unwrap();
@@ -124,7 +124,7 @@ async fn a_broker_that_moves_cuts_its_twins() {
     elsewhere.accept().await.unwrap();
 }
 
-/// A broker closes what is idle to it, while the client sends delayed messages alone.
+/// If a client sends only delayed messages, the broker closes the connection as idle.
 #[tokio::test]
 async fn a_vip_client_outlives_a_twin_that_owes_it_nothing() {
     let mut rig = Rig::with(Setup { vip: true, ..Setup::default() }).await;
@@ -138,12 +138,12 @@ async fn a_vip_client_outlives_a_twin_that_owes_it_nothing() {
         receipt(Ok(TimerId(1)));
         assert_eq!(client.next().await.header.opaque, opaque);
         client.stream.write_all(&plain(-opaque, b"y")).await.unwrap();
-        (broker, _) = soon("the next twin", rig.broker.accept()).await.unwrap();
+        (broker, _) = soon("a new upstream connection", rig.broker.accept()).await.unwrap();
         expect(&mut broker, &plain(-opaque, b"y")).await;
         broker.write_all(&answer(-opaque)).await.unwrap();
         assert_eq!(client.next().await.header.opaque, -opaque);
     }
-    // Now it does.
+    // With a request in flight, the client is reset.
     client.stream.write_all(&plain(5, b"z")).await.unwrap();
     expect(&mut broker, &plain(5, b"z")).await;
     drop(broker);
@@ -189,12 +189,12 @@ async fn both_ports_of_an_endpoint_lead_to_the_broker_and_vip_to_its_vip_port_fi
     };
     listener::open(endpoint, None, &rig.shared);
     let _plain = TcpStream::connect(front).await.unwrap();
-    soon("a plain twin", main.accept()).await.unwrap();
+    soon("a main port connection", main.accept()).await.unwrap();
     let _first = TcpStream::connect(vip_front).await.unwrap();
-    soon("a VIP twin", vip.accept()).await.unwrap();
+    soon("a VIP port connection", vip.accept()).await.unwrap();
     drop(vip);
     let _second = TcpStream::connect(vip_front).await.unwrap();
-    soon("a twin on the other port", main.accept()).await.unwrap();
+    soon("the fallback to the main port", main.accept()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -228,7 +228,7 @@ async fn a_frame_that_keeps_the_budget_and_stops_is_cut() {
 #[tokio::test(start_paused = true)]
 async fn a_frame_that_keeps_the_budget_and_comes_by_drops_is_cut_as_soon() {
     let rig = Rig::new().await;
-    // The second has a header that is itself beyond a chunk.
+    // The second frame's header alone exceeds the read buffer.
     for frame in [delayed(1, &[0; 100_000]).to_vec(), raw(0, &[b' '; 200_000], b"")] {
         let (mut client, mut broker) = rig.pair().await;
         let begun = Instant::now();
@@ -261,7 +261,7 @@ async fn a_drain_ends_at_a_frame_and_with_every_answer() {
     let (begun, rest) = frame.split_at(50);
     client.stream.write_all(begun).await.unwrap();
     client.stream.flush().await.unwrap();
-    // The frame has begun when a second session, read later, has passed something on.
+    // Once a later session relays, the first one has read the partial frame.
     let (mut other, mut others_broker) = rig.pair().await;
     other.write_all(&plain(3, b"y")).await.unwrap();
     expect(&mut others_broker, &plain(3, b"y")).await;
@@ -272,7 +272,7 @@ async fn a_drain_ends_at_a_frame_and_with_every_answer() {
     expect(&mut broker, &frame).await;
     receipt(Ok(TimerId(1)));
     assert_eq!(client.next().await.header.opaque, 1);
-    // Late answers of the broker still pass.
+    // Late broker responses are still relayed.
     broker.write_all(&answer(2)).await.unwrap();
     assert_eq!(client.next().await.header.opaque, 2);
     expect_reset(&mut client.stream).await;
@@ -286,7 +286,7 @@ async fn a_drain_ends_at_a_frame_and_with_every_answer() {
     assert_eq!(rig.metrics.session_open.get(), 0);
 }
 
-/// An answer that the client does not get makes it send again; a long poll loses nothing.
+/// A lost send response causes a duplicate, while a long poll is safe to repeat.
 #[tokio::test(start_paused = true)]
 async fn a_drain_waits_for_the_answer_to_a_send_and_not_for_a_long_poll() {
     let rig = Rig::new().await;
@@ -303,7 +303,7 @@ async fn a_drain_waits_for_the_answer_to_a_send_and_not_for_a_long_poll() {
     broker.write_all(&answer(1)).await.unwrap();
     expect(&mut sends, &answer(1)).await;
     expect_reset(&mut sends).await;
-    // Whoever has not answered by now does it for nobody.
+    // The session closes right after the response, before the 5 s client timeout.
     assert_eq!(begun.elapsed().as_secs(), 4);
 }
 
@@ -328,17 +328,17 @@ async fn connections_are_counted_and_a_freed_port_is_closed() {
     let rig = Rig::new().await;
     let (client, broker) = rig.pair().await;
     let lease = &rig.door.lease;
-    assert!(lease.was_used() && lease.was_used(), "as long as it is open");
+    assert!(lease.was_used() && lease.was_used(), "in use while connected");
     drop(client);
     drop(broker);
-    soon("the end of the session", async {
+    soon("the session to close", async {
         while rig.metrics.session_open.get() > 0 {
             tokio::task::yield_now().await;
         }
     })
     .await;
-    assert!(lease.was_used(), "until a moment ago");
-    soon("nobody", async {
+    assert!(lease.was_used(), "closing counts as a use");
+    soon("the lease to become unused", async {
         while lease.was_used() {
             tokio::task::yield_now().await;
         }

@@ -1,4 +1,4 @@
-//! Sends that ask for a delay: held, answered once, and never in the middle of something else.
+//! Delayed sends are held, and get exactly one response, written between frames.
 
 use super::*;
 use crate::metrics::count;
@@ -20,7 +20,7 @@ async fn a_delayed_send_is_held_and_answered_after_its_receipt() {
     assert_eq!((hold.accepted_ms, hold.due_ms), (NOW, NOW + 5_000));
     assert_eq!(hold.lane.broker, "broker-a");
     assert_eq!(hold.client, peer);
-    // Nothing of it reached the broker: what comes next is the first thing there.
+    // The held send was not relayed, so the next frame is the first that the broker receives.
     write(&mut client.stream, &plain(42, b"x")).await;
     expect(&mut broker, &plain(42, b"x")).await;
     assert_ne!(rig.budget.used(), 0);
@@ -105,17 +105,17 @@ async fn an_answer_waits_for_the_end_of_the_brokers_frame() {
         write(&mut broker, begun).await;
         write(&mut client.stream, &delayed(6, b"x")).await;
         let (_, receipt) = rig.hold().await;
-        // The start of the frame has passed the session when it is here.
+        // Wait until the session has relayed the start of the frame.
         let mut seen = vec![0; cut];
         client.stream.read_exact(&mut seen).await.unwrap();
         receipt(Ok(TimerId(1)));
         write(&mut broker, rest).await;
         write(&mut broker, &frame[..cut]).await;
         client.buffer.extend_from_slice(&seen);
-        assert_eq!(client.next().await.header.opaque, 5, "cut at {cut}");
-        assert_eq!(client.next().await.header.opaque, 6, "cut at {cut}");
+        assert_eq!(client.next().await.header.opaque, 5, "split at {cut}");
+        assert_eq!(client.next().await.header.opaque, 6, "split at {cut}");
         write(&mut broker, rest).await;
-        assert_eq!(client.next().await.header.opaque, 5, "cut at {cut}");
+        assert_eq!(client.next().await.header.opaque, 5, "split at {cut}");
     }
 }
 
@@ -138,7 +138,7 @@ async fn refusals_are_answered_and_one_way_ones_dropped() {
     expect(&mut broker, &plain(6, b"x")).await;
 }
 
-/// What a disk has not confirmed may come, so nobody is told that it failed.
+/// An unconfirmed write may still be delivered, so it must not be reported as failed.
 #[tokio::test]
 async fn a_hold_that_may_be_stored_is_no_failure() {
     let mut rig = Rig::new().await;
@@ -176,7 +176,7 @@ async fn a_large_delayed_send_fits_a_small_budget() {
     write(&mut client.stream, &delayed(1, &body)).await;
     let (hold, receipt) = rig.hold().await;
     assert_eq!(hold.body.len(), body.len());
-    assert_eq!(rig.budget.used(), 48 * 1024, "all that large frames may have");
+    assert_eq!(rig.budget.used(), 48 * 1024, "the limit for large frames");
     receipt(Ok(TimerId(1)));
     assert_eq!(client.next().await.header.opaque, 1);
     assert_eq!(rig.budget.used(), 0);
@@ -190,7 +190,7 @@ async fn a_spent_budget_stops_only_those_who_need_it() {
     let mut rig = Rig::with(small).await;
     let (mut client, mut broker) = rig.pair().await;
     let (mut other, mut others_broker) = rig.pair().await;
-    // One read of the session: what is relayed does not wait for the budget.
+    // All frames arrive in one read. The relayed ones must not wait for the budget.
     let mut stream = vec![];
     for opaque in 0..3 {
         stream.extend(plain(opaque, b"x"));
@@ -206,7 +206,7 @@ async fn a_spent_budget_stops_only_those_who_need_it() {
     let (_, second) = rig.hold().await;
     write(&mut other, &plain(9, b"y")).await;
     expect(&mut others_broker, &plain(9, b"y")).await;
-    assert!(rig.holds.try_recv().is_err(), "beyond the budget");
+    assert!(rig.holds.try_recv().is_err(), "the budget was exceeded");
     first(Ok(TimerId(1)));
     let (_, third) = rig.hold().await;
     second(Ok(TimerId(2)));
@@ -234,7 +234,7 @@ async fn a_client_is_owed_a_bounded_number_of_answers() {
     for _ in 0..MAX_OWED {
         receipts.push(rig.hold().await.1);
     }
-    assert!(rig.holds.try_recv().is_err(), "more than it may be owed");
+    assert!(rig.holds.try_recv().is_err(), "the response limit was exceeded");
     let mut client = Commands::of(read.reunite(writer.await.unwrap()).unwrap());
     for receipt in receipts.drain(..10) {
         receipt(Ok(TimerId(1)));

@@ -1,4 +1,4 @@
-//! What is no frame ends the connection at once, and nobody else's.
+//! Malformed input closes its own connection immediately and does not affect others.
 
 use super::*;
 use crate::metrics::count;
@@ -73,7 +73,7 @@ async fn announced_bytes_are_not_taken_before_they_come() {
     let mut open = vec![];
     for _ in 0..50 {
         let (mut client, broker) = rig.pair().await;
-        // A header of 16 MiB, of which nothing follows yet: paid for, not allocated.
+        // Declares a 16 MiB header without sending it, which reserves budget but allocates nothing.
         client.write_all(&[0, 0xff, 0xff, 0xf0, 0, 0xff, 0xff, 0]).await.unwrap();
         open.push((client, broker));
     }
@@ -117,7 +117,7 @@ async fn an_idle_session_is_small() {
     assert!(size <= 4096, "{size} bytes for each idle client");
 }
 
-/// Headers that name a delay, which a broker may read in another way.
+/// Headers with a delay that a broker may parse differently from the proxy.
 fn ambiguous() -> Vec<String> {
     let ext = r#"{"a":"g","b":"T","e":"0","f":"0","g":"1","h":"0","i":"DELAY\u00012\u0002"}"#;
     let mut headers: Vec<String> = ["Code", "CODE", "_code", "co-de"]
@@ -147,7 +147,7 @@ fn ambiguous() -> Vec<String> {
     headers
 }
 
-/// Each would be relayed, and delivered at once, or held as something else than the broker reads.
+/// If accepted, each could be delivered early, or held with other fields than the broker sees.
 #[tokio::test]
 async fn a_header_that_names_a_delay_is_understood_exactly_or_refused() {
     let mut rig = Rig::new().await;
@@ -155,7 +155,7 @@ async fn a_header_that_names_a_delay_is_understood_exactly_or_refused() {
     for (n, header) in (1..).zip(ambiguous()) {
         let (client, mut broker) = rig.pair().await;
         let mut client = Commands::of(client);
-        // Whom to answer is clear.
+        // Add the fields needed to address a response.
         let names_code = header.to_ascii_lowercase().contains("\"code\":3");
         let number = if names_code { "" } else { "\"code\":310," };
         let header = header.replacen('{', &format!(r#"{{"opaque":{n},"flag":0,{number}"#), 1);
@@ -191,7 +191,7 @@ async fn where_nobody_can_be_answered_it_ends_the_connection() {
     assert_eq!(rig.budget.used(), 0);
 }
 
-/// As every release of a stock broker reads them.
+/// Every broker release parses these headers the same way.
 #[tokio::test]
 async fn odd_headers_with_one_meaning_are_held() {
     let ext = r#"{"a":"g","b":"T","e":"0","f":"0","g":"1","h":"0","i":"DELAY\u00012\u0002"}"#;

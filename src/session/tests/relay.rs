@@ -1,8 +1,8 @@
-//! What is relayed leaves as it came.
+//! Relayed traffic is byte-identical.
 
 use super::*;
 
-/// Frames of all sorts that ask for no delay.
+/// Random frames of various kinds, none with a delay.
 fn some_frames(dice: &mut Dice, count: usize) -> Vec<u8> {
     let mut stream = Vec::new();
     for opaque in 0..count {
@@ -67,7 +67,7 @@ async fn streams_are_the_same_on_both_sides() {
         );
         assert!(up == got_up, "client to broker");
         assert!(down == got_down, "broker to client");
-        // Were the broker to go first, the proxy would look whether it takes connections.
+        // Close the client first. If the broker closed first, the proxy would probe it.
         drop((client_read, client_write));
     }
 }

@@ -60,8 +60,8 @@ pub(super) async fn fetch_half(
 
 /// A view request under the commit's own signature, for a proxy without a working account.
 ///
-/// A signature covers the field values in the order of their names, not the names, so renaming that
-/// keeps the order keeps it valid. Brokers require the same permission for both requests.
+/// A signature covers the field values sorted by name, but not the names, so it stays valid if
+/// renaming preserves the order. Brokers require the same permission for both requests.
 fn view_as_committer(commit: &Command) -> Command {
     let rename = |name: &Bytes| match name[..].cmp(OFFSET_FIELD.as_bytes()) {
         Ordering::Less => name.clone(),
@@ -75,7 +75,7 @@ fn view_as_committer(commit: &Command) -> Command {
     view
 }
 
-/// Brokers go by the offset alone, which names another message once a broker has been replaced.
+/// Brokers check only the offset, which refers to another message once a broker has been replaced.
 fn is_same_transaction(half: &BrokerMessage, commit: &Command) -> bool {
     let Some(key) = half.properties().get(name::UNIQ_KEY) else { return true };
     let id = text(commit, "msgId");
