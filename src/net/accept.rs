@@ -1,5 +1,4 @@
-//! The next client of a port, whatever the system says of others. Called by the listeners of brokers' ports and
-//! of the name server's.
+//! Accepts connections, retrying after errors. Used by the broker and name server listeners.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,11 +9,10 @@ use tokio::time::sleep;
 
 use crate::util::backoff::Backoff;
 
-/// Between failures.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
-/// Returns the next connection. `failed` hears of what is not a client's own doing: out of file descriptors or
-/// memory, where only time helps, and a tight loop does not.
+/// Returns the next connection. Errors that the client did not cause, such as running out of file
+/// descriptors or memory, are passed to `on_error` and retried with backoff.
 pub(crate) async fn accept(
     listener: &TcpListener,
     failed: impl Fn(io::Error),
@@ -23,7 +21,7 @@ pub(crate) async fn accept(
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
-            Err(err) if is_the_clients(&err) => tracing::debug!(%err, "gone before accept"),
+            Err(err) if is_the_clients(&err) => tracing::debug!(%err, "client left before accept"),
             Err(err) => {
                 failed(err);
                 sleep(pauses.next()).await;

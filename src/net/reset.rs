@@ -1,9 +1,9 @@
-//! How connections to clients end: with a reset, once the client has all that was written to it.
+//! Closes client connections with a TCP reset, after the client has acknowledged all data.
 //!
-//! Java clients up to 5.1.2 fail what they wait for at a reset alone; after an orderly close they
-//! wait for their timeout. A reset throws away what the client has not acknowledged, and what it has
-//! acknowledged stays readable. Whoever accepts clients wraps their connections in [`Client`] at once,
-//! so that no way out forgets either.
+//! Java clients up to 5.1.2 fail their pending requests only on a reset; after a normal close they
+//! wait for their timeout. A reset discards unacknowledged data, while acknowledged data stays
+//! readable. Wrap a connection in [`ClientStream`] right after accepting it, so that every exit
+//! path resets it.
 
 mod unacked_bytes;
 
@@ -17,15 +17,14 @@ use crate::net::stream::Wire;
 use crate::net::tls::{Doorman, Unwelcome};
 use crate::util::backoff::Backoff;
 
-/// For a client to acknowledge what it was sent last.
+/// How long to wait for the client to acknowledge the last data.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
-/// Between looks at what it has acknowledged.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
-/// For the client to read what it has acknowledged, and to wait for the rest. Java clients that find a
-/// connection reset while they write do not fail what else they wait for on it.
+/// Time for the client to read its responses and finish writing. A Java client that sees the reset
+/// during a write does not fail its other pending requests.
 const SETTLED_AFTER: Duration = Duration::from_millis(50);
 
-/// A connection to a client. Dropped, it is reset at once: right where nothing was written.
+/// A client connection that is reset on drop. After writing to it, use [`Self::close`] instead.
 #[derive(Debug)]
 pub(crate) struct Client(Wire);
 
@@ -38,7 +37,7 @@ impl Client {
         Self(wire)
     }
 
-    /// As what it wants to be.
+    /// Performs the TLS handshake if the client starts one.
     pub(crate) async fn welcomed(self, doorman: &Doorman) -> Result<Self, Unwelcome> {
         match self.0 {
             Wire::Plain(socket) => doorman.welcome(socket).await.map(Self::new),
@@ -46,18 +45,17 @@ impl Client {
         }
     }
 
-    /// Resets the connection when the client has acknowledged all that was written, after a second at
-    /// most.
+    /// Waits up to [`ACK_TIMEOUT`] for all data to be acknowledged, then resets the connection.
     pub(crate) async fn end(self) {
         let acknowledged = async {
             let mut pauses = PAUSES;
-            // Where the system does not tell, the second passes.
+            // If the count is unavailable, wait for the full timeout.
             while unacknowledged(self.0.socket()).unwrap_or(1) > 0 {
                 sleep(pauses.next()).await;
             }
         };
         if timeout(ACKNOWLEDGED_WITHIN, acknowledged).await.is_err() {
-            tracing::debug!("a client has not acknowledged its last answers");
+            tracing::debug!("client did not acknowledge its last responses before the reset");
         }
         sleep(SETTLED_AFTER).await;
     }
@@ -105,7 +103,7 @@ mod tests {
     #[tokio::test]
     async fn all_that_was_written_arrives_before_the_reset() {
         let (mut theirs, mut ours) = pair().await;
-        // More than the client takes before it reads.
+        // Larger than the socket buffers.
         let written = vec![7; 16 << 20];
         let (sent, received) = tokio::join!(
             async {

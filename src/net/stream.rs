@@ -1,7 +1,7 @@
-//! A connection to a peer, encrypted or not.
+//! A TCP connection with optional TLS.
 //!
-//! Plain ones are the system's sockets, with nothing in between. Of encrypted ones the bytes that have arrived may wait
-//! in the cipher and not in the socket: whether there is something to read is found out by reading a byte ahead.
+//! Plaintext connections use the socket directly. With TLS, received data may be buffered in the
+//! TLS session instead of the socket, so readiness is detected by reading one byte ahead.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,14 +13,14 @@ use tokio::net::{TcpStream, tcp};
 use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
-/// See the module.
+/// A plaintext or TLS connection that can wait for data without a read buffer.
 #[derive(Debug)]
 pub(crate) enum Wire {
     Plain(TcpStream),
     Tls(Box<Encrypted>),
 }
 
-/// Either, with nothing of its own around it.
+/// A plaintext or TLS stream without read-ahead.
 pub(crate) type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 #[derive(Debug)]
@@ -30,13 +30,13 @@ pub(crate) struct Encrypted {
 }
 
 impl Encrypted {
-    /// Of one that nothing was read from yet.
+    /// Call this before any read, or the read-ahead byte is lost.
     pub(crate) fn into_inner(self) -> TlsStream<TcpStream> {
         self.stream
     }
 }
 
-/// What was read ahead: a byte, the end, or a failure.
+/// The result of reading ahead: a byte, EOF or an error.
 type Ahead = Option<io::Result<Option<u8>>>;
 
 impl From<TcpStream> for Wire {
@@ -52,7 +52,7 @@ impl From<TlsStream<TcpStream>> for Wire {
 }
 
 impl Wire {
-    /// The system's end of it.
+    /// The underlying TCP socket.
     pub(crate) fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
@@ -60,7 +60,7 @@ impl Wire {
         }
     }
 
-    /// As one stream, for who looks after it alone; nothing was read from it yet.
+    /// Unwraps the stream. Call this before any read, or the read-ahead byte is lost.
     pub(crate) fn into_stream(self) -> Stream {
         match self {
             Self::Plain(socket) => Either::Left(socket),
@@ -68,7 +68,7 @@ impl Wire {
         }
     }
 
-    /// Both directions, for one task.
+    /// Borrows the read and write halves, for use within one task.
     pub(crate) fn split(&mut self) -> (ReadSide<'_>, WriteSide<'_>) {
         match self {
             Self::Plain(socket) => {
@@ -83,10 +83,10 @@ impl Wire {
         }
     }
 
-    /// Returns when there is something to read, if only the end.
+    /// Waits until data or EOF can be read.
     pub(crate) async fn readable(&mut self) {
         match self {
-            // An error shows itself in the read.
+            // The next read reports any error.
             Self::Plain(socket) => drop(socket.readable().await),
             Self::Tls(encrypted) => {
                 let Encrypted { stream, ahead } = &mut **encrypted;
@@ -95,7 +95,7 @@ impl Wire {
         }
     }
 
-    /// Whether the peer has said something, once it has, or has ended the connection. It is still to be read.
+    /// Waits for data (`true`) or EOF (`false`), without consuming it.
     pub(crate) async fn has_spoken(&mut self) -> io::Result<bool> {
         self.readable().await;
         match self {
@@ -108,7 +108,7 @@ impl Wire {
         }
     }
 
-    /// Reads once without waiting; `None` when nothing is there after all.
+    /// Reads once without waiting. Returns `None` if the read would block.
     pub(crate) async fn read_now(
         &mut self,
         buffer: &mut bytes::BytesMut,
@@ -122,12 +122,12 @@ impl Wire {
         .await
     }
 
-    /// Writes all of it, to the last byte.
+    /// Writes and flushes all bytes.
     pub(crate) async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.split().1.write_all(bytes).await
     }
 
-    /// Says that nothing more will be written.
+    /// Shuts down the write direction.
     pub(crate) async fn shutdown(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(socket) => socket.shutdown().await,
@@ -136,7 +136,7 @@ impl Wire {
     }
 }
 
-/// What comes in.
+/// The read half of a [`MaybeTlsStream`].
 #[derive(Debug)]
 pub(crate) enum ReadSide<'a> {
     Plain(tcp::ReadHalf<'a>),
@@ -144,7 +144,7 @@ pub(crate) enum ReadSide<'a> {
 }
 
 impl ReadSide<'_> {
-    /// As [`Wire::readable`].
+    /// Waits until data or EOF can be read.
     pub(crate) async fn readable(&mut self) {
         match self {
             Self::Plain(half) => drop(half.readable().await),
@@ -166,7 +166,7 @@ impl AsyncRead for ReadSide<'_> {
     }
 }
 
-/// What goes out.
+/// The write half of a [`MaybeTlsStream`].
 #[derive(Debug)]
 pub(crate) enum WriteSide<'a> {
     Plain(tcp::WriteHalf<'a>),
@@ -174,13 +174,13 @@ pub(crate) enum WriteSide<'a> {
 }
 
 impl WriteSide<'_> {
-    /// As [`Wire::write_all`].
+    /// Writes and flushes all bytes.
     pub(crate) async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Plain(half) => half.write_all(bytes).await,
             Self::Tls(half) => {
                 half.write_all(bytes).await?;
-                // The cipher may have kept the end.
+                // The TLS session may still buffer the last bytes.
                 half.flush().await
             }
         }
@@ -203,7 +203,7 @@ fn look_ahead<R: AsyncRead + Unpin>(
     Poll::Ready(())
 }
 
-/// Reads all that is there: a record of the cipher is small.
+/// Reads all available data, since a single read returns only one small TLS record.
 fn read<R: AsyncRead + Unpin>(
     from: &mut R,
     ahead: &mut Ahead,
@@ -234,8 +234,8 @@ fn read<R: AsyncRead + Unpin>(
     Poll::Ready(Ok(()))
 }
 
-/// Returns how much was read. Many peers end a connection without saying so in the cipher; what they have sent is
-/// whole frames or it is not, encrypted or not.
+/// Returns the number of bytes read. Many peers close without `close_notify`, so that counts as a
+/// normal EOF; the frame length already reveals truncation.
 fn poll<R: AsyncRead + Unpin>(
     from: &mut R,
     cx: &mut Context<'_>,

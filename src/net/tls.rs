@@ -1,5 +1,5 @@
-//! Encryption towards clients, brokers and name servers: what the certificates of the flags make of a connection.
-//! Their files are read again while the proxy runs.
+//! TLS for connections with clients, brokers, name servers and other proxies. Certificate files are
+//! reloaded when they change.
 
 mod pem_files;
 
@@ -34,31 +34,30 @@ use crate::metrics::Metrics;
 use crate::net::stream::Wire;
 use crate::util::reload::{self, Followed};
 
-/// For a peer to do its part of the beginning.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 const DAY: Duration = Duration::from_secs(86_400);
-/// For a client to say something at all. Brokers wait as long.
+/// How long to wait for a client's first byte. Matches the broker's idle timeout.
 const SILENCE: Duration = Duration::from_secs(120);
-/// What a TLS connection begins with. A frame begins with its length, which never is so large.
+/// The first byte of a TLS connection. A frame starts with its length, which is never this large.
 const HELLO: u8 = 0x16;
 
-/// Both directions, as far as they are encrypted. Clones share them.
+/// All TLS acceptors and connectors; `None` means plaintext only. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tls {
-    /// What clients may speak, or have to; plain frames alone, if there is nothing.
+    /// For connections from RocketMQ clients.
     pub(crate) clients: Option<Arc<Doorman>>,
-    /// How brokers and name servers are spoken to.
+    /// For connections to brokers and name servers.
     pub(crate) upstream: Option<Arc<Upstream>>,
-    /// What the admin address may speak, or has to.
+    /// For connections to this proxy's admin API.
     pub(crate) admin: Option<Arc<Doorman>>,
-    /// How other proxies are asked.
+    /// For connections to other proxies.
     pub(crate) peers: Option<Arc<Upstream>>,
-    /// What peers are shown.
+    /// The certificates that this proxy presents.
     shown: Vec<PathBuf>,
 }
 
 impl Tls {
-    /// Reads all files that the settings name.
+    /// Loads the configured certificates and keys.
     pub(crate) fn read(settings: &TlsSettings) -> Result<Self, Invalid> {
         settings.check()?;
         let upstream = Upstream::read(settings)?.map(Arc::new);
@@ -69,20 +68,20 @@ impl Tls {
         Ok(Self {
             clients: door(settings.clients, settings.client_ca.clone())?,
             upstream,
-            // Who is there is what tokens say.
+            // Admin clients authenticate with tokens, not certificates.
             admin: door(settings.admin, None)?,
             peers: peers.map(Arc::new),
             shown,
         })
     }
 
-    /// What is wrong with the age of certificates.
+    /// Warnings about certificates that are expired, about to expire or not yet valid.
     pub(crate) fn worries(&self) -> impl Iterator<Item = String> {
         let now_ms = SystemClock::new().wall_ms();
         self.shown.iter().filter_map(move |path| pem_files::worry(path, now_ms))
     }
 
-    /// When the first of the certificates that peers are shown expires, in seconds since 1970.
+    /// The earliest expiry of this proxy's certificates, in Unix seconds.
     fn expires_at(&self) -> Option<i64> {
         self.shown
             .iter()
@@ -91,8 +90,8 @@ impl Tls {
             .min()
     }
 
-    /// Follows the files for ever. While one is faulty, what was read before counts. Old certificates are told of at the
-    /// start, when they are read again, and once a day.
+    /// Reloads changed files forever, keeping the previous configuration if one is invalid. Logs
+    /// expiry warnings at startup, after a reload and once a day.
     pub(crate) async fn follow(self, metrics: Metrics) -> anyhow::Result<()> {
         let mut told: Option<Instant> = None;
         loop {
@@ -104,7 +103,7 @@ impl Tls {
                 tls.worries().filter(|_| tells).for_each(|why| tracing::error!("{why}"));
                 tells
             };
-            // A runtime that is stopping asks nobody.
+            // The task is cancelled if the runtime is shutting down.
             if spawn_blocking(look).await.unwrap_or_default() {
                 told = Some(Instant::now());
             }
@@ -112,17 +111,17 @@ impl Tls {
         }
     }
 
-    /// Whether certificates have changed.
+    /// Reloads changed files, and returns whether any configuration was replaced.
     fn look(&self) -> bool {
         let doors = [&self.clients, &self.admin].into_iter().flatten();
         let lines = [&self.upstream, &self.peers].into_iter().flatten();
         let looks = doors.map(|door| door.config.look());
-        // Each has to look.
+        // Not `any`, which would skip the remaining reloads.
         looks.chain(lines.map(|line| line.config.look())).fold(false, |any, one| any | one)
     }
 }
 
-/// Versions and ciphers of both directions.
+/// The cryptography provider for all connections.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
@@ -131,30 +130,30 @@ fn unfit(err: impl fmt::Display) -> Invalid {
     Invalid(err.to_string())
 }
 
-// === towards clients ===
+// === Incoming connections ===
 
-/// Lets clients in.
+/// Accepts TLS clients, and plaintext clients unless TLS is required.
 #[derive(Debug)]
 pub(crate) struct Doorman {
     config: Followed<ServerConfig>,
     is_required: bool,
 }
 
-/// Why a client was not let in.
+/// Why a client was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unwelcome {
-    /// It left before it said anything, or said nothing for long.
-    #[error("it said nothing")]
+    /// The client disconnected or timed out before its first byte.
+    #[error("the client sent no data")]
     Silent,
-    /// Nothing of it was read.
-    #[error("it does not encrypt, which is required here")]
+    /// A plaintext client was rejected before any of its data was consumed.
+    #[error("TLS is required, but the client sent plaintext")]
     Plain,
-    #[error("the TLS handshake has failed: {0}")]
+    #[error("TLS handshake failed: {0}")]
     Handshake(io::Error),
 }
 
 impl Unwelcome {
-    /// For the count of those turned away; one who said nothing was not.
+    /// The metric label. A client that sent no data does not count as rejected.
     pub(crate) fn kind(&self) -> Option<&'static str> {
         match self {
             Self::Silent => None,
@@ -165,7 +164,7 @@ impl Unwelcome {
 }
 
 impl Doorman {
-    /// With authorities, clients need a certificate of one of them.
+    /// With `ca`, clients must present a certificate issued by one of its CAs.
     fn read(
         mode: ClientTls,
         own: Option<&Identity>,
@@ -181,20 +180,20 @@ impl Doorman {
         Ok(Some(Arc::new(Self { config, is_required: mode == ClientTls::Required })))
     }
 
-    /// Lets nobody in who does not encrypt.
+    /// An acceptor that rejects plaintext clients.
     pub(crate) fn to_encrypted(own: Identity) -> Result<Arc<Self>, Invalid> {
         let door = Self::read(ClientTls::Required, Some(&own), None)?;
-        door.ok_or_else(|| Invalid("there is no certificate to show".to_owned()))
+        door.ok_or_else(|| Invalid("no server certificate is configured".to_owned()))
     }
 
-    /// Waits for the first byte of a client, which tells what it speaks, and does as it does.
+    /// Detects TLS from the client's first byte, and performs the handshake if needed.
     pub(crate) async fn welcome(&self, client: TcpStream) -> Result<Wire, Unwelcome> {
         let mut first = [0];
         match timeout(SILENCE, client.peek(&mut first)).await {
             Err(_) | Ok(Err(_) | Ok(0)) => Err(Unwelcome::Silent),
             Ok(Ok(_)) if first == [HELLO] => {
                 let acceptor = TlsAcceptor::from(self.config.load());
-                // Apart, since the room for it would be kept for as long as the client is there.
+                // Boxed, or the large handshake future would use memory for the whole connection.
                 match timeout(HANDSHAKE, Box::pin(acceptor.accept(client))).await {
                     Ok(Ok(stream)) => Ok(TlsStream::from(stream).into()),
                     Ok(Err(err)) => Err(Unwelcome::Handshake(err)),
@@ -222,13 +221,13 @@ fn server_config(own: &Identity, client_ca: Option<&PathBuf>) -> Result<ServerCo
     builder.with_single_cert(chain, key).map_err(|err| own.is_no_pair(err))
 }
 
-// === towards brokers, name servers and other proxies ===
+// === Connections to brokers, name servers and other proxies ===
 
-/// Opens encrypted connections.
+/// Opens TLS connections.
 #[derive(Debug)]
 pub(crate) struct Upstream {
     config: Followed<ClientConfig>,
-    /// What their certificates are to be for, if not for the host in their address.
+    /// The name to verify in server certificates. Defaults to the host in the address.
     name: Option<ServerName<'static>>,
 }
 
@@ -238,7 +237,7 @@ impl Upstream {
             return Ok(None);
         }
         let name = settings.broker_name.clone().map(ServerName::try_from).transpose();
-        let name = name.map_err(|_| Invalid("--upstream-tls-name is no host name".to_owned()))?;
+        let name = name.map_err(|_| Invalid("--upstream-tls-name is not a valid host name".to_owned()))?;
         let (ca, own) = (settings.broker_ca.clone(), settings.to_brokers.clone());
         let paths: Vec<_> = own.iter().flat_map(Identity::files).chain(ca.clone()).collect();
         let config = Followed::read(
@@ -249,13 +248,13 @@ impl Upstream {
         Ok(Some(Self { config, name }))
     }
 
-    /// With whoever answers.
+    /// A connector that does not verify server certificates.
     pub(crate) fn to_anybody() -> Result<Self, Invalid> {
         let config = Followed::read("--tls", Vec::new, || client_config(None, None).map(Arc::new))?;
         Ok(Self { config, name: None })
     }
 
-    /// With proxies that one of these authorities vouches for.
+    /// A connector for proxies whose certificates are issued by a CA in `ca`.
     pub(crate) fn to_proxies(ca: PathBuf) -> Result<Self, Invalid> {
         let paths = vec![ca.clone()];
         let make = move || client_config(Some(&ca), None).map(Arc::new);
@@ -263,7 +262,7 @@ impl Upstream {
         Ok(Self { config, name: None })
     }
 
-    /// Encrypts a connection to `address`, `host:port`.
+    /// Performs the TLS handshake on a socket connected to `address` (`host:port`).
     pub(crate) async fn secure(&self, address: &str, socket: TcpStream) -> io::Result<Wire> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -272,42 +271,43 @@ impl Upstream {
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
         };
         let connector = TlsConnector::from(self.config.load());
-        // Apart, as in `welcome`.
+        // Boxed for the same reason as in `ClientAcceptor::accept`.
         let shaken = timeout(HANDSHAKE, Box::pin(connector.connect(name, socket))).await?;
         let stream = shaken.map_err(|err| io::Error::new(err.kind(), explained(&err)))?;
         Ok(TlsStream::from(stream).into())
     }
 }
 
-/// What a failed handshake means, with the remedy where the words of the library have none.
+/// Describes a handshake error, adding a remedy for common causes.
 fn explained(err: &io::Error) -> String {
     let words = err.to_string();
     let remedies = [
         (
             "CaUsedAsEndEntity",
-            "the peer shows the certificate of an authority: make it with -addext basicConstraints=critical,CA:FALSE",
+            "the server presented a CA certificate; create its certificate with -addext \
+             basicConstraints=critical,CA:FALSE",
         ),
         (
             "UnsupportedCertVersion",
-            "the peer's certificate is of version 1: sign it with a subjectAltName",
+            "the server certificate is X.509 version 1; reissue it with a subjectAltName",
         ),
-        ("UnknownIssuer", "no authority of --upstream-tls-ca, or --admin-ca, vouches for the peer"),
-        ("CertificateRequired", "the peer wants a certificate: --upstream-tls-cert"),
-        ("BadCertificate", "the peer wants a certificate, or another one: --upstream-tls-cert"),
-        ("InvalidContentType", "the peer does not speak TLS"),
-        ("eof", "the peer ended it: does it speak TLS at all?"),
+        ("UnknownIssuer", "the server certificate is not issued by a CA in --upstream-tls-ca or --admin-ca"),
+        ("CertificateRequired", "the server requires a client certificate; set --upstream-tls-cert"),
+        ("BadCertificate", "the client certificate is missing or was rejected; check --upstream-tls-cert"),
+        ("InvalidContentType", "the server does not use TLS"),
+        ("eof", "the server closed the connection; check that it has TLS enabled"),
     ];
     let remedy = remedies.iter().find(|(sign, _)| words.contains(sign));
     remedy.map_or_else(|| format!("TLS: {words}"), |(_, remedy)| format!("TLS: {remedy} ({words})"))
 }
 
-/// For a connection of its own, with whoever answers at `address`.
+/// A TLS session for blocking I/O that does not verify the server certificate.
 pub(crate) fn to_anybody(address: IpAddr) -> Result<ClientConnection, Invalid> {
     let config = client_config(None, None)?;
     ClientConnection::new(Arc::new(config), address.into()).map_err(unfit)
 }
 
-/// Without authorities every certificate is taken.
+/// Without `ca`, server certificates are not verified.
 fn client_config(ca: Option<&PathBuf>, own: Option<&Identity>) -> Result<ClientConfig, Invalid> {
     let builder = ClientConfig::builder_with_provider(provider());
     let builder = builder.with_safe_default_protocol_versions().map_err(unfit)?;
@@ -323,7 +323,8 @@ fn client_config(ca: Option<&PathBuf>, own: Option<&Identity>) -> Result<ClientC
     builder.with_client_auth_cert(chain, key).map_err(|err| own.is_no_pair(err))
 }
 
-/// Takes every certificate, as stock clients do: stock brokers without one of their own make one at each start.
+/// Accepts any certificate, as stock clients do. A broker without a configured certificate
+/// generates a self-signed one at each startup.
 #[derive(Debug)]
 struct Anyone(Arc<CryptoProvider>);
 

@@ -1,4 +1,4 @@
-//! Threads for what may take long. Messages come first: these have what the others leave.
+//! Low-priority threads for long-running work, so that it does not delay messages.
 
 use std::io;
 use std::sync::LazyLock;
@@ -6,44 +6,45 @@ use std::thread;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// Of 19, the least urgent.
+/// Nice values range up to 19, the lowest priority.
 const NICE: i32 = 10;
-/// For what takes minutes.
+/// For work that takes minutes.
 const NICER: i32 = 15;
 
-/// Has this thread wait behind all that accept, relay and deliver.
+/// Lowers this thread's priority below the threads that accept, relay and deliver messages.
 pub(crate) fn step_back() {
     be(NICE);
 }
 
-/// As [`step_back`], behind those who have done that.
+/// Lowers this thread's priority below that of other background threads.
 pub(crate) fn step_further_back() {
     be(NICER);
 }
 
 fn be(nice: i32) {
-    // Of this thread alone, on Linux.
+    // On Linux, this affects only the calling thread.
     if let Err(err) = rustix::process::setpriority_process(None, nice) {
-        tracing::debug!(%err, "a thread in the background runs at full priority");
+        tracing::debug!(%err, "cannot lower the priority of a background thread");
     }
 }
 
-/// For long work, now and then: whoever wakes up waits for milliseconds otherwise, even behind a thread that has
-/// stepped back.
+/// Call this regularly during long work. Otherwise a waking thread can wait for milliseconds, even
+/// if this one has a lower priority.
 pub(crate) fn let_others_go_first() {
     thread::yield_now();
 }
 
-/// Threads that have stepped back. They stay for a while: to start and to end one costs others more than most work does.
+/// A pool of low-priority threads. They are reused, because starting and stopping a thread disturbs
+/// the others more than most jobs do.
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread().thread_name("background").on_thread_start(step_back).build()
 });
 
-/// Does it on a thread that has stepped back, whether or not somebody still waits for it.
+/// Runs `work` on a low-priority thread. It completes even if the caller stops waiting.
 ///
 /// # Errors
 ///
-/// There are no such threads, or it panicked.
+/// Fails if the thread pool cannot be created, or if `work` panics.
 pub(crate) async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {

@@ -1,9 +1,9 @@
-//! Waits between tries of something that keeps failing, such as a connection: each twice as long as the last one. How
-//! long messages wait is up to their lanes, `dispatch::lane`.
+//! Exponential backoff for retries, such as reconnects. Message delivery has its own backoff, in
+//! `dispatch::lane`.
 
 use std::time::Duration;
 
-/// The waits of one thing that fails.
+/// A delay that doubles after each attempt, up to a maximum.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Backoff {
     first: Duration,
@@ -16,14 +16,14 @@ impl Backoff {
         Self { first, longest, next: first }
     }
 
-    /// How long to wait now.
+    /// Returns the delay before the next attempt.
     pub(crate) fn next(&mut self) -> Duration {
         let wait = self.next;
         self.next = wait.saturating_mul(2).min(self.longest);
         wait
     }
 
-    /// It went well for a while.
+    /// Returns to the initial delay.
     pub(crate) fn reset(&mut self) {
         self.next = self.first;
     }

@@ -1,26 +1,26 @@
-//! One byte budget for all frames that are buffered whole, so that peers cannot make memory grow.
+//! A shared memory budget for buffered frames, so that peers cannot exhaust memory.
 //!
-//! A frame pays before it is complete, so one whose sender stops keeps what it paid for a while.
-//! Large frames never have all of it: a few that stop must not stop the small ones of everybody.
+//! A frame reserves its full size before it has arrived, so a stalled sender keeps its reservation
+//! until it times out. Large frames may use only part of the budget, so that a few stalled ones
+//! cannot block all small frames.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Bytes per permit: a coarse grain keeps a 16 MiB frame within the semaphore's counts.
+/// Coarse units keep large frames within the semaphore's permit count.
 const GRAIN: usize = 1024;
-/// Frames beyond this are large.
 const SMALL: usize = 64 * 1024;
 
-/// Clones share the budget.
+/// A memory budget in bytes. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Budget {
     all: Pot,
-    /// What large frames may have of it: three quarters.
+    /// Limits large frames to three quarters of the budget.
     large: Pot,
 }
 
-/// Bytes taken from the budget; given back on drop.
+/// Bytes reserved from the budget, released on drop.
 #[derive(Debug)]
 pub struct Spent {
     _all: Option<OwnedSemaphorePermit>,
@@ -33,7 +33,7 @@ impl Budget {
         Self { all: Pot::new(bytes), large: Pot::new(bytes - bytes / 4) }
     }
 
-    /// Waits until `bytes` are free. One request over the whole budget takes all that it may.
+    /// Waits until `bytes` are free, and reserves them. A request above the limit is capped to it.
     pub async fn take(&self, bytes: usize) -> Spent {
         if bytes <= SMALL {
             return Spent { _all: self.all.take(bytes).await, _large: None };
@@ -43,7 +43,7 @@ impl Budget {
         Spent { _all: self.all.take(bytes).await, _large: large }
     }
 
-    /// Bytes in use, to the grain.
+    /// Reserved bytes, with each reservation rounded up to 1 KiB.
     pub fn used(&self) -> usize {
         self.all.total.saturating_sub(self.all.permits.available_permits()) * GRAIN
     }
@@ -52,7 +52,7 @@ impl Budget {
 #[derive(Debug, Clone)]
 struct Pot {
     permits: Arc<Semaphore>,
-    /// In grains.
+    /// The capacity in permits.
     total: usize,
 }
 
@@ -97,7 +97,7 @@ mod tests {
             let budget = budget.clone();
             async move { budget.take(2 * SMALL).await }
         });
-        // On one thread it has come to its wait by then.
+        // On this single-threaded runtime, one yield lets the task start waiting.
         tokio::task::yield_now().await;
         for _ in 0..100 {
             drop(budget.take(SMALL).await);

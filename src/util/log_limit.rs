@@ -1,4 +1,4 @@
-//! Keeps what peers can cause at will from filling the log.
+//! Rate-limits log lines that peers can trigger, so that they cannot flood the log.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// Lines of one kind come at least so far apart.
+/// The minimum time between lines of the same kind.
 const APART: Duration = Duration::from_secs(1);
-/// Lines about one topic come at least so far apart.
+/// The minimum time between lines about the same topic.
 const TOPIC_APART: Duration = Duration::from_secs(3_600);
-/// Topics remembered; there are no lines about more than that.
+/// Lines about further topics are suppressed.
 const TOPICS: usize = 10_000;
 
-/// Remembers when each kind of line was last written. Kinds come from small fixed sets.
+/// Allows one log line per second for each kind. Kinds must come from a small fixed set.
 #[derive(Debug, Default)]
 pub struct Quiet(Mutex<HashMap<&'static str, Kind>>);
 
@@ -24,8 +24,8 @@ struct Kind {
 }
 
 impl Quiet {
-    /// Whether to log now (by the monotonic clock): `Some` with the number of lines of this kind
-    /// that were left out since the last one.
+    /// Returns `Some` if the caller may log now, with the number of lines of this kind that were
+    /// suppressed since the last one. `now` is monotonic time.
     pub fn may_log(&self, kind: &'static str, now: Duration) -> Option<u64> {
         let mut kinds = self.0.lock();
         let Some(known) = kinds.get_mut(kind) else {
@@ -42,12 +42,12 @@ impl Quiet {
     }
 }
 
-/// Remembers when there was a line about which topic.
+/// Allows one log line per hour for each topic.
 #[derive(Debug, Default)]
 pub(crate) struct QuietTopics(Mutex<HashMap<Bytes, Duration>>);
 
 impl QuietTopics {
-    /// Whether to log now (by the monotonic clock).
+    /// Whether the caller may log now. `now` is monotonic time.
     pub(crate) fn may_log(&self, topic: &[u8], now: Duration) -> bool {
         let mut topics = self.0.lock();
         let is_recent = |logged: Duration| now.saturating_sub(logged) < TOPIC_APART;
@@ -83,7 +83,7 @@ mod tests {
         }
         let lines = (0..2 * TOPICS).filter(|n| quiet.may_log(&n.to_be_bytes(), hour * 2));
         assert_eq!(lines.count(), TOPICS - 1);
-        assert!(quiet.may_log(b"c", hour * 3), "there is room again");
+        assert!(quiet.may_log(b"c", hour * 3), "expired topics are evicted");
     }
 
     #[test]

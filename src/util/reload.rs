@@ -15,39 +15,38 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Invalid;
 
-/// Between two looks at the files.
 const LOOK_AFTER: Duration = Duration::from_secs(5);
 /// No loader accepts a larger file.
 const MAX_HASHED_BYTES: u64 = 8 << 20;
 
-/// The text of a file that has to have less than `most` bytes.
+/// Reads a text file, which must be smaller than `max_bytes`.
 pub(crate) fn read_text(path: &Path, most: u64) -> Result<String, Invalid> {
     let at = |why: &dyn fmt::Display| Invalid(format!("{}: {why}", path.display()));
     let mut text = String::new();
     let read = File::open(path).and_then(|open| open.take(most).read_to_string(&mut text));
     match read {
         Err(err) => Err(at(&err)),
-        Ok(len) if len as u64 == most => Err(at(&format_args!("{} KiB at most", most >> 10))),
+        Ok(len) if len as u64 == most => Err(at(&format_args!("file must be smaller than {} KiB", most >> 10))),
         Ok(_) => Ok(text),
     }
 }
 
-/// Says so where everybody on this machine can read a secret.
+/// Logs a warning if every user on this machine can read a secret file.
 pub(crate) fn look_at_mode(path: &Path) {
     let mode = path.metadata().map_or(0, |meta| meta.permissions().mode());
     if mode & 0o004 != 0 {
-        tracing::warn!(file = %path.display(), "everybody on this machine can read it: chmod 600");
+        tracing::warn!(file = %path.display(), "secret file is world-readable; run chmod 600");
     }
 }
 
-/// Returns when it is time to look again.
+/// Sleeps until the next check for changed files.
 pub(crate) async fn pause() {
     tokio::time::sleep(LOOK_AFTER).await;
 }
 
-/// What is made of some files.
+/// A value loaded from files and reloaded when they change.
 pub(crate) struct Followed<T> {
-    /// The flag that names them.
+    /// The flag that configures the files, for log messages.
     flag: &'static str,
     made: ArcSwap<T>,
     make: Box<dyn Fn() -> Result<Arc<T>, Invalid> + Send + Sync>,
@@ -55,7 +54,7 @@ pub(crate) struct Followed<T> {
     seen: Mutex<Seen>,
 }
 
-/// How the files were when they were read last.
+/// The state of the files at the last load.
 struct Seen {
     files: Vec<Option<Fingerprint>>,
     /// Loading them failed. The cause may be transient, so it is retried, but logged only once.
@@ -70,14 +69,14 @@ struct Fingerprint {
     content: Option<u64>,
 }
 
-// A panic while the files are read leaves what was read before, whole. Public types that hold this are safe to carry past
-// a caught panic, which the functions in it would hide from the compiler.
+// A panic during a reload leaves the previous value intact. The compiler cannot infer that through
+// the boxed closures, and public types that contain this one must stay unwind safe.
 impl<T> UnwindSafe for Followed<T> {}
 impl<T> RefUnwindSafe for Followed<T> {}
 
 impl<T> fmt::Debug for Followed<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Followed").field("flag", &self.flag).finish_non_exhaustive()
+        f.debug_struct("Reloadable").field("flag", &self.flag).finish_non_exhaustive()
     }
 }
 
@@ -96,8 +95,8 @@ impl<T> Followed<T> {
         self.made.load_full()
     }
 
-    /// Reads the files again if one has changed; returns whether something else counts now. A certificate and its key
-    /// change one after the other: until they belong together, what was read before counts.
+    /// Reloads if a file has changed, and returns whether the value was replaced. On failure the
+    /// previous value is kept, for example while a certificate is renewed but its key is not yet.
     pub(crate) fn look(&self) -> bool {
         let now = Seen::of(&(self.paths)());
         let mut seen = self.seen.lock();
@@ -110,14 +109,14 @@ impl<T> Followed<T> {
             Ok(made) => {
                 tracing::info!(
                     flag = self.flag,
-                    "the files have changed: what they say now counts"
+                    "reloaded the changed files"
                 );
                 self.made.store(made);
                 true
             }
             Err(why) => {
                 if changed {
-                    tracing::error!(flag = self.flag, %why, "what was read before still counts");
+                    tracing::error!(flag = self.flag, %why, "reload failed; keeping the previous configuration");
                 }
                 seen.failed = true;
                 false

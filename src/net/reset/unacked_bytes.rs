@@ -1,4 +1,4 @@
-//! How much of what was written to a socket its peer has not acknowledged.
+//! Counts the unacknowledged bytes in a socket's send queue.
 
 use std::ffi::c_int;
 use std::io;
@@ -6,17 +6,17 @@ use std::io;
 use rustix::ioctl::{Getter, Opcode, ioctl};
 use tokio::net::TcpStream;
 
-/// `SIOCOUTQ`, which is this request on a socket.
+/// On a socket, `TIOCOUTQ` is the same ioctl as `SIOCOUTQ`.
 const WRITE_QUEUE: Opcode = libc::TIOCOUTQ as Opcode;
 
-/// Bytes written, sent or not, that the peer has not acknowledged; 0 for a connection that is over.
+/// Bytes written but not acknowledged, including unsent ones; 0 for a closed connection.
 pub(super) fn unacknowledged(stream: &TcpStream) -> io::Result<usize> {
     if stream.peer_addr().is_err() {
-        // What a reset has left in the queue would count for ever.
+        // After a reset, the queue size never drops to zero.
         return Ok(0);
     }
-    #[allow(unsafe_code, reason = "no library wraps this request")]
-    // SAFETY: the request writes one `int` and keeps nothing.
+    #[allow(unsafe_code, reason = "no library wraps this ioctl")]
+    // SAFETY: the ioctl writes one `int` and does not retain the pointer.
     let bytes = unsafe { ioctl(stream, Getter::<WRITE_QUEUE, c_int>::new()) }?;
     Ok(usize::try_from(bytes).unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Certificates and keys as PEM files have them.
+//! Loads certificates and private keys from PEM files.
 
 use std::fmt;
 use std::fs::File;
@@ -16,8 +16,9 @@ use crate::clock::EpochMs;
 use crate::config::Invalid;
 use crate::config::tls::Identity;
 use crate::util::reload::look_at_mode;
+use crate::util::text::plural;
 
-/// Bytes of a file: the authorities of a whole system have a fifth of that.
+/// About five times the size of a system CA bundle.
 const MOST: u64 = 1 << 20;
 
 fn at(path: &Path, why: impl fmt::Display) -> Invalid {
@@ -29,7 +30,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
     let read = File::open(path).and_then(|file| file.take(MOST + 1).read_to_end(&mut bytes));
     match read {
         Err(err) => Err(at(path, err)),
-        Ok(len) if len as u64 > MOST => Err(at(path, format_args!("{} KiB at most", MOST >> 10))),
+        Ok(len) if len as u64 > MOST => Err(at(path, format_args!("file is larger than {} KiB", MOST >> 10))),
         Ok(_) => Ok(bytes.strip_prefix(b"\xef\xbb\xbf").map(<[u8]>::to_vec).unwrap_or(bytes)),
     }
 }
@@ -39,7 +40,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invalid> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match found {
         Ok(found) if found.is_empty() => {
-            Err(at(path, "has no certificate: PEM is wanted, -----BEGIN CERTIFICATE-----"))
+            Err(at(path, "no certificate found; expected PEM with -----BEGIN CERTIFICATE-----"))
         }
         Ok(found) => Ok(found),
         Err(err) => Err(at(path, err)),
@@ -57,7 +58,7 @@ fn validity(path: &Path) -> Option<Validity> {
     Some(own.validity().clone())
 }
 
-/// What is wrong with the age of a certificate, or will be within two weeks.
+/// A warning if the certificate is not yet valid, has expired, or expires within two weeks.
 pub(super) fn worry(path: &Path, now_ms: EpochMs) -> Option<String> {
     const SOON_S: i64 = 14 * 86_400;
     let Validity { not_before: from, not_after: until } = validity(path)?;
@@ -65,15 +66,15 @@ pub(super) fn worry(path: &Path, now_ms: EpochMs) -> Option<String> {
     let path = path.display();
     match left_s {
         _ if from.timestamp() > now_ms / 1_000 => {
-            Some(format!("{path} counts from {from} on only: is this machine's clock right?"))
+            Some(format!("{path} is not valid before {from}; check the system clock"))
         }
-        ..0 => Some(format!("{path} has expired ({until}): whoever checks it connects no more")),
-        0..SOON_S => Some(format!("{path} expires in {} days ({until})", left_s / 86_400)),
+        ..0 => Some(format!("{path} has expired ({until}); renew it, or TLS verification will fail")),
+        0..SOON_S => Some(format!("{path} expires in {} ({until})", plural(left_s / 86_400, "day"))),
         _ => None,
     }
 }
 
-/// A certificate with those that it rests on, and its key.
+/// Loads a certificate chain and its private key.
 pub(super) fn identity(
     own: &Identity,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Invalid> {
@@ -84,9 +85,10 @@ pub(super) fn identity(
         at(
             &own.key,
             if is_locked {
-                "the key has a password: take it off with openssl pkey -in KEY -out NEW"
+                "encrypted keys are not supported; decrypt it with openssl pkey -in KEY -out NEW"
             } else {
-                "has no key: PEM is wanted, -----BEGIN PRIVATE KEY-----; are key and certificate swapped?"
+                "no private key found; expected PEM with -----BEGIN PRIVATE KEY-----; check that \
+                 the key and certificate are not swapped"
             },
         )
     })?;
@@ -94,7 +96,7 @@ pub(super) fn identity(
     Ok((certificates(&own.cert)?, key))
 }
 
-/// Authorities whose certificates count.
+/// Loads the trusted CA certificates.
 pub(super) fn authorities(path: &Path) -> Result<RootCertStore, Invalid> {
     let mut roots = RootCertStore::empty();
     for authority in certificates(path)? {
@@ -111,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    /// A certificate and its key, as text.
+    /// A certificate and its key, in PEM format.
     fn pair() -> [String; 2] {
         let CertifiedKey { cert, key_pair } =
             generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
@@ -154,7 +156,7 @@ mod tests {
         let own = write(dir.path(), [&cert.pem(), ""]);
         let end = 21_945;
         for (days, words) in [
-            (end - 2_000, Some("counts from")),
+            (end - 2_000, Some("not valid before")),
             (end - 15, None),
             (end - 10, Some("10 days")),
             (end + 1, Some("has expired")),
@@ -171,10 +173,10 @@ mod tests {
         let [cert, key] = &pair();
         let locked = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
         for (texts, file, words) in [
-            ([cert, ""], "key.pem", "has no key"),
+            ([cert, ""], "key.pem", "no private key"),
             ([cert, &locked], "key.pem", "openssl pkey"),
-            (["", key], "cert.pem", "has no certificate"),
-            ([key, cert], "key.pem", "has no key"),
+            (["", key], "cert.pem", "no certificate"),
+            ([key, cert], "key.pem", "no private key"),
         ] {
             let why = identity(&write(dir.path(), texts)).unwrap_err().to_string();
             assert!(why.contains(file) && why.contains(words), "{why}");
@@ -184,6 +186,6 @@ mod tests {
         assert!(identity(&missing).unwrap_err().to_string().starts_with("no/key: "));
         let large = dir.path().join("large");
         std::fs::write(&large, vec![b'-'; MOST as usize + 1]).unwrap();
-        assert!(authorities(&large).unwrap_err().to_string().ends_with("1024 KiB at most"));
+        assert!(authorities(&large).unwrap_err().to_string().ends_with("larger than 1024 KiB"));
     }
 }
