@@ -1,4 +1,4 @@
-//! Connections to brokers and name servers against peers that fail in every way a peer can.
+//! Connections to brokers and name servers, tested against scripted peers with injected faults.
 
 mod client;
 mod cluster;

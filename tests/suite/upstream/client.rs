@@ -58,12 +58,12 @@ async fn equal_opaques_never_mix() {
     let mut opaques: Vec<_> = seen.iter().map(|s| s.request.header.opaque).collect();
     opaques.sort_unstable();
     opaques.dedup();
-    assert_eq!(opaques.len(), 50, "each request has an opaque of its own");
+    assert_eq!(opaques.len(), 50, "each request has a unique opaque");
     seen.reverse();
     for request in &seen {
         peer.answer(request, &Reply::body(request.request.body.clone()));
     }
-    while let Some(call) = soon("the answers", calls.join_next()).await {
+    while let Some(call) = soon("the responses", calls.join_next()).await {
         let (caller, answer) = call.unwrap();
         assert_eq!(answer.header.opaque, 7);
         assert_eq!(answer.body, format!("caller {caller}"));
@@ -187,7 +187,7 @@ async fn what_is_given_up_before_it_is_written_is_not_sent() {
         let request = Request::Command(ask(1, number, &number.to_string()));
         client.start(request, PATIENCE, Silence::Ends)
     };
-    // On this runtime the writer runs only when we wait.
+    // On this single-threaded runtime, the writer runs only when the test yields.
     let (first, second) = (start(1).await.unwrap(), start(2).await.unwrap());
     assert_eq!(client.pending(), 2);
     drop(first);
@@ -226,15 +226,15 @@ async fn requests_of_the_broker_get_a_refusal_and_no_answer_of_ours() {
     let peer = echo().await;
     let client = connect(&peer.address(), &Metrics::new()).await;
     client.request(ask(1, 0, ""), PATIENCE).await.unwrap();
-    // Opaque 1 is what our next request will use.
+    // The client's next request will also use opaque 1.
     let mut oneway = ask(40, 1, "");
     oneway.header.flag = FLAG_ONEWAY;
     peer.push(0, &oneway);
     peer.push(0, &ask(307, 1, ""));
     let answer = client.request(ask(2, 77, "mine"), PATIENCE).await.unwrap();
     assert_eq!(answer.body, "mine");
-    let log = peer.until("the refusal", |log| !log.answers.is_empty()).await;
-    let [refusal] = &log.answers[..] else { panic!("expected one refusal: {:?}", log.answers) };
+    let log = peer.until("the rejection", |log| !log.answers.is_empty()).await;
+    let [refusal] = &log.answers[..] else { panic!("expected one rejection: {:?}", log.answers) };
     assert_eq!((refusal.header.code, refusal.header.opaque), (3, 1));
 }
 
@@ -248,8 +248,8 @@ async fn dropping_the_last_handle_closes_the_connection() {
     other.request(ask(1, 0, ""), PATIENCE).await.unwrap();
     assert_eq!(peer.log().open, 1);
     drop(other);
-    peer.until("the end", |log| log.open == 0).await;
-    soon("the end on our side", ended).await;
+    peer.until("the peer to see the close", |log| log.open == 0).await;
+    soon("the client to close", ended).await;
 }
 
 #[tokio::test]
@@ -277,12 +277,12 @@ async fn a_oneway_request_leaves_no_entry() {
     assert!(seen.request.is_oneway());
 }
 
-/// Without a wrapper: programs written for an earlier release have none.
+/// Must compile without `AssertUnwindSafe`, as it did in earlier releases.
 #[tokio::test]
 async fn a_program_may_use_a_connection_after_a_panic_that_it_caught() {
     let peer = echo().await;
     let client = connect(&peer.address(), &Metrics::new()).await;
-    let caught = catch_unwind(|| assert!(!client.is_open(), "a fault of the program"));
+    let caught = catch_unwind(|| assert!(!client.is_open(), "intentional panic"));
     assert!(caught.is_err());
     assert_eq!(client.request(ask(1, 0, "still"), PATIENCE).await.unwrap().body, "still");
 }

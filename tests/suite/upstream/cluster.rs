@@ -1,4 +1,4 @@
-//! The table of real addresses.
+//! The table of real broker addresses.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ fn broker(name: &str, id: i64) -> BrokerId {
     BrokerId { cluster: "C".to_owned(), name: name.to_owned(), id }
 }
 
-/// A 106 body with one broker.
+/// A GET_BROKER_CLUSTER_INFO response body with one broker.
 fn body(name: &str, addresses: &str) -> String {
     format!(
         r#"{{"brokerAddrTable":{{"{name}":{{"brokerAddrs":{{{addresses}}},"brokerName":"{name}","cluster":"C"}}}},"clusterAddrTable":{{"C":["{name}"]}}}}"#
@@ -105,7 +105,7 @@ async fn the_last_answer_survives_a_restart_without_name_servers() {
     assert_eq!(second.master("a").as_deref(), Some("h:1"));
     second.refresh().await;
     assert_eq!(second.master("a").as_deref(), Some("h:1"));
-    // And a newer answer takes its place.
+    // A newer response replaces the saved table.
     let newer = body("a", r#"0:"h:9""#);
     let _peer = ScriptedPeer::start_at(peer.socket_address(), move |_| {
         Act::Reply(Reply::body(newer.clone()))

@@ -1,5 +1,5 @@
-//! Long silences on a clock that only the test moves, through a firewall that forgets silent flows
-//! sooner than a broker closes them, and tells nobody.
+//! Long idle periods, on a paused clock, behind a firewall that silently drops idle connections
+//! before the broker would close them.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, mpsc};
@@ -17,7 +17,7 @@ use crate::support::{PATIENCE, bytes, stands as until};
 
 const SIGN_OF_LIFE: i32 = 28;
 const SEND: i32 = 310;
-/// Within this a connection that leads nowhere has been replaced.
+/// The time limit for replacing a dead connection.
 const REPLACED_WITHIN: Duration = Duration::from_secs(40);
 const STEP: Duration = Duration::from_secs(5);
 const ROUNDS: usize = 20;
@@ -26,21 +26,21 @@ const ROUNDS: usize = 20;
 struct Guarded {
     peer: ScriptedPeer,
     traffic: Arc<Mutex<Traffic>>,
-    /// While this is alive a blocking task waits for it, and the paused clock does not move by
-    /// itself: sockets are real, and what is on its way between them must not look like idleness.
+    /// Keeps a blocking task alive, which stops the paused clock from auto-advancing. The sockets
+    /// are real, so tokio would otherwise treat data in transit as idle time.
     _clock: mpsc::Sender<()>,
 }
 
-/// What reached the broker and what was lost on the way to it.
+/// Records which requests reached the broker and how many were lost.
 #[derive(Debug, Default)]
 struct Traffic {
-    /// Connections that the firewall no longer knows.
+    /// Connections that the firewall has dropped.
     forgotten: HashSet<usize>,
     stored: Vec<String>,
     lost: usize,
 }
 
-// === impl Guarded ===
+// === impl FirewalledBroker ===
 
 impl Guarded {
     async fn start(forgets_after: Duration) -> Self {
@@ -81,15 +81,14 @@ impl Traffic {
     }
 }
 
-/// Lets `silence` pass in which nobody sends; a sign of life that falls due is given time to be
-/// answered.
+/// Advances the clock by `idle` without sending, and lets each keepalive complete.
 async fn pass(silence: Duration, client: &Client, settings: &PoolSettings) {
     let limit = settings.keep_alive_after.unwrap();
     let end = Instant::now() + silence;
     while Instant::now() < end && client.is_open() {
         advance(STEP).await;
         let heard = || client.last_heard().elapsed() < limit || !client.is_open();
-        until("the answer to a sign of life", heard).await;
+        until("the keepalive response", heard).await;
     }
 }
 
@@ -129,9 +128,9 @@ async fn a_forgotten_flow_is_replaced_before_anything_is_sent_on_it() {
         let client = pool.client(&broker.peer.address()).await.unwrap();
         let since = client.last_heard();
         advance(keep_alive_after).await;
-        until("a sign of life", || broker.peer.requests_of(SIGN_OF_LIFE).len() == round + 1).await;
+        until("a keepalive", || broker.peer.requests_of(SIGN_OF_LIFE).len() == round + 1).await;
         advance(keep_alive_within).await;
-        until("the end of the forgotten flow", || !client.is_open()).await;
+        until("the dropped connection to close", || !client.is_open()).await;
         assert!(since.elapsed() <= REPLACED_WITHIN);
         until("another connection", || broker.peer.log().accepted == round + 2).await;
         let client = pool.client(&broker.peer.address()).await.unwrap();
@@ -139,7 +138,7 @@ async fn a_forgotten_flow_is_replaced_before_anything_is_sent_on_it() {
     }
     let sent: Vec<_> = (0..ROUNDS).map(|round| round.to_string()).collect();
     assert_eq!(broker.stored(), sent);
-    assert_eq!(broker.lost(), ROUNDS, "only signs of life are lost");
+    assert_eq!(broker.lost(), ROUNDS, "only keepalives are lost");
 }
 
 #[tokio::test(start_paused = true)]
@@ -152,7 +151,7 @@ async fn what_is_sent_on_a_forgotten_flow_is_lost_once_and_known_to_be() {
     let first = tokio::spawn(async move { client.request(message("m"), within).await });
     until("the lost message", || broker.lost() == 1).await;
     advance(within).await;
-    until("the end of the first attempt", || first.is_finished()).await;
+    until("the first attempt to time out", || first.is_finished()).await;
     let outcome = first.await.unwrap();
     assert!(matches!(outcome, Err(UpstreamError::Timeout { .. })), "{outcome:?}");
     let client = pool.client(&broker.peer.address()).await.unwrap();
@@ -160,7 +159,7 @@ async fn what_is_sent_on_a_forgotten_flow_is_lost_once_and_known_to_be() {
     assert_eq!((broker.stored(), broker.peer.log().accepted), (vec!["m".to_owned()], 2));
 }
 
-/// A broker that has much to do answers one after the other. Only silence means that it is gone.
+/// A busy broker responds slowly. It only counts as down if it sends nothing at all.
 #[tokio::test(start_paused = true)]
 async fn an_answer_is_waited_for_while_others_come() {
     const LATE: i32 = 310;
@@ -175,7 +174,7 @@ async fn an_answer_is_waited_for_while_others_come() {
         })
     };
     let first = ask("first");
-    until("the first", || broker.peer.requests_of(LATE).len() == 1).await;
+    until("the first request", || broker.peer.requests_of(LATE).len() == 1).await;
     for _ in 0..5 {
         advance(Duration::from_secs(9)).await;
         let other = Command::request(SIGN_OF_LIFE, &[], bytes(""));
@@ -183,13 +182,13 @@ async fn an_answer_is_waited_for_while_others_come() {
     }
     assert!(!first.is_finished() && client.is_open());
     broker.peer.answer(&broker.peer.requests_of(LATE)[0], &Reply::stored(0, 0));
-    until("its answer", || first.is_finished()).await;
+    until("the first response", || first.is_finished()).await;
     assert_eq!(first.await.unwrap().unwrap().header.code, 0);
 
     let second = ask("second");
-    until("the second", || broker.peer.requests_of(LATE).len() == 2).await;
+    until("the second request", || broker.peer.requests_of(LATE).len() == 2).await;
     advance(within).await;
-    until("the end", || second.is_finished()).await;
+    until("the second request to time out", || second.is_finished()).await;
     assert!(matches!(second.await.unwrap(), Err(UpstreamError::Timeout { .. })));
     assert!(!client.is_open());
 }

@@ -1,4 +1,4 @@
-//! Several name servers behind one request.
+//! Failover between name servers.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn ask(code: i32) -> Command {
     Command::request(code, &[("topic", "T")], bytes(""))
 }
 
-/// Limits that nothing here may run into: only a failure moves a request on.
+/// Long response timeouts, so that only an error causes a failover.
 fn settings() -> NameServerSettings {
     NameServerSettings {
         next_after: PATIENCE,
@@ -34,7 +34,7 @@ fn servers(addresses: &[String], metrics: &Metrics) -> NameServers {
     NameServers::new(addresses, settings(), metrics.clone())
 }
 
-/// The same, where silence moves a read on as well.
+/// Like [`servers`], but a read also fails over when a server is slow.
 fn hasty(addresses: &[String]) -> NameServers {
     let settings = NameServerSettings { next_after: HASTE, ..settings() };
     NameServers::new(addresses, settings, Metrics::new())
@@ -64,7 +64,7 @@ async fn one_server_is_used_while_it_answers() {
     let _first =
         ScriptedPeer::start_at(first.socket_address(), |_| Act::Reply(Reply::body("first again")))
             .await;
-    // It is not left for one that came back.
+    // There is no failback to a recovered server.
     assert_eq!(names.request(ask(105)).await.unwrap().body, "second");
     assert_eq!(metrics.upstream_failovers.get(), 1);
 }
@@ -99,7 +99,7 @@ async fn a_silent_server_is_left_and_a_slow_one_is_waited_for() {
     assert_eq!(names.request(ask(105)).await.unwrap().body, "slow");
 }
 
-/// The names of those that something is said to be wrong with, and what.
+/// The address and the error of each server that is reported as failing.
 fn complaints(names: &NameServers) -> Vec<(String, String)> {
     let told = names.describe();
     let bad = told.split(", ").filter_map(|server| server.split_once(" ("));
@@ -122,7 +122,7 @@ async fn each_server_that_delayed_a_read_is_named_with_what_is_wrong() {
         let names = hasty(&order.map(|i| all[i].0.clone()));
         for _ in 0..2 {
             assert_eq!(names.request(ask(105)).await.unwrap().body, "route", "{order:?}");
-            // Those behind the one that answers have not been asked.
+            // Servers listed after the healthy one have not been tried.
             let asked = order.iter().take_while(|i| **i != 2);
             let expected: Vec<_> = asked.map(|i| all[*i].clone()).collect();
             assert_eq!(complaints(&names), expected, "{order:?}");
@@ -145,7 +145,7 @@ async fn a_late_answer_does_not_blame_the_server_that_took_over() {
         async move { names.request(Command::request(105, &[("topic", "late")], bytes(""))).await }
     });
     healthy.until_requests(105, 1).await;
-    // Another read was moved on to the second server, which has yet to answer the first one.
+    // A second read fails over too, while the first is still pending at the fallback server.
     assert_eq!(names.request(ask(105)).await.unwrap().body, "route");
     assert_eq!(complaints(&names), [(slow.address(), "no answer in time".to_owned())]);
     let seen = slow.requests().into_iter().find(is_late).unwrap();
@@ -188,7 +188,7 @@ async fn what_may_have_been_done_is_not_done_again() {
     assert!(matches!(err, UpstreamError::Closed { .. }), "{err}");
     assert_eq!(healthy.requests().len(), 0);
 
-    // Where no connection can be made nothing can have been done.
+    // Failover is safe if the connection could not be established.
     let hole = BlackHole::new();
     for dead in [closed_port().await, hole.address()] {
         let names = servers(&[dead, healthy.address()], &Metrics::new());

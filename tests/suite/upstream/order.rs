@@ -45,11 +45,11 @@ async fn follows_the_answers_and_survives_a_restart() {
     becomes(&mut topics, &["INST%pay", "ledger"]).await;
     let asked = &peer.requests_of(219)[0];
     assert_eq!(asked.ext("namespace"), "ORDER_TOPIC_CONFIG");
-    // Kept before the next question is asked.
+    // The result is persisted before the next poll.
     let asked = peer.requests_of(219).len();
     peer.until_requests(219, asked + 1).await;
     drop(task);
-    // No answer after the restart: what was kept counts, and no failure takes it away.
+    // After the restart the saved topics apply, and failed polls do not clear them.
     peer.script(|_| Act::Close);
     let (mut topics, task) = start(&peer, dir.path());
     assert_eq!(sorted(&topics.borrow()), ["INST%pay", "ledger"]);

@@ -1,4 +1,4 @@
-//! Connections by address.
+//! The connection pool.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn quick() -> PoolSettings {
     }
 }
 
-/// No attempt that nobody asked for.
+/// No keepalives and no background reconnects.
 fn patient() -> PoolSettings {
     PoolSettings {
         keep_alive_after: None,
@@ -49,10 +49,10 @@ async fn callers_share_one_connect() {
             client.request(ask(), PATIENCE).await.unwrap().header.code
         });
     }
-    assert_eq!(soon("the answers", calls.join_all()).await, [0; 20]);
+    assert_eq!(soon("the responses", calls.join_all()).await, [0; 20]);
     assert_eq!(peer.log().accepted, 1);
     drop(pool);
-    peer.until("the end", |log| log.open == 0).await;
+    peer.until("the connection to close", |log| log.open == 0).await;
 }
 
 #[tokio::test]
@@ -68,7 +68,7 @@ async fn each_call_tries_again_whatever_failed_before() {
     relay.set(Fault::Pass).await;
     let client = soon("a connection", async {
         loop {
-            // The relay opens its port a moment after it was told to.
+            // The relay reopens its port asynchronously.
             if let Ok(client) = pool.client(&relay.address()).await {
                 return client;
             }
@@ -109,7 +109,7 @@ async fn a_half_dead_connection_is_found_and_replaced() {
     let pool = Pool::new(settings, Metrics::new());
     let client = pool.client(&relay.address()).await.unwrap();
     relay.set(Fault::BlackHole).await;
-    soon("the end of the half-dead connection", client.ended()).await;
+    soon("the half-open connection to close", client.ended()).await;
     relay.set(Fault::Pass).await;
     let next = soon("a live connection", async {
         loop {
@@ -132,13 +132,13 @@ async fn addresses_that_left_the_cluster_are_forgotten() {
     let following = tokio::spawn(pool.clone().follow(cluster.subscribe()));
     let client = pool.client(&old.address()).await.unwrap();
     cluster.send_replace(table(&new));
-    // `client` is a handle of ours; the pool's own is gone, and no other is made.
+    // The pool drops its handle and does not reconnect, so this is the last one.
     drop(client);
-    old.until("the end", |log| log.open == 0).await;
+    old.until("the old connection to close", |log| log.open == 0).await;
     pool.client(&new.address()).await.unwrap();
     assert_eq!(old.log().accepted, 1);
     drop(cluster);
-    soon("the end of the following", following).await.unwrap();
+    soon("the cluster watcher to stop", following).await.unwrap();
 }
 
 #[tokio::test]
