@@ -1,7 +1,7 @@
-//! Health, metrics and counts over HTTP; never on the hot path. `/` lists the pages.
+//! The admin HTTP server: health checks, metrics, the admin API and the web console.
 //!
-//! The pages about held messages are in `routes`; the others only read what the other parts publish. Started by the
-//! composition root.
+//! `/` lists all endpoints. The admin API is defined in `routes`; the endpoints in this file only
+//! read state that other modules publish. Nothing here is on the hot path.
 
 pub(crate) mod audit_log;
 pub(crate) mod auth;
@@ -45,35 +45,36 @@ use crate::metrics::Metrics;
 use crate::net::tls::Doorman;
 use crate::shutdown::{Stage, Stopping};
 
-/// How long the wheel may stand still with a message due before the process is called dead.
+/// `/live` fails once the timing wheel has made no progress for this long while a message is due.
 pub const WHEEL_STUCK_AFTER: Duration = Duration::from_secs(10);
 
-/// All pages but `/`, which lists them: path, what it answers, and who does.
+/// The monitoring endpoints: path, description for the index at `/`, and handler.
 fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Pages>)> {
     vec![
-        ("/live", "200, or 503 when a message is due and the wheel has stopped", get(live)),
-        ("/ready", "200, or 503 and the names of what is missing", get(ready)),
-        ("/metrics", "all metrics, OpenMetrics text", get(metrics)),
-        ("/api/v1/stats", "counts, lateness and the effective configuration, JSON", get(stats)),
+        ("/live", "liveness: 200, or 503 if the timing wheel is stuck", get(live)),
+        ("/ready", "readiness: 200, or 503 with the unmet conditions", get(ready)),
+        ("/metrics", "all metrics in OpenMetrics text format", get(metrics)),
+        ("/api/v1/stats", "counters, lateness and the effective configuration as JSON", get(stats)),
     ]
 }
 
-/// For how long the wheel thread has not moved although something is due; zero when all is well.
-/// Called for each `/live`, so it must be cheap and must not block.
+/// Returns how long the wheel thread has been stuck while a message is due, or zero if it is
+/// healthy. Called for every `/live` request, so it must be cheap and must not block.
 pub type WheelStuckFor = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// What the pages show. Programs build it whole: more is in [`Pages`]. Clones share it.
+/// The shared state of the monitoring endpoints. Library users construct it with a struct literal,
+/// so new fields belong in [`ServerOptions`].
 #[derive(Clone)]
 pub struct State {
     /// All metric families.
     pub metrics: Metrics,
-    /// The conditions of being ready.
+    /// The readiness conditions.
     pub readiness: Readiness,
-    /// The effective configuration, as far as [`Pages`] says nothing else.
+    /// The effective configuration. [`ServerOptions::flags`] takes precedence.
     pub config: Arc<Config>,
     /// The wheel's heartbeat.
     pub wheel_stuck_for: WheelStuckFor,
-    /// A process that stops is not ready.
+    /// The shutdown signal. `/ready` fails during shutdown.
     pub stopping: Stopping,
 }
 
@@ -83,17 +84,17 @@ impl fmt::Debug for State {
     }
 }
 
-/// What [`serve`] takes: a [`State`], and whatever the pages have come to show since.
+/// The options of [`serve`]: a [`State`] plus extensions that do not break library users.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Pages {
-    /// What a program may build whole.
+    /// The state of the monitoring endpoints.
     pub state: State,
     /// The effective configuration, by flag.
     pub flags: Vec<(&'static str, String)>,
     /// The admin API and its authorization.
     pub(crate) api: Option<(Arc<Services>, Gate)>,
-    /// Who lets connections in; none where all speak plain HTTP.
+    /// `None` if the server only speaks plain HTTP.
     pub(crate) doorman: Option<Arc<Doorman>>,
 }
 
@@ -109,12 +110,13 @@ impl FromRef<Pages> for State {
     }
 }
 
-/// Serves until [`Stage::Cut`], so that a drain can be watched; then leaves open requests unanswered.
+/// Runs the admin server until [`Stage::Cut`], so that a graceful shutdown can be monitored. Does
+/// not wait for requests that are still in flight then.
 pub async fn serve(listener: TcpListener, pages: impl Into<Pages>, mut stopping: Stopping) {
     let mut pages = pages.into();
     let doorman = pages.doorman.take();
     let (metrics, router) = (pages.state.metrics.clone(), router(pages));
-    // Accept errors are waited out within; neither ever returns.
+    // Both listeners retry accept errors internally, so this future never completes.
     let served = async {
         match doorman {
             None => axum::serve(listener, router).await,
@@ -140,7 +142,7 @@ fn router(pages: Pages) -> Router {
     for methods in table.chunk_by(|a, b| a.path == b.path) {
         list(methods[0].path, &methods.iter().map(|it| &*it.about).collect::<Vec<_>>().join("; "));
     }
-    // Programs get the list that they have always got.
+    // Browsers get the console; other clients get the plain-text index.
     let has_console = api.is_some();
     let first = move |headers: HeaderMap| async move {
         let accepts = headers.get(ACCEPT).and_then(|accepts| accepts.to_str().ok());
@@ -200,7 +202,7 @@ fn status(well: bool) -> StatusCode {
 }
 
 fn failed(err: fmt::Error) -> Response {
-    tracing::error!(%err, "cannot write the metrics page");
+    tracing::error!(%err, "cannot encode the metrics");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }
 

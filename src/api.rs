@@ -46,15 +46,15 @@ pub(crate) mod path {
 }
 
 pub(crate) mod header {
-    /// On a request that a proxy forwards, which is not forwarded again. Release 89519ed sends `1`.
+    /// Marks a forwarded request, which is not forwarded again. Release 89519ed sends `1`.
     pub(crate) const PEER: &str = "x-timer-proxy-peer";
     /// The value of [`PEER`] from a proxy that understands transferred messages.
     pub(crate) const PEER_VERSION: &str = "2";
-    /// The process that responds.
+    /// The id of the responding process.
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";
-    /// The data directory that responds, or that imported messages come from.
+    /// The store id of the responding proxy, or of the source of an import.
     pub(crate) const STORE: &str = "x-timer-proxy-store";
-    /// The data directory that a handoff is for.
+    /// The store id of a handoff's intended target.
     pub(crate) const TARGET: &str = "x-timer-proxy-target";
     /// The sequence number of a handoff.
     pub(crate) const HANDOFF: &str = "x-timer-proxy-handoff";

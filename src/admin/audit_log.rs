@@ -1,4 +1,4 @@
-//! Who changed what: a line of JSON for each request of an operator that was to change something.
+//! The audit log: one JSON line for every authorized admin request that may change state.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -14,16 +14,16 @@ use crate::api::status::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
 
-/// Bytes of a file; there are two at most.
+/// The size at which the log is rotated. One rotated file is kept.
 const FILE: u64 = 8 << 20;
-/// Bytes that may wait to be written.
+/// Entries are dropped while more than this is waiting to be written.
 const WAITING: usize = 1 << 20;
-/// An entry waits so long for others that are written with it.
+/// How long an entry is buffered, so that later entries can share its write.
 const GATHER: Duration = Duration::from_millis(50);
-/// Bytes of the end that are read.
+/// How much of the end of each file a query reads.
 const TAIL: u64 = 256 << 10;
 
-/// The files. Clones share them.
+/// A cloneable handle to the audit log.
 #[derive(Clone)]
 pub(crate) struct Audit {
     files: Arc<Files>,
@@ -31,9 +31,9 @@ pub(crate) struct Audit {
 }
 
 struct Files {
-    /// Of the newer one. Whoever has the lock writes or reads.
+    /// The current file. The lock serializes all reads and writes.
     path: Mutex<PathBuf>,
-    /// Whole lines that are still to be written.
+    /// Complete lines that have not been written yet.
     waiting: Mutex<Vec<u8>>,
 }
 
@@ -49,20 +49,20 @@ impl Audit {
         Self { files: Arc::new(Files { path, waiting: Mutex::default() }), clock }
     }
 
-    /// Adds an entry, which is written in a moment, with all that come meanwhile. What cannot be written is in the log
-    /// of the process alone.
+    /// Buffers an entry and schedules a flush. The entry also goes to the process log, which has
+    /// the only copy if the write fails.
     pub(crate) fn note(&self, mut entry: Entry) {
         entry.at = stamp(self.clock.wall_ms());
         let Entry { who, request, body, status, forwarded, .. } = &entry;
-        // Escaped: a line is a line.
-        tracing::info!(who, request, body, status, forwarded, "an operator's request");
+        // Fields are escaped, so a request cannot inject log lines.
+        tracing::info!(principal = who, request, body, status, forwarded, "admin request");
         let mut waiting = lock(&self.files.waiting);
         if waiting.len() > WAITING {
-            tracing::error!("audit.jsonl leaves out a request: the disk takes nothing");
+            tracing::error!("dropped an entry of audit.jsonl because writes are stalled; check the disk");
             return;
         }
         let is_first = waiting.is_empty();
-        // Texts and a number: there is nothing that JSON cannot say.
+        // Serializing an entry cannot fail.
         waiting.extend(serde_json::to_vec(&entry).unwrap_or_default());
         waiting.push(b'\n');
         if is_first {
@@ -74,14 +74,14 @@ impl Audit {
         }
     }
 
-    /// The last entries, the latest first.
+    /// Returns the most recent entries, newest first.
     pub(crate) async fn last(&self, count: usize) -> io::Result<Vec<Entry>> {
         let files = Arc::clone(&self.files);
         let read = move || {
             let path = lock(&files.path);
             files.write(&path);
             let mut text = tail(&older(&path))?;
-            // What a crash left of a line must not cost the next one.
+            // A line truncated by a crash must not run into the next line.
             text.push(b'\n');
             text.extend(tail(&path)?);
             let lines = text.split(|byte| *byte == b'\n').rev();
@@ -92,18 +92,17 @@ impl Audit {
 }
 
 impl Drop for Files {
-    /// The process ends, and nobody writes it in a moment.
+    /// A scheduled flush may never run when the process exits.
     fn drop(&mut self) {
         self.write(&lock(&self.path));
     }
 }
 
 impl Files {
-    /// Writes what waits.
     fn write(&self, path: &Path) {
         let lines = std::mem::take(&mut *lock(&self.waiting));
         if let Err(err) = append(path, &lines) {
-            tracing::error!(%err, "cannot note operators' requests in audit.jsonl");
+            tracing::error!(%err, "cannot write the audit log audit.jsonl");
         }
     }
 }
@@ -130,7 +129,7 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     file.write_all(lines)
 }
 
-/// The whole lines at the end of a file.
+/// Reads the end of a file. The first line may be incomplete.
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -181,7 +180,7 @@ mod tests {
         for number in 0..4 {
             if number == 2 {
                 assert_eq!(audit.last(2).await.unwrap(), [entry(1), entry(0)]);
-                // As good as full.
+                // Fill the file, so that the next write rotates it.
                 let full = [std::fs::read(&file).unwrap(), vec![b'\n'; FILE as usize]].concat();
                 std::fs::write(
                     &file,

@@ -1,8 +1,8 @@
-//! Who may see held messages, and who may change them.
+//! Authentication and authorization of admin API requests.
 //!
-//! Where the admin address is a loopback one, whoever reaches it may do both, but for the web pages that a browser on
-//! this machine happens to show: these come with another host's name, or with their own origin. Anywhere else, and
-//! wherever there is a token file, a token is needed.
+//! With a token file, every request needs a token. Without one, the API is available only on a
+//! loopback address, where every client has full access. `Host` and `Origin` are checked there, to
+//! keep out web pages in a local browser (DNS rebinding and cross-site request forgery).
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -25,13 +25,12 @@ use crate::api::header;
 use crate::api::problem::Problem;
 use crate::api::status::AuditEntry;
 
-/// For a request's body to come.
 const BODY_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BodyLimits {
     pub(super) max_bytes: usize,
-    /// How much of it goes into the audit log.
+    /// How much of the body is copied to the audit log.
     audited_bytes: usize,
 }
 
@@ -42,7 +41,7 @@ impl BodyLimits {
     pub(super) const MESSAGES: Self = Self { max_bytes: 64 << 20, audited_bytes: 0 };
 }
 
-/// Where the pages are, and the tokens there are.
+/// Decides which requests are allowed.
 #[derive(Debug, Clone)]
 pub(crate) struct Access {
     loopback: bool,
@@ -54,27 +53,28 @@ impl Access {
         Self { loopback: admin.ip().is_loopback(), tokens }
     }
 
-    /// Who asks, if he may.
+    /// Returns the principal's name if the request has the required permission.
     fn check(&self, wants: May, headers: &HeaderMap) -> Result<Arc<str>, Problem> {
         match &self.tokens {
             Some(tokens) => with_token(tokens, headers, wants),
             None if self.loopback => no_web_page(headers, wants).map(|()| "loopback".into()),
             None => {
-                let why = "held messages are shown on a loopback address only: start the proxy with --admin-token-file";
+                let why = "the admin API requires authentication unless --admin is a loopback address; \
+                     start the proxy with --admin-token-file";
                 Err(Problem::new(StatusCode::FORBIDDEN, why))
             }
         }
     }
 }
 
-/// What stands before the pages.
+/// The state of the authorization middleware.
 #[derive(Debug, Clone)]
 pub(crate) struct Gate {
     pub(crate) access: Access,
     pub(crate) audit: Audit,
 }
 
-/// Whose request it is: the name of a token, or `loopback`.
+/// The authenticated caller: the name of a token, or `loopback`.
 #[derive(Debug, Clone)]
 pub(crate) struct Who(pub(super) Arc<str>);
 
@@ -86,7 +86,7 @@ impl<S: Sync> FromRequestParts<S> for Who {
     }
 }
 
-/// Lets a request pass, and notes who has changed something.
+/// Middleware that authorizes a request and records it in the audit log unless it is read-only.
 pub(super) async fn guard(
     State((gate, limits)): State<(Gate, BodyLimits)>,
     request: Request,
@@ -105,7 +105,7 @@ pub(super) async fn guard(
     let (most, noted) = (limits.max_bytes, limits.audited_bytes);
     let forwarded = parts.headers.contains_key(header::PEER);
     let Ok(Ok(body)) = timeout(BODY_WITHIN, to_bytes(body, most)).await else {
-        let why = format!("has more than {most} bytes, broke off, or took over {BODY_WITHIN:?}");
+        let why = format!("exceeds {most} bytes, is truncated, or was not received within {BODY_WITHIN:?}");
         return Problem::of("the body", why).into_response();
     };
     let request = format!("{} {}", parts.method, parts.uri);
@@ -132,13 +132,13 @@ fn with_token(tokens: &Tokens, headers: &HeaderMap, wants: May) -> Result<Arc<st
     match given.and_then(|given| tokens.whose(given.trim())) {
         Some((who, may)) if may >= wants => Ok(who),
         Some((who, _)) => {
-            let why = format!("the token {who} may read only: changes need one with \"full\"");
+            let why = format!("the token {who} is read-only; changes require a token with \"full\" permission");
             Err(Problem::new(StatusCode::FORBIDDEN, why))
         }
         None => {
             let why = match given {
-                Some(_) => "this token is not in the proxy's --admin-token-file",
-                None => "a token is needed: Authorization: Bearer TOKEN, or --token-file",
+                Some(_) => "invalid token: it is not in the proxy's --admin-token-file",
+                None => "a token is required: send Authorization: Bearer TOKEN, or use --token-file",
             };
             Err(Problem::new(StatusCode::UNAUTHORIZED, why))
         }
@@ -148,7 +148,7 @@ fn with_token(tokens: &Tokens, headers: &HeaderMap, wants: May) -> Result<Arc<st
 fn no_web_page(headers: &HeaderMap, wants: May) -> Result<(), Problem> {
     let host = text(headers, &HOST).unwrap_or_default();
     if !is_loopback(host) {
-        let why = "Host: is to be localhost, 127.0.0.1 or [::1], with any port";
+        let why = "Host: must be localhost, 127.0.0.1 or [::1], with any port";
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
     let own = |origin: &str| {
@@ -158,7 +158,7 @@ fn no_web_page(headers: &HeaderMap, wants: May) -> Result<(), Problem> {
         && headers.contains_key(ORIGIN)
         && !text(headers, &ORIGIN).is_some_and(own)
     {
-        let why = "Origin: pages of other hosts may change nothing";
+        let why = "Origin: cross-origin requests must not change state";
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
     Ok(())
@@ -206,7 +206,7 @@ mod tests {
             assert_eq!(
                 status(&access, &Method::GET, &headers),
                 200,
-                "its page cannot read the answer"
+                "the browser hides the response from a cross-origin page"
             );
         }
     }

@@ -1,5 +1,5 @@
-//! The web console: pages that show what the API says, from the binary alone. They have no data in them, so that anybody
-//! may load them; what they ask for needs what the API needs.
+//! Serves the web console from assets embedded in the binary. The assets contain no data and need
+//! no authentication; the console's API requests are authorized like any others.
 
 use axum::Router;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_FRAME_OPTIONS};
@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 const PAGE: &str = include_str!("console/index.html");
-/// Name, kind, and what is in it.
+/// Path, content type and contents.
 const FILES: [(&str, &str, &str); 6] = [
     ("/console/style.css", "text/css", include_str!("console/style.css")),
     ("/console/main.js", "text/javascript", include_str!("console/main.js")),
@@ -16,7 +16,7 @@ const FILES: [(&str, &str, &str); 6] = [
     ("/console/messages.js", "text/javascript", include_str!("console/messages.js")),
     ("/console/forecast.js", "text/javascript", include_str!("console/forecast.js")),
 ];
-/// Nothing from outside, and no script of what users wrote.
+/// The content security policy: no external resources and no inline scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
@@ -35,7 +35,7 @@ pub(super) fn page() -> Response {
     file("text/html; charset=utf-8", PAGE)
 }
 
-/// What the page loads.
+/// The routes of the console's scripts and stylesheet.
 pub(super) fn router() -> Router {
     FILES.into_iter().fold(Router::new(), |router, (path, kind, text)| {
         router.route(path, get(move || async move { file(kind, text) }))

@@ -1,23 +1,23 @@
-//! What must be true before clients are sent here, as named latches.
+//! The conditions that must be met before the proxy receives client traffic.
 //!
-//! Set by whoever knows: the composition root, the store's and the name servers' tasks. Read by
-//! `/ready`. A latch may fall back (a store that failed), which `/ready` shows at once.
+//! Startup code, the store's tasks and the name server tasks set them, and `/ready` reports them. A
+//! condition can be cleared again, for example when the store fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A condition of being ready.
+/// A readiness condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Latch {
     /// All listeners are bound.
     Ports,
-    /// Held messages have been read from disk; holds are accepted.
+    /// The store has recovered its messages from disk and accepts new ones.
     Recovered,
-    /// A name server has told the brokers' addresses.
+    /// A name server has returned the broker addresses.
     NameServer,
-    /// Writes and syncs work.
+    /// Disk writes and syncs succeed.
     StoreHealthy,
-    /// The name servers are those of the cluster that the held messages are for.
+    /// The name servers belong to the cluster that the held messages were sent to.
     OwnCluster,
 }
 
@@ -26,7 +26,7 @@ impl Latch {
     pub const ALL: [Self; 5] =
         [Self::Ports, Self::Recovered, Self::NameServer, Self::StoreHealthy, Self::OwnCluster];
 
-    /// What `/ready` calls it.
+    /// The name that `/ready` reports.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ports => "ports",
@@ -42,34 +42,33 @@ impl Latch {
     }
 }
 
-/// The latches; clones share them. At first none is set.
+/// The set of readiness conditions that are met. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Readiness {
     set: Arc<AtomicU8>,
 }
 
 impl Readiness {
-    /// With no latch set.
+    /// Creates a set in which no condition is met.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Says that `latch` holds now.
+    /// Marks a condition as met.
     pub fn set(&self, latch: Latch) {
         self.set.fetch_or(latch.bit(), Ordering::Relaxed);
     }
 
-    /// Says that `latch` no longer holds.
+    /// Marks a condition as no longer met.
     pub fn clear(&self, latch: Latch) {
         self.set.fetch_and(!latch.bit(), Ordering::Relaxed);
     }
 
-    /// Whether `latch` holds.
     pub(crate) fn has(&self, latch: Latch) -> bool {
         self.set.load(Ordering::Relaxed) & latch.bit() != 0
     }
 
-    /// Names of the latches that do not hold; empty when ready.
+    /// The names of the unmet conditions; empty when the proxy is ready.
     pub fn missing(&self) -> Vec<&'static str> {
         let set = self.set.load(Ordering::Relaxed);
         Latch::ALL.into_iter().filter(|latch| set & latch.bit() == 0).map(Latch::name).collect()

@@ -98,7 +98,7 @@ impl Route {
         self
     }
 
-    /// An alternative to the query given before. What only one of them has is optional.
+    /// Adds an alternative set of query parameters. Parameters in only one set become optional.
     pub(super) fn or_query<T: IntoParams>(mut self) -> Self {
         let (all, others) =
             (self.operation.parameters.get_or_insert_default(), T::into_params(|| None));
@@ -161,7 +161,7 @@ impl Route {
         self
     }
 
-    /// The handler behind authorization, the audit log and the route's limits.
+    /// Wraps the handler with authorization, audit logging and the route's limits.
     pub(super) fn into_handler(self, gate: &Gate) -> MethodRouter<Arc<Services>> {
         let Some(limits) = self.limits else { return self.handler };
         let guard = from_fn_with_state((gate.clone(), limits), guard);

@@ -71,10 +71,10 @@ fn message_routes() -> Vec<Route> {
             .text_body(TEXT)
             .returns_text(TEXT)
             .slow(),
-        Route::new(Post, path::RECALL, changes::recall, "between proxies: a client's recall")
+        Route::new(Post, path::RECALL, changes::recall, "between proxies: forward a client's recall")
             .body::<Recall>()
             .returns::<Recalled>(),
-        Route::new(Get, path::PARKED, messages::parked, "list messages that brokers reject")
+        Route::new(Get, path::PARKED, messages::parked, "list parked messages")
             .returns_merged::<Messages>()
             .slow(),
     ]
@@ -85,17 +85,17 @@ fn transfer_routes() -> Vec<Route> {
         Route::new(Get, path::EXPORT, transfer::export, "export a page of this proxy's messages")
             .query::<ExportQuery>()
             .returns_text(JSON_LINES),
-        Route::new(Post, path::IMPORT, transfer::import, "hold exported messages, each once")
+        Route::new(Post, path::IMPORT, transfer::import, "import messages, skipping duplicates")
             .query::<ImportQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
-        Route::new(Post, path::EVACUATE, transfer::evacuate, "hand off a page to another proxy")
+        Route::new(Post, path::EVACUATE, transfer::evacuate, "transfer a page to another proxy")
             .query::<EvacuateQuery>()
             .returns::<Evacuated>(),
-        Route::new(Get, path::HANDOFF, transfer::handoff, "this proxy's handoff in doubt")
+        Route::new(Get, path::HANDOFF, transfer::handoff, "show this proxy's handoff in doubt")
             .returns::<HandoffStatus>(),
-        Route::new(Post, path::RESOLVE_HANDOFF, transfer::resolve, "decide a handoff in doubt")
+        Route::new(Post, path::RESOLVE_HANDOFF, transfer::resolve, "resolve a handoff in doubt")
             .query::<ResolveQuery>()
             .returns::<HandoffResolved>(),
     ]
@@ -109,17 +109,17 @@ fn status_routes() -> Vec<Route> {
             .returns_merged::<Topics>(),
         Route::new(Get, path::BROKERS, status::brokers, "backlog and failures by broker")
             .returns_merged::<Brokers>(),
-        Route::new(Get, path::FORECAST, status::forecast, "how many messages fall due when")
+        Route::new(Get, path::FORECAST, status::forecast, "message counts by due time")
             .query::<ForecastQuery>()
             .returns_merged::<Forecast>(),
         Route::new(Get, path::LATE, status::late, "503 if messages are later than ?by=1m").public(),
-        Route::new(Get, path::OBSERVED, status::observed, "what --mode observe has seen")
+        Route::new(Get, path::OBSERVED, status::observed, "sends recorded by --mode observe")
             .returns_merged::<Observations>(),
         Route::new(Get, path::CHANGES, status::audit_log, "the audit log")
             .query::<AuditQuery>()
             .returns_merged::<AuditLog>(),
-        Route::new(Get, path::PEERS, peers::list, "the other proxies").returns::<PeerList>(),
-        Route::new(Delete, path::PEERS, peers::remove, "forget a peer that is gone for good")
+        Route::new(Get, path::PEERS, peers::list, "list the peers").returns::<PeerList>(),
+        Route::new(Delete, path::PEERS, peers::remove, "remove a decommissioned peer")
             .query::<RemovePeerQuery>()
             .returns_merged::<PeerRemoved>(),
         Route::new(Get, path::CONFIG, status::config, "the effective flags").returns::<Config>(),
@@ -165,13 +165,13 @@ pub(super) fn router(services: Arc<Services>, gate: &Gate) -> Router {
     let unknown = |uri: Uri| async move {
         Problem::new(
             StatusCode::NOT_FOUND,
-            format!("there is no route {}: / lists them", uri.path()),
+            format!("no such endpoint: {}; GET / lists all endpoints", uri.path()),
         )
     };
     let wrong_method = |uri: Uri| async move {
         Problem::new(
             StatusCode::METHOD_NOT_ALLOWED,
-            format!("{} takes other methods: / lists them", uri.path()),
+            format!("{} does not support this method; GET / lists the methods", uri.path()),
         )
     };
     let errors = Router::new()

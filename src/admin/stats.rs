@@ -1,4 +1,4 @@
-//! The counts behind `/api/v1/stats`, read from the same metrics as `/metrics`.
+//! The statistics of `/api/v1/stats`, read from the same metrics as `/metrics`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,66 +11,65 @@ use serde::Serialize;
 use crate::config::Config;
 use crate::metrics::{ByWhy, Metrics};
 
-/// What `/api/v1/stats` answers.
+/// The response of `/api/v1/stats`. Counters start at zero with each process.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stats {
-    /// Release of the proxy.
+    /// The proxy's version.
     version: &'static str,
     /// Messages accepted and not yet confirmed by a broker.
     pending: u64,
-    /// Of these, those whose time has come.
+    /// Pending messages that are due.
     overdue: u64,
-    /// Of these, those sent and not yet answered.
+    /// Overdue messages that are waiting for a broker's response.
     in_flight: u64,
-    /// Holds acknowledged since the start.
+    /// Messages stored and acknowledged to producers.
     accepted: u64,
-    /// Messages confirmed by brokers since the start.
+    /// Messages confirmed by brokers.
     delivered: u64,
-    /// Sends held since the start, by the property that asked.
+    /// Sends held, by delay property.
     held: BTreeMap<String, u64>,
-    /// Sends refused since the start, by reason.
+    /// Sends rejected, by reason.
     refused: BTreeMap<String, u64>,
-    /// Sends relayed since the start in spite of a delay property, by reason.
+    /// Sends relayed despite a delay property, by reason.
     relayed: BTreeMap<String, u64>,
-    /// One-way sends dropped since the start, by reason.
+    /// One-way sends dropped, by reason.
     dropped: BTreeMap<String, u64>,
-    /// Messages set aside after refusals of their broker.
+    /// Messages parked because their broker keeps rejecting them.
     parked: u64,
-    /// How late messages were, since the start.
     lateness: Lateness,
     /// The effective configuration, by flag.
     config: BTreeMap<&'static str, String>,
 }
 
-/// A histogram of seconds.
+/// A histogram of the time between a message's due time and its delivery.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Lateness {
     count: u64,
-    /// Median in milliseconds, estimated from the buckets; none without messages.
+    /// The median, estimated from the buckets; `None` before the first delivery.
     p50_ms: Option<f64>,
-    /// The same for 99 of 100 messages.
+    /// The 99th percentile, estimated in the same way.
     p99_ms: Option<f64>,
-    /// Messages up to each limit, the ones below included.
+    /// Cumulative counts.
     buckets: Vec<Bucket>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Bucket {
-    /// Upper limit in milliseconds; none for the last bucket, which has no limit.
+    /// The inclusive upper bound; `None` for the last bucket, which is unbounded.
     le_ms: Option<f64>,
     count: u64,
 }
 
 impl Stats {
-    /// Reads all counts now.
+    /// Takes a snapshot of the metrics.
     pub fn read(metrics: &Metrics, config: &Config) -> Result<Self, fmt::Error> {
         Self::with_flags(metrics, config.flags())
     }
 
-    /// The same with the effective configuration by flag.
+    /// Like [`Self::read`], with the configuration given as flag names and values.
     pub fn with_flags(
         metrics: &Metrics,
         flags: Vec<(&'static str, String)>,
@@ -104,8 +103,8 @@ impl Lateness {
     }
 }
 
-/// Where the share `q` of the messages is reached, by a straight line within its bucket. Beyond the
-/// last limit nothing is known, so that limit is the answer.
+/// Estimates the quantile `q` by linear interpolation within its bucket. If it is in the unbounded
+/// bucket, returns the highest finite bound.
 fn quantile(buckets: &[Bucket], q: f64) -> Option<f64> {
     let total = buckets.last().filter(|last| last.count > 0)?.count;
     let rank = total as f64 * q;

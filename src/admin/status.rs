@@ -36,9 +36,9 @@ const TOPIC_LIST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Deliveries per second.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Rates {
-    /// During the last minute.
+    /// Averaged over the last minute.
     pub(crate) by_topic: BTreeMap<Bytes, f64>,
-    /// The highest total since the start.
+    /// The peak rate of all topics together since startup.
     pub(crate) fastest: f64,
 }
 
@@ -114,15 +114,15 @@ impl StatusService {
         })
     }
 
-    /// Without the summary.
+    /// The caller fills in the summary.
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
         let (overview, masters) = (self.controls()?.overview().await, self.cluster.masters());
         let topics = self.topic_rows(&self.counts().unwrap_or_default(), &overview);
         let mut closed = self.closed.borrow().clone();
-        // A broker that has left the cluster is not missed while others remain.
+        // Ignore a broker that has left the cluster, unless no broker remains.
         closed.retain(|name| masters.is_empty() || masters.contains_key(name));
         let stopping = (self.stopping.stage() > Stage::Running)
-            .then(|| "this proxy is being stopped, and sends its clients elsewhere".to_owned());
+            .then(|| "this proxy is shutting down and directs its clients to other proxies".to_owned());
         let mut status = diagnosis::status(&topics, &overview, &masters, self.timers.now_ms());
         if let Some(doubt) = &*self.timers.doubt.load() {
             status.in_doubt = doubt.ids.len() as u64;
@@ -146,7 +146,7 @@ impl StatusService {
         })
     }
 
-    /// Of the oldest late message in a topic that is not paused.
+    /// The lateness of the oldest late message, ignoring paused topics.
     pub(super) async fn lateness_ms(&self) -> Result<i64, LookupError> {
         let topics = self.topic_rows(&[], &self.controls()?.overview().await);
         let oldest =
@@ -154,7 +154,7 @@ impl StatusService {
         Ok(oldest.map_or(0, |oldest| self.timers.now_ms().saturating_sub(oldest).max(0)))
     }
 
-    /// `None` unless the proxy only observes.
+    /// `None` unless the proxy runs with `--mode observe`.
     pub(super) fn observations(&self) -> Option<Observations> {
         let (all, others) =
             (self.settings.adoption.mode == Mode::Observe).then(|| self.observed.all())?;

@@ -164,7 +164,7 @@ async fn the_metrics_page_has_every_family() {
 async fn serving_ends_with_the_last_stage() {
     let admin = admin().await;
     admin.stop.enter(Stage::Draining);
-    assert_eq!(admin.get("/metrics").await.0, 200, "a drain can be watched");
+    assert_eq!(admin.get("/metrics").await.0, 200, "metrics stay available while draining");
     let idle = TcpStream::connect(admin.address).await.unwrap();
     admin.stop.enter(Stage::Cut);
     admin.served.await.unwrap();

@@ -1,5 +1,5 @@
-//! Connections to the pages that may be encrypted, or have to be: each is let in once its first byte and its handshake
-//! have come, and none waits for another.
+//! The admin server's listener when TLS is optional or required. Protocol detection and handshakes
+//! run concurrently, so a slow client does not block others.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,10 +16,10 @@ use crate::net::stream::{Stream, Wire};
 use crate::net::tls::{Doorman, Unwelcome};
 use crate::util::log_limit::Quiet;
 
-/// Connections that have yet to say what they speak. Browsers open some in advance.
+/// Includes connections that have sent nothing yet, which browsers open in advance.
 const COMING: usize = 1_000;
 
-/// See the module.
+/// Yields each connection once its handshake has completed.
 pub(super) struct Doors {
     listener: TcpListener,
     doorman: Arc<Doorman>,
@@ -40,11 +40,11 @@ impl Doors {
         self.coming.spawn(async move { (doorman.welcome(client).await, peer) });
     }
 
-    fn turn_away(&self, peer: SocketAddr, why: &Unwelcome) {
-        let Some(kind) = why.kind() else { return };
+    fn turn_away(&self, peer: SocketAddr, reason: &Unwelcome) {
+        let Some(kind) = reason.kind() else { return };
         self.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
-        if let Some(unlogged) = self.log.may_log(kind, self.clock.monotonic()) {
-            tracing::warn!(%peer, %why, unlogged, "turned away from the admin address");
+        if let Some(suppressed) = self.log.may_log(kind, self.clock.monotonic()) {
+            tracing::warn!(%peer, %reason, suppressed, "rejected a connection to the admin address");
         }
     }
 }
@@ -59,8 +59,8 @@ impl Listener for Doors {
             tokio::select! {
                 Some(came) = self.coming.join_next() => match came {
                     Ok((Ok(client), peer)) => return (client.into_stream(), peer),
-                    Ok((Err(why), peer)) => self.turn_away(peer, &why),
-                    Err(err) => tracing::error!(%err, "a connection to the admin address is lost"),
+                    Ok((Err(reason), peer)) => self.turn_away(peer, &reason),
+                    Err(err) => tracing::error!(%err, "handshake task of an admin connection failed"),
                 },
                 (client, peer) = accept(&self.listener, failed), if self.coming.len() < COMING => {
                     self.welcome(client, peer);

@@ -1,5 +1,5 @@
-//! The tokens of `--admin-token-file`: who may see held messages, and who may change them. Read again while the proxy
-//! runs, so that a token can be taken away at once.
+//! The admin API tokens of `--admin-token-file`. The file is reloaded when it changes, so a token
+//! can be revoked without a restart.
 //!
 //! ```text
 //! # NAME read|full TOKEN
@@ -16,12 +16,12 @@ use subtle::ConstantTimeEq;
 use crate::config::Invalid;
 use crate::util::reload::{self, Followed, read_text};
 
-/// Bytes of the file: a thousand tokens.
+/// Enough for about 1,000 tokens.
 const MOST: u64 = 128 << 10;
-/// Shorter ones can be guessed.
+/// Shorter tokens could be guessed.
 const SHORTEST: usize = 16;
 
-/// What somebody may do.
+/// What a token allows. `Write` includes `Read`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum May {
     Read,
@@ -29,13 +29,11 @@ pub(super) enum May {
 }
 
 impl May {
-    /// What a request with this method takes.
     pub(super) fn of(method: &Method) -> Self {
         if matches!(*method, Method::GET | Method::HEAD) { Self::Read } else { Self::Change }
     }
 }
 
-/// The tokens of a file.
 #[derive(Debug)]
 pub(crate) struct Tokens {
     known: Arc<Followed<Vec<Token>>>,
@@ -61,10 +59,10 @@ impl Tokens {
         Ok(Self { known: Arc::new(known) })
     }
 
-    /// Whose token it is. Takes as long for every token of one length.
+    /// Returns the token's name and permission. Runs in constant time for a given secret length.
     pub(super) fn whose(&self, secret: &str) -> Option<(Arc<str>, May)> {
         let mut found = None;
-        // To the last one, whichever it is.
+        // No early exit: the timing must not reveal which token matched.
         for token in self.known.load().iter() {
             if token.secret.as_bytes().ct_eq(secret.as_bytes()).into() {
                 found = Some((Arc::clone(&token.name), token.may));
@@ -73,14 +71,14 @@ impl Tokens {
         found
     }
 
-    /// One with which this proxy may ask others that have the same file.
+    /// A token with full permission, for requests to peers that use the same token file.
     pub(crate) fn own(&self) -> Option<String> {
         let tokens = self.known.load();
         let may = tokens.iter().find(|token| token.may == May::Change);
         may.map(|token| token.secret.clone())
     }
 
-    /// Follows the file. While it is faulty the tokens read last count.
+    /// Reloads the file when it changes. While it is invalid, the previous tokens stay in effect.
     pub(crate) async fn follow(&self) {
         loop {
             reload::pause().await;
@@ -99,7 +97,7 @@ fn read(file: &Path) -> Result<Vec<Token>, Invalid> {
 fn parse(text: &str) -> Result<Vec<Token>, Invalid> {
     let mut tokens: Vec<Token> = Vec::new();
     for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        // The line itself is not repeated: it may hold a secret.
+        // Errors do not quote the line, because it may contain a secret.
         let wrong = |why: &str| Invalid(format!("line {}: {why}", number + 1));
         let words: Vec<_> = line.split_whitespace().collect();
         let (name, may, secret) = match *words.as_slice() {
@@ -107,17 +105,17 @@ fn parse(text: &str) -> Result<Vec<Token>, Invalid> {
             [first, ..] if first.starts_with('#') => continue,
             [name, "read", secret] => (name, May::Read, secret),
             [name, "full", secret] => (name, May::Change, secret),
-            _ => return Err(wrong("is to be NAME read TOKEN, or NAME full TOKEN")),
+            _ => return Err(wrong("expected NAME read TOKEN or NAME full TOKEN")),
         };
         if secret.len() < SHORTEST {
             return Err(wrong(&format!("the token has fewer than {SHORTEST} characters")));
         }
         if tokens.iter().any(|known| known.secret == secret) {
-            return Err(wrong("the token stands there twice"));
+            return Err(wrong("duplicate token"));
         }
         tokens.push(Token { name: name.into(), may, secret: secret.to_owned() });
     }
-    if tokens.is_empty() { Err(Invalid("there is no token".to_owned())) } else { Ok(tokens) }
+    if tokens.is_empty() { Err(Invalid("the file has no tokens".to_owned())) } else { Ok(tokens) }
 }
 
 #[cfg(test)]
@@ -142,14 +140,14 @@ mod tests {
     #[test]
     fn a_faulty_line_is_named_and_not_repeated() {
         for (text, why) in [
-            ("", "there is no token"),
-            ("# a full 9b2d4e8c7a615f30", "there is no token"),
+            ("", "the file has no tokens"),
+            ("# a full 9b2d4e8c7a615f30", "the file has no tokens"),
             ("\na full short", "line 2: the token has fewer than 16 characters"),
-            ("a admin 9b2d4e8c7a615f30", "line 1: is to be NAME read TOKEN, or NAME full TOKEN"),
-            ("9b2d4e8c7a615f30", "line 1: is to be NAME read TOKEN, or NAME full TOKEN"),
+            ("a admin 9b2d4e8c7a615f30", "line 1: expected NAME read TOKEN or NAME full TOKEN"),
+            ("9b2d4e8c7a615f30", "line 1: expected NAME read TOKEN or NAME full TOKEN"),
             (
                 "a full 9b2d4e8c7a615f30\nb read 9b2d4e8c7a615f30",
-                "line 2: the token stands there twice",
+                "line 2: duplicate token",
             ),
         ] {
             assert_eq!(parse(text).unwrap_err().0, why);

@@ -1,4 +1,4 @@
-//! Looks at dispatch every few seconds: how fast messages of each topic go, and the metrics by topic.
+//! Samples the dispatcher periodically to compute delivery rates and per-topic metrics.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,17 +12,14 @@ use crate::api::status::Topic;
 use crate::dispatch::admin_handle::Overview;
 use crate::metrics::OfTopic;
 
-/// Between two looks.
 const EVERY: Duration = Duration::from_secs(5);
-/// Looks of a minute.
 const MINUTE: usize = 12;
-/// Topics with metrics of their own: those that are late longest, then the largest.
+/// Limits label cardinality. Topics are chosen by lateness, then by size.
 const TOPICS: usize = 100;
 
 pub(crate) struct TopicSampler(pub(crate) Arc<StatusService>);
 
 impl TopicSampler {
-    /// The task's loop.
     pub(crate) async fn run(self) {
         let mut past: VecDeque<(Instant, BTreeMap<Bytes, u64>)> = VecDeque::new();
         let mut shown = BTreeSet::new();
@@ -51,7 +48,7 @@ impl TopicSampler {
         }
     }
 
-    /// Sets the metrics of the topics that matter most, and forgets the others'.
+    /// Updates the gauges of the top topics and removes the series of all others.
     fn show(&self, overview: &Overview, shown: &mut BTreeSet<OfTopic>) {
         let now_ms = self.0.timers.now_ms();
         let Ok(counts) = self.0.counts() else { return };

@@ -1,13 +1,15 @@
-//! What makes a proxy no less ready, and has to be known all the same.
+//! Warnings for `/ready` and `status`: conditions that need attention but do not affect readiness.
 
 use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
 use crate::upstream::broker_config::ACCOUNT_REFUSED;
 
-/// Clients need no key, though their brokers check signatures.
-const TRUSTED: &str = "a broker takes everything from the address of this proxy, which is on a white list: the log says which";
+/// Clients of the proxy can then bypass the broker's ACL.
+const TRUSTED: &str = "a broker skips ACL checks because this proxy's address is on its IP whitelist; remove the \
+     address from that whitelist (the log names the broker)";
 const OBSERVES: &str =
-    "--mode observe: nothing is held, and every message with a time goes to its broker at once";
+    "--mode observe: nothing is held, and delayed messages are relayed to their brokers \
+     immediately";
 
 const KEYS_FAILED: &str = "the key index has failed and is being rebuilt (the log has the cause): until then lookups, cancels \
                            and delayed transactions are rejected; held messages are still delivered on time";

@@ -14,11 +14,11 @@ use super::{Merge, is_default};
 #[into_params(parameter_in = Query)]
 pub(crate) struct ChangeByKeyQuery {
     pub(crate) topic: String,
-    /// A word of a message's keys, or its unique key.
+    /// One of the message's keys, or its unique key.
     pub(crate) key: String,
     /// With `key`: only messages with this tag.
     pub(crate) tag: Option<String>,
-    /// With `key`: how many held messages match. Required for more than 100.
+    /// With `key`: the expected number of matching held messages. Required for more than 100.
     pub(crate) expect: Option<usize>,
 }
 
@@ -27,9 +27,9 @@ pub(crate) struct ChangeByKeyQuery {
 #[into_params(parameter_in = Query)]
 pub(crate) struct CancelRangeQuery {
     pub(crate) topic: String,
-    /// Start of the due times: a date with its zone, epoch milliseconds, or a duration from now.
+    /// The earliest due time: a date with time zone, epoch milliseconds, or a duration from now.
     pub(crate) from: Option<String>,
-    /// End of the due times, exclusive.
+    /// The end of the due time range, exclusive.
     pub(crate) to: Option<String>,
     /// The token from the preview, which is this request without `confirm`.
     pub(crate) confirm: Option<String>,
@@ -41,7 +41,7 @@ pub(crate) struct Reschedule {
     pub(crate) due: Time,
 }
 
-/// A date with its zone, a duration from now, or epoch milliseconds.
+/// A date with time zone, a duration from now, or epoch milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged, expecting = "due must be a string or a whole number")]
 pub(crate) enum Time {
@@ -58,11 +58,12 @@ pub(crate) struct Recall {
     pub(crate) key: String,
     /// The due time that the message was sent with.
     pub(crate) due_ms: Option<i64>,
-    /// Only from a recall handle.
+    /// The broker name. Set only if the client used a recall handle.
     pub(crate) broker: Option<String>,
 }
 
-/// The outcome of a change. Of several, the last in this order applies to them all.
+/// The outcome of a cancel or reschedule: `never` (cancelled), `moved` (rescheduled), `delivered`,
+/// `maybe` (possibly delivered) or `undecided`. When combined, later values take precedence.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
@@ -107,7 +108,7 @@ impl Outcome {
 pub(crate) struct MessageResult {
     pub(crate) id: String,
     pub(crate) outcome: Outcome,
-    /// When it completed, if that was before this request.
+    /// When the message completed, if that was before this request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -116,7 +117,7 @@ pub(crate) struct MessageResult {
     pub(crate) why: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) accepted_ms: Option<i64>,
-    /// The proxy no longer holds it and has no history of it.
+    /// The proxy no longer holds the message and has no history of it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) forgotten: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -149,7 +150,7 @@ pub(crate) struct Results {
 }
 
 impl Transferred {
-    /// The value of `to` for a proxy. The history has room for only one string.
+    /// Formats `to`. Address and store id share one string because the history has only one field.
     pub(crate) fn owner(address: &str, store: Option<&str>) -> String {
         store.map_or_else(|| address.to_owned(), |store| format!("{address} (store {store})"))
     }
@@ -160,7 +161,7 @@ impl Transferred {
 }
 
 impl Results {
-    /// From a peer of release 89519ed, which reports no ids for this kind of request.
+    /// The results from a peer of release 89519ed, which reports no ids for this kind of request.
     fn legacy(outcome: Option<Outcome>, why: Option<String>) -> Self {
         let result =
             outcome.map(|outcome| MessageResult { outcome, why, ..MessageResult::default() });
@@ -197,7 +198,7 @@ impl Results {
         });
     }
 
-    /// Adds the results of repeating the request, for messages that were missed while they moved.
+    /// Adds the results of a retry, for messages that the first attempt missed during a transfer.
     pub(crate) fn add_retry(&mut self, retry: Self, legacy_owners: &HashSet<String>) {
         if self.transferred.is_empty() {
             return;
@@ -213,7 +214,7 @@ impl Results {
         self.match_transfers();
     }
 
-    /// For results from all proxies: a message whose owner has left for good is held nowhere.
+    /// Resolves messages whose owner has left permanently. Requires results from all proxies.
     pub(crate) fn settle_departed(&mut self, has_left: impl Fn(&str) -> bool) {
         for it in self.transferred.iter().filter(|it| it.store().is_some_and(&has_left)) {
             self.messages.push(MessageResult {
@@ -238,7 +239,7 @@ impl Results {
         if self.messages.len() < 2 {
             return;
         }
-        // What a former owner has forgotten counts least; otherwise the worst outcome stands.
+        // Keep the worst outcome of each message. Results without history have lowest priority.
         let mut all: Vec<_> = self.messages.drain(..).enumerate().collect();
         all.sort_by_key(|(_, it)| (it.forgotten, std::cmp::Reverse(it.outcome)));
         let mut seen = HashSet::new();

@@ -69,7 +69,7 @@ impl Request {
         self.header("authorization", token.map(|token| format!("Bearer {token}")))
     }
 
-    /// The receiver responds for itself alone.
+    /// Marks the request as forwarded, so that the receiver does not forward it again.
     pub(crate) fn forwarded(self) -> Self {
         self.header(header::PEER, Some(header::PEER_VERSION))
     }
@@ -88,7 +88,7 @@ impl Response {
         if status.is_success() {
             return Ok(body);
         }
-        // Another server's status says nothing about a message.
+        // An error without a problem body is not from a proxy, so its status is not passed on.
         Err(serde_json::from_slice(body).unwrap_or_else(|_| {
             unexpected(format!("status {status}: {}", body[..body.len().min(100)].escape_ascii()))
         }))
@@ -116,7 +116,7 @@ pub(crate) enum ClientError {
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     pub(crate) address: SocketAddr,
-    /// `HOST:PORT`, which the server's certificate must be for.
+    /// The `HOST:PORT` that the server's certificate is verified against.
     pub(crate) name: String,
     pub(crate) tls: Option<Arc<Upstream>>,
 }

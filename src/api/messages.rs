@@ -12,7 +12,7 @@ use super::{Merge, is_default};
 #[into_params(parameter_in = Query)]
 pub(crate) struct KeyQuery {
     pub(crate) topic: Option<String>,
-    /// A word of a message's keys, or its unique key. Also finds completed messages.
+    /// One of the message's keys, or its unique key. Also finds completed messages.
     pub(crate) key: String,
     /// With `key`: only messages with this tag.
     pub(crate) tag: Option<String>,
@@ -33,7 +33,7 @@ pub(crate) struct IdQuery {
 #[into_params(parameter_in = Query)]
 pub(crate) struct ListQuery {
     pub(crate) topic: Option<String>,
-    /// Start of the time range: a date with its zone, epoch milliseconds, or a duration from now.
+    /// Start of the time range: a date with time zone, epoch milliseconds, or a duration from now.
     pub(crate) from: Option<String>,
     /// End of the time range, exclusive.
     pub(crate) to: Option<String>,
@@ -41,7 +41,7 @@ pub(crate) struct ListQuery {
     pub(crate) state: Option<StateFilter>,
     /// Messages per page: 1 to 10000, default 100.
     pub(crate) limit: Option<usize>,
-    /// `next` of the previous page.
+    /// The `next` value of the previous page.
     pub(crate) after: Option<String>,
 }
 
@@ -57,13 +57,13 @@ pub(crate) enum StateFilter {
     InDoubt,
 }
 
-/// How the request's name was interpreted.
+/// How the id or key in the request was interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum MatchedBy {
-    /// `getOffsetMsgId()`.
+    /// The id from `SendResult.getOffsetMsgId()`.
     Id,
-    /// `getMsgId()`.
+    /// The unique key from `SendResult.getMsgId()`.
     UniqueKey,
     RecallHandle,
     Filter,
@@ -111,15 +111,15 @@ pub(crate) struct Delivered {
 pub(crate) struct Message {
     pub(crate) id: String,
     pub(crate) state: MessageState,
-    /// When it was delivered, cancelled or transferred.
+    /// When the message was delivered, cancelled or transferred.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ended: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delivered: Option<Delivered>,
-    /// How often brokers have rejected it.
+    /// How many times brokers have rejected the message.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) refusals: u32,
-    /// Why it is waiting, or more about its state.
+    /// The reason why the message is waiting, or details of its state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -188,7 +188,7 @@ impl Merge for Messages {
 }
 
 impl Messages {
-    /// Makes one page of the first pages of several proxies.
+    /// Sorts the merged pages of several proxies and truncates them to one page.
     pub(crate) fn paginate(&mut self, limit: usize, newest_first: bool) {
         self.messages.sort_by_cached_key(|message| message.place.as_deref().and_then(parse_cursor));
         if newest_first {

@@ -23,9 +23,9 @@ pub(crate) struct OptionalTopicQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RedirectQuery {
-    /// The broker that the messages are for.
+    /// The broker that the messages were originally sent to.
     pub(crate) from: String,
-    /// The broker that gets them.
+    /// The broker to deliver them to instead.
     pub(crate) to: String,
 }
 

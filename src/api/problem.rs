@@ -32,7 +32,7 @@ pub(crate) struct Preview {
     pub(crate) count: usize,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) samples: Vec<Message>,
-    /// The token that stands for these messages.
+    /// The confirmation token for cancelling exactly these messages.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) confirm: String,
     /// More messages match than one request cancels.

@@ -15,7 +15,7 @@ use super::{Merge, combine, is_default};
 #[into_params(parameter_in = Query)]
 pub(crate) struct ForecastQuery {
     pub(crate) topic: Option<String>,
-    /// The width of a bar, 10s to 366d. Without it, bars widen with the distance.
+    /// The width of a bar, 10s to 366d. By default, bars further in the future are wider.
     pub(crate) step: Option<String>,
     /// With `step`: the number of bars, 1 to 1000, default 60.
     pub(crate) count: Option<usize>,
@@ -69,18 +69,18 @@ pub(crate) struct Status {
     pub(crate) says: String,
     pub(crate) pending: u64,
     pub(crate) overdue: u64,
-    /// Overdue by more than a second, in topics that are not paused.
+    /// Messages overdue by more than a second, in topics that are not paused.
     pub(crate) late: u64,
-    /// Overdue in paused topics.
+    /// Overdue messages in paused topics.
     pub(crate) paused: u64,
     pub(crate) parked: u64,
-    /// In an unresolved handoff.
+    /// Messages in an unresolved handoff.
     #[serde(default)]
     pub(crate) in_doubt: u64,
     /// The due time of the oldest late message.
     pub(crate) oldest_ms: Option<i64>,
     pub(crate) at_ms: i64,
-    /// Corrupt records found since the start.
+    /// Corrupt records found since startup.
     pub(crate) damaged: u64,
     /// Why new delayed messages are rejected.
     pub(crate) refuses: Option<String>,
@@ -107,7 +107,7 @@ pub(crate) struct Cause {
     pub(crate) proxy: Option<String>,
 }
 
-/// A request that removes a cause.
+/// An admin API request that fixes the cause.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Remedy {
@@ -206,7 +206,7 @@ pub(crate) struct Brokers {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Broker {
     pub(crate) broker: String,
-    /// Its master, if it has one.
+    /// The address of the broker's master, if it has one.
     pub(crate) address: Option<String>,
     pub(crate) overdue: u64,
     pub(crate) parked: u64,
@@ -241,7 +241,7 @@ pub(crate) struct Forecast {
     pub(crate) bars: Vec<Bar>,
     /// The resolution of the due times.
     pub(crate) exact_to_ms: i64,
-    /// The highest delivery rate since the start.
+    /// The peak delivery rate since startup.
     pub(crate) fastest_per_second: f64,
 }
 
@@ -251,7 +251,7 @@ pub(crate) struct Bar {
     pub(crate) from_ms: i64,
     pub(crate) to_ms: i64,
     pub(crate) due: u64,
-    /// Of these, messages of paused topics.
+    /// How many of the due messages belong to paused topics.
     pub(crate) paused: u64,
 }
 
@@ -271,7 +271,7 @@ impl Merge for Forecast {
     }
 }
 
-/// What `--mode observe` has seen.
+/// The delayed sends recorded by `--mode observe`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Observations {
@@ -280,6 +280,7 @@ pub(crate) struct Observations {
     pub(crate) others: u64,
 }
 
+/// What `--mode hold` would do with an observed send.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
@@ -340,7 +341,7 @@ pub(crate) struct AuditLog {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AuditEntry {
     pub(crate) at: String,
-    /// The name of the token, or `loopback`.
+    /// The name of the token, or `loopback` for a local request without a token.
     pub(crate) who: String,
     pub(crate) request: String,
     /// The start of the request's body.

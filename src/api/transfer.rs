@@ -10,9 +10,9 @@ use utoipa::{IntoParams, ToSchema};
 #[into_params(parameter_in = Query)]
 pub(crate) struct ExportQuery {
     pub(crate) topic: Option<String>,
-    /// Start of the due times: a date with its zone, epoch milliseconds, or a duration from now.
+    /// The earliest due time: a date with time zone, epoch milliseconds, or a duration from now.
     pub(crate) from: Option<String>,
-    /// End of the due times, exclusive.
+    /// The end of the due time range, exclusive.
     pub(crate) to: Option<String>,
     /// The `x-timer-proxy-next` header of the previous page.
     pub(crate) after: Option<String>,
@@ -24,7 +24,7 @@ pub(crate) struct ExportQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ImportQuery {
-    /// Also hold messages that this proxy transferred to another, which has lost them.
+    /// Also import messages that this proxy transferred earlier. Use only if the target lost them.
     #[param(value_type = Option<String>, example = "true")]
     pub(crate) again: Option<bool>,
 }
@@ -35,7 +35,7 @@ pub(crate) struct ImportQuery {
 pub(crate) struct EvacuateQuery {
     /// The target's admin address, `HOST:PORT`.
     pub(crate) to: String,
-    /// `next` of the previous page.
+    /// The `next` value of the previous page.
     pub(crate) after: Option<String>,
     /// Messages per page: 1 to 10000, default 5000.
     pub(crate) limit: Option<usize>,
@@ -49,13 +49,13 @@ pub(crate) struct ResolveQuery {
     pub(crate) owner: Owner,
 }
 
-/// Which proxy gets the messages of a handoff whose target cannot be asked.
+/// Which proxy owns the messages of a handoff whose target is unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Owner {
-    /// This proxy delivers them, even if the target has delivered or cancelled them.
+    /// This proxy delivers the messages, even if the target has delivered or cancelled them.
     Source,
-    /// This proxy drops them; they are lost unless the target has them.
+    /// This proxy drops the messages; they are lost unless the target has them.
     Target,
 }
 

@@ -23,7 +23,7 @@ export function make(tag, children, props = {}) {
 export class Refused extends Error {
   /** @param {number} status @param {any} problem */
   constructor(status, problem) {
-    super(problem?.detail ?? `the proxy answers ${status}`);
+    super(problem?.detail ?? `the proxy returned HTTP ${status}`);
     this.status = status;
   }
 }

@@ -43,14 +43,14 @@ function column({ taller, held = 0, taken = 0, group = "", tick }, name, onclick
 function outlook(bars, fastest, late) {
   const all = bars.reduce((sum, bar) => sum + bar.due, 0);
   const peak = bars.slice(0, 36).reduce((most, bar) => (bar.due > most.due ? bar : most), bars[0]);
-  const start = late > 0 ? `${count(late)} are late. ` : "";
-  if (!peak || peak.due === 0) return `${start}${count(all)} messages are to come, none within a day.`;
+  const start = late > 0 ? `Overdue: ${count(late)}. ` : "";
+  if (!peak || peak.due === 0) return `${start}Scheduled: ${count(all)}, none due in the next 24 hours.`;
   const seconds = fastest > 0 ? peak.due / fastest : 0;
   const done =
     fastest > 0 && seconds * 1000 > peak.toMs - peak.fromMs
-      ? `, done by ${time(peak.fromMs + seconds * 1000)} at ${count(Math.round(fastest))} a second`
+      ? `, delivered by ${time(peak.fromMs + seconds * 1000)} at ${count(Math.round(fastest))} per second`
       : "";
-  return `${start}Most within a day: ${count(peak.due)} from ${time(peak.fromMs)}${done}.`;
+  return `${start}Peak in the next 24 hours: ${count(peak.due)} due from ${time(peak.fromMs)}${done}.`;
 }
 
 /** @param {any} status @param {() => void} again */
@@ -62,7 +62,7 @@ export async function forecast(status, again) {
   const late = status.overdue ?? 0;
   const most = Math.max(10, late, ...bars.map((bar) => bar.due));
   find("#outlook").textContent = outlook(bars, fastest, late);
-  const now = column({ taller: height(late, most), tick: "now" }, `late: ${count(late)}`, () =>
+  const now = column({ taller: height(late, most), tick: "now" }, `overdue: ${count(late)}`, () =>
     detail("overdue", null, again),
   );
   now.classList.add("late");
@@ -100,7 +100,7 @@ async function detail(state, bar, again) {
   const place = find("#bar-detail");
   try {
     list(place, await ask("GET", `/api/v1/timers?${query}`), again);
-    const title = bar ? `The first from ${time(bar.fromMs)} to ${time(bar.toMs)}` : "The first of those that are late";
+    const title = bar ? `First messages due from ${time(bar.fromMs)} to ${time(bar.toMs)}` : "Oldest overdue messages";
     place.prepend(make("h2", [title]));
   } catch (error) {
     place.textContent = String(/** @type {Error} */ (error).message);

@@ -8,6 +8,9 @@ import { age, count, localized, setZone, time, zone } from "./words.js";
 
 const EVERY = 5_000;
 
+/** The API reports a request without a token as `loopback`. @param {string} name */
+const principal = (name) => (name === "loopback" ? "a local operator" : name);
+
 /** @param {string} selector @param {string} text */
 function say(selector, text) {
   const element = find(selector);
@@ -21,7 +24,7 @@ async function change(title, text, what) {
   try {
     await what();
   } catch (error) {
-    await confirmed("It was not done", String(/** @type {Error} */ (error).message));
+    await confirmed("The request failed", String(/** @type {Error} */ (error).message));
   }
   await look();
 }
@@ -29,7 +32,7 @@ async function change(title, text, what) {
 /** @param {any} cause */
 function causeLine(cause) {
   const where = [cause.topic && `topic ${cause.topic}`, cause.broker].filter(Boolean).join(" on ");
-  const text = `${count(cause.messages)} messages`;
+  const text = `${count(cause.messages)} ${cause.messages === 1 ? "message" : "messages"}`;
   const words = make("span", [make("strong", [where]), ` · ${text} · ${localized(cause.why)}`]);
   const { remedy } = cause;
   const button =
@@ -45,10 +48,10 @@ function causeLine(cause) {
 function topicRow(topic) {
   const path = (/** @type {string} */ page) => `/api/v1/${page}?${new URLSearchParams({ topic: topic.topic })}`;
   const pause = async () => {
-    const input = { label: "For", value: "1h" };
+    const input = { label: "Duration", value: "1h" };
     const lasts = await confirmed(
       `Pause ${topic.topic}?`,
-      "Its messages wait until then; new ones are accepted.",
+      "Delivery stops for this duration. New messages are still accepted.",
       input,
     );
     if (lasts === null) return;
@@ -56,7 +59,7 @@ function topicRow(topic) {
     await look();
   };
   const resume = () =>
-    change(`Resume ${topic.topic}?`, "What is due goes out at once.", () => ask("DELETE", path("pauses")));
+    change(`Resume ${topic.topic}?`, "Overdue messages are delivered now.", () => ask("DELETE", path("pauses")));
   const late = topic.oldestMs ? `${age(Date.now() - topic.oldestMs)}` : "";
   const cells = [
     [topic.topic],
@@ -70,7 +73,7 @@ function topicRow(topic) {
   const button = topic.paused
     ? make("button", ["Resume"], {
         onclick: resume,
-        title: `paused until ${time(topic.paused.until)} by ${topic.paused.by}: ${topic.paused.reason}`,
+        title: `paused until ${time(topic.paused.until)} by ${principal(topic.paused.by)}: ${topic.paused.reason}`,
       })
     : make("button", ["Pause"], { onclick: pause });
   const data = cells.map(([text, className]) => make("td", [text], { className: className ?? "" }));
@@ -80,15 +83,15 @@ function topicRow(topic) {
 /** @param {any} entry */
 function changeLine(entry) {
   const what = `${entry.request}${entry.body ? ` ${entry.body}` : ""}`;
-  const failed = entry.status >= 300 ? ` (refused: ${entry.status})` : "";
-  return make("li", [make("span", [`${time(entry.at)} · ${entry.who} · `], { className: "dim" }), what + failed]);
+  const failed = entry.status >= 300 ? ` (failed: HTTP ${entry.status})` : "";
+  return make("li", [make("span", [`${time(entry.at)} · ${principal(entry.who)} · `], { className: "dim" }), what + failed]);
 }
 
 /** @param {any} status */
 function showStatus(status) {
   say("#says", status.says[0].toUpperCase() + status.says.slice(1) + ".");
-  say("#refuses", status.refuses ? `Producers get errors for delayed messages: ${status.refuses}` : "");
-  say("#unanswered", status.unanswered ? `Without ${status.unanswered.join(", ")}: no answer.` : "");
+  say("#refuses", status.refuses ? `New delayed messages are rejected: ${status.refuses}` : "");
+  say("#unanswered", status.unanswered ? `Incomplete: no response from ${status.unanswered.join(", ")}.` : "");
   const is_bad = status.refuses || status.closed.length || status.missing.length || status.unanswered || status.oldestMs || status.parked > 0 || status.inDoubt > 0;
   find("#status").className = is_bad ? "late" : "well";
   find("#causes").hidden = status.causes.length === 0;
@@ -102,11 +105,11 @@ async function look() {
     const [topics, changes] = await Promise.all([ask("GET", "/api/v1/topics"), ask("GET", "/api/v1/changes?limit=10")]);
     find("#topics tbody").replaceChildren(...topics.topics.slice(0, 50).map(topicRow));
     const lines = changes.changes.map(changeLine);
-    find("#changes").replaceChildren(...(lines.length ? lines : [make("li", ["Nothing yet."], { className: "dim" })]));
+    find("#changes").replaceChildren(...(lines.length ? lines : [make("li", ["No changes yet."], { className: "dim" })]));
     await forecast(status, look);
     document.body.dataset.ready = "true";
   } catch (error) {
-    say("#says", `No answer from the proxy: ${/** @type {Error} */ (error).message}`);
+    say("#says", `Cannot load the proxy's status: ${/** @type {Error} */ (error).message}`);
     find("#status").className = "late";
   }
 }

@@ -10,30 +10,35 @@ const TIMERS = "/api/v1/timers";
 const FACTS = [
   ["Due", "due", time],
   ["Accepted", "accepted", time],
-  ["Ended", "ended", time],
+  ["Completed", "ended", time],
   [
     "Delivered to",
     "delivered",
     (to) => `${to.broker}, queue ${to.queue}` + (to.offset === undefined ? "" : `, offset ${to.offset}`),
   ],
-  ["Why", "why", String],
-  ["Refusals", "refusals", String],
+  ["Reason", "why", String],
+  ["Rejections", "refusals", String],
   ["Topic", "topic", String],
   ["Tag", "tag", String],
   ["Keys", "keys", String],
   ["Unique key", "uniqueKey", String],
-  ["For broker", "broker", String],
-  ["From", "client", String],
+  ["Broker", "broker", String],
+  ["Producer", "client", String],
   ["Id", "id", String],
   ["Held by", "proxy", String],
 ];
 
+const STATES = new Map([
+  ["moved", "transferred"],
+  ["ended", "completed"],
+]);
+
 const OUTCOMES = new Map([
-  ["never", "cancelled: it will never come"],
-  ["moved", "moved"],
+  ["never", "cancelled: it will not be delivered"],
+  ["moved", "rescheduled"],
   ["delivered", "too late: it was delivered"],
-  ["maybe", "a broker may have it"],
-  ["undecided", "not decided yet: try again"],
+  ["maybe", "it may already have been delivered"],
+  ["undecided", "undecided: retry the request"],
 ]);
 
 /** @param {any} message @param {() => void} again */
@@ -43,7 +48,8 @@ function card(message, again) {
     "dl",
     facts.flatMap(([name, field, show]) => [make("dt", [name]), make("dd", [show(message[field])])]),
   );
-  const title = make("strong", [message.state ?? ""], { className: message.state === "overdue" ? "late-text" : "" });
+  const state = STATES.get(message.state) ?? message.state ?? "";
+  const title = make("strong", [state], { className: message.state === "overdue" ? "late-text" : "" });
   const path = `${TIMERS}/${encodeURIComponent(message.id)}`;
   const is_held = !message.ended && message.state !== "ended";
   const change = async (/** @type {string} */ method, /** @type {unknown} */ body) => {
@@ -62,12 +68,12 @@ function card(message, again) {
               await shown(() => change("DELETE", undefined));
           },
         }),
-        make("button", ["Move"], {
+        make("button", ["Reschedule"], {
           onclick: async () => {
-            const input = { label: "New time", value: "30m" };
+            const input = { label: "New due time", value: "30m" };
             const due = await confirmed(
-              "Another time for this message?",
-              "A date with its zone, or 30m from now; 0s is at once.",
+              "Reschedule this message?",
+              "Enter a date with time zone, or a delay such as 30m. 0s delivers it now.",
               input,
             );
             if (due !== null) await shown(() => change("PATCH", { due }));
@@ -99,9 +105,9 @@ async function shown(what) {
 export function list(place, answer, again) {
   const cards = answer.messages.map((/** @type {any} */ message) => card(message, again));
   const silent = answer.unanswered
-    ? [make("p", [`Not asked: ${answer.unanswered.join(", ")} did not answer.`], { className: "late-text" })]
+    ? [make("p", [`Incomplete: no response from ${answer.unanswered.join(", ")}.`], { className: "late-text" })]
     : [];
-  place.replaceChildren(...silent, ...(cards.length ? cards : [make("p", ["None."], { className: "dim" })]));
+  place.replaceChildren(...silent, ...(cards.length ? cards : [make("p", ["No messages found."], { className: "dim" })]));
 }
 
 /** @param {() => void} again */

@@ -1,4 +1,4 @@
-//! Cancels and reschedules.
+//! Handlers that cancel and reschedule messages.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -65,14 +65,14 @@ fn new_due_time(api: &Services, body: &Bytes, call: &mut Call) -> Result<Operati
     let (delay, max) =
         (due_ms.saturating_sub(now_ms), api.status.settings.config.policy.max_delay_ms);
     if delay < 0 {
-        return Err(Problem::of("due", "has passed; 0s sends the message at once"));
+        return Err(Problem::of("due", "is in the past; use 0s to deliver the message immediately"));
     } else if delay > max {
         return Err(Problem::of(
             "due",
-            format!("is {} ahead, --max-delay allows {}", Millis(delay.into()), Millis(max.into())),
+            format!("is {} ahead, but --max-delay allows only {}", Millis(delay.into()), Millis(max.into())),
         ));
     }
-    // In a form that peers of every release accept. A short delay must not become a past time.
+    // Use a form that peers of every release accept. A short delay must not become a past time.
     let is_absolute = parse_time(&text, now_ms + 1) == Ok(due_ms);
     let due = if is_absolute { Time::Millis(due_ms) } else { Time::Text(format!("{delay}ms")) };
     call.request = call.request.clone().json(&Reschedule { due });
@@ -133,7 +133,7 @@ async fn cancel_range(api: &Services, mut call: Call) -> Reply<Changed> {
     let is_used =
         |token| all.bodies.iter().any(|(_, it)| it.confirmed.iter().any(|used| used == token));
     if query.confirm.as_ref().is_some_and(|tokens| tokens.split(',').all(is_used)) {
-        // What has entered the range at other proxies since the preview is not meant.
+        // Ignore messages that have entered the range at other proxies since the preview.
         all.errors.retain(|(_, problem)| !problem.is_preview());
     } else if all.errors.iter().any(|(_, it)| it.is_preview())
         && all.bodies.iter().all(|(_, it)| it.results.is_empty())
@@ -147,7 +147,7 @@ async fn cancel_range(api: &Services, mut call: Call) -> Reply<Changed> {
     finish(all.merge()?, &call)
 }
 
-/// Gives the response its final form, unless a peer combines it with others first.
+/// Finalizes the response, unless the caller is a peer that merges it with others first.
 fn finish(mut merged: Merged<Changed>, call: &Call) -> Reply<Changed> {
     if call.caller == Caller::Peer {
         return Ok(Json(merged));
@@ -174,7 +174,7 @@ fn finish(mut merged: Merged<Changed>, call: &Call) -> Reply<Changed> {
         }
     }
     if call.caller == Caller::LegacyPeer {
-        // It asks the new owners too, but cannot match their results.
+        // A legacy peer also queries the new owners, but cannot match their results.
         results.transferred.clear();
     }
     results.finish();
@@ -182,7 +182,7 @@ fn finish(mut merged: Merged<Changed>, call: &Call) -> Reply<Changed> {
     Ok(Json(merged))
 }
 
-/// One name per line of the request, one outcome per line of the response.
+/// Bulk cancel: the request has one id or key per line, the response one outcome per line.
 pub(crate) async fn cancel_many(
     State(api): Api,
     mut call: Call,
@@ -226,7 +226,7 @@ fn parse_names(body: &[u8]) -> Result<Vec<&str>, Problem> {
         if line.trim().contains(' ') {
             return Err(Problem::of(
                 &format!("line {number}"),
-                "has a blank: give one id or key per line",
+                "contains a space; give one id or key per line",
             ));
         }
         names.extend(Some(line.trim()).filter(|name| !name.is_empty()));
@@ -240,14 +240,15 @@ fn parse_names(body: &[u8]) -> Result<Vec<&str>, Problem> {
     Ok(names)
 }
 
-/// A recall by another proxy's client.
+/// Handles a client's recall that another proxy has forwarded.
 pub(crate) async fn recall(
     State(api): Api,
     call: Call,
     body: Bytes,
 ) -> Result<Json<Recalled>, Problem> {
     if !call.is_forwarded() {
-        let detail = "this route is for other proxies; DELETE /api/v1/timers/{id} cancels a message wherever it is held";
+        let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to cancel a \
+             message on any proxy";
         return Err(Problem::new(StatusCode::FORBIDDEN, detail));
     }
     call.query::<NoQuery>()?;

@@ -13,7 +13,8 @@ impl From<LookupError> for Problem {
             LookupError::TooMany => Self::new(
                 StatusCode::CONFLICT,
                 format!(
-                    "{err} (over {MAX_MESSAGES} for a key, or {MAX_BULK_RECORDS} in total): give fewer names, or a time range"
+                    "{err} (over {MAX_MESSAGES} for a key, or {MAX_BULK_RECORDS} in total): give \
+                     fewer ids or keys, or a time range"
                 ),
             ),
             _ => Self::new(

@@ -1,4 +1,4 @@
-//! Parses requests strictly: a misspelt or empty filter must never mean "all".
+//! Parses requests strictly: a misspelled or empty filter must never mean "all".
 
 use std::convert::Infallible;
 use std::ops::{Range, RangeInclusive};
@@ -34,12 +34,12 @@ pub(super) enum Caller {
     LegacyPeer,
 }
 
-/// A request, and the means to repeat it at the peers.
+/// An incoming request, with the context needed to forward it to the peers.
 pub(crate) struct Call {
     pub(super) caller: Caller,
     pub(super) token: Option<String>,
     pub(super) peers: FanOut,
-    /// Without the body.
+    /// The request to forward. Handlers add the body.
     pub(super) request: Request,
     uri: Uri,
 }
@@ -82,7 +82,7 @@ impl Call {
         parse_query(self.uri.query().unwrap_or_default())
     }
 
-    /// The combined response of all proxies.
+    /// Runs the request locally and on all peers, and merges the responses.
     pub(super) async fn everywhere<T: Merge>(
         &mut self,
         local: impl Future<Output = Result<T, Problem>>,
@@ -127,7 +127,7 @@ pub(super) fn bounded(
     limits.contains(&value).then_some(value).ok_or_else(error)
 }
 
-/// Open at an end that is not given.
+/// Parses a time range. A missing bound is unlimited.
 pub(super) fn time_range(
     from: Option<&str>,
     to: Option<&str>,
@@ -138,10 +138,10 @@ pub(super) fn time_range(
     };
     let range =
         time("from", from)?.unwrap_or(EpochMs::MIN)..time("to", to)?.unwrap_or(EpochMs::MAX);
-    if range.start > range.end { Err(Problem::of("from", "is later than to")) } else { Ok(range) }
+    if range.start > range.end { Err(Problem::of("from", "must not be later than `to`")) } else { Ok(range) }
 }
 
-/// An end of a parsed range, in a form that peers of every release read the same way.
+/// Formats a bound of a parsed range so that peers of every release read the same time.
 pub(super) fn absolute(given: Option<&str>, at_ms: EpochMs) -> Option<String> {
     given.map(|_| crate::config::times::stamp(at_ms))
 }
@@ -149,7 +149,7 @@ pub(super) fn absolute(given: Option<&str>, at_ms: EpochMs) -> Option<String> {
 pub(super) fn after(cursor: Option<&str>) -> Result<Option<Place>, Problem> {
     let parse = |text| {
         parse_cursor(text)
-            .ok_or_else(|| Problem::of("after", "must be \"next\" of the previous page"))
+            .ok_or_else(|| Problem::of("after", "must be the \"next\" value of the previous page"))
     };
     Ok(cursor.map(parse).transpose()?.map(|(at_ms, position)| (at_ms, Lsn(position))))
 }
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(time_range(None, Some("1h"), 0).unwrap(), i64::MIN..3_600_000);
         assert_eq!(
             time_range(Some("1h"), Some("5m"), 0).unwrap_err().detail,
-            "from: is later than to"
+            "from: must not be later than `to`"
         );
     }
 }

@@ -23,7 +23,8 @@ pub(super) fn by_key(
     tag: Option<String>,
 ) -> Result<Selector, Problem> {
     if key.contains(' ') {
-        let cause = "has a blank, at which RocketMQ splits keys: give one of its words (in a URL, write + as %2B)";
+        let cause = "contains a space, which separates keys in RocketMQ; give a single key (in a URL, \
+             write + as %2B)";
         return Err(Problem::of("key", cause));
     }
     Ok(Selector::Key { topic, key, tag })
@@ -98,7 +99,7 @@ pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Response, Pr
     let mut page = call
         .everywhere(async { Ok(api.status.list(query.state, filter, after, limit).await?) })
         .await?;
-    // Thousands of messages are too much work for the threads that relay.
+    // Encoding thousands of messages would block the threads that relay traffic.
     let respond = move || {
         page.body.paginate(
             limit,

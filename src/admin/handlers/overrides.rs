@@ -47,7 +47,7 @@ fn topic_of(call: &Call) -> Result<String, Problem> {
     limited("topic", call.query::<TopicQuery>()?.topic, MAX_NAME_BYTES)
 }
 
-/// Set if no proxy has messages of the topic and the name servers do not list it.
+/// Returns a warning if no proxy holds messages of the topic and the name servers do not list it.
 async fn topic_warning(
     api: &Services,
     call: &Call,
@@ -83,12 +83,12 @@ pub(crate) async fn pause(
 ) -> Reply<PauseSet> {
     let (topic, now_ms) = (topic_of(&call)?, api.timers.now_ms());
     let PauseRequest { until, reason } =
-        parse_body(&body, r#"{"for": "2h", "reason": "stock-taking"}"#)?;
+        parse_body(&body, r#"{"for": "2h", "reason": "maintenance"}"#)?;
     let reason = limited("reason", reason, MAX_REASON_BYTES)?;
     let until_ms = parse_time(until.as_deref().unwrap_or(DEFAULT_PAUSE), now_ms)
         .map_err(Problem::in_field("for"))?;
     if until_ms <= now_ms {
-        return Err(Problem::of("for", "is over: give a time ahead, such as 2h"));
+        return Err(Problem::of("for", "must end in the future; give a duration such as 2h"));
     }
     call.request = call
         .request
@@ -125,7 +125,8 @@ pub(crate) async fn limit(State(api): Api, mut call: Call, body: Bytes) -> Reply
     let RateRequest { per_second } = parse_body(&body, r#"{"perSecond": 100}"#)?;
     let rate = u32::try_from(per_second).ok().filter(|rate| (1..=MAX_RATE).contains(rate));
     let invalid =
-        format!("must be from 1 to {MAX_RATE}; DELETE lifts the limit, and a pause stops a topic");
+        format!("must be from 1 to {MAX_RATE}; use DELETE to remove the rate limit, or pause the \
+             topic to stop delivery");
     let rate = rate.ok_or_else(|| Problem::of("perSecond", invalid))?;
     call.request = call.request.body(body);
     let mut all = set_rate(&api, Some(rate), &mut call).await?;
@@ -150,19 +151,19 @@ pub(crate) async fn redirect(State(api): Api, mut call: Call) -> Reply<RedirectS
     let RedirectQuery { from, to } = call.query()?;
     let from = limited("from", from, MAX_NAME_BYTES)?;
     if from == to {
-        return Err(Problem::of("to", "is the broker itself"));
+        return Err(Problem::of("to", "must differ from the source broker"));
     }
     let others: Vec<_> =
         api.status.cluster.masters().into_keys().filter(|name| *name != from).collect();
     if !others.contains(&to) {
         let others = if others.is_empty() {
-            "the name servers know no other".to_owned()
+            "the name servers list no other broker".to_owned()
         } else {
-            format!("there are: {}", others.join(", "))
+            format!("available brokers: {}", others.join(", "))
         };
         return Err(Problem::of(
             "to",
-            format!("{to} has no master that could take them; {others}"),
+            format!("broker {to} is unknown or has no master; {others}"),
         ));
     }
     let brokers = api.status.brokers().await.map(|it| it.brokers).unwrap_or_default();

@@ -36,21 +36,21 @@ pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Json<PeerLis
             ..Peer::default()
         });
     }
-    // The periodic synchronization reports a failure.
+    // The periodic synchronization logs the error if saving keeps failing.
     drop(api.peers.members.save().await);
     Ok(Json(PeerList { peers }))
 }
 
 pub(crate) async fn remove(State(api): Api, mut call: Call) -> Reply<PeerRemoved> {
     let RemovePeerQuery { address, process } = call.query()?;
-    // First, so that the request is not forwarded to the removed peer.
+    // Remove the peer first, so that the request is not forwarded to it.
     let is_removed = api.peers.members.remove(&address, process);
     let local = async {
         api.peers.members.save().await.map_err(not_saved)?;
         let unknown = || {
             Problem::new(
                 StatusCode::NOT_FOUND,
-                "no such peer is remembered; the peers command lists them",
+                "no such peer; the peers command lists the known peers",
             )
         };
         is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)

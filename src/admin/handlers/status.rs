@@ -1,4 +1,4 @@
-//! The state of proxies, topics and brokers.
+//! Handlers that report the state of proxies, topics and brokers.
 
 use std::collections::HashSet;
 
@@ -116,7 +116,7 @@ pub(crate) async fn observed(State(api): Api, mut call: Call) -> Reply<Observati
     let holds = || {
         Problem::new(
             StatusCode::CONFLICT,
-            "this proxy holds messages; only one with --mode observe records observations",
+            "this proxy holds messages; observations are recorded only with --mode observe",
         )
     };
     call.everywhere(async { api.status.observations().ok_or_else(holds) }).await

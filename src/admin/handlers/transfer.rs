@@ -1,4 +1,4 @@
-//! Export, import and evacuation. They concern only the proxy that is addressed.
+//! Handlers for export, import and evacuation. These requests are not forwarded to peers.
 
 use std::sync::Arc;
 

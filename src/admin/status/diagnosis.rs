@@ -1,4 +1,4 @@
-//! Derives the state of topics and brokers, and the causes of lateness with their remedies. Pure.
+//! Pure functions that derive the state of topics and brokers, the causes of lateness and remedies.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use crate::dispatch::overrides::Steering;
 use crate::store::TopicCount;
 use crate::timers::text;
 
-/// A message is late when it has waited so long for its broker.
+/// A message counts as late once it has been overdue for this long.
 const LATE_MS: i64 = 1_000;
 
-/// All topics with messages or overrides: those that are late longest first, then the largest.
+/// All topics with messages or overrides, sorted by lateness and then by size, both descending.
 pub(crate) fn topics(
     counts: &[TopicCount],
     overview: &Overview,
@@ -35,7 +35,7 @@ pub(crate) fn topics(
     for count in counts {
         let state = topics.entry(text(&count.topic)).or_default();
         state.pending = count.pending;
-        // Some may wait on disk for room in memory.
+        // The dispatcher does not see overdue messages that were spilled to disk.
         state.overdue = state.overdue.max(count.overdue.saturating_sub(state.parked));
         state.next_due = count.next_ms.map(stamp);
     }
@@ -66,7 +66,7 @@ pub(crate) fn topics(
     topics
 }
 
-/// All brokers of the cluster, and others that messages are for.
+/// All brokers of the cluster, plus any others that have a backlog, a failure or a redirect.
 pub(super) fn brokers(
     masters: &BTreeMap<String, String>,
     overview: &Overview,
@@ -118,7 +118,7 @@ pub(super) fn status(
     }
 }
 
-/// Why messages of a topic wait for a broker, if anything holds them up.
+/// The reason why a topic's messages are not being delivered to a broker, if there is one.
 pub(super) fn why(causes: &[Cause], topic: &str, broker: &str) -> Option<String> {
     let holds_up = |cause: &&Cause| {
         cause.topic.as_ref().is_none_or(|of| of == topic)
@@ -150,7 +150,7 @@ pub(super) fn causes(
         let other = masters.keys().find(|other| *other != name);
         let remedy = other.map(|to| {
             let path = query("/api/v1/redirects", &[("from", name), ("to", to)]);
-            Remedy { label: format!("Send them to {to}"), method: "PUT".into(), path }
+            Remedy { label: format!("Redirect to {to}"), method: "PUT".into(), path }
         });
         causes.push(Cause {
             topic: None,
@@ -171,21 +171,21 @@ pub(super) fn causes(
                 messages: backlog.overdue,
                 oldest_ms: backlog.oldest_ms,
                 why: format!(
-                    "may not be written to for {topic}: give it its permission or its write queues back"
+                    "not writable for topic {topic}: restore its write permission or write queues"
                 ),
                 remedy: None,
 proxy: None,
             });
         }
         let Some(Refusal { words, by }) = &backlog.refusal else { continue };
-        // Brokers add advice for programmers.
+        // Brokers append a link to their FAQ on further lines.
         let words = words.lines().next().unwrap_or_default();
         let why = match by {
-            Some(other) => format!("{other} has its messages, and refuses them: {words}"),
-            None => format!("refuses messages: {words}"),
+            Some(other) => format!("its messages go to {other}, which rejects them: {words}"),
+            None => format!("rejects messages: {words}"),
         };
         let path = query("/api/v1/parked/redrive", &[("topic", &topic)]);
-        let remedy = Remedy { label: "Try them again".into(), method: "POST".into(), path };
+        let remedy = Remedy { label: "Retry parked messages".into(), method: "POST".into(), path };
         causes.push(Cause {
             topic: Some(topic),
             broker: Some(broker.clone()),
@@ -201,17 +201,19 @@ proxy: None,
     causes
 }
 
-/// A pause, or a rate limit that messages wait for.
+/// The cause for a topic that is paused or delayed by its rate limit.
 fn override_cause(state: &Topic) -> Option<Cause> {
     let names = [("topic", state.topic.as_str())];
     let (why, label, path) = match (&state.paused, state.limit) {
         (Some(paused), _) => {
-            let why = format!("paused by {} until {}: {}", paused.by, paused.until, paused.reason);
+            let by = if paused.by == "loopback" { "a local operator" } else { paused.by.as_str() };
+            let separator = if paused.reason.is_empty() { "" } else { ": " };
+            let why = format!("paused by {by} until {}{separator}{}", paused.until, paused.reason);
             (why, "Resume", query("/api/v1/pauses", &names))
         }
         (None, Some(limit)) if state.overdue > 0 => (
-            format!("limited to {limit} a second"),
-            "Lift the limit",
+            format!("rate limited to {limit} per second"),
+            "Remove the rate limit",
             query("/api/v1/rates", &names),
         ),
         _ => return None,
@@ -276,7 +278,7 @@ mod tests {
         let well = Status { pending: 1, ..Status::default() };
         assert_eq!(
             well.summary(&[]),
-            "1 message waits, none is late; nothing that was accepted is lost"
+            "1 message is pending, none is late; no accepted message was lost"
         );
         assert!(
             well.summary(&["b".into()])
@@ -286,8 +288,8 @@ mod tests {
         let bad = status(&states, &overview(), &masters(), NOW);
         assert_eq!(
             bad.summary(&[]),
-            "12,400 messages are late, the oldest by 9m; 3 are refused by brokers; b: connection refused; \
-             nothing that was accepted is lost"
+            "12,400 messages are late, the oldest by 9m; 3 are parked; b: connection refused; no \
+             accepted message was lost"
         );
         let remedies: Vec<_> =
             bad.causes.iter().map(|it| (it.messages, &*it.remedy.as_ref().unwrap().path)).collect();
@@ -296,7 +298,7 @@ mod tests {
             [(12_400, "/api/v1/redirects?from=b&to=a"), (3, "/api/v1/parked/redrive?topic=x")]
         );
         let worse = Status {
-            refuses: Some("no room".into()),
+            refuses: Some("disk full".into()),
             closed: ["b".into()].into(),
             damaged: 2,
             missing: [crate::admin::readiness::Latch::NameServer.name().into()].into(),
@@ -304,8 +306,9 @@ mod tests {
         };
         assert_eq!(
             worse.summary(&[]),
-            "0 messages wait, none is late; producers can send nothing to b; no name server responds, clients get the \
-             last known routes; new delayed messages are refused: no room; 2 corrupt records on disk: see the log"
+            "0 messages are pending, none is late; producers cannot connect to b; no name server \
+             responds, clients get the last known routes; new delayed messages are rejected: disk \
+             full; 2 corrupt records on disk: see the log"
         );
     }
 
@@ -336,8 +339,8 @@ mod tests {
         let causes = causes(&states, &overview, &masters());
         for (topic, broker, expected) in [
             ("orders", "b", Some("b: connection refused")),
-            ("x", "a", Some("a: refuses messages: the topic[x] not exist")),
-            ("y", "a", Some("a: b has its messages, and refuses them: the topic[y] not exist")),
+            ("x", "a", Some("a: rejects messages: the topic[x] not exist")),
+            ("y", "a", Some("a: its messages go to b, which rejects them: the topic[y] not exist")),
             ("bills", "a", Some("paused by ann until 2027-01-15T08:00:00.000Z: stock-taking")),
             ("orders", "a", None),
         ] {
@@ -352,7 +355,7 @@ mod tests {
         overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
         let states = topics(&[], &overview, &Steering::default(), &Rates::default(), NOW);
         let said = status(&states, &overview, &masters(), NOW).summary(&[]);
-        let why = "; b: may not be written to for orders: give it its permission or its write queues back; nothing";
+        let why = "; b: not writable for topic orders: restore its write permission or write queues;";
         assert!(said.contains(why), "{said}");
     }
 
@@ -373,7 +376,7 @@ mod tests {
         let status = status(&states, &Overview::default(), &masters(), NOW);
         let summary = status.summary(&[]);
         assert!(
-            summary.contains("none is late; 3 are refused by brokers; 12,400 wait for paused"),
+            summary.contains("none is late; 3 are parked; 12,400 are overdue in paused topics"),
             "{summary}"
         );
         assert_eq!(status.causes[0].remedy.as_ref().unwrap().method, "DELETE");

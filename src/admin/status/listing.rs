@@ -1,4 +1,4 @@
-//! Pages of messages by state, with what dispatch knows about those that are due.
+//! Lists messages by state, one page at a time, and adds the delivery state of due messages.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use crate::timers::{State, Timer};
 use crate::util::background::aside;
 
 impl StatusService {
-    /// Held messages by due time; completed ones by the time of completion, the latest first.
+    /// Lists held messages by due time, or completed ones by completion time, newest first.
     pub(crate) async fn list(
         &self,
         state: Option<StateFilter>,
@@ -71,7 +71,7 @@ impl StatusService {
         Ok(Messages { messages, next, ..Messages::default() })
     }
 
-    /// Messages that are parked, or else in flight.
+    /// Lists parked messages if `parked` is set, and in-flight messages otherwise.
     async fn dispatched(
         &self,
         parked: bool,
@@ -122,7 +122,7 @@ impl StatusService {
             .collect())
     }
 
-    /// Adds to overdue messages whether they are in flight or parked, and why they wait.
+    /// Marks overdue messages as in flight or parked, and adds the reason why they are waiting.
     pub(crate) async fn add_delivery_state(&self, timers: &[Timer], messages: &mut [Message]) {
         let overdue =
             timers.iter().zip(messages).filter(|(_, it)| it.state == MessageState::Overdue);
@@ -148,7 +148,7 @@ impl StatusService {
                 known.entry(lane).or_insert_with_key(|(topic, broker)| why(&causes, topic, broker));
             message.why = match (message.why.take(), shared.clone()) {
                 (Some(own), Some(shared)) => {
-                    Some(format!("{own}; of the last message there: {shared}"))
+                    Some(format!("{own}; latest status of this topic and broker: {shared}"))
                 }
                 (own, shared) => own.or(shared),
             };
@@ -169,8 +169,8 @@ fn cursor_of(timer: &Timer) -> Option<String> {
 
 fn parking_cause(cause: Parked) -> String {
     match cause {
-        Parked::Refused(code) => format!("its broker refuses it with code {code}"),
-        Parked::HungUp => "its broker closes the connection on it".to_owned(),
-        Parked::Unreadable => "it cannot be read back from disk".to_owned(),
+        Parked::Refused(code) => format!("the broker rejects this message with code {code}"),
+        Parked::HungUp => "the broker closes the connection when it receives this message".to_owned(),
+        Parked::Unreadable => "the message cannot be read from disk".to_owned(),
     }
 }

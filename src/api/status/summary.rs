@@ -7,7 +7,7 @@ impl Status {
     /// `excluded` are the proxies whose messages are not counted.
     pub(crate) fn summary(&self, excluded: &[String]) -> String {
         let mut parts = vec![match self.late {
-            0 => format!("{}, none is late", count(self.pending, "message waits", "messages wait")),
+            0 => format!("{}, none is late", count(self.pending, "message is pending", "messages are pending")),
             late => {
                 let age = self.at_ms.saturating_sub(self.oldest_ms.unwrap_or(self.at_ms)).max(0)
                     / 1_000
@@ -26,10 +26,10 @@ impl Status {
             ));
         }
         if self.parked > 0 {
-            parts.push(format!("{} refused by brokers", count(self.parked, "is", "are")));
+            parts.push(format!("{} parked", count(self.parked, "is", "are")));
         }
         if self.paused > 0 {
-            parts.push(format!("{} for paused topics", count(self.paused, "waits", "wait")));
+            parts.push(format!("{} overdue in paused topics", count(self.paused, "is", "are")));
         }
         let of_brokers =
             self.causes.iter().filter_map(|cause| Some((cause.broker.as_ref()?, cause)));
@@ -38,13 +38,13 @@ impl Status {
         }
         if !self.closed.is_empty() {
             let closed: Vec<_> = self.closed.iter().map(String::as_str).collect();
-            parts.push(format!("producers can send nothing to {}", closed.join(", ")));
+            parts.push(format!("producers cannot connect to {}", closed.join(", ")));
         }
         if self.missing.contains("nameServer") {
             parts.push("no name server responds, clients get the last known routes".to_owned());
         }
         parts.extend(
-            self.refuses.iter().map(|cause| format!("new delayed messages are refused: {cause}")),
+            self.refuses.iter().map(|cause| format!("new delayed messages are rejected: {cause}")),
         );
         if !excluded.is_empty() {
             parts.push(format!(
@@ -58,13 +58,13 @@ impl Status {
                 count(self.damaged, "corrupt record", "corrupt records")
             ));
         } else if excluded.is_empty() {
-            parts.push("nothing that was accepted is lost".to_owned());
+            parts.push("no accepted message was lost".to_owned());
         }
         parts.join("; ")
     }
 }
 
-/// `1 message is`, `12,400 messages are`.
+/// Formats a count with thousands separators: `1 message is`, `12,400 messages are`.
 fn count(number: u64, one: &str, many: &str) -> String {
     let digits = number.to_string();
     let mut text = String::new();
