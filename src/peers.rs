@@ -1,4 +1,4 @@
-//! The other proxies: who they are, and sending one request to all of them.
+//! Discovers the other proxies and forwards requests to them.
 //!
 //! `--peers` may be a name with many addresses, this proxy's own among them. Response headers say
 //! which process and which data directory responded.
@@ -29,20 +29,20 @@ use crate::clock::{Clock, SystemClock};
 use crate::net::tls::Upstream;
 use crate::util::log_limit::Quiet;
 
-/// For requests that a peer responds to within a second.
+/// The timeout for requests that a peer handles within a second.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
 const DNS_TIMEOUT: Duration = Duration::from_millis(450);
 /// While a request is in flight, the peer is pinged, to tell a slow request from a frozen process.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 const PING_TIMEOUT: Duration = Duration::from_millis(1_100);
-/// For a peer whose last request failed.
+/// The ping timeout for a peer whose last request failed.
 const SUSPECT_PING_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 pub(crate) struct Peers {
-    /// `--peers`.
+    /// The entries of `--peers`.
     names: Vec<String>,
     /// The ids of this process and of its data directory.
     pub(crate) process: String,
@@ -100,12 +100,12 @@ impl Peers {
         Client { address, name: name.to_owned(), tls: self.tls.clone() }
     }
 
-    /// For a request that the proxy makes with its own token.
+    /// Starts a fan-out that authenticates with the proxy's own token.
     pub(crate) fn fan_out(self: &Arc<Self>) -> FanOut {
         FanOut::new(self, self.own_token(), SHORT_TIMEOUT)
     }
 
-    /// Tells the peers that this proxy stops with no messages, so that they need not wait for it.
+    /// Tells the peers that this proxy is shutting down empty, so that they stop expecting it.
     pub(crate) async fn leave(self: &Arc<Self>) {
         let query =
             RemovePeerQuery { address: self.store.clone(), process: Some(self.process.clone()) };
@@ -139,15 +139,15 @@ impl Peers {
         match self.send_while_alive(peer, request, limit).await {
             Ok(response) => {
                 if self.suspects.remove(&address).is_some() {
-                    tracing::info!(%address, "a peer responds again");
+                    tracing::info!(%address, "peer is reachable again");
                 }
                 Some(response)
             }
             Err(err) => {
                 if self.suspects.insert(address)
-                    && let Some(unlogged) = self.log.may_log("peer", self.clock.monotonic())
+                    && let Some(suppressed) = self.log.may_log("peer", self.clock.monotonic())
                 {
-                    tracing::warn!(%address, cause = format!("{err:#}"), unlogged, "a peer does not respond");
+                    tracing::warn!(%address, cause = format!("{err:#}"), suppressed, "peer is unreachable");
                 }
                 None
             }
@@ -164,7 +164,7 @@ impl Peers {
         let is_suspect = self.suspects.contains(&client.address);
         let mut ping_timeout = if is_suspect { SUSPECT_PING_TIMEOUT } else { PING_TIMEOUT };
         if !peer.is_configured {
-            // The token and the request must not reach the address's next user.
+            // Another host may have taken over the address, and must not get the token or request.
             let store = client.send(&ping, ping_timeout).await?.header(header::STORE);
             let is_member = store.is_some_and(|store| self.members.all().contains_key(&store));
             anyhow::ensure!(is_member, "another server has the peer's address now");

@@ -33,22 +33,22 @@ use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};
 use crate::store::{Hold, LookupError, Lsn, Store, TimerId};
 
-/// Messages that one request may show or change.
+/// The maximum number of messages that one request may show or change.
 pub(crate) const MAX_MESSAGES: usize = 10_000;
-/// Messages that one key may change unless the request states their number.
+/// A request that changes more messages by one key must state their number in `expect`.
 pub(crate) const MAX_UNCONFIRMED: usize = 100;
-/// Records that the names of a bulk request may match in total.
+/// The maximum number of records that a bulk request may match.
 pub(crate) const MAX_BULK_RECORDS: usize = 200_000;
-/// For lookups and for changes of thousands of messages.
+/// The timeout for lookups and for bulk changes.
 pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TimerError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    #[error("no such message is known: there was none, or it ended longer ago than --history")]
+    #[error("no such message is known: it was never held, or it completed longer ago than --history")]
     NotFound,
-    #[error("{0:?} is a key of messages, not an id: give their topic, too")]
+    #[error("{0:?} is a message key, not an id: give the topic as well")]
     KeyWithoutTopic(String),
     #[error(
         "several messages have this id, after an import into a restored directory: use the unique key"
@@ -66,7 +66,7 @@ pub(crate) enum TimerError {
 }
 
 pub(crate) struct TimerSettings {
-    /// `--history`.
+    /// The retention of the history (`--history`).
     pub(crate) history: Duration,
     /// Where a cancel by time range saves its messages.
     pub(crate) backup_dir: PathBuf,
@@ -88,7 +88,7 @@ pub(crate) struct TimerService {
     pub(crate) store: Store,
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
-    /// These three are written by the transfer service.
+    /// The transfer service writes this field and the next two.
     pub(crate) doubt: ArcSwapOption<Doubt>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,

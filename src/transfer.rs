@@ -1,4 +1,4 @@
-//! Moves messages between proxies: export, import, and evacuation as a durable handoff.
+//! Transfers messages between proxies: export, import, and evacuation as a durable handoff.
 //!
 //! ```text
 //! source                                      target
@@ -8,9 +8,9 @@
 //! clear the intent, put the rest back
 //! ```
 //!
-//! While an intent exists, the source neither delivers nor changes its messages, also after a
-//! restart. It repeats the import until it has results, and the receipt makes every repeat return
-//! the same ones. So a message has at most one owner that may deliver it.
+//! While an intent exists, the source neither delivers nor changes its messages, even after a
+//! restart. It retries the import until it has results, and the receipt makes retries idempotent. A
+//! message therefore has at most one owner that may deliver it.
 
 mod dedup;
 mod evacuator;
@@ -36,14 +36,15 @@ pub(crate) enum TransferError {
     Store(#[from] HoldError),
     #[error("cannot update handoffs/ in the data directory: {0}")]
     Disk(#[from] io::Error),
-    /// The request does not fit this proxy's state, and has had no effect.
+    /// The request conflicts with this proxy's state and has had no effect.
     #[error("{0}")]
     Conflict(&'static str),
     #[error("cannot transfer to {to}, so the messages stay here: {cause}")]
     Rejected { to: String, cause: String },
     #[error(
-        "{to} has not confirmed a transfer ({cause}). Messages in doubt: {count}. This proxy does not deliver \
-         them and keeps retrying; if the target is gone for good, see handoff --help"
+        "{to} has not confirmed a transfer ({cause}). Messages in doubt: {count}. This proxy does \
+         not deliver them and keeps retrying; if the target is permanently lost, see handoff \
+         --help"
     )]
     InDoubt { to: String, count: usize, cause: String },
 }

@@ -17,13 +17,13 @@ use crate::api::client::{Request, Response, unexpected};
 use crate::api::problem::Problem;
 use crate::api::{Merge, Merged, header};
 
-/// The peers' part in serving one request, which may take several rounds.
+/// Forwards one request to the peers, possibly in several rounds.
 pub(crate) struct FanOut {
     /// `None`: only this proxy responds.
     peers: Option<Arc<Peers>>,
     token: Option<String>,
     timeout: Duration,
-    /// Later rounds do not wait for these again.
+    /// Peers that did not respond. Later rounds skip them.
     unanswered: BTreeSet<String>,
     /// Peers that responded without a store id, as release 89519ed does.
     legacy: HashSet<SocketAddr>,
@@ -56,7 +56,7 @@ impl FanOut {
         self.gather_each(|_| request.clone(), local).await
     }
 
-    /// `request` gets the address of a peer.
+    /// Like [`Self::gather`], but `request` builds a separate request for each peer address.
     pub(crate) async fn gather_each<T: Merge>(
         &mut self,
         request: impl Fn(&str) -> Request,

@@ -1,7 +1,7 @@
 //! The peers that this proxy has seen, by the id of their data directory, in `peers.json`.
 //!
-//! A peer that drops out of DNS may still hold messages. It is remembered until it leaves empty or an
-//! operator removes it.
+//! A peer that drops out of DNS may still hold messages. It is remembered until it shuts down empty
+//! or an operator removes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -28,7 +28,7 @@ impl<T: Merge> Responses<T> {
         }
     }
 
-    /// The response of a peer, or without an address the local one.
+    /// The response of the peer at `address`, or the local response for `None`.
     pub(crate) fn of(&self, address: Option<&str>) -> Option<&T> {
         self.bodies
             .iter()

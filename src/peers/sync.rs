@@ -1,4 +1,4 @@
-//! Keeps pauses, rate limits and redirects the same on all peers, and learns who the peers are.
+//! Replicates pauses, rate limits and redirects between peers, and discovers new peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,11 +52,11 @@ impl Peers {
     }
 
     fn log_sync_error(&self, cause: &str) {
-        // One line a minute.
-        if let Some(unlogged) = self.log.may_log("sync", self.clock.monotonic() / 60) {
+        // Log at most once per minute.
+        if let Some(suppressed) = self.log.may_log("sync", self.clock.monotonic() / 60) {
             tracing::warn!(
                 cause,
-                unlogged,
+                suppressed,
                 "cannot synchronize pauses, rate limits and redirects with the peers"
             );
         }

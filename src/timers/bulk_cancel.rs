@@ -1,4 +1,4 @@
-//! Cancels by thousands of names at once, each an id, a unique key or a key.
+//! Bulk cancel by a list of names. A name is a message id, a unique key or a key.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,7 +15,7 @@ use crate::store::{LookupError, TimerId, WantedEnds};
 struct Names<'a> {
     topic: Option<&'a [u8]>,
     keys: Vec<&'a [u8]>,
-    /// For each key, the id that it spells, if any.
+    /// Each key parsed as a message id, if it is one.
     ids: Vec<Option<TimerId>>,
 }
 
@@ -38,7 +38,7 @@ impl TimerService {
             Names { topic: topic.map(str::as_bytes), keys: Vec::new(), ids: Vec::new() };
         let (mut distinct, mut positions) = (HashMap::with_capacity(lines.len()), Vec::new());
         for line in lines {
-            // One id has several spellings.
+            // Deduplicate by the parsed id, because an id has several text forms.
             let id = self.parse_id(line, is_forwarded);
             positions.push(*distinct.entry(id.ok_or(*line)).or_insert_with(|| {
                 names.keys.push(line.as_bytes());

@@ -1,4 +1,4 @@
-//! How a message is shown to operators.
+//! Converts messages to their admin API representation.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,12 +1,14 @@
-//! Held messages as lines of JSON, by which they move to another proxy, or wait in a file for one.
+//! The JSON Lines format of held messages in exports, backups and transfers between proxies.
 //!
 //! ```text
-//! {"id": "…", "topic": "Orders", "dueMs": 1800000000000, "acceptedMs": …, "broker": "broker-a", "client": "10.0.0.9:4711",
-//!  "code": 310, "version": 407, "language": "JAVA", "fields": {"a": "group", "b": "Orders", …}, "body": "…"}
+//! {"id": "…", "topic": "Orders", "dueMs": 1800000000000, "acceptedMs": …, "broker": "broker-a",
+//!  "client": "10.0.0.9:4711", "code": 310, "version": 407, "language": "JAVA",
+//!  "fields": {"a": "group", "b": "Orders", …}, "body": "…"}
 //! ```
 //!
-//! `fields` are those of the send as it came. Whoever reads a file may change a time, a topic or a broker in it. A message
-//! that has moved is known again by a word among its keys, so that a line counts once however often it is read.
+//! `fields` are the ext fields of the original send request. Operators may edit the due time, topic
+//! or broker. An import adds an origin mark to the message's keys, so importing the same line again
+//! creates no duplicate.
 //!
 //! A bulk-cancel backup has the same lines, always with `bodyBase64`, plus `queue` and
 //! `properties`. Like `topic`, these two take precedence over `fields`. Old backups have only
@@ -39,23 +41,23 @@ use crate::store::{Held, Hold, TimerId};
 /// A body of up to this size fits the line limit even if every byte needs a six-byte escape.
 const MAX_ESCAPED_BODY_BYTES: usize = 1 << 20;
 
-/// A message that comes from elsewhere.
+/// A message parsed for import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Arrival {
-    /// What it was called there.
+    /// The message's id at the source proxy.
     pub(crate) id: String,
-    /// What it was at each proxy that has had it, the last one last.
+    /// One entry for each proxy that has held the message, oldest first.
     pub(crate) origins: Vec<Origin>,
     pub(crate) hold: Hold,
 }
 
-/// What a message was at a proxy that had it. As a word among its keys it says so from then on.
+/// The identity of a message at a previous proxy. It is stored as a mark among the message's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) word: String,
     pub(crate) id: TimerId,
     pub(crate) accepted_ms: EpochMs,
-    /// Hash of its unique key: two proxies may have given out one id.
+    /// Distinguishes messages if two proxies have issued the same id.
     sender: u64,
 }
 
@@ -73,13 +75,13 @@ impl Origin {
         Some(Self { word: word.to_owned(), id, accepted_ms, sender })
     }
 
-    /// Whether it is that message itself.
+    /// Whether `held` is the original message that this origin identifies.
     pub(crate) fn is(&self, held: &Held) -> bool {
         let Hold { accepted_ms, unique_key, .. } = &held.hold;
         self.id == held.id && self.accepted_ms == *accepted_ms && self.sender == xxh3_64(unique_key)
     }
 
-    /// Whether a message with these keys has come from it.
+    /// Whether a message with these keys is an imported copy of the original.
     pub(crate) fn is_among(&self, keys: &[u8]) -> bool {
         keys.split(|byte| *byte == b' ').any(|word| word == self.word.as_bytes())
     }
@@ -100,7 +102,7 @@ pub(crate) fn write_backup(
     let (line, send) = to_line(held, own, None)?;
     let send = Send::of(&send.header).ok_or("the record is not a send request")?;
     let copy = Bytes::copy_from_slice;
-    // Of a repeated name this keeps the last value, as a broker does.
+    // For a duplicate property name this keeps the last value, as a broker does.
     let properties: ExtFields =
         send.properties().iter().map(|(name, value)| (copy(name), copy(value))).collect();
     Line { queue: Some(held.hold.lane.queue), properties: Some(text_map(&properties)), ..line }
@@ -160,7 +162,7 @@ pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Resul
                     imported: restore it with send --from FILE"
             .to_owned());
     };
-    let id = message_id::decode(&source.id).ok_or("id is not that of a held message")?;
+    let id = message_id::decode(&source.id).ok_or("id: not a message id issued by a timer proxy")?;
     let signer = signer_of(&mut send, source.seal.as_deref(), own)?;
     let accepted_ms = source.accepted_ms;
     let mut hold = hold::signed_record(
@@ -181,7 +183,7 @@ pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Resul
     Ok(Arrival { id: source.id, origins: origins.collect(), hold })
 }
 
-/// Who signs an imported send.
+/// Determines who signs an imported send at delivery.
 fn signer_of(
     send: &mut Command,
     legacy_seal: Option<&str>,
@@ -189,7 +191,7 @@ fn signer_of(
 ) -> Result<Signer, &'static str> {
     match export_seal::verify(send, legacy_seal, own) {
         Some(signer) => Ok(signer),
-        // The broker verifies it, so this grants nothing.
+        // The broker verifies the sender's signature, so accepting it grants no access.
         None if SignatureStatus::of(send).is_valid_on_4() => Ok(Signer::Sender),
         None => Err(
             "the proxy signs this message for its sender: only its time and broker may be edited, and \
@@ -198,7 +200,7 @@ fn signer_of(
     }
 }
 
-/// What no producer wrote among the keys.
+/// The suffix of the keys that proxies have added.
 fn marks(keys: &str) -> &str {
     keys.find(MARK).map_or("", |at| &keys[at..])
 }
@@ -232,7 +234,7 @@ mod tests {
             let as_it_was = Hold { keys: held.hold.keys.clone(), ..there.hold.clone() };
             assert_eq!(as_it_was, held.hold);
 
-            // And from there to a third one.
+            // Transfer it again, to a third proxy.
             let mut further = Vec::new();
             write(&Held { id: TimerId(3), hold: there.hold }, None, &mut further).unwrap();
             let further = read(&further, None, NOW).unwrap();

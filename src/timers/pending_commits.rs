@@ -1,5 +1,5 @@
-//! The keys of transactions that are committed but not held yet. Clients do not wait for a commit, so
-//! a cancel can overtake it; it then has to wait rather than find nothing.
+//! Tracks the keys of transactions that are committed but not held yet. Commits are one-way, so a
+//! cancel can overtake one; the cancel must then wait instead of reporting "not found".
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-/// Keys in each of the two generations of half messages.
+/// The capacity, in keys, of each of the two generations of half messages.
 const GENERATION_KEYS: usize = 100_000;
 const WAIT: Duration = Duration::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

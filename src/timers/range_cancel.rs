@@ -25,7 +25,7 @@ use crate::timers::export_format;
 const SAMPLES: usize = 10;
 const MAX_PREVIEWS: usize = 64;
 
-/// The latest previews. A range such as "the next hour" has other messages a moment later.
+/// Recent previews. They pin the message set, which changes for a range such as "the next hour".
 #[derive(Default)]
 pub(super) struct Previews(Mutex<VecDeque<PreviewedSet>>);
 

@@ -14,7 +14,7 @@ use crate::api::changes::{Recall, RecallOutcome, Recalled};
 use crate::clock::EpochMs;
 use crate::store::{Found, LookupError, WantedEnds};
 
-/// Clients wait for 3 s.
+/// Shorter than the clients' timeout of 3 s.
 const TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a client may keep retrying one send.
 const RETRY_WINDOW_MS: u64 = 120_000;
@@ -63,7 +63,7 @@ impl TimerService {
     }
 }
 
-/// Then its original due time is unknown.
+/// If so, the message's original due time is unknown.
 fn may_be_rescheduled(timer: &Timer) -> bool {
     timer.history.is_some() || timer.record.as_ref().is_none_or(|record| record.lsn.0 != timer.id.0)
 }
@@ -87,7 +87,7 @@ impl Times {
         self.due_ms == other.due_ms || (has_same_delay && later.unsigned_abs() <= RETRY_WINDOW_MS)
     }
 
-    /// The same message, back from a proxy that rescheduled it.
+    /// Whether `timer` may be this message, transferred back from a proxy that rescheduled it.
     fn may_be(self, timer: &Timer) -> bool {
         timer.has_changed_owner() && timer.accepted_ms == self.accepted_ms
     }

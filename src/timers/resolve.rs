@@ -1,7 +1,7 @@
 //! Applies an operation to messages and derives their state.
 //!
-//! The store only reports whether a record was pending. If it was not, the causes are checked in the
-//! order in which a message passes them: another request has withdrawn it, the history has its
+//! The store only reports whether a record was pending. If it was not, the possible causes are
+//! checked in lifecycle order: another request has withdrawn the message, the history has its
 //! completion, or it has a newer record.
 
 use std::collections::HashMap;
@@ -18,7 +18,7 @@ use crate::clock::EpochMs;
 use crate::store::{ChangeError, Changed, Found, LookupError, WantedEnds};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Operations started before other tasks get a turn.
+/// How many operations are started before yielding to other tasks.
 const CHUNK: usize = 500;
 /// A lookup waits this long for the store's threads, plus a millisecond per message.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -75,7 +75,7 @@ impl TimerService {
         }
     }
 
-    /// Leaves [`State::Ended`] where the record was not pending.
+    /// Runs the operation once. Sets [`State::Ended`] if the record was not pending.
     async fn attempt(
         &self,
         timers: &mut [&mut Timer],

@@ -23,7 +23,7 @@ impl TimerService {
                 Outcome::Undecided
             }
             State::Transferred(to) => {
-                // History files are deleted late, and the new owner may have forgotten it by then.
+                // History files outlive `--history`, and the new owner's entry may have expired.
                 if timer
                     .history
                     .as_ref()

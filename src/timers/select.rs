@@ -14,19 +14,19 @@ use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::store::{Found, Life, LookupError, TimerId, WantedEnds};
 
-/// What is not known by then is undecided.
+/// Outcomes that are still unknown after this time are reported as undecided.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(900);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selector {
-    /// The message with this id, or else those with this unique key. A recall handle gives a topic.
+    /// The message with this id, or else those with this unique key. Recall handles set `topic`.
     Name { id: Option<TimerId>, topic: Option<String>, unique_key: String },
-    /// A word of the keys, or a unique key.
+    /// One of a message's keys, or its unique key.
     Key { topic: Option<String>, key: String, tag: Option<String> },
 }
 
 impl TimerService {
-    /// An id, a unique key or a recall handle.
+    /// Parses an id, a unique key or a recall handle.
     pub(crate) fn selector(&self, name: &str, is_forwarded: bool) -> Selector {
         match RecallHandle::decode(name) {
             Some(RecallHandle { topic, unique_key, .. }) => {
@@ -40,14 +40,14 @@ impl TimerService {
         }
     }
 
-    /// An id that several stores may have issued counts only at the proxy that the user addressed.
+    /// An id that several stores may have issued is valid only at the proxy the user addressed.
     pub(super) fn parse_id(&self, name: &str, is_forwarded: bool) -> Option<TimerId> {
         message_id::decode(name)
             .map(TimerId)
             .filter(|id| !is_forwarded || id.is_unique() || self.store.has_own_ids())
     }
 
-    /// Held and completed messages.
+    /// Finds held and completed messages.
     pub(crate) async fn find(
         &self,
         selector: &Selector,
@@ -138,7 +138,7 @@ impl TimerService {
         Ok(history.into_iter().map(Timer::from).filter(Timer::has_changed_owner).collect())
     }
 
-    /// One more than [`MAX_MESSAGES`] if there are more.
+    /// Returns up to [`MAX_MESSAGES`] + 1 records, so that callers can detect too many matches.
     async fn records(&self, selector: &Selector) -> Result<Vec<Found>, LookupError> {
         let (topic, key) = selector.topic_and_key();
         let mut records = match selector {

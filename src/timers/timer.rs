@@ -20,7 +20,7 @@ pub(crate) enum State {
     InDoubt(String),
     /// Another request is cancelling, rescheduling or transferring it.
     Changing,
-    /// The store could not tell, for this reason.
+    /// The store could not determine the state, for this reason.
     Unknown(String),
 }
 
@@ -48,7 +48,8 @@ impl State {
         Some(match self {
             Self::Held | Self::Rescheduled | Self::Cancelled | Self::Delivered => return None,
             Self::MaybeDelivered => {
-                "a broker may have it: a delivery got no response, or it was due when the proxy restarted".into()
+                "it may have been delivered: an attempt got no response, or it was due when the \
+                 proxy restarted".into()
             }
             Self::Transferred(to) => format!("transferred to the proxy at {to}: send requests there"),
             Self::Ended => "it was delivered, cancelled or transferred; the history entry has expired or was lost in a crash".into(),
@@ -61,7 +62,7 @@ impl State {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Timer {
-    /// The id that its producer got.
+    /// The id that was returned to the producer.
     pub(crate) id: TimerId,
     /// Its id in this store, which differs after an import.
     pub(crate) local_id: TimerId,

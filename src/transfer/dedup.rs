@@ -1,4 +1,4 @@
-//! Finds what this proxy already knows of imported messages: the originals, or earlier copies.
+//! Duplicate detection for imports: finds the local originals or earlier copies of messages.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -57,7 +57,7 @@ impl Evacuation {
         self.call(|reply| Command::Page { to, page, is_stopping, reply }).await
     }
 
-    /// The operator's decision on a handoff in doubt.
+    /// Applies the operator's decision on a handoff in doubt.
     pub(crate) async fn resolve(&self, owner: Owner) -> Result<HandoffResolved, TransferError> {
         self.call(|reply| Command::Resolve(owner, reply)).await
     }
@@ -65,7 +65,8 @@ impl Evacuation {
     /// At shutdown, hands off what was accepted since an evacuation. Starts no page after `limit`.
     pub(crate) async fn finish(&self, limit: Duration) {
         if let Err(err) = self.call(|reply| Command::Finish(limit, reply)).await {
-            tracing::warn!(%err, "messages are left here: start this proxy again on its directory, and evacuate it");
+            tracing::warn!(%err, "evacuation is incomplete; restart this proxy on the same data directory and \
+                 evacuate it again");
         }
     }
 
@@ -99,13 +100,13 @@ pub(crate) struct Evacuator {
     in_doubt: Gauge,
     sequence: i64,
     open: Option<Handoff>,
-    /// Results that no operator has been told yet.
+    /// Results that have not been returned to an operator yet.
     unreported: Evacuated,
     final_target: Option<Destination>,
 }
 
 impl Evacuator {
-    /// Messages of an unresolved handoff are in doubt from here on.
+    /// Loads the handoff state. Messages of an unresolved handoff are marked as in doubt.
     pub(crate) fn open(
         timers: Arc<TimerService>,
         files: Arc<Files>,
@@ -154,7 +155,7 @@ impl Evacuator {
             };
             self.keep_open(
                 handoff,
-                &anyhow!("this proxy delivers nothing until it has read them: {err}"),
+                &anyhow!("all delivery waits until the messages in doubt can be read: {err}"),
             );
             sleep(RECOVERY_INTERVAL).await;
         }
@@ -185,7 +186,7 @@ impl Evacuator {
         }
     }
 
-    /// After a restart. Messages that are no longer pending were completed before the crash.
+    /// Withdraws the intent's messages after a restart. Missing ones completed before the crash.
     async fn withdraw_again(
         &self,
         Handoff { intent, messages, .. }: &mut Handoff,
@@ -205,7 +206,7 @@ impl Evacuator {
         }
     }
 
-    /// Adds to `taken` what could be withdrawn, even if it fails for others.
+    /// Adds every successfully withdrawn message to `taken`, even if others fail.
     async fn withdraw(
         &self,
         messages: Vec<(Lsn, Held)>,
@@ -236,7 +237,7 @@ impl Evacuator {
             cause: format!("{err:#}"),
         };
         let target = Target::connect(&self.peers, to, None).await.map_err(rejected)?;
-        // An empty import checks the token and the target's state before anything is at stake.
+        // An empty import checks the token and the target's state before anything is withdrawn.
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.steering()).await.map_err(rejected)?;
         let mut page =
@@ -248,7 +249,7 @@ impl Evacuator {
         };
         match self.send(&handoff, &target).await {
             Ok(outcomes) => {
-                // Refused messages get new records behind the cursor, and would be listed forever.
+                // Rejected messages get new records after the cursor and would be listed forever.
                 if outcomes.iter().all(|it| matches!(it, ImportOutcome::Refused(_))) {
                     page.next = page.next.map(|(due_ms, _)| (due_ms, Lsn(u64::MAX)));
                 }
@@ -297,7 +298,7 @@ impl Evacuator {
         }
     }
 
-    /// One definite outcome for each message.
+    /// Sends the messages to the target. Fails unless every message has a definite outcome.
     async fn send(
         &self,
         handoff: &Handoff,
@@ -312,7 +313,7 @@ impl Evacuator {
         let outcomes: Vec<_> = results.into_iter().map(|it| it.outcome).collect();
         if outcomes.len() != handoff.messages.len() || outcomes.contains(&ImportOutcome::Undecided)
         {
-            return Err(ClientError::NoResponse(anyhow!("it has not confirmed every message")));
+            return Err(ClientError::NoResponse(anyhow!("some results are missing or undecided")));
         }
         Ok(outcomes)
     }
@@ -451,7 +452,7 @@ impl Evacuator {
             .messages
             .len();
         self.unreported = Evacuated::default();
-        // The target knows better than the operator.
+        // If the target responds, its results take precedence over the operator's decision.
         let forced = match self.retry(None).await {
             Err(err) if self.open.as_ref().is_some_and(|it| it.decided.is_some()) => {
                 return Err(err);
@@ -463,7 +464,7 @@ impl Evacuator {
                 ?owner,
                 messages = count,
                 to = handoff.to.name,
-                "an operator resolves a handoff in doubt"
+                "resolving a handoff in doubt by operator decision"
             );
             match owner {
                 Owner::Source => self.close(handoff).await?,
@@ -486,10 +487,10 @@ impl Evacuator {
         }
         if self.timers.store.pending() > 0 {
             return Err(TransferError::Conflict(
-                "the grace period was too short, or the target refused some",
+                "the grace period was too short, or the target rejected some messages",
             ));
         }
-        tracing::info!(moved = self.unreported.moved, to = to.name, "no message is left here");
+        tracing::info!(transferred = self.unreported.moved, to = to.name, "evacuation complete");
         Ok(())
     }
 }

@@ -10,10 +10,10 @@ use crate::store::{Filter, Held, LookupError, Place, Whole};
 use crate::timers::TimerService;
 use crate::timers::export_format;
 
-/// Above this many holds per second, an export leaves them two thirds of the time.
+/// Above this many accepted messages per second, an export sleeps two thirds of the time.
 const BUSY_RATE: f64 = 10_000.0;
 
-/// The lines, and where the next page starts.
+/// Returns one page as JSON Lines, and the cursor of the next page.
 pub(crate) async fn export(
     timers: &TimerService,
     metrics: &Metrics,

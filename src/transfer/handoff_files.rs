@@ -49,7 +49,7 @@ pub(super) struct Intent {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Receipt {
     pub(super) sequence: i64,
-    /// By the source's id.
+    /// Keyed by the message's id at the source.
     pub(super) outcomes: BTreeMap<String, ImportOutcome>,
     /// Messages that were about to be written: the source's id, the topic and the origin mark.
     pub(super) unsettled: Vec<[String; 3]>,
@@ -107,7 +107,7 @@ impl Files {
         self.write(&receipt_name(source), receipt).await
     }
 
-    /// The stores that there is a receipt from.
+    /// The ids of the source stores that have a receipt here.
     pub(super) fn sources(&self) -> Vec<u64> {
         let source = |entry: std::fs::DirEntry| {
             u64::from_str_radix(

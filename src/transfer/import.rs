@@ -1,4 +1,4 @@
-//! Holds messages from an export file or a handoff, each once.
+//! Imports messages from an export file or a handoff, skipping duplicates.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) enum Source {
     File {
         again: bool,
     },
-    /// A proxy of release 89519ed, whose retries cannot be told from first attempts.
+    /// A proxy of release 89519ed, whose retries are indistinguishable from first attempts.
     LegacyHandoff,
     Handoff {
         store: u64,
@@ -42,7 +42,7 @@ pub(crate) struct Importer {
     timers: Arc<TimerService>,
     files: Arc<Files>,
     cluster: Cluster,
-    /// `--mode observe`.
+    /// Whether the proxy runs with `--mode observe`.
     observes: bool,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
     permit: Semaphore,
@@ -91,12 +91,12 @@ impl Importer {
     ) -> Result<Vec<ImportResult>, TransferError> {
         if self.observes {
             return Err(TransferError::Conflict(
-                "this proxy only observes (--mode observe), and holds nothing",
+                "this proxy runs with --mode observe and cannot hold messages",
             ));
         }
         if self.cluster.bound().borrow().is_foreign() {
             return Err(TransferError::Conflict(
-                "this proxy's messages are for another cluster than its name servers'",
+                "this proxy's data directory belongs to another cluster; check its --namesrv",
             ));
         }
         if memchr::memchr_iter(b'\n', &body).count() > MAX_LINES {
@@ -200,7 +200,7 @@ impl Importer {
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
             } else if !masters.is_empty() && !masters.contains_key(&hold.lane.broker) {
                 results[position].outcome =
-                    ImportOutcome::Refused(format!("there is no broker {} here", hold.lane.broker));
+                    ImportOutcome::Refused(format!("there is no broker {} in this cluster", hold.lane.broker));
             } else {
                 let (sender, receiver) = oneshot::channel();
                 submitted.push((position, hold.original_id(), receiver));
@@ -270,7 +270,7 @@ fn parse(body: &[u8], source: Source, timers: &TimerService) -> (Vec<ImportResul
                 (it.id, ImportOutcome::Known(None))
             }
             Ok(mut arrival) => {
-                // Its id at the first proxy whose ids are unique.
+                // Keep the id from the first proxy that issued a globally unique one.
                 arrival.hold.set_original_id(
                     arrival.origins.iter().map(|it| it.id).find(|id| id.is_unique()),
                 );
@@ -302,7 +302,7 @@ fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
         let cause = || timer.state.explanation().unwrap_or_default();
         Some(match &timer.state {
             State::Unknown(_) => (0, ImportOutcome::Undecided),
-            // If two proxies that hand it to each other both said "known", it would be lost.
+            // If two proxies transferred it to each other and both said "known", it would be lost.
             State::InDoubt(_) | State::Changing => (1, ImportOutcome::Refused(cause())),
             State::Held | State::Rescheduled => (2, ImportOutcome::Known(Some(message_id::short(timer.id.0)))),
             State::Cancelled | State::MaybeDelivered | State::Delivered => (3, ImportOutcome::Known(None)),
@@ -313,7 +313,8 @@ fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
                 (4, ImportOutcome::Refused(cause.to_owned()))
             }
             State::Transferred(to) => {
-                let cause = format!("it was transferred to the proxy at {to}; if that has lost it, repeat with --again");
+                let cause = format!("it was transferred to the proxy at {to}; if that proxy has lost it, repeat \
+                     with --again");
                 (4, ImportOutcome::Refused(cause))
             }
             State::Ended => (5, ImportOutcome::Known(None)),

@@ -24,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Destination {
     /// The target's admin address, `HOST:PORT`.
     pub(crate) name: String,
-    /// The operator's. It is never written to disk.
+    /// The operator's token. It is never written to disk.
     pub(crate) token: Option<String>,
 }
 
@@ -37,8 +37,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Finds the proxy, without sending the token. If `store` is given, only that one will do, at
-    /// this name or wherever it has been seen as a peer.
+    /// Locates the target without sending the token. If `store` is given, the target must have that
+    /// store id, and its last known peer address is tried too.
     pub(super) async fn connect(
         peers: &Peers,
         to: &Destination,
@@ -64,7 +64,8 @@ impl Target {
                 }
                 Ok(_) => error = anyhow!("the proxy there has another data directory now"),
                 Err(err) => {
-                    error = err.context("it does not respond as the --admin of a timer proxy")
+                    error = err.context("no timer proxy responds at this address; use the target's --admin \
+                         address")
                 }
             }
         }

@@ -43,7 +43,7 @@ pub(crate) enum Entry {
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) send: Command,
-    /// Takes precedence over the delay properties of the request. `None`: at once.
+    /// Takes precedence over the delay properties of the request. `None` means no delay.
     pub(crate) due_ms: Option<EpochMs>,
     /// Absent from old backups.
     pub(super) source: Option<Source>,
