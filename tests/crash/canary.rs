@@ -1,5 +1,5 @@
-//! What the ledger must see: the same rig with a store that was broken on purpose, and accounts that
-//! are wrong by one millisecond or one byte.
+//! Checks that the ledger detects violations: with a deliberately broken store, and with synthetic
+//! deliveries that are wrong by one millisecond or one byte.
 
 use std::path::Path;
 
@@ -13,12 +13,11 @@ use crate::ledger::{
 };
 use crate::message_generator::{Kind, Plan};
 
-/// Rules that the verdict says are broken.
 fn broken(verdict: &Verdict) -> Vec<&'static str> {
     verdict.faults().into_keys().collect()
 }
 
-/// A rig that has accepted much of what is still to come, and was killed.
+/// Runs load, then kills the proxy while many messages are pending.
 async fn killed_with_messages_pending(seed: u64) -> Rig {
     let mut rig = Rig::start(seed, &[]).await;
     let load = rig.load();
@@ -67,13 +66,13 @@ async fn a_log_put_back_is_seen_as_duplicates() {
     rig.revive().await;
     rig.settle().await;
     let verdict = rig.ledger.verdict();
-    assert_eq!(broken(&verdict), ["doubled"], "{verdict}");
+    assert_eq!(broken(&verdict), ["duplicated"], "{verdict}");
     assert!(verdict.doubled.len() > 100, "{verdict}");
 }
 
-// === Accounts made by hand ===
+// === Synthetic ledgers ===
 
-/// A ledger with one message of this kind, held and acknowledged; the others were refused.
+/// A ledger with one held message of this kind. All other messages were rejected.
 fn one(kind: Kind) -> (Ledger, Plan) {
     let ledger = Ledger::new(7);
     loop {
@@ -107,7 +106,7 @@ fn a_millisecond_too_early_is_seen() {
         ledger.arrived_at(&plan.delivered(plan.due_ms()), plan.due_ms() - 1, 0);
         assert_eq!(broken(&ledger.verdict()), ["early"]);
     }
-    // Also of a message that nobody promised to deliver.
+    // The rule also applies to a message that was never acknowledged.
     let ledger = Ledger::new(8);
     let plan = std::iter::repeat_with(|| ledger.next(1)).find(|plan| plan.kind != Kind::Plain);
     let plan = plan.unwrap();
@@ -136,7 +135,7 @@ fn what_nobody_sent_is_seen() {
     let ledger = Ledger::new(7);
     let stranger = Plan::new(8, 0, ledger.clock.wall_ms());
     ledger.arrived_at(&stranger.delivered(stranger.due_ms()), stranger.due_ms(), 0);
-    assert_eq!(broken(&ledger.verdict()), ["strangers"]);
+    assert_eq!(broken(&ledger.verdict()), ["unexpected"]);
 }
 
 #[test]
@@ -144,13 +143,13 @@ fn twice_is_allowed_only_for_what_a_kill_found_unrecorded() {
     const ANSWERED_AFTER_MS: i64 = 10;
     let recorded_ms = ANSWERED_AFTER_MS + RECORDED_WITHIN_MS + SLACK_MS;
     for (kill_after_ms, expected) in [
-        (None, &["doubled"][..]),
-        (Some(-SLACK_MS - 1), &["doubled"]),
+        (None, &["duplicated"][..]),
+        (Some(-SLACK_MS - 1), &["duplicated"]),
         (Some(0), &[]),
         (Some(recorded_ms), &[]),
-        (Some(recorded_ms + 1), &["doubled"]),
-        // After the second time.
-        (Some(5_001), &["doubled"]),
+        (Some(recorded_ms + 1), &["duplicated"]),
+        // The kill comes after the second delivery.
+        (Some(5_001), &["duplicated"]),
     ] {
         let (ledger, plan) = one(Kind::StartDeliverTime);
         let due_ms = plan.due_ms();
@@ -169,8 +168,8 @@ fn records_that_are_late_as_a_rule_are_found() {
     let usual_ms = RECORDED_WITHIN_MS + USUAL_SLACK_MS;
     let (kills, few) = (2 * ENOUGH_KILLS, ENOUGH_KILLS - 1);
     for (kills, late, expected) in [
-        (kills, kills / 2, &["doubled"][..]),
-        // Stalls, each of which made all messages late that its kill found.
+        (kills, kills / 2, &["duplicated"][..]),
+        // Occasional stalls, each of which delays all records before one kill.
         (kills, kills / 2 - 1, &[]),
         (few, few, &[]),
     ] {
@@ -194,8 +193,8 @@ fn records_that_are_late_as_a_rule_are_found() {
 
 #[test]
 fn twice_is_allowed_of_what_a_log_that_stood_still_could_not_record() {
-    // The kill came in a run that still owes an answer, in another one, and in one that was starting.
-    for (run, expected) in [(Some(1), &[][..]), (Some(2), &["doubled"]), (None, &[])] {
+    // Kill a run with an unacknowledged send, a different run, and a proxy that is starting.
+    for (run, expected) in [(Some(1), &[][..]), (Some(2), &["duplicated"]), (None, &[])] {
         let (ledger, plan) = one(Kind::StartDeliverTime);
         let due_ms = plan.due_ms();
         ledger.next_due_at(1, due_ms);
@@ -204,7 +203,7 @@ fn twice_is_allowed_of_what_a_log_that_stood_still_could_not_record() {
         ledger.arrived_at(&plan.delivered(plan.due_ms()), due_ms + 6_000, 0);
         assert_eq!(broken(&ledger.verdict()), expected, "{run:?}");
     }
-    // A hold acknowledged later took the record along.
+    // A later acknowledged send proves that the completion record was written too.
     let (ledger, plan) = one(Kind::StartDeliverTime);
     let sent_ms = ledger.clock.wall_ms();
     ledger.arrived_at(&plan.delivered(plan.due_ms()), sent_ms - SLACK_MS - 2_000, 0);
@@ -213,7 +212,7 @@ fn twice_is_allowed_of_what_a_log_that_stood_still_could_not_record() {
     ledger.answered(later.number, Answer::Held);
     ledger.killed_at(sent_ms + 5_000, Some(1));
     ledger.arrived_at(&plan.delivered(plan.due_ms()), sent_ms + 6_000, 0);
-    assert!(broken(&ledger.verdict()).contains(&"doubled"));
+    assert!(broken(&ledger.verdict()).contains(&"duplicated"));
 }
 
 #[test]
@@ -225,5 +224,5 @@ fn what_is_relayed_never_comes_twice() {
     ledger.arrived_at(&plan.delivered(plan.due_ms()), plan.due_ms(), 0);
     ledger.verdict().assert_clean();
     ledger.arrived_at(&plan.delivered(plan.due_ms()), plan.due_ms() + 100, 0);
-    assert_eq!(broken(&ledger.verdict()), ["doubled"]);
+    assert_eq!(broken(&ledger.verdict()), ["duplicated"]);
 }

@@ -1,5 +1,5 @@
-//! SIGTERM under load: an orderly stop loses nothing, repeats nothing, leaves nobody without the
-//! answer to what was taken, and comes to an end.
+//! SIGTERM under load: a graceful shutdown loses nothing, duplicates nothing, acknowledges every
+//! accepted send and finishes in time.
 
 use std::time::Duration;
 
@@ -9,13 +9,12 @@ use crate::harness::{Rig, door_at, seed};
 use crate::load::judged;
 use crate::support::client::RawClient;
 
-/// Stops in one run.
 const STOPS: usize = 5;
-/// The usual `--grace`.
+/// The default `--grace`.
 const GRACE: Duration = Duration::from_secs(10);
 /// Messages that fall due in the same millisecond.
 const STORM: usize = 1_500;
-/// How far ahead: sending them takes less.
+/// Long enough to send the whole burst before it is due.
 const STORM_AHEAD_MS: i64 = 4_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,12 +28,12 @@ async fn an_orderly_stop_loses_nothing_and_repeats_nothing() {
     }
     load.stop().await;
     rig.settle().await;
-    // No kill is in the ledger, so that it allows nothing to come twice.
+    // The ledger has recorded no kill, so it allows no duplicates.
     let verdict = rig.ledger.verdict();
-    println!("{STOPS} stops: {verdict}");
+    println!("{STOPS} shutdowns: {verdict}");
     verdict.assert_clean();
     assert_eq!(verdict.refused, 0, "{verdict}");
-    assert_eq!(verdict.unanswered_came, 0, "delivered, and the client does not know: {verdict}");
+    assert_eq!(verdict.unanswered_came, 0, "delivered but not acknowledged: {verdict}");
     assert!(verdict.held > 500, "{verdict}");
     rig.assert_no_errors_logged();
 }
@@ -53,10 +52,10 @@ async fn a_stop_in_the_middle_of_a_storm_loses_nothing_and_repeats_nothing() {
         rig.ledger.answered(number as u64, judged(&answer));
     }
     let begun = |code: i32| matches!(code, 10 | 310 | 320);
-    rig.broker.until("the storm", |log| log.requests.iter().any(|seen| begun(seen.code()))).await;
+    rig.broker.until("the burst to start", |log| log.requests.iter().any(|seen| begun(seen.code()))).await;
     rig.stop(GRACE);
     let before = rig.ledger.verdict();
-    assert!(before.arrivals > 0 && before.lost.len() > STORM / 4, "in its middle: {before}");
+    assert!(before.arrivals > 0 && before.lost.len() > STORM / 4, "the shutdown must interrupt the burst: {before}");
 
     rig.revive().await;
     rig.settle().await;

@@ -1,5 +1,5 @@
-//! The whole scene: a name server and a broker in this process, the proxy's binary between them and
-//! the clients, and the ledger that the broker and the clients write.
+//! The crash test harness: a mock name server and broker, the proxy as a child process, and the
+//! ledger in which the broker and the clients record events.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -25,19 +25,16 @@ use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::{PATIENCE, soon};
 
-/// Variables of a soak.
+/// Environment variables for soak runs.
 const KILLS: &str = "ROCKETMQ_TIMER_PROXY_TEST_KILLS";
 const SEED: &str = "ROCKETMQ_TIMER_PROXY_TEST_SEED";
-/// Segments so small that the load fills many of them: kills fall into every step of their life.
+/// Small, so that the load fills many segments and kills hit every stage of their lifecycle.
 const SEGMENT_BYTES: u64 = 256 << 10;
-/// One answer in this many comes later.
+/// The broker delays one in this many responses.
 const LATE_ANSWERS: u32 = 5;
-/// By how much, at most.
 const LATE_ANSWER_MS: u64 = 20;
-/// Between two looks at counts that give no other sign.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// See the module.
 pub(crate) struct Rig {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) proxy: ProxyProcess,
@@ -48,14 +45,14 @@ pub(crate) struct Rig {
     dir: TempDir,
 }
 
-/// The seed of this run; new each time, unless the environment names one.
+/// The seed of this run: from the environment, or else random.
 pub(crate) fn seed() -> u64 {
     let seed = variable(SEED).unwrap_or_else(rand::random);
     println!("{SEED}={seed}");
     seed
 }
 
-/// How often a storm kills.
+/// The number of kills: from the environment, or else the default.
 pub(crate) fn kills(usually: usize) -> usize {
     variable(KILLS).and_then(|kills| usize::try_from(kills).ok()).unwrap_or(usually)
 }
@@ -65,15 +62,15 @@ fn variable(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|err| panic!("{name}={text}: {err}")))
 }
 
-/// A loopback address that nobody else listens on or connects from: a port on it that a killed
-/// proxy had is still free when it comes back.
+/// A loopback address that no other test uses, so that the ports of a killed proxy are still free
+/// when it restarts.
 pub(crate) fn own_ip() -> Ipv4Addr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// How a proxy is started: on an address of its own, with everything in `dir`.
+/// Settings for a proxy with its own loopback address and all its files in `dir`.
 pub(crate) fn settings(upstream: String, dir: &Path) -> Settings {
     let mut settings = Settings::new(upstream, dir);
     let ip = own_ip();
@@ -83,7 +80,7 @@ pub(crate) fn settings(upstream: String, dir: &Path) -> Settings {
 }
 
 impl Rig {
-    /// With segments that fill quickly.
+    /// Starts the mocks and a proxy with small segments.
     pub(crate) async fn start(seed: u64, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -112,38 +109,37 @@ impl Rig {
         Load::start(&self.ledger, &self.door.subscribe())
     }
 
-    /// Lets time pass with everything running.
     pub(crate) async fn random_pause(&mut self, ms: std::ops::Range<u64>) {
         let pause = Duration::from_millis(self.dice.random_range(ms));
         tokio::time::sleep(pause).await;
     }
 
-    // === The proxy's life ===
+    // === Process lifecycle ===
 
     pub(crate) fn kill(&mut self) {
         let door = *self.door.borrow();
         self.ledger.killed(door.address.map(|_| door.run));
         self.door.send_modify(|door| door.address = None);
         self.proxy.kill();
-        // The ledger has its own account.
+        // The ledger keeps its own record of the broker's requests.
         self.broker.forget();
     }
 
-    /// Starts the proxy again where it was; clients come back once it is ready.
+    /// Restarts the proxy on the same ports and directory. Clients reconnect once it is ready.
     pub(crate) async fn revive(&mut self) {
         self.proxy.spawn();
         self.proxy.await_ready();
         self.open_door().await;
     }
 
-    /// Starts it, and kills it again before or about when it is ready.
+    /// Starts the proxy and kills it before, or shortly after, it becomes ready.
     pub(crate) async fn revive_in_vain(&mut self) {
         self.proxy.spawn();
         self.random_pause(0..150).await;
         self.kill();
     }
 
-    /// Asks it to stop; it has to end in time and well. The clients' connections end with it.
+    /// Sends SIGTERM and asserts that the proxy exits in time with code 0.
     pub(crate) fn stop(&mut self, within: Duration) {
         self.door.send_modify(|door| door.address = None);
         self.proxy.terminate();
@@ -152,13 +148,13 @@ impl Rig {
         self.broker.forget();
     }
 
-    /// Lets clients in.
+    /// Tells the clients where to connect.
     pub(crate) async fn open_door(&mut self) {
         let address = door_at(&self.proxy.namesrv).await;
         self.door.send_modify(|door| *door = Door { run: door.run + 1, address: Some(address) });
     }
 
-    // === What it leaves ===
+    // === Inspection ===
 
     pub(crate) fn data_dir(&self) -> &Path {
         &self.proxy.settings.data_dir
@@ -172,14 +168,14 @@ impl Rig {
         self.dir.path()
     }
 
-    /// The counts of `/api/v1/stats`.
+    /// The response of `/api/v1/stats`.
     pub(crate) async fn stats(&self) -> serde_json::Value {
         let (status, body) = get(&self.proxy.admin, "/api/v1/stats").await;
         assert_eq!(status, 200, "{body}");
         body
     }
 
-    /// Waits until nothing is pending: all that the proxy has was confirmed by the broker.
+    /// Waits until the broker has confirmed every held message.
     pub(crate) async fn settle(&self) {
         look("nothing to be pending", async || {
             let stats = self.stats().await;
@@ -189,10 +185,10 @@ impl Rig {
         .await;
     }
 
-    /// Waits until the log is the open segment, the spare one, and at most four that wait to be used again.
+    /// Waits until only the open segment, the spare and at most four recyclable segments remain.
     pub(crate) async fn freed(&self) {
         let dir = self.log_dir();
-        look("finished segments to go", async || {
+        look("completed segments to be removed", async || {
             let names = names_in(&dir);
             let full = names.iter().filter(|name| name.ends_with(".idx")).count();
             full <= 4 && names.len() == 2 + 2 * full
@@ -200,7 +196,6 @@ impl Rig {
         .await;
     }
 
-    /// Fails on any line of the proxy's log that says so.
     pub(crate) fn assert_no_errors_logged(&self) {
         let log = self.proxy.log();
         let errors: Vec<_> = log
@@ -211,7 +206,7 @@ impl Rig {
     }
 }
 
-/// Names of a folder's files, in order.
+/// The sorted file names of a directory.
 pub(crate) fn names_in(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).unwrap();
     let mut names: Vec<_> =
@@ -220,7 +215,7 @@ pub(crate) fn names_in(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Looks again and again, for what gives no sign of its own.
+/// Polls a condition that has no notification. Panics on timeout.
 pub(crate) async fn look(what: &str, mut done: impl AsyncFnMut() -> bool) {
     let mut pace = interval(LOOK);
     let deadline = Instant::now() + PATIENCE;
@@ -229,11 +224,11 @@ pub(crate) async fn look(what: &str, mut done: impl AsyncFnMut() -> bool) {
         if done().await {
             return;
         }
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting for {what}");
     }
 }
 
-/// Asks the proxy where clients find the broker.
+/// Queries the proxy for the broker address that it advertises to clients.
 pub(crate) async fn door_at(namesrv: &str) -> SocketAddr {
     let answer = ask_cluster(namesrv).await;
     assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
@@ -245,11 +240,11 @@ pub(crate) async fn ask_cluster(namesrv: &str) -> Command {
     RawClient::connect(namesrv).await.call(Command::request(106, &[], Bytes::new()), 1).await
 }
 
-/// A GET: status and JSON.
+/// Sends an HTTP GET and returns the status and JSON body.
 pub(crate) async fn get(address: &str, path: &str) -> (u16, serde_json::Value) {
     let ask = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let mut answer = String::new();
-    soon("the admin's answer", async {
+    soon("the admin response", async {
         let mut socket = TcpStream::connect(address).await.unwrap();
         socket.write_all(ask.as_bytes()).await.unwrap();
         socket.read_to_string(&mut answer).await.unwrap();
@@ -266,7 +261,7 @@ pub(crate) async fn name_server(broker: &str) -> ScriptedPeer {
     ScriptedPeer::name_server(&route, &cluster).await
 }
 
-/// Bodies of 105 and 106 with one broker.
+/// The response bodies for a topic route (105) and cluster info (106) with one broker.
 pub(crate) fn routes(broker: &str) -> (String, String) {
     let addresses = format!(
         r#"{{"brokerAddrs":{{0:"{broker}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}"#
@@ -282,7 +277,7 @@ pub(crate) fn routes(broker: &str) -> (String, String) {
     )
 }
 
-/// A broker that stores every send, tells the ledger, and is sometimes slow to answer.
+/// A broker that accepts every send, records it in the ledger, and sometimes responds slowly.
 pub(crate) fn broker_script(ledger: &Arc<Ledger>) -> impl Fn(&Seen) -> Act + Send + Sync + 'static {
     let ledger = Arc::clone(ledger);
     let stored = AtomicI64::new(0);

@@ -1,12 +1,11 @@
-//! What clients were promised, what the broker saw, and whether that fits.
+//! Records what clients were acknowledged and what the broker received, and compares the two.
 //!
-//! Rules: every acknowledged message came; none before its time; each as it was sent; none twice,
-//! except where policy P7 allows it: at a crash what was in flight at the broker, and what was
-//! completed within the 5 ms before. So of a message that came again the broker's first answer must
-//! have left after a kill, or no more than 5 ms and some slack before it (much for one kill, less
-//! for half of them, as no test may depend on how busy a machine is); or while the log stood
-//! still, which shows in holds that were not acknowledged any more: a record that has to wait for a
-//! sync is not written before that sync ends. A proxy killed while it started is asked nothing.
+//! Every acknowledged message must be delivered, unchanged and never early. P7 allows a duplicate
+//! only if a crash came while the message was in flight, or within 5 ms of its completion. The
+//! check adds slack for busy machines: a lot for a single kill, less for the median of all kills.
+//!
+//! Duplicates are also allowed if the proxy was killed during startup, or while the timerlog was
+//! stalled in a sync and could not write completions. Unacknowledged sends reveal such a stall.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,19 +22,18 @@ use rocketmq_timer_proxy::remoting::send::SendField;
 use crate::message_generator::{Kind, Plan};
 use crate::support::peer::Seen;
 
-/// How long a completion may wait for its record (P7).
+/// The maximum time until a completion is written to the timerlog (P7).
 pub(crate) const RECORDED_WITHIN_MS: i64 = 5;
-/// On top of that: the way of an answer to the proxy, and processes that wait for their turn on a
-/// busy machine, at each of the four threads on that way.
+/// Extra time for the broker's response to reach the proxy, and for scheduling delays in the four
+/// threads that handle it on a busy machine.
 pub(crate) const SLACK_MS: i64 = 1_000;
-/// What half of the kills stay within: a stall excuses all that one kill found, but that one only.
+/// The slack for the median kill. A stall affects all messages of one kill, but not most kills.
 pub(crate) const USUAL_SLACK_MS: i64 = 250;
-/// Below so many kills that made messages come again, half of them say nothing.
+/// The median is checked only if at least this many kills caused duplicates.
 pub(crate) const ENOUGH_KILLS: usize = 8;
-/// Complaints shown of each kind.
 const SHOWN: usize = 5;
 
-/// The account of one run.
+/// The sends, deliveries and kills of one test.
 pub(crate) struct Ledger {
     pub(crate) seed: u64,
     pub(crate) clock: SystemClock,
@@ -51,7 +49,7 @@ struct State {
 
 struct Entry {
     plan: Plan,
-    /// Which run of the proxy it was sent to.
+    /// The run of the proxy that the message was sent to. Each restart begins a new run.
     run: usize,
     answer: Option<Answer>,
     answer_at_ms: EpochMs,
@@ -59,57 +57,56 @@ struct Entry {
     altered: Option<String>,
 }
 
-/// What the client was told.
+/// The response that the client received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// Code 0 and an id with bit 62: the proxy has it.
+    /// Code 0 and an id with bit 62 set: the proxy holds the message.
     Held,
-    /// Code 0 and any other id: the broker has it.
+    /// Code 0 and any other id: the broker stored the message.
     Relayed,
     Refused(i32),
 }
 
-/// An end without a goodbye.
+/// A SIGKILL of the proxy.
 #[derive(Debug, Clone, Copy)]
 struct Kill {
     at_ms: EpochMs,
-    /// The run that clients were connected to; `None` while it was starting.
+    /// The run that clients were connected to; `None` if the proxy was still starting.
     run: Option<usize>,
 }
 
-/// One time that the broker saw a message.
+/// One delivery of a message to the broker.
 #[derive(Debug, Clone, Copy)]
 struct Arrival {
     at_ms: EpochMs,
-    /// When the broker's answer left.
+    /// When the broker sent its response.
     answered_ms: EpochMs,
 }
 
-/// What is wrong, and counts.
+/// The totals and rule violations of a test.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
     pub(crate) sent: usize,
     pub(crate) held: usize,
     pub(crate) relayed: usize,
     pub(crate) refused: usize,
-    /// Sends whose answer a crash took; they may come or not.
+    /// Sends that got no response because of a crash. They may or may not be delivered.
     pub(crate) unanswered: usize,
-    /// Of these, the ones that came.
     pub(crate) unanswered_came: usize,
     pub(crate) arrivals: usize,
-    /// Arrivals after the first of a message that P7 allows.
+    /// Duplicates that P7 allows.
     pub(crate) allowed: usize,
-    /// Messages that the crashes could have made come again, all kills together.
+    /// Deliveries that any of the kills could have duplicated.
     pub(crate) at_risk: usize,
-    /// Of those that came again, by the time of the kill: from the broker's answer to the kill;
-    /// negative where the answer was still to come.
+    /// For each kill time, how long before it the broker had responded to each duplicated message.
+    /// Negative if the response came after the kill.
     ages_ms: BTreeMap<EpochMs, Vec<i64>>,
     pub(crate) lost: Vec<String>,
     pub(crate) early: Vec<String>,
     pub(crate) altered: Vec<String>,
-    /// Came again although P7 does not allow it.
+    /// Duplicates that P7 does not allow.
     pub(crate) doubled: Vec<String>,
-    /// Came although nobody sent it.
+    /// Messages that were delivered but never sent.
     pub(crate) strangers: Vec<String>,
 }
 
@@ -118,12 +115,12 @@ impl Ledger {
         Self { seed, clock: SystemClock::new(), state: Mutex::default() }
     }
 
-    /// Plans the next message, to be sent at once to this run of the proxy.
+    /// Generates the next message, which the caller sends immediately to this run of the proxy.
     pub(crate) fn next(&self, run: usize) -> Plan {
         self.plan(run, |number, now_ms| Plan::new(self.seed, number, now_ms))
     }
 
-    /// The same for a message with this due time.
+    /// Like [`Self::next`], with a fixed due time.
     pub(crate) fn next_due_at(&self, run: usize, due_ms: EpochMs) -> Plan {
         self.plan(run, |number, now_ms| Plan::due_at(self.seed, number, now_ms, due_ms))
     }
@@ -145,11 +142,11 @@ impl Ledger {
     pub(crate) fn answered(&self, number: u64, answer: Answer) {
         let mut state = self.lock();
         let entry = &mut state.entries[number as usize];
-        assert_eq!(entry.answer.replace(answer), None, "answered twice: {}", entry.plan.key());
+        assert_eq!(entry.answer.replace(answer), None, "duplicate response: {}", entry.plan.key());
         entry.answer_at_ms = self.clock.wall_ms();
     }
 
-    /// The broker saw a send, and answers it so much later.
+    /// Records a send that the broker received and will respond to after the given delay.
     pub(crate) fn arrived(&self, seen: &Seen, answer_after_ms: i64) {
         for message in messages(&seen.request) {
             self.arrived_at(&message, seen.at_ms, answer_after_ms);
@@ -182,7 +179,7 @@ impl Ledger {
         }
     }
 
-    /// The proxy is about to be killed, in this run unless it is only starting.
+    /// Call just before killing the proxy. `run` is `None` if it is still starting.
     pub(crate) fn killed(&self, run: Option<usize>) {
         self.killed_at(self.clock.wall_ms(), run);
     }
@@ -208,7 +205,7 @@ impl Ledger {
 }
 
 impl State {
-    /// Each kill, and by when what the broker had answered had to be recorded then.
+    /// For each kill: its time, and the time up to which completions must have been written.
     fn kills(&self) -> Vec<(EpochMs, EpochMs)> {
         let before = std::iter::once(EpochMs::MIN / 2).chain(self.kills.iter().map(|k| k.at_ms));
         let kills = self.kills.iter().zip(before);
@@ -220,7 +217,7 @@ impl State {
         let Some(run) = kill.run else {
             return before;
         };
-        // When the latest hold left that was acknowledged: what had ended by then went out with it.
+        // Find the latest acknowledged send: all earlier completions were written with it.
         let (mut known, mut waiting) = (before, false);
         let of_run = |entry: &&Entry| entry.run == run && entry.plan.kind != Kind::Plain;
         for entry in self.entries.iter().filter(of_run) {
@@ -236,20 +233,20 @@ impl State {
 }
 
 impl Verdict {
-    /// Fails with all that is wrong.
+    /// Panics if any rule is violated.
     pub(crate) fn assert_clean(&self) {
         let faults = self.faults();
         assert!(faults.is_empty(), "{self}\n{faults:#?}");
     }
 
-    /// What is wrong, by rule.
+    /// The number of violations and some examples, by rule.
     pub(crate) fn faults(&self) -> BTreeMap<&'static str, Vec<String>> {
         let rules = [
             ("lost", &self.lost),
             ("early", &self.early),
             ("altered", &self.altered),
-            ("doubled", &self.doubled),
-            ("strangers", &self.strangers),
+            ("duplicated", &self.doubled),
+            ("unexpected", &self.strangers),
         ];
         let broken = rules.into_iter().filter(|(_, found)| !found.is_empty());
         broken
@@ -261,7 +258,7 @@ impl Verdict {
             .collect()
     }
 
-    /// Records that are late as a rule, and not by one stall.
+    /// Detects completion records that are late consistently rather than because of one stall.
     fn judge_ages(&mut self) {
         let usual_ms = self.ages_ms.values().filter_map(|ages| middle(ages));
         let usual_ms: Vec<_> = usual_ms.collect();
@@ -271,12 +268,13 @@ impl Verdict {
         {
             let kills = usual_ms.len();
             self.doubled.push(format!(
-                "half of {kills} kills made messages come again that were answered {age} ms or more before"
+                "half of {kills} kills duplicated messages that the broker had confirmed at least \
+                 {age} ms earlier"
             ));
         }
     }
 
-    /// `kills`: when, and by when an answer had to be recorded then.
+    /// Checks one message. `kills` comes from [`LedgerState::kills`].
     fn add(&mut self, entry: &Entry, kills: &[(EpochMs, EpochMs)]) {
         self.sent += 1;
         match entry.answer {
@@ -306,13 +304,13 @@ impl Verdict {
         if let Some(difference) = &entry.altered {
             self.altered.push(format!("{key} {kind:?}: {difference}"));
         }
-        // What is relayed is never sent again by the proxy.
+        // The proxy never resends a relayed message.
         let may_repeat = kind != Kind::Plain && entry.answer != Some(Answer::Relayed);
         for pair in entry.arrivals.windows(2) {
             let [first, again] = pair else { continue };
             let kills = kills.iter().filter(|(at_ms, _)| *at_ms <= again.at_ms);
             let causes = kills.clone().filter(|kill| first.could_be_missed_by(**kill));
-            // Where several kills come into question, the nearest.
+            // If several kills could explain the duplicate, choose the closest in time.
             let cause = causes.min_by_key(|(at_ms, _)| (at_ms - first.answered_ms).abs());
             match cause.filter(|_| may_repeat) {
                 Some((at_ms, _)) => {
@@ -320,7 +318,8 @@ impl Verdict {
                     self.ages_ms.entry(*at_ms).or_default().push(at_ms - first.answered_ms);
                 }
                 None => self.doubled.push(format!(
-                    "{key} {kind:?} due {due_ms} {:?}, at {} and {}, kills (and what was recorded then) {:?}",
+                    "{key} {kind:?} due {due_ms} {:?}, delivered at {} and {}, kills (time, \
+                     recorded until) {:?}",
                     entry.answer,
                     first.at_ms,
                     again.at_ms,
@@ -332,8 +331,8 @@ impl Verdict {
 }
 
 impl Arrival {
-    /// Whether a crash could find it not recorded. It may come in after the kill: from the kernel,
-    /// which still sends what the proxy had written.
+    /// Whether this delivery may have been unrecorded at the kill. It can arrive after the kill,
+    /// because the kernel still sends what the proxy wrote to the socket.
     fn could_be_missed_by(&self, (at_ms, recorded_until): (EpochMs, EpochMs)) -> bool {
         self.at_ms <= at_ms + SLACK_MS && self.answered_ms >= recorded_until
     }
@@ -345,15 +344,15 @@ impl fmt::Display for Verdict {
         let Self { arrivals, allowed, at_risk, .. } = self;
         write!(
             f,
-            "{sent} sent: {held} held, {relayed} relayed, {refused} refused, {unanswered} \
-             unanswered; {arrivals} arrivals; {allowed} came again of {at_risk} at risk"
+            "{sent} sent: {held} held, {relayed} relayed, {refused} rejected, {unanswered} \
+             unacknowledged; {arrivals} arrivals; {allowed} duplicated of {at_risk} at risk"
         )?;
         let ages: Vec<_> = self.ages_ms.values().flatten().copied().collect();
         match (middle(&ages), ages.iter().max()) {
             (Some(half), Some(last)) => {
                 write!(
                     f,
-                    ", answered up to {last} ms before the kill, half of them up to {half} ms"
+                    ", confirmed up to {last} ms before the kill (median {half} ms)"
                 )
             }
             _ => Ok(()),
@@ -361,14 +360,14 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// As much as half of them, or more.
+/// The upper median.
 fn middle(ages_ms: &[i64]) -> Option<i64> {
     let mut sorted = ages_ms.to_vec();
     sorted.sort_unstable();
     sorted.get(sorted.len() / 2).copied()
 }
 
-/// The messages of a request; those of a batch each with what it has of the batch.
+/// Splits a batch request into messages that inherit its header. Other requests are unchanged.
 fn messages(request: &Command) -> Vec<Command> {
     if request.header.code != 320 {
         return vec![request.clone()];
@@ -394,8 +393,8 @@ fn messages(request: &Command) -> Vec<Command> {
     Entries::new(&request.body).map(|entry| message(entry.unwrap())).collect()
 }
 
-/// What a message has to be in a batch: a broker takes `WAIT` from single ones itself, and gives them
-/// `CLUSTER`.
+/// The expected form of a message in a batch. For single sends, the broker itself removes `WAIT`
+/// and adds `CLUSTER`.
 fn in_batch(single: &Command) -> Command {
     let mut message = single.clone();
     message.header.code = 320;
@@ -415,7 +414,7 @@ fn in_batch(single: &Command) -> Command {
     message
 }
 
-/// How a request differs from the one expected, opaques apart.
+/// Describes how a request differs from the expected one, ignoring `opaque`.
 fn difference(expected: &Command, request: &Command) -> Option<String> {
     let (header, other) = (&expected.header, &request.header);
     let ext = |command: &Command| {

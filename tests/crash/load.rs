@@ -1,5 +1,5 @@
-//! Clients on raw frames: several connections that send at a steady pace without waiting for
-//! answers, and come back whenever the proxy does.
+//! The load generator: several connections that send raw frames at a steady rate without waiting
+//! for responses, and reconnect after each restart of the proxy.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -19,19 +19,19 @@ use crate::ledger::{Answer, Ledger};
 use crate::support::{next_frame, soon};
 
 const CONNECTIONS: usize = 4;
-/// Each connection sends so many at once ...
+/// Messages per connection and interval.
 const BURST: usize = 4;
-/// ... so often: 1,600 messages a second in all.
+/// Gives 1,600 messages per second in total.
 const PACE: Duration = Duration::from_millis(10);
 
-/// Where the proxy's listener for the broker is, for each time that it came up.
+/// The broker endpoint of the current run of the proxy. It has no address while the proxy is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Door {
     pub(crate) run: usize,
     pub(crate) address: Option<SocketAddr>,
 }
 
-/// The clients. They go on until [`Load::stop`].
+/// Clients that send until [`Load::stop`].
 pub(crate) struct Load {
     clients: JoinSet<()>,
     stop: watch::Sender<bool>,
@@ -54,10 +54,10 @@ impl Load {
         Self { clients, stop }
     }
 
-    /// No new sends; returns when all answers are there that will come.
+    /// Stops sending and waits for the outstanding responses on open connections.
     pub(crate) async fn stop(mut self) {
         self.stop.send_replace(true);
-        while let Some(ended) = soon("the last answers", self.clients.join_next()).await {
+        while let Some(ended) = soon("the last responses", self.clients.join_next()).await {
             ended.unwrap();
         }
     }
@@ -67,7 +67,7 @@ struct Client {
     ledger: Arc<Ledger>,
     door: watch::Receiver<Door>,
     stop: watch::Receiver<bool>,
-    /// Numbers of sent messages by opaque.
+    /// Message numbers by opaque.
     waiting: HashMap<i32, u64>,
     opaque: i32,
 }
@@ -85,7 +85,7 @@ impl Client {
                 }
             };
             run = door.run;
-            // A proxy that died again before anybody came is no matter.
+            // Connecting fails if the proxy has already been killed again.
             if let Ok(socket) = TcpStream::connect(door.address.unwrap()).await {
                 self.talk(socket, run).await;
             }
@@ -93,7 +93,7 @@ impl Client {
         }
     }
 
-    /// Returns when the connection ends, or when all is answered and nothing more is to be sent.
+    /// Returns when the connection closes, or when the load has stopped and nothing is in flight.
     async fn talk(&mut self, mut socket: TcpStream, run: usize) {
         socket.set_nodelay(true).unwrap();
         let (mut reader, mut writer) = socket.split();
@@ -135,12 +135,11 @@ impl Client {
 
     fn answered(&mut self, frame: &Frame) {
         let answer = Command::decode(frame).unwrap();
-        let number = self.waiting.remove(&answer.header.opaque).expect("an answer to a send");
+        let number = self.waiting.remove(&answer.header.opaque).expect("a response to a send in flight");
         self.ledger.answered(number, judged(&answer));
     }
 }
 
-/// What an answer to a send says.
 pub(crate) fn judged(answer: &Command) -> Answer {
     if answer.header.code != 0 {
         return Answer::Refused(answer.header.code);

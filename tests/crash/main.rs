@@ -1,13 +1,13 @@
-//! The binary as a process that dies, is stopped, and starts where it should not: under load, with
-//! a ledger of what was promised, and canaries that show that the ledger sees a broken promise.
+//! Kills, stops and restarts the proxy binary under load. A ledger checks the delivery guarantees,
+//! and canary tests check that the ledger detects violations.
 //!
-//! `ROCKETMQ_TIMER_PROXY_TEST_KILLS` makes the storm longer (a soak takes 200), and
-//! `ROCKETMQ_TIMER_PROXY_TEST_SEED` repeats the messages and the pauses of a run.
+//! `ROCKETMQ_TIMER_PROXY_TEST_KILLS` sets the number of random kills (200 in a soak run).
+//! `ROCKETMQ_TIMER_PROXY_TEST_SEED` reproduces the messages and sleep times of an earlier run.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a panic is how a test fails, in its helpers too"
+    reason = "tests and their helpers fail by panicking"
 )]
 
 #[path = "../support/mod.rs"]

@@ -1,5 +1,5 @@
-//! What one message of the load looks like, made from the run's seed and its number alone: the
-//! sender, the broker and the ledger need no copy of it.
+//! Generates each message deterministically from the seed and its number, so that the sender, the
+//! broker and the ledger need not store its contents.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -9,11 +9,11 @@ use rocketmq_timer_proxy::remoting::command::Command;
 
 use crate::support::client::{send_v1, send_v2};
 
-/// Longest delay, but for the level and the whole seconds.
+/// The longest delay of the kinds with millisecond precision.
 const AHEAD_MAX_MS: i64 = 4_000;
 const BODY_MAX: usize = 1_500;
 
-/// How a message asks for its time.
+/// The delay property that a message uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Plain,
@@ -21,24 +21,23 @@ pub(crate) enum Kind {
     TimerDeliverMs,
     TimerDelayMs,
     TimerDelaySec,
-    /// Level 1 of the stock table: 1 s.
+    /// Level 1 of the default delay levels: 1 s.
     Level1,
 }
 
-/// One message.
+/// The parameters from which a message is generated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     seed: u64,
     pub(crate) number: u64,
     pub(crate) kind: Kind,
-    /// Delay asked for.
     ahead_ms: i64,
-    /// By our clock, before the send left.
+    /// The test's wall clock just before the send.
     pub(crate) sent_ms: EpochMs,
 }
 
 impl Plan {
-    /// Message `number` of a run, sent now.
+    /// Generates message `number` with a random delay.
     pub(crate) fn new(seed: u64, number: u64, now_ms: EpochMs) -> Self {
         let mut dice = dice(seed, number, 0);
         let kind = match dice.random_range(0..100) {
@@ -53,21 +52,21 @@ impl Plan {
             Kind::Plain => 0,
             Kind::Level1 => 1_000,
             Kind::TimerDelaySec => 1_000 * dice.random_range(1..=3),
-            // One in four within what a restart takes.
+            // One in four delays is shorter than a restart.
             _ if dice.random_ratio(1, 4) => dice.random_range(1..=200),
             _ => dice.random_range(1..=AHEAD_MAX_MS),
         };
         Self { seed, number, kind, ahead_ms, sent_ms: now_ms }
     }
 
-    /// Message `number` of a run, sent now, for this very time.
+    /// Generates message `number` with a fixed due time.
     pub(crate) fn due_at(seed: u64, number: u64, now_ms: EpochMs, due_ms: EpochMs) -> Self {
         let (kind, ahead_ms) = (Kind::StartDeliverTime, due_ms - now_ms);
         Self { seed, number, kind, ahead_ms, sent_ms: now_ms }
     }
 
-    /// The first millisecond at which a broker may see it. A relative delay counts from the arrival
-    /// at the proxy, which is no earlier than the send.
+    /// The earliest time at which a broker may receive the message. A relative delay starts on
+    /// arrival at the proxy, which is no earlier than the send.
     pub(crate) fn due_ms(&self) -> EpochMs {
         self.sent_ms + self.ahead_ms
     }
@@ -76,26 +75,26 @@ impl Plan {
         format!("{:016X}{:016X}", self.seed, self.number)
     }
 
-    /// The number in a key of this run.
+    /// Extracts the message number from a key that was generated with this seed.
     pub(crate) fn number_in(seed: u64, key: &str) -> Option<u64> {
         let number = key.strip_prefix(&format!("{seed:016X}"))?;
         u64::from_str_radix(number, 16).ok().filter(|_| number.len() == 16)
     }
 
-    /// The send as it leaves the client.
+    /// The request that the client sends.
     pub(crate) fn sent(&self) -> Command {
         self.command(true, None)
     }
 
-    /// The send as the broker must see it: in the place of what is relative to the arrival stands when that made it
-    /// due, and nothing else is changed.
+    /// The request that the broker must receive: `DUE_TIMESTAMP` replaces a relative delay, and
+    /// nothing else changes.
     pub(crate) fn delivered(&self, due_ms: EpochMs) -> Command {
         let stays =
             matches!(self.kind, Kind::Plain | Kind::StartDeliverTime | Kind::TimerDeliverMs);
         self.command(stays, (!stays).then_some(due_ms))
     }
 
-    /// The same if it comes in a batch, where its level delays it no more.
+    /// Like [`Self::delivered`], for a batch. The delay level is kept, as it has no effect there.
     pub(crate) fn delivered_in_batch(&self, due_ms: EpochMs) -> Command {
         if self.kind == Kind::Level1 { self.sent() } else { self.delivered(due_ms) }
     }
@@ -143,7 +142,6 @@ impl Plan {
     }
 }
 
-/// Random numbers that depend on nothing but these.
 fn dice(seed: u64, number: u64, stream: u64) -> StdRng {
     StdRng::seed_from_u64(seed ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ stream)
 }

@@ -1,18 +1,17 @@
-//! kill -9 at random moments under load.
+//! Kills the proxy with SIGKILL at random times under load.
 
 use rand::Rng;
 
 use crate::harness::{Rig, kills, seed};
 
-/// Kills of an ordinary run.
 const KILLS: usize = 20;
 
-/// Kills and restarts at random moments, also while it starts.
+/// Kills and restarts the proxy at random times, including during startup.
 async fn storm(rig: &mut Rig, kills: usize) {
     let load = rig.load();
     let mut left = kills;
     while left > 0 {
-        // Most after a while of work, some in the first moments.
+        // One in five kills comes right after the proxy is ready.
         let pause = if rig.dice.random_ratio(1, 5) { 0..50 } else { 100..1_200 };
         rig.random_pause(pause).await;
         rig.kill();
@@ -36,10 +35,10 @@ async fn nothing_accepted_is_lost_or_early_over_random_kills() {
     let verdict = rig.ledger.verdict();
     println!("{kills} kills: {verdict}");
     verdict.assert_clean();
-    // The load was one. A disk that stands still for 2 s may have had a few sends refused.
+    // Check that there was real load. A disk stall of 2 s may have caused a few rejections.
     assert!(verdict.held > 50 * kills && verdict.relayed > 10 * kills, "{verdict}");
 
-    // What was delivered stays delivered, and its segments go though nothing is sent any more.
+    // Completions survive another kill, and their segments are removed even without new traffic.
     rig.kill();
     rig.revive().await;
     rig.settle().await;

@@ -1,5 +1,5 @@
-//! What producers notice of a kill -9: a delayed send to a proxy that has just come back waits for a
-//! moment, and is held.
+//! A restart after SIGKILL as producers see it: a delayed send during recovery waits briefly and is
+//! then held.
 
 use rocketmq_timer_proxy::clock::Clock;
 use tokio::net::TcpStream;

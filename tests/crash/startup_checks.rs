@@ -1,4 +1,5 @@
-//! Data directories that the process must not work on: one clear line, exit code 1, nothing touched.
+//! Startup checks of the data directory. An unusable one is left unchanged, and the process prints
+//! one error line and exits with code 1.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use crate::support::client::send_v2;
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::ProxyProcess;
 
-/// Every file below a folder: its bytes and when it was written.
+/// The contents and modification time of every file under a directory.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![dir.to_path_buf()];
@@ -37,7 +38,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
     found
 }
 
-/// Starts a proxy on a directory that it cannot have; the line that says why.
+/// Starts a proxy on an unusable directory and returns its error line.
 fn refused(data_dir: &Path) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = settings("127.0.0.1:1".to_owned(), dir.path());
@@ -45,7 +46,7 @@ fn refused(data_dir: &Path) -> String {
     let output = settings.command().output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(output.stdout.is_empty(), "never ready");
+    assert!(output.stdout.is_empty(), "the ready line must not be printed");
     let lines: Vec<_> = said.lines().filter(|line| line.starts_with("error: ")).collect();
     assert_eq!(lines.len(), 1, "{said}");
     assert_eq!(said.lines().last(), Some(lines[0]), "{said}");
@@ -57,9 +58,9 @@ async fn a_directory_in_use_is_refused_and_untouched() {
     let rig = Rig::start(1, &[]).await;
     let load = rig.load();
     load.stop().await;
-    // Standing still, it holds the directory and changes nothing in it.
+    // A suspended proxy keeps its lock on the directory but writes nothing.
     rig.proxy.signal(Signal::STOP);
-    look("a standstill", async || stands_still(rig.proxy.pid())).await;
+    look("the proxy to be suspended", async || stands_still(rig.proxy.pid())).await;
     let before = contents(rig.data_dir());
     let said = refused(rig.data_dir());
     let dir = rig.data_dir().display();
@@ -67,18 +68,18 @@ async fn a_directory_in_use_is_refused_and_untouched() {
         said,
         format!("error: {dir} is in use by another process: stop it, or name another --data-dir")
     );
-    assert!(before == contents(rig.data_dir()), "something was touched");
-    // The owner has not noticed.
+    assert!(before == contents(rig.data_dir()), "the data directory was modified");
+    // The first proxy is unaffected.
     rig.proxy.signal(Signal::CONT);
     rig.settle().await;
     rig.ledger.verdict().assert_clean();
 }
 
-/// Whether all threads have stopped: one that was writing does that first.
+/// Whether all threads are suspended. A thread first finishes a write that is in progress.
 fn stands_still(process: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap();
     let stats = threads.map(|thread| std::fs::read_to_string(thread.unwrap().path().join("stat")));
-    // The state stands behind the name in parentheses.
+    // The state follows the thread name, which is in parentheses.
     stats.map(Result::unwrap).all(|stat| stat.rsplit_once(") ").unwrap().1.starts_with('T'))
 }
 
@@ -92,7 +93,7 @@ async fn the_directory_of_a_newer_release_is_refused_and_untouched() {
     let newer = format_text.replace(r#""format":2"#, r#""format":3"#);
     std::fs::write(&format, newer).unwrap();
     let before = contents(rig.data_dir());
-    assert!(before.len() >= 4, "a log is there: {:?}", before.keys());
+    assert!(before.len() >= 4, "expected timerlog files: {:?}", before.keys());
     let said = refused(rig.data_dir());
     assert_eq!(
         said,
@@ -102,10 +103,10 @@ async fn the_directory_of_a_newer_release_is_refused_and_untouched() {
             format.display()
         )
     );
-    assert!(before == contents(rig.data_dir()), "something was touched");
+    assert!(before == contents(rig.data_dir()), "the data directory was modified");
 }
 
-/// A wrong `--namesrv`, and then its cluster takes the directory over.
+/// Starts with another cluster's `--namesrv`, then restarts with `--adopt-store`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     let mut rig = Rig::start(4, &[]).await;
@@ -120,9 +121,9 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     rig.proxy.await_ready();
     let admin = rig.proxy.admin.clone();
     let missing = json!(["ownCluster"]);
-    look("a verdict", async || get(&admin, "/ready").await.1["missing"] == missing).await;
+    look("the cluster mismatch", async || get(&admin, "/ready").await.1["missing"] == missing).await;
     assert_ne!(rig.stats().await["pending"], 0);
-    // It is told once the log has been read: with nothing in it, there would be nothing to tell.
+    // The error is logged only after recovery, because an empty store suits any cluster.
     look("an error", async || rig.proxy.log().contains("ERROR")).await;
     let log = rig.proxy.log();
     let errors: Vec<_> = log.lines().filter(|line| line.contains("ERROR")).collect();
@@ -139,7 +140,7 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     assert_eq!(get(&rig.proxy.admin, "/ready").await.0, 200);
 }
 
-/// What a copy of the day before looks like.
+/// Simulates restoring a backup that is one day old.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_was_away_for_a_day_is_delivered_with_a_warning() {
     let dir = tempfile::tempdir().unwrap();

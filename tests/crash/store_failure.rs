@@ -1,4 +1,4 @@
-//! A data directory that fails while the proxy runs: what `--on-store-failure` makes of it.
+//! Tests `--on-store-failure` with a data directory that fails while the proxy runs.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tokio::io::AsyncWriteExt;
 use crate::harness::{Rig, door_at, get, look};
 use crate::support::client::{RawClient, send_v2};
 
-/// Far messages that do not wait to be written to files, with the least memory.
+/// Enough far messages to force a write to slot files with the minimum `--near-memory`.
 const ENOUGH: i32 = 600;
 
-/// A proxy whose far levels cannot write: their directory is gone.
+/// Starts a proxy and deletes its `far/` directory, so that writing slot files fails.
 async fn failing(flags: &[&str]) -> (Rig, RawClient) {
     let flags: Vec<_> = ["--near-memory", "64KiB"].iter().chain(flags).copied().collect();
     let rig = Rig::start(3, &flags).await;
@@ -33,7 +33,7 @@ async fn a_failed_store_refuses_holds_and_everything_else_goes_on() {
         client.send_bytes(&far(number).encode()).await;
     }
     for number in 0..ENOUGH {
-        // Those before the failure are accepted, those after it are not.
+        // Sends are accepted before the failure and rejected after it.
         let code = client.answer(number).await.header.code;
         assert!(matches!(code, 0 | 2), "{code}");
     }

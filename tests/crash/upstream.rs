@@ -1,5 +1,5 @@
-//! A proxy that starts while its name server and its broker are down: ready to hold what it knows of,
-//! and at work as soon as they are there.
+//! Starts the proxy while its name server and broker are down. It must keep its held messages and
+//! resume work as soon as they are back.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,6 @@ use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::process::ProxyProcess;
 
-/// A peer's address while nobody listens on it.
 async fn nobody() -> SocketAddr {
     let mut peer = ScriptedPeer::start_at((own_ip(), 0).into(), |_| Act::Close).await;
     peer.stop().await;
@@ -40,7 +39,7 @@ async fn missing(proxy: &ProxyProcess) -> Vec<String> {
     serde_json::from_value(body["missing"].clone()).unwrap()
 }
 
-/// Sends messages one by one until one of them was held.
+/// Sends messages one by one until one is held.
 async fn hold_one(client: &mut RawClient, ledger: &Ledger) {
     loop {
         let plan = ledger.next(1);
@@ -61,22 +60,22 @@ async fn a_first_start_with_everything_down_serves_once_it_is_up() {
     assert_eq!(get(&proxy.admin, "/live").await.0, 200);
     assert_eq!(missing(&proxy).await, ["nameServer"]);
     let answer = ask_cluster(&proxy.namesrv).await;
-    assert_ne!(answer.header.code, 0, "there is nothing to tell");
+    assert_ne!(answer.header.code, 0, "no cluster info is cached yet");
 
-    // It goes on asking by itself.
+    // The proxy keeps polling the name server without any client request.
     let names = name_server_at(names_at, broker_at).await;
     names.until_requests(106, 1).await;
-    look("it to be ready", async || missing(&proxy).await.is_empty()).await;
+    look("the proxy to be ready", async || missing(&proxy).await.is_empty()).await;
     let door = door_at(&proxy.namesrv).await;
     assert_eq!(door.ip(), proxy.namesrv.parse::<SocketAddr>().unwrap().ip());
-    // A broker that is down looks down.
+    // While the broker is down, its endpoint accepts no clients either.
     RawClient::turned_away(door).await;
 
     let ledger = Arc::new(Ledger::new(3));
     let broker = ScriptedPeer::start_at(broker_at, broker_script(&ledger)).await;
     let mut client = RawClient::connect_when_open(door).await;
     hold_one(&mut client, &ledger).await;
-    broker.until("what was held", |_| ledger.verdict().lost.is_empty()).await;
+    broker.until("the held message", |_| ledger.verdict().lost.is_empty()).await;
     ledger.verdict().assert_clean();
 }
 
@@ -92,15 +91,15 @@ async fn messages_held_before_wait_for_a_cluster_that_is_down() {
     rig.names.stop().await;
     rig.broker.stop().await;
     let pending = rig.ledger.verdict();
-    assert!(!pending.lost.is_empty(), "not all of them had come: {pending}");
+    assert!(!pending.lost.is_empty(), "some messages must still be pending: {pending}");
 
     rig.proxy.spawn();
     rig.proxy.await_ready();
     assert_eq!(missing(&rig.proxy).await, ["nameServer"]);
-    // A known broker keeps its port, and looks as it is.
+    // A known broker keeps its port, which accepts no clients while the broker is down.
     RawClient::turned_away(door).await;
     let due_ms = rig.ledger.clock.wall_ms() + 50;
-    look("a message to fall due in vain", async || {
+    look("a message to become overdue", async || {
         rig.ledger.clock.wall_ms() > due_ms && rig.stats().await["overdue"].as_u64() > Some(0)
     })
     .await;
