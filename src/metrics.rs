@@ -1,4 +1,6 @@
-//! Every metric family of the process, in one place. Names: `rocketmq_timer_proxy_<layer>_<noun>_<unit>`.
+//! All metrics of the process, named `rocketmq_timer_proxy_<layer>_<noun>_<unit>`.
+
+mod help;
 
 use std::sync::Arc;
 
@@ -9,21 +11,23 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 
-/// One label: why, which kind.
+use self::help::MetricInfo;
+
+/// The `why` label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Why {
     /// The reason or kind, from a small fixed set.
     pub why: &'static str,
 }
 
-/// One label: the topic.
+/// The `topic` label.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OfTopic {
-    /// Its name.
+    /// The topic name.
     pub topic: String,
 }
 
-/// The library writes label values as they are, and a topic's name comes from users.
+/// Topic names are user input, and the client library does not escape label values.
 impl EncodeLabelSet for OfTopic {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
         let escaped = self.topic.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
@@ -34,60 +38,60 @@ impl EncodeLabelSet for OfTopic {
 /// A family of counters by reason.
 pub type ByWhy = Family<Why, Counter>;
 
-/// Why sends with a delay are relayed or refused: labels of the metrics.
+/// Values of the `why` label. P1 to P19 refer to `docs/reference/semantics.md`.
 pub mod why {
-    /// P2: the time had come on arrival.
+    /// P2: the message was already due on arrival.
     pub const PAST: &str = "past";
-    /// P3: `DELAY` is no number, which the broker answers.
+    /// P3: `DELAY` is not a number; the broker returns the error.
     pub const BAD_LEVEL: &str = "bad_level";
-    /// P14: levels are the broker's.
+    /// P14: `--delay-levels off` leaves delay levels to the broker.
     pub const LEVELS_OFF: &str = "levels_off";
-    /// P11: topics of the brokers' own traffic.
+    /// P11: a retry, dead-letter or other system topic.
     pub const SYSTEM_TOPIC: &str = "system_topic";
-    /// P11: a request whose sender waits for the reply, without a time ahead.
+    /// P11: a request-reply message without a future due time.
     pub const REQUEST: &str = "request";
-    /// P18: the listener stands for a slave.
+    /// P18: the message was sent to the endpoint of a slave broker.
     pub const SLAVE: &str = "slave";
-    /// P1, P3, P12 under `--bad-delay relay`.
+    /// P1, P3, P12: an invalid delay, relayed because of `--bad-delay relay`.
     pub const BAD_DELAY: &str = "bad_delay";
-    /// P3: one-way, so that nobody can be told.
+    /// P3: a one-way send with an invalid delay, for which no error can be returned.
     pub const ONEWAY_UNREADABLE: &str = "oneway_unreadable";
-    /// P1; and P11: beyond the wait of a request for its reply.
+    /// P1, P11: the delay exceeds `--max-delay` or the timeout of a request-reply message.
     pub const OVER_MAX_DELAY: &str = "over_max_delay";
-    /// P3.
+    /// P3: the delay is not a number, or is negative.
     pub const UNREADABLE: &str = "unreadable";
-    /// P12.
+    /// P12: a timestamp is in seconds instead of milliseconds.
     pub const SECONDS: &str = "seconds";
-    /// A batch with a delay in it, which cannot be held yet.
+    /// P16: a batch contains a message whose delay cannot be honored.
     pub const BATCH: &str = "batch";
-    /// A half message with a delay, which cannot be held yet.
+    /// P5: a delayed half message cannot be held.
     pub const HALF: &str = "half";
 
-    /// P13: the broker refuses the topic.
+    /// P13: the broker rejects the topic or queue.
     pub const TOPIC: &str = "topic";
-    /// P13: no broker takes such a message, or this one takes none so large.
+    /// P13: the message is malformed or too large.
     pub const ILLEGAL: &str = "illegal";
 
-    /// `--mode observe`.
+    /// Relayed because of `--mode observe`.
     pub const OBSERVED: &str = "observed";
-    /// `--hold-topics` or `--skip-topics`: none of the proxy's business.
+    /// `--hold-topics` or `--skip-topics` excludes the topic.
     pub const LEFT_ALONE: &str = "left_alone";
 
-    /// P19: its broker would refuse its signature, or the want of one.
+    /// P19: the ACL signature is missing, or the broker would reject it at delivery.
     pub const SIGNATURE: &str = "signature";
-    /// A fact that admission needs is unknown; the client may retry.
+    /// The broker has not responded, so the request cannot be authorized; the client may retry.
     pub(crate) const UNAVAILABLE: &str = "unavailable";
 
-    /// Properties by which sends are held.
+    /// The delay properties that cause a send to be held.
     pub const HELD: [&str; 5] =
         ["DELAY", "__STARTDELIVERTIME", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"];
-    /// What refusals may have to do with the broker.
+    /// Rejection reasons that may depend on the broker.
     pub(super) const BY_BROKER: [&str; 4] = [TOPIC, ILLEGAL, SIGNATURE, UNAVAILABLE];
-    /// Reasons to relay that somebody has set.
+    /// Relay reasons that come from the rollout flags.
     pub(super) const BY_FLAG: [&str; 2] = [OBSERVED, LEFT_ALONE];
-    /// All reasons of our own to refuse, and to drop what is one-way.
+    /// Broker-independent reasons for rejecting a send or dropping a one-way send.
     pub const REFUSED: [&str; 5] = [OVER_MAX_DELAY, UNREADABLE, SECONDS, BATCH, HALF];
-    /// All reasons to try a message again.
+    /// Reasons for retrying a delivery.
     pub const RETRIED: [&str; 12] = [
         "connect",
         "no_master",
@@ -102,40 +106,39 @@ pub mod why {
         "batch",
         "clock",
     ];
-    /// All reasons to relay.
+    /// Reasons for relaying a delayed send, except those from the rollout flags.
     pub const RELAYED: [&str; 8] =
         [PAST, BAD_LEVEL, LEVELS_OFF, SYSTEM_TOPIC, REQUEST, SLAVE, BAD_DELAY, ONEWAY_UNREADABLE];
 }
 
-/// Families by topic.
+/// The per-topic gauges.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TopicMetrics {
     /// Messages pending.
     pub pending: Family<OfTopic, Gauge>,
-    /// Of these, those whose time has come.
+    /// Pending messages that are due.
     pub overdue: Family<OfTopic, Gauge>,
-    /// For how long the first of them has been overdue.
+    /// How long the oldest late message has been overdue.
     pub oldest_overdue_seconds: Family<OfTopic, Gauge>,
-    /// Messages parked after refusals.
+    /// Messages parked after repeated rejections.
     pub parked: Family<OfTopic, Gauge>,
-    /// 1 while an operator has the topic wait.
+    /// 1 while an operator has paused the topic.
     pub paused: Family<OfTopic, Gauge>,
 }
 
 impl TopicMetrics {
     fn new(f: &mut Families) -> Self {
         Self {
-            pending: f.add("topic_pending", "Messages pending, by topic"),
-            overdue: f.add("topic_overdue", "Messages due, unconfirmed, by topic"),
-            oldest_overdue_seconds: f
-                .add("topic_oldest_overdue_seconds", "Age of the first of them, by topic"),
-            parked: f.add("topic_parked", "Messages parked, by topic"),
-            paused: f.add("topic_paused", "1 while the topic is paused"),
+            pending: f.add(help::TOPIC_PENDING),
+            overdue: f.add(help::TOPIC_OVERDUE),
+            oldest_overdue_seconds: f.add(help::TOPIC_OLDEST_OVERDUE_SECONDS),
+            parked: f.add(help::TOPIC_PARKED),
+            paused: f.add(help::TOPIC_PAUSED),
         }
     }
 
-    /// All of them, in this order.
+    /// All families, in declaration order.
     pub fn all(&self) -> [&Family<OfTopic, Gauge>; 5] {
         let Self { pending, overdue, oldest_overdue_seconds, parked, paused } = self;
         [pending, overdue, oldest_overdue_seconds, parked, paused]
@@ -149,19 +152,19 @@ pub struct Metrics {
     pub session_opened: Counter,
     /// Client connections open now.
     pub session_open: Gauge,
-    /// Connections closed for what they sent, by guess.
+    /// Connections closed for protocol or TLS errors, by probable cause.
     pub session_rejected: ByWhy,
-    /// Sends held, by the property that asked.
+    /// Sends held, by delay property.
     pub intercept_held: ByWhy,
-    /// Sends refused, by policy.
+    /// Sends rejected, by reason.
     pub intercept_refused: ByWhy,
-    /// Sends with a delay property that were relayed all the same, by policy.
+    /// Sends relayed despite a delay property, by reason.
     pub intercept_relayed: ByWhy,
     /// One-way sends dropped because they could not be held.
     pub intercept_dropped: ByWhy,
-    /// Of the sends held, those with a delay level above the table.
+    /// Held sends whose delay level exceeds the highest configured level.
     pub intercept_level_above_table: Counter,
-    /// Holds acknowledged.
+    /// Messages stored and acknowledged.
     pub store_accepted: Counter,
     /// Messages pending: accepted and not yet confirmed by a broker.
     pub store_pending: Gauge,
@@ -171,13 +174,13 @@ pub struct Metrics {
     pub store_sync_seconds: Histogram,
     /// 1 once a write or sync failed.
     pub store_poisoned: Gauge,
-    /// Damaged records found.
+    /// Corrupt records found.
     pub store_damaged: Counter,
-    /// Live segments.
+    /// Timerlog segments in use.
     pub store_segments: Gauge,
-    /// Of the pending messages, those that are in memory.
+    /// Pending messages that are tracked in memory.
     pub store_near: Gauge,
-    /// Lanes with overdue messages that wait in files for room in memory.
+    /// Lanes whose overdue messages were spilled to disk.
     pub store_backlog_lanes: Gauge,
     /// Slot files of the far levels.
     pub store_slot_files: Gauge,
@@ -187,135 +190,123 @@ pub struct Metrics {
     pub store_checkpoints: Counter,
     /// Overdue messages copied out of old segments.
     pub store_moved: Counter,
-    /// Bytes read again to find damage.
+    /// Bytes scrubbed to detect corruption.
     pub store_scrubbed_bytes: Counter,
-    /// When all of them had last been read, seconds since 1970.
+    /// When the last full scrub finished, in Unix seconds.
     pub store_scrubbed_at: Gauge,
-    /// 1 while messages that are due later can be found by id and key.
+    /// 1 while the key index is available.
     pub store_keys_ready: Gauge,
-    /// Failures of their index.
+    /// Failures of the key index.
     pub store_keys_failed: Counter,
     /// Bytes free on the file system of the data directory.
     pub store_free_bytes: Gauge,
-    /// Of files that say what became of messages.
+    /// The size of the history files.
     pub store_history_bytes: Gauge,
     /// Messages a broker has confirmed.
     pub dispatch_delivered: Counter,
-    /// Of these, confirmed with a lesser guarantee (codes 10, 11, 12), by code.
+    /// Deliveries confirmed with reduced durability (codes 10, 11, 12), by code.
     pub dispatch_stored_less: ByWhy,
-    /// Tries that failed and are repeated, by reason.
+    /// Failed delivery attempts that are retried, by reason.
     pub dispatch_retries: ByWhy,
     /// Messages due and not yet confirmed.
     pub dispatch_overdue: Gauge,
-    /// Sends without an answer yet.
+    /// Deliveries waiting for a broker's response.
     pub dispatch_in_flight: Gauge,
-    /// Messages parked after refusals.
+    /// Messages parked after repeated rejections.
     pub dispatch_parked: Gauge,
-    /// Messages that another broker took than the one chosen.
+    /// Messages delivered to a broker other than the one the producer chose.
     pub dispatch_failed_over: Counter,
-    /// Messages that one broker may have and another one has stored.
+    /// Delivered messages that an earlier, unconfirmed attempt may also have stored.
     pub dispatch_possible_duplicates: Counter,
-    /// Lanes whose broker must not be written to.
+    /// Lanes whose broker is not writable.
     pub dispatch_unwritable: Gauge,
-    /// Of the topics that matter most.
+    /// Gauges for the topics with the highest lateness or the most messages.
     pub topics: TopicMetrics,
     /// Seconds from the due time to the confirmed send being written.
     pub dispatch_lateness_seconds: Histogram,
-    /// When the first certificate that peers are shown expires, seconds since 1970; 0 without any.
+    /// The earliest expiry of the proxy's certificates, in Unix seconds; 0 if it has none.
     pub tls_expires_at: Gauge,
-    /// Answers that came after their request was given up, or that nobody asked for.
+    /// Responses that arrived after their request timed out, or that match no request.
     pub upstream_late_answers: Counter,
-    /// Brokers that check signatures, and take everything from the address of this proxy.
+    /// Brokers that skip ACL checks because this proxy's address is whitelisted.
     pub upstream_white_listed: Gauge,
-    /// Brokers that do not know the proxy's own account.
+    /// Brokers that reject the proxy's ACL account.
     pub upstream_account_refused: Gauge,
     /// Transactions whose commit has not completed and is being retried.
     pub(crate) transactions_open_commits: Gauge,
     /// Messages in an unresolved handoff to another proxy.
     pub(crate) handoff_in_doubt: Gauge,
-    /// Name-server requests that moved on to another name server.
+    /// Failovers to another name server.
     pub upstream_failovers: Counter,
-    /// Route queries answered with what was last known, since no name server answered.
+    /// Route queries served from the cache because no name server responded.
     pub namesrv_last_known: Counter,
     registry: Arc<Registry>,
 }
 
 impl Metrics {
-    /// All families, registered once.
+    /// Creates and registers all metrics.
     pub fn new() -> Self {
         let mut families = Families(Registry::with_prefix("rocketmq_timer_proxy"));
         let f = &mut families;
         let refused = from_zero(&[why::REFUSED.as_slice(), &why::BY_BROKER].concat());
         Self {
-            session_opened: f.add("session_opened", "Client connections accepted"),
-            session_open: f.add("session_open", "Client connections open"),
-            session_rejected: f.add("session_rejected", "Connections closed for what they sent"),
-            intercept_held: f.with("intercept_held", "Sends held", from_zero(&why::HELD)),
-            intercept_refused: f.with("intercept_refused", "Sends refused", refused),
-            intercept_relayed: f.with(
-                "intercept_relayed",
-                "Sends relayed in spite of a delay property",
+            session_opened: f.add(help::SESSION_OPENED),
+            session_open: f.add(help::SESSION_OPEN),
+            session_rejected: f.add(help::SESSION_REJECTED),
+            intercept_held: f.with(help::INTERCEPT_HELD, from_zero(&why::HELD)),
+            intercept_refused: f.with(help::INTERCEPT_REFUSED, refused),
+            intercept_relayed: f.with(help::INTERCEPT_RELAYED,
                 from_zero(&[why::RELAYED.as_slice(), &why::BY_FLAG].concat()),
             ),
-            intercept_dropped: f.with(
-                "intercept_dropped",
-                "One-way sends that could not be held",
+            intercept_dropped: f.with(help::INTERCEPT_DROPPED,
                 from_zero(&[why::REFUSED.as_slice(), &[why::ILLEGAL]].concat()),
             ),
-            intercept_level_above_table: f
-                .add("intercept_level_above_table", "Sends held for the last level instead"),
-            store_accepted: f.add("store_accepted", "Holds acknowledged"),
-            store_pending: f.add("store_pending", "Messages pending"),
-            store_commit_records: f.with("store_commit_records", "Records per commit", records()),
-            store_sync_seconds: f.with("store_sync_seconds", "Seconds per sync", seconds()),
-            store_poisoned: f.add("store_poisoned", "1 once a sync failed"),
-            store_damaged: f.add("store_damaged", "Damaged records found"),
-            store_segments: f.add("store_segments", "Live segments"),
-            store_near: f.add("store_near", "Pending messages in memory"),
-            store_backlog_lanes: f.add("store_backlog_lanes", "Lanes that wait for room in memory"),
-            store_slot_files: f.add("store_slot_files", "Slot files of the far levels"),
-            store_checkpoints: f.add("store_checkpoints", "Checkpoints of the far levels"),
-            store_far_bytes: f.add("store_far_bytes", "Bytes written to slot files"),
-            store_moved: f.add("store_moved", "Overdue messages moved out of old segments"),
-            store_scrubbed_bytes: f.add("store_scrubbed_bytes", "Bytes read again"),
-            store_scrubbed_at: f.add("store_scrubbed_at", "Last time that all was read again"),
-            store_keys_ready: f.add("store_keys_ready", "1 while far messages can be found"),
-            store_keys_failed: f.add("store_keys_failed", "Failures of the index of far messages"),
-            store_free_bytes: f.add("store_free_bytes", "Free space of the data directory"),
-            store_history_bytes: f.add("store_history_bytes", "Bytes of what became of messages"),
-            dispatch_delivered: f.add("dispatch_delivered", "Messages delivered"),
-            dispatch_stored_less: f
-                .add("dispatch_stored_less", "Delivered with codes 10, 11 or 12"),
-            dispatch_retries: f.with("dispatch_retries", "Failed tries", from_zero(&why::RETRIED)),
-            dispatch_overdue: f.add("dispatch_overdue", "Messages due, unconfirmed"),
-            dispatch_in_flight: f.add("dispatch_in_flight", "Sends under way"),
-            dispatch_parked: f.add("dispatch_parked", "Messages parked"),
-            dispatch_failed_over: f.add("dispatch_failed_over", "Messages another broker took"),
-            dispatch_possible_duplicates: f
-                .add("dispatch_possible_duplicates", "Stored here, perhaps elsewhere too"),
-            dispatch_unwritable: f.add("dispatch_unwritable", "Queues that are read-only now"),
+            intercept_level_above_table: f.add(help::INTERCEPT_LEVEL_ABOVE_TABLE),
+            store_accepted: f.add(help::STORE_ACCEPTED),
+            store_pending: f.add(help::STORE_PENDING),
+            store_commit_records: f.with(help::STORE_COMMIT_RECORDS, records()),
+            store_sync_seconds: f.with(help::STORE_SYNC_SECONDS, seconds()),
+            store_poisoned: f.add(help::STORE_POISONED),
+            store_damaged: f.add(help::STORE_DAMAGED),
+            store_segments: f.add(help::STORE_SEGMENTS),
+            store_near: f.add(help::STORE_NEAR),
+            store_backlog_lanes: f.add(help::STORE_BACKLOG_LANES),
+            store_slot_files: f.add(help::STORE_SLOT_FILES),
+            store_checkpoints: f.add(help::STORE_CHECKPOINTS),
+            store_far_bytes: f.add(help::STORE_FAR_BYTES),
+            store_moved: f.add(help::STORE_MOVED),
+            store_scrubbed_bytes: f.add(help::STORE_SCRUBBED_BYTES),
+            store_scrubbed_at: f.add(help::STORE_SCRUBBED_AT),
+            store_keys_ready: f.add(help::STORE_KEYS_READY),
+            store_keys_failed: f.add(help::STORE_KEYS_FAILED),
+            store_free_bytes: f.add(help::STORE_FREE_BYTES),
+            store_history_bytes: f.add(help::STORE_HISTORY_BYTES),
+            dispatch_delivered: f.add(help::DISPATCH_DELIVERED),
+            dispatch_stored_less: f.add(help::DISPATCH_STORED_LESS),
+            dispatch_retries: f.with(help::DISPATCH_RETRIES, from_zero(&why::RETRIED)),
+            dispatch_overdue: f.add(help::DISPATCH_OVERDUE),
+            dispatch_in_flight: f.add(help::DISPATCH_IN_FLIGHT),
+            dispatch_parked: f.add(help::DISPATCH_PARKED),
+            dispatch_failed_over: f.add(help::DISPATCH_FAILED_OVER),
+            dispatch_possible_duplicates: f.add(help::DISPATCH_POSSIBLE_DUPLICATES),
+            dispatch_unwritable: f.add(help::DISPATCH_UNWRITABLE),
             topics: TopicMetrics::new(f),
-            dispatch_lateness_seconds: f.with(
-                "dispatch_lateness_seconds",
-                "Seconds from due to sent",
+            dispatch_lateness_seconds: f.with(help::DISPATCH_LATENESS_SECONDS,
                 seconds(),
             ),
-            tls_expires_at: f.add("tls_expires_at", "When the first own certificate expires"),
-            transactions_open_commits: f
-                .add("transactions_open_commits", "Commits that are being retried"),
-            handoff_in_doubt: f.add("handoff_in_doubt", "Messages in an unresolved handoff"),
-            upstream_late_answers: f.add("upstream_late_answers", "Answers nobody waits for"),
-            upstream_account_refused: f
-                .add("upstream_account_refused", "Brokers that refuse what the proxy signs"),
-            upstream_white_listed: f
-                .add("upstream_white_listed", "Brokers that check nothing that comes from here"),
-            upstream_failovers: f.add("upstream_failovers", "Moves to another name server"),
-            namesrv_last_known: f.add("namesrv_last_known", "Routes served as last known"),
+            tls_expires_at: f.add(help::TLS_EXPIRES_AT),
+            transactions_open_commits: f.add(help::TRANSACTIONS_OPEN_COMMITS),
+            handoff_in_doubt: f.add(help::HANDOFF_IN_DOUBT),
+            upstream_late_answers: f.add(help::UPSTREAM_LATE_ANSWERS),
+            upstream_account_refused: f.add(help::UPSTREAM_ACCOUNT_REFUSED),
+            upstream_white_listed: f.add(help::UPSTREAM_WHITE_LISTED),
+            upstream_failovers: f.add(help::UPSTREAM_FAILOVERS),
+            namesrv_last_known: f.add(help::NAMESRV_LAST_KNOWN),
             registry: Arc::new(families.0),
         }
     }
 
-    /// The registry, for the metrics page.
+    /// The registry that `/metrics` encodes.
     pub fn registry(&self) -> &Registry {
         &self.registry
     }
@@ -327,8 +318,8 @@ impl Default for Metrics {
     }
 }
 
-/// A family that shows each of these reasons from the start: a counter that appears with its first
-/// count is one whose first count no rate sees.
+/// Creates a family with every series initialized to 0. Prometheus's `rate()` would miss the first
+/// increment of a series that only appears then.
 fn from_zero(reasons: &[&'static str]) -> ByWhy {
     let family = ByWhy::default();
     for why in reasons {
@@ -351,11 +342,11 @@ fn records() -> Histogram {
 struct Families(Registry);
 
 impl Families {
-    fn add<M: Metric + Clone + Default>(&mut self, name: &str, help: &str) -> M {
-        self.with(name, help, M::default())
+    fn add<M: Metric + Clone + Default>(&mut self, info: MetricInfo) -> M {
+        self.with(info, M::default())
     }
 
-    fn with<M: Metric + Clone>(&mut self, name: &str, help: &str, metric: M) -> M {
+    fn with<M: Metric + Clone>(&mut self, (name, help): MetricInfo, metric: M) -> M {
         self.0.register(name, help, metric.clone());
         metric
     }

@@ -19,8 +19,13 @@ tests:
         eval_time: 3m30s
         exp_alerts:
           - exp_labels: { severity: page, instance: a, topic: orders }
-            exp_annotations: { summary: "orders: messages are 3m 0s late" }
-  - name: a disk fails and a proxy is gone
+            exp_annotations:
+              summary: "orders: messages are 3m 0s late"
+              description: >-
+                Usually a broker is down or slow; `rocketmq-timer-proxy status` shows the cause.
+                Restore the broker, or use `redirect` to deliver to another one. See
+                docs/guide/troubleshooting.md.
+  - name: a disk fails and a proxy is down
     interval: 30s
     input_series:
       - series: 'rocketmq_timer_proxy_store_poisoned{instance="a"}'
@@ -32,13 +37,20 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
-            exp_annotations: { summary: "a: the disk has failed, delayed messages are refused until a restart" }
+            exp_annotations:
+              summary: "a: a disk write or sync failed; new delayed messages are rejected"
+              description: >-
+                Repair or replace the disk, then restart the proxy. See
+                docs/guide/troubleshooting.md.
       - alertname: TimerProxyDown
         eval_time: 2m
         exp_alerts:
           - exp_labels: { severity: page, instance: b, job: rocketmq-timer-proxy }
-            exp_annotations: { summary: "b does not answer: its clients cannot send, its messages wait" }
-  - name: a certificate gets old, and another proxy has none
+            exp_annotations:
+              summary: "b is down: its clients cannot send through it, and its messages are not delivered"
+              description: >-
+                Restart the proxy on the same data directory. See docs/guide/troubleshooting.md.
+  - name: a certificate is about to expire, and another proxy has none
     interval: 1h
     input_series:
       - series: 'rocketmq_timer_proxy_tls_expires_at{instance="a"}'
@@ -52,7 +64,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: "a: a certificate expires in 13d 23h 0m 0s; whoever checks it connects no more then"
+              summary: "a: a TLS certificate expires in 13d 23h 0m 0s"
+              description: >-
+                Connections that verify it will then fail. Renew the certificate in --tls-cert or
+                --upstream-tls-cert; it is reloaded without a restart. See
+                docs/guide/troubleshooting.md.
   - name: commits stay open until the key index is rebuilt
     interval: 1m
     input_series:
@@ -69,13 +85,20 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
-              summary: "a: transaction commits have not completed (3); fix the cause in the log, and avoid a restart"
+              summary: "a: transaction commits have not completed (3)"
+              description: >-
+                Fix the cause given in the log; the commits are retried automatically. Avoid a
+                restart, which discards the retries. See docs/guide/troubleshooting.md.
       - alertname: TimerProxyKeyIndexFailed
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
               summary: "a: the key index has failed; lookups, cancels and delayed transactions are rejected"
+              description: >-
+                Fix the cause given in the log, usually disk space or the permissions of keys/. The
+                index is rebuilt automatically, and delivery is not affected. See
+                docs/guide/troubleshooting.md.
       - { alertname: TimerProxyKeyIndexFailed, eval_time: 8m, exp_alerts: [] }
   - interval: 1m
     input_series:
@@ -87,4 +110,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
-              summary: "a: an interrupted evacuation holds back messages (9); restart its target, or see the handoff command"
+              summary: "a: messages are in doubt after an interrupted evacuation (9)"
+              description: >-
+                This proxy does not deliver them until the handoff is resolved. Restart the target
+                proxy, or use `rocketmq-timer-proxy handoff` if it is permanently lost. See
+                docs/guide/troubleshooting.md.

@@ -1,4 +1,4 @@
-# Prometheus alerts for rocketmq-timer-proxy. What to do about each stands in docs/OPERATING.md, "Alerts".
+# Prometheus alerts for rocketmq-timer-proxy. The runbook is docs/guide/troubleshooting.md.
 groups:
   - name: rocketmq-timer-proxy
     rules:
@@ -7,7 +7,9 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} does not answer: its clients cannot send, its messages wait"
+          summary: "{{ $labels.instance }} is down: its clients cannot send through it, and its messages are not delivered"
+          description: >-
+            Restart the proxy on the same data directory. See docs/guide/troubleshooting.md.
       - alert: TimerProxyMessagesLate
         expr: >-
           max by (instance, topic) (rocketmq_timer_proxy_topic_oldest_overdue_seconds) > 60
@@ -16,54 +18,90 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.topic }}: messages are {{ $value | humanizeDuration }} late"
+          description: >-
+            Usually a broker is down or slow; `rocketmq-timer-proxy status` shows the cause.
+            Restore the broker, or use `redirect` to deliver to another one. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyMessagesParked
         expr: sum by (instance) (rocketmq_timer_proxy_dispatch_parked) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $value }} messages are refused by their brokers and tried once an hour"
+          summary: "{{ $labels.instance }}: messages are parked because brokers keep rejecting them ({{ $value }})"
+          description: >-
+            `rocketmq-timer-proxy parked` shows the reason, usually a deleted or read-only
+            topic. Fix it, then run `redrive` or wait for the hourly retry. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyStoreFailed
         expr: rocketmq_timer_proxy_store_poisoned == 1
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }}: the disk has failed, delayed messages are refused until a restart"
+          summary: "{{ $labels.instance }}: a disk write or sync failed; new delayed messages are rejected"
+          description: >-
+            Repair or replace the disk, then restart the proxy. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyDiskLow
         expr: rocketmq_timer_proxy_store_free_bytes < 5e9
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value | humanize1024 }}B are free; below --min-free delayed messages are refused"
+          summary: "{{ $labels.instance }}: low disk space ({{ $value | humanize1024 }}B free)"
+          description: >-
+            Below --min-free, new delayed messages are rejected. Enlarge the volume or delete
+            other data, but never files in the data directory. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyCommitsOpen
         expr: rocketmq_timer_proxy_transactions_open_commits > 0
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }}: transaction commits have not completed ({{ $value }}); fix the cause in the log, and avoid a restart"
+          summary: "{{ $labels.instance }}: transaction commits have not completed ({{ $value }})"
+          description: >-
+            Fix the cause given in the log; the commits are retried automatically. Avoid a
+            restart, which discards the retries. See docs/guide/troubleshooting.md.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy_handoff_in_doubt > 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }}: an interrupted evacuation holds back messages ({{ $value }}); restart its target, or see the handoff command"
+          summary: "{{ $labels.instance }}: messages are in doubt after an interrupted evacuation ({{ $value }})"
+          description: >-
+            This proxy does not deliver them until the handoff is resolved. Restart the target
+            proxy, or use `rocketmq-timer-proxy handoff` if it is permanently lost. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyKeyIndexFailed
         expr: rocketmq_timer_proxy_store_keys_ready == 0 and rocketmq_timer_proxy_store_keys_failed_total > 0
         for: 5m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }}: the key index has failed; lookups, cancels and delayed transactions are rejected"
+          description: >-
+            Fix the cause given in the log, usually disk space or the permissions of keys/. The
+            index is rebuilt automatically, and delivery is not affected. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyDamage
         expr: increase(rocketmq_timer_proxy_store_damaged_total[1h]) > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }}: held messages on disk are not as they were written"
+          summary: "{{ $labels.instance }}: corrupt records were found on disk"
+          description: >-
+            The log names the file. Stop the proxy, run `rocketmq-timer-proxy verify`, and move
+            the data directory to another disk. See docs/guide/troubleshooting.md.
       - alert: TimerProxyCertificateOld
         expr: (rocketmq_timer_proxy_tls_expires_at > 0) - time() < 14 * 86400
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }}: a certificate expires in {{ $value | humanizeDuration }}; whoever checks it connects no more then"
+          summary: "{{ $labels.instance }}: a TLS certificate expires in {{ $value | humanizeDuration }}"
+          description: >-
+            Connections that verify it will then fail. Renew the certificate in --tls-cert or
+            --upstream-tls-cert; it is reloaded without a restart. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyNoNameServer
         expr: increase(rocketmq_timer_proxy_namesrv_last_known_total[5m]) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }}: no name server answers, or none knows a broker; clients get the routes last known"
+          summary: "{{ $labels.instance }}: no name server responds, or none knows a broker"
+          description: >-
+            Clients get the last known routes. Check that the name servers in --namesrv are
+            reachable and that the brokers are running. See docs/guide/troubleshooting.md.
