@@ -1,4 +1,4 @@
-//! A headless Chromium, driven as the WebDriver standard says.
+//! A headless Chromium, controlled through the WebDriver protocol.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use crate::child_guard::await_start;
 
-/// For a page to show something, on a busy machine.
+/// Long enough for a page to render on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A page. Its browser ends with it.
+/// A browser with one open page. Dropping it closes the browser.
 pub(crate) struct Browser {
     driver: Child,
     port: u16,
@@ -20,22 +20,22 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Opens a page, with a note of whatever goes wrong in it.
+    /// Opens `url` with console logging enabled.
     pub(crate) fn open(url: &str) -> Self {
         let program = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER")
-            .expect("run by tests/run.sh, which brings a browser");
+            .expect("run this test through tests/run.sh, which provides a browser");
         let mut driver = Command::new(program)
             .arg("--port=0")
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .expect("chromedriver starts");
-        let mut lines = BufReader::new(driver.stdout.take().expect("its output")).lines();
+        let mut lines = BufReader::new(driver.stdout.take().expect("stdout is piped")).lines();
         let port = lines.find_map(|line| {
             let line = line.ok()?;
             line.rsplit_once("successfully on port ")?.1.trim_end_matches('.').parse().ok()
         });
-        // It goes on writing.
+        // Keep draining stdout so that chromedriver can write to it.
         std::thread::spawn(move || lines.for_each(drop));
         let mut browser = Self { driver, port: port.expect("a port"), session: String::new() };
         let options = json!({"args": [
@@ -45,7 +45,7 @@ impl Browser {
             "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"},
         }}});
         let session = browser.ask("POST", "/session", &wish).expect("a session");
-        browser.session = format!("/session/{}", session["sessionId"].as_str().expect("its id"));
+        browser.session = format!("/session/{}", session["sessionId"].as_str().expect("a session id"));
         browser.tell("/url", &json!({ "url": url }));
         browser
     }
@@ -53,29 +53,29 @@ impl Browser {
     fn ask(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
         let mut stream =
             TcpStream::connect(("127.0.0.1", self.port)).expect("chromedriver listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a limit is set");
+        stream.set_read_timeout(Some(PATIENCE)).expect("the read timeout is set");
         let body = if method == "POST" { body.to_string() } else { String::new() };
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
-        stream.write_all([head, body].concat().as_bytes()).expect("a request");
+        stream.write_all([head, body].concat().as_bytes()).expect("the request is sent");
         let mut reader = BufReader::new(stream);
         let (mut status, mut len, mut line) = (String::new(), 0, String::new());
-        // The connection stays open: the length says where the answer ends.
+        // The connection stays open, so Content-Length marks the end of the response.
         while line != "\r\n" {
             line.clear();
-            assert!(reader.read_line(&mut line).expect("a head") > 0, "it ends early");
+            assert!(reader.read_line(&mut line).expect("a header line") > 0, "truncated response");
             if status.is_empty() {
                 line.clone_into(&mut status);
             } else if let Some((name, value)) = line.split_once(':')
                 && name.eq_ignore_ascii_case("content-length")
             {
-                len = value.trim().parse().expect("a length");
+                len = value.trim().parse().expect("a numeric Content-Length");
             }
         }
         let mut body = vec![0; len];
-        reader.read_exact(&mut body).expect("a body");
+        reader.read_exact(&mut body).expect("a response body");
         let value = serde_json::from_slice::<Value>(&body).expect("JSON")["value"].clone();
         if status.contains(" 200 ") { Ok(value) } else { Err(value) }
     }
@@ -85,18 +85,18 @@ impl Browser {
         said.unwrap_or_else(|why| panic!("{path} {body}: {why}"))
     }
 
-    /// What a script returns.
+    /// Runs JavaScript in the page and returns the result.
     pub(crate) fn run(&self, script: &str) -> Value {
         self.tell("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Waits until an element that can be seen has this text in it.
+    /// Waits until the visible text of the selected element contains `text`.
     pub(crate) fn until(&self, selector: &str, text: &str) {
         let script =
             "const e = document.querySelector(arguments[0]); return e ? e.innerText : null";
         let look = || self.tell("/execute/sync", &json!({ "script": script, "args": [selector] }));
         let has = || look().as_str().is_some_and(|found| found.contains(text)).then_some(());
-        await_start(PATIENCE, || format!("{text:?} in {selector}, which has {}", look()), has);
+        await_start(PATIENCE, || format!("{text:?} in {selector}; found {}", look()), has);
     }
 
     fn element(&self, selector: &str) -> String {
@@ -113,7 +113,7 @@ impl Browser {
         self.tell(&format!("{}/clear", self.element(selector)), &json!({}));
     }
 
-    /// As if typed while the element has the focus.
+    /// Focuses the element and types `text`.
     pub(crate) fn type_into(&self, selector: &str, text: &str) {
         self.tell(&format!("{}/value", self.element(selector)), &json!({ "text": text }));
     }
@@ -122,11 +122,11 @@ impl Browser {
         self.tell("/window/rect", &json!({ "width": width, "height": height }));
     }
 
-    /// What the browser's console was told of errors.
+    /// Returns the errors logged to the browser console.
     pub(crate) fn errors(&self) -> Value {
         let all = self.tell("/se/log", &json!({ "type": "browser" }));
         let severe = all.as_array().into_iter().flatten().filter(|line| {
-            // That a key is the id of no message is no error of the page.
+            // Network errors are expected: the page also tries a key as a message id.
             line["level"] == "SEVERE" && line["source"] != "network"
         });
         severe.cloned().collect()
@@ -135,7 +135,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Ends the browser; then there is nothing left to end.
+        // Deleting the session closes the browser. Cleanup errors are ignored.
         drop(self.ask("DELETE", &self.session, &Value::Null));
         drop(self.driver.kill());
         drop(self.driver.wait());

@@ -1,4 +1,4 @@
-//! The cases, one file for each rule or group of rules.
+//! The interoperability tests, one file per feature.
 
 mod acl;
 mod batches;

@@ -1,4 +1,4 @@
-//! Child processes and free ports: a child on a leash dies with this process, however that ends.
+//! Child processes that never outlive the test process, and helpers for ports and polling.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,10 +8,9 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A shell that runs the command and waits for the end of its own input, which comes when this
-/// process drops the leash or dies: then it kills the command and removes the folder. Statics of a
-/// test binary are never dropped, so a guard alone would leave the cluster behind. Each line of
-/// input names a signal for the command.
+/// Runs the command until stdin closes, then kills it and removes its directory. Stdin closes when
+/// the guard is dropped or the test process dies. `Drop` alone would leak the cluster, because
+/// statics are never dropped. Each input line names a signal to send to the command.
 const LEASH: &str = r#"
 trap '' INT HUP TERM
 dir=$1; shift
@@ -22,7 +21,7 @@ wait
 rm -rf "$dir"
 "#;
 
-/// A process and its scratch folder, both gone once this is dropped or this process ends.
+/// Kills a process and removes its scratch directory on drop, or when the test process exits.
 pub(crate) struct Leash {
     shell: Child,
     hold: Option<ChildStdin>,
@@ -30,10 +29,10 @@ pub(crate) struct Leash {
 }
 
 impl Leash {
-    /// Runs `command` with `dir` as its scratch folder, its output in `dir/output.log`.
+    /// Runs `command` with `dir` as its scratch directory. Output goes to `dir/output.log`.
     pub(crate) fn spawn(command: &[String], env: &[(&str, &str)], dir: PathBuf) -> Leash {
         let mut shell = Command::new("sh")
-            .args(["-c", LEASH, "leash"])
+            .args(["-c", LEASH, "child-guard"])
             .arg(&dir)
             .args(command)
             .envs(env.iter().copied())
@@ -49,15 +48,15 @@ impl Leash {
     /// Sends the process a signal, such as `STOP`.
     pub(crate) fn signal(&self, name: &str) {
         let mut input = self.hold.as_ref().expect("stdin is piped");
-        writeln!(input, "{name}").expect("the shell reads");
+        writeln!(input, "{name}").expect("the guard shell is running");
     }
 
-    /// Its scratch folder.
+    /// The scratch directory.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The end of what the process printed and logged, for the message of a failed start.
+    /// The end of the process's output, for diagnosing a failed start.
     pub(crate) fn last_words(&self) -> String {
         tail(&self.dir.join("output.log"), 2000)
     }
@@ -72,21 +71,21 @@ impl Drop for Leash {
     }
 }
 
-/// The last `max` bytes of a file, or nothing.
+/// The last `max` bytes of a file, or an empty string if it cannot be read.
 pub(crate) fn tail(path: &Path, max: usize) -> String {
     let bytes = std::fs::read(path).unwrap_or_default();
     let from = bytes.len().saturating_sub(max);
     String::from_utf8_lossy(bytes.get(from..).unwrap_or_default()).into_owned()
 }
 
-/// The first of `count` neighbouring ports free on loopback, outside the ephemeral range, so that
-/// no outgoing connection takes one between now and its use.
+/// Returns the first of `count` consecutive free loopback ports. They are outside the ephemeral
+/// range, so no outgoing connection can take one before it is used.
 pub(crate) fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     for _ in 0..1000 {
         let step = NEXT.fetch_add(u32::from(count), Ordering::Relaxed);
         let base =
-            21_000 + u16::try_from((std::process::id() * 61 + step) % 10_000).expect("small");
+            21_000 + u16::try_from((std::process::id() * 61 + step) % 10_000).expect("in range");
         let taken: Vec<_> = (base..base + count)
             .map_while(|port| TcpListener::bind(("127.0.0.1", port)).ok())
             .collect();
@@ -94,11 +93,11 @@ pub(crate) fn free_ports(count: u16) -> u16 {
             return base;
         }
     }
-    panic!("no {count} neighbouring free ports between 21000 and 31000");
+    panic!("no {count} consecutive free ports between 21000 and 31000");
 }
 
-/// Runs `ready` until it gives something; panics with `what` after `within`. For the start of
-/// foreign processes, which give no other sign.
+/// Polls `ready` until it returns a value, because external processes send no notifications. Panics
+/// after `timeout`; `describe` names what was expected.
 pub(crate) fn await_start<T>(
     within: Duration,
     what: impl Fn() -> String,
@@ -109,18 +108,18 @@ pub(crate) fn await_start<T>(
         if let Some(value) = ready() {
             return value;
         }
-        assert!(Instant::now() < deadline, "not within {within:?}: {}", what());
+        assert!(Instant::now() < deadline, "waited {within:?} for {}", what());
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Wall clock milliseconds since 1970.
+/// Wall-clock milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    i64::try_from(since.as_millis()).expect("before the year 292 million")
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
+    i64::try_from(since.as_millis()).expect("the timestamp fits in i64")
 }
 
-/// A file to append to, created when missing.
+/// Opens a file for appending, and creates it if necessary.
 pub(crate) fn append_to(path: &Path) -> File {
     File::options().create(true).append(true).open(path).expect("the log file opens")
 }

@@ -1,4 +1,4 @@
-//! A stock name server and a stock broker of one RocketMQ, from the jars that tests/run.sh brings.
+//! A stock name server and broker, started from the jars that tests/run.sh provides.
 
 pub(crate) mod replicated;
 
@@ -12,10 +12,10 @@ use std::time::Duration;
 use crate::certificates::Papers;
 use crate::child_guard::{Leash, await_start, free_ports};
 
-/// The name that the broker goes by in routes.
+/// The broker's name in routes.
 pub(crate) const BROKER_NAME: &str = "stock-broker";
 
-/// Small, quick to start, and with the packages opened that the 4.x broker needs on a modern JDK.
+/// A small heap, fast startup, and the module access that a 4.x broker needs on a modern JDK.
 pub(crate) const JVM_FLAGS: &[&str] = &[
     "-Xms256m",
     "-Xmx768m",
@@ -29,7 +29,7 @@ pub(crate) const JVM_FLAGS: &[&str] = &[
 
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
-/// One name server, one master. Ends with the guard or with this process.
+/// One name server and one master. Both are killed on drop or when the test process exits.
 pub(crate) struct Cluster {
     /// `127.0.0.1:port` of the name server.
     pub(crate) namesrv: String,
@@ -40,17 +40,17 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Both of that version. Returns once the broker is registered.
+    /// Starts the given RocketMQ version and waits until the broker is registered.
     pub(crate) fn start(version: &str) -> Cluster {
         Cluster::of(&Stock::new(version))
     }
 
-    /// As [`Cluster::start`], with a broker that checks signatures by this `plain_acl.yml`.
+    /// Like [`Cluster::start`], with ACL enabled. `accounts` is the content of `plain_acl.yml`.
     pub(crate) fn checking(version: &str, accounts: &str) -> Cluster {
         Cluster::of(&Stock { accounts: Some(accounts), ..Stock::new(version) })
     }
 
-    /// As [`Cluster::start`], with a certificate that both show to whoever wants TLS.
+    /// Like [`Cluster::start`], with a TLS certificate for both servers.
     pub(crate) fn certified(version: &str, papers: &Papers) -> Cluster {
         let flags = vec![
             "-Dtls.test.mode.enable=false".to_owned(),
@@ -66,7 +66,7 @@ impl Cluster {
         Cluster { namesrv, broker, _broker: broker_process, namesrv_process }
     }
 
-    /// A further master of that version and name, gone as by kill -9 once this is dropped.
+    /// Starts another master. Dropping the guard kills it with SIGKILL.
     pub(crate) fn join(&self, version: &str, name: &str) -> Leash {
         start_broker(&Stock::new(version), &self.namesrv, name).1
     }
@@ -76,17 +76,17 @@ impl Cluster {
         self.broker.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
     }
 
-    /// A new folder for others, removed with the cluster.
+    /// Creates a scratch directory that is removed with the cluster.
     pub(crate) fn scratch(&self) -> PathBuf {
         static NEXT: AtomicU32 = AtomicU32::new(1);
         let name = format!("client-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let dir = self.namesrv_process.dir().join(name);
-        fs::create_dir_all(&dir).expect("a folder is made");
+        fs::create_dir_all(&dir).expect("the directory is created");
         dir
     }
 }
 
-/// What stock servers are started as.
+/// Startup options for a stock name server or broker.
 struct Stock<'a> {
     jars: PathBuf,
     flags: Vec<String>,
@@ -100,21 +100,21 @@ impl Stock<'_> {
     }
 }
 
-/// The variable in which tests/run.sh names a folder of that version: `JARS` or `CLASSES`.
+/// The environment variable that tests/run.sh sets to a version's `JARS` or `CLASSES` directory.
 pub(crate) fn test_folder(what: &str, version: &str) -> String {
     format!("ROCKETMQ_TIMER_PROXY_TEST_{what}_{}", version.replace('.', "_"))
 }
 
-/// A folder that tests/run.sh names. Missing is a mistake of the caller, never a reason to skip.
+/// Reads a path set by tests/run.sh. Panics if it is unset, so that no test is silently skipped.
 pub(crate) fn from_env(name: &str) -> PathBuf {
     let value = std::env::var_os(name)
         .unwrap_or_else(|| panic!("{name} is not set: run ./tests/run.sh, which sets it"));
     PathBuf::from(value)
 }
 
-/// A scratch folder that its owner removes.
+/// Creates a scratch directory that the caller must remove.
 pub(crate) fn scratch_dir(what: &str) -> PathBuf {
-    tempfile::Builder::new().prefix(what).tempdir().expect("a scratch folder").keep()
+    tempfile::Builder::new().prefix(what).tempdir().expect("a scratch directory").keep()
 }
 
 fn start_namesrv(stock: &Stock<'_>) -> (String, Leash) {
@@ -126,18 +126,18 @@ fn start_namesrv(stock: &Stock<'_>) -> (String, Leash) {
     let address = format!("127.0.0.1:{port}");
     await_start(
         STARTS_WITHIN,
-        || format!("the name server answers: {}", process.last_words()),
+        || format!("the name server to listen: {}", process.last_words()),
         || TcpStream::connect(&address).ok(),
     );
     (address, process)
 }
 
-/// What brokers put into their answers, and so does the proxy.
+/// The region id in send responses, from both the broker and the proxy.
 pub(crate) const REGION: &str = "test-region";
 
 fn start_broker(stock: &Stock<'_>, namesrv: &str, name: &str) -> (String, Leash) {
     let dir = scratch_dir("interop-broker");
-    // The broker listens on its port, on the port two below (VIP) and on the next one (replication).
+    // The broker also listens on port - 2 (VIP channel) and port + 1 (replication).
     let port = free_ports(4) + 2;
     let conf = dir.join("broker.conf");
     let store = dir.join("store");
@@ -153,20 +153,20 @@ fn start_broker(stock: &Stock<'_>, namesrv: &str, name: &str) -> (String, Leash)
     let acl = if stock.accounts.is_some() { "aclEnable=true\n" } else { "" };
     fs::write(&conf, text + acl).expect("broker.conf is written");
     if let Some(accounts) = stock.accounts {
-        fs::create_dir(dir.join("conf")).expect("the conf folder is made");
+        fs::create_dir(dir.join("conf")).expect("the conf directory is created");
         fs::write(dir.join("conf/plain_acl.yml"), accounts).expect("plain_acl.yml is written");
     }
     let process = start_stock(stock, "org.apache.rocketmq.broker.BrokerStartup", &conf, dir);
     await_start(
         STARTS_WITHIN,
-        || format!("the broker is registered: {}", process.last_words()),
+        || format!("the broker to register: {}", process.last_words()),
         || cluster_info(namesrv).filter(|body| body.contains(name)),
     );
     (format!("127.0.0.1:{port}"), process)
 }
 
 fn start_stock(stock: &Stock<'_>, class: &str, conf: &Path, dir: PathBuf) -> Leash {
-    fs::create_dir_all(dir.join("conf")).expect("the conf folder is made");
+    fs::create_dir_all(dir.join("conf")).expect("the conf directory is created");
     for role in ["namesrv", "broker"] {
         let text = log_config(&dir.join(format!("{role}.log")));
         fs::write(dir.join(format!("conf/logback_{role}.xml")), text)
@@ -177,7 +177,7 @@ fn start_stock(stock: &Stock<'_>, class: &str, conf: &Path, dir: PathBuf) -> Lea
     command.extend(stock.flags.iter().cloned());
     command.extend([
         format!("-Duser.home={}", dir.display()),
-        // A disk that is fuller than the broker likes is no reason for a test to fail.
+        // Keep the broker writable on a nearly full disk.
         "-Drocketmq.broker.diskSpaceWarningLevelRatio=0.98".to_owned(),
         "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.97".to_owned(),
         "-cp".to_owned(),
@@ -199,17 +199,17 @@ pub(crate) fn log_config(log: &Path) -> String {
     )
 }
 
-/// The body of the answer to GET_BROKER_CLUSTER_INFO.
+/// The response body of GET_BROKER_CLUSTER_INFO.
 fn cluster_info(namesrv: &str) -> Option<String> {
     ask(namesrv, 106, "{}")
 }
 
-/// The body of the answer to GET_ROUTEINFO_BY_TOPIC.
+/// The response body of GET_ROUTEINFO_BY_TOPIC.
 pub(crate) fn route(namesrv: &str, topic: &str) -> Option<String> {
     ask(namesrv, 105, &format!(r#"{{"topic":"{topic}"}}"#))
 }
 
-/// One request to a name server, over a connection of its own; its body as text where it is there.
+/// Sends one request on a new connection. Returns the response body, or `None` on failure.
 fn ask(namesrv: &str, code: u16, fields: &str) -> Option<String> {
     let header = format!(
         r#"{{"code":{code},"extFields":{fields},"flag":0,"language":"JAVA","opaque":1,"serializeTypeCurrentRPC":"JSON","version":401}}"#
@@ -227,7 +227,7 @@ fn ask(namesrv: &str, code: u16, fields: &str) -> Option<String> {
     let mut rest = vec![0; usize::try_from(u32::from_be_bytes(word)).ok()?];
     stream.read_exact(&mut rest).ok()?;
     let (header_length, rest) = rest.split_first_chunk::<4>()?;
-    // The first byte of that word is the kind of serialization.
+    // The high byte is the serialization type.
     let header_length = usize::try_from(u32::from_be_bytes(*header_length) & 0x00ff_ffff).ok()?;
     String::from_utf8(rest.get(header_length..)?.to_vec()).ok()
 }

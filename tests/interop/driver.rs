@@ -1,5 +1,5 @@
-//! The Java process with the stock clients in it (tests/clients/java/src/driver/Driver.java tells the
-//! protocol): requests and their replies, and the messages that its consumers got.
+//! Controls the Java process that runs the stock clients: sends commands, and collects replies and
+//! consumed messages. The protocol is documented in tests/clients/java/src/driver/Driver.java.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -18,7 +18,7 @@ use crate::cluster::{JVM_FLAGS, from_env, log_config, test_folder};
 
 const REPLY_WITHIN: Duration = Duration::from_secs(30);
 
-/// A version of the stock Java client, and flags for its process.
+/// A stock Java client version and its JVM flags.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Client {
     pub(crate) version: &'static str,
@@ -28,16 +28,16 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) const JAVA_4_3_0: Client = Client { version: "4.3.0", flags: &[] };
     pub(crate) const JAVA_4_9_7: Client = Client { version: "4.9.7", flags: &[] };
-    /// Writes its headers in the binary form.
+    /// Uses binary headers.
     pub(crate) const JAVA_4_9_7_BINARY: Client =
         Client { version: "4.9.7", flags: &["-Drocketmq.serialize.type=ROCKETMQ"] };
-    /// Looks every 2 s, not every 20 s, which queues its consumers should have.
+    /// Rebalances every 2 s instead of every 20 s.
     pub(crate) const JAVA_4_9_7_EAGER: Client =
         Client { version: "4.9.7", flags: &["-Drocketmq.client.rebalance.waitInterval=2000"] };
     pub(crate) const JAVA_5_3_3: Client = Client { version: "5.3.3", flags: &[] };
 }
 
-/// One Java process. It ends with its input, so with this guard or with this process.
+/// A Java driver process. It exits when its stdin closes, so it never outlives the test process.
 pub(crate) struct Driver {
     stdin: Mutex<ChildStdin>,
     heard: Arc<Heard>,
@@ -45,7 +45,7 @@ pub(crate) struct Driver {
     process: Child,
 }
 
-/// What the process said so far.
+/// The output received from the driver so far.
 #[derive(Default)]
 struct Heard {
     state: Mutex<State>,
@@ -59,7 +59,7 @@ struct State {
     ended: bool,
 }
 
-/// A message as a consumer got it. Times are wall clock milliseconds.
+/// A consumed message. Times are wall-clock milliseconds.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Message {
@@ -77,12 +77,12 @@ pub(crate) struct Message {
     pub(crate) sys_flag: i32,
     pub(crate) body_length: usize,
     pub(crate) body_sha256: String,
-    /// The text, where it is short and UTF-8.
+    /// The body, if it is short and valid UTF-8.
     pub(crate) body: Option<String>,
     pub(crate) properties: BTreeMap<String, String>,
 }
 
-/// What a send came to. The fields of a result are there where `ok` is, but for one-way sends.
+/// The outcome of a send. `result` is present on success, except for one-way sends.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Sent {
@@ -90,12 +90,12 @@ pub(crate) struct Sent {
     pub(crate) exception: Option<String>,
     pub(crate) code: Option<i32>,
     pub(crate) text: Option<String>,
-    /// Just before the send and just after its outcome, wall clock milliseconds.
+    /// Wall-clock milliseconds just before the send; `answered_ms` is taken just after it returns.
     pub(crate) sent_ms: i64,
     pub(crate) answered_ms: i64,
-    /// The id that the client library gave the message, whatever came of it.
+    /// The id assigned by the client library, even if the send failed.
     pub(crate) uniq_key: Option<String>,
-    /// What a request was answered.
+    /// The reply body, in request-reply mode.
     pub(crate) reply: Option<String>,
     #[serde(flatten)]
     pub(crate) result: Option<SendResult>,
@@ -114,11 +114,11 @@ pub(crate) struct SendResult {
     pub(crate) queue_offset: i64,
     pub(crate) region_id: Option<String>,
     pub(crate) trace_on: bool,
-    /// Which clients know from 5.3.2 on.
+    /// Available in clients since 5.3.2.
     pub(crate) recall_handle: Option<String>,
 }
 
-/// An offsetMsgId as the client library's own decoder reads it.
+/// An offsetMsgId, decoded by the client library.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct OffsetId {
     pub(crate) address: String,
@@ -126,17 +126,17 @@ pub(crate) struct OffsetId {
 }
 
 impl Sent {
-    /// The result of a send that succeeded and has one.
+    /// Returns the result. Panics if the send failed or was one-way.
     pub(crate) fn result(&self) -> &SendResult {
-        self.result.as_ref().unwrap_or_else(|| panic!("a send without result: {self:?}"))
+        self.result.as_ref().unwrap_or_else(|| panic!("the send has no result: {self:?}"))
     }
 }
 
 impl Driver {
-    /// Starts it with `home` for logs and state of the clients.
+    /// Starts a driver that keeps client logs and state in `home`.
     pub(crate) fn start(home: &Path, client: Client) -> Driver {
-        // The console tools insist on it.
-        fs::create_dir_all(home.join("conf")).expect("the conf folder is made");
+        // mqadmin requires this logging configuration.
+        fs::create_dir_all(home.join("conf")).expect("the conf directory is created");
         fs::write(home.join("conf/logback_tools.xml"), log_config(&home.join("tools.log")))
             .expect("logback file is written");
         let jars = from_env(&test_folder("JARS", client.version));
@@ -164,43 +164,42 @@ impl Driver {
         Driver { stdin: Mutex::new(stdin), heard, next_id: AtomicU64::new(1), process }
     }
 
-    /// Sends a command that has to succeed.
+    /// Runs a command and asserts that it succeeds.
     pub(crate) fn must(&self, command: &Value) -> Value {
         let reply = self.finish(self.begin(command));
         assert_eq!(reply["ok"], json!(true), "{command} failed: {reply}");
         reply
     }
 
-    /// Sends a command; its reply is for [`Driver::finish`].
+    /// Sends a command without waiting. Pass the returned id to [`Driver::finish`].
     pub(crate) fn begin(&self, command: &Value) -> u64 {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let mut line = command.clone();
         line["id"] = json!(id);
         let mut stdin = self.stdin.lock().unwrap_or_else(PoisonError::into_inner);
-        writeln!(stdin, "{line}").expect("the driver reads");
+        writeln!(stdin, "{line}").expect("the driver is running");
         id
     }
 
-    /// The reply to the command of that id.
+    /// Waits for the reply to command `id`.
     pub(crate) fn finish(&self, id: u64) -> Value {
         let what = || format!("no reply to command {id}");
         self.heard.wait(REPLY_WITHIN, what, |state| state.replies.remove(&id))
     }
 
-    /// All messages that the consumer of that name has got, once there are at least `count`.
+    /// Waits until `consumer` has received at least `count` messages, and returns all of them.
     pub(crate) fn messages(&self, consumer: &str, count: usize, within: Duration) -> Vec<Message> {
         let what = || {
             let so_far = self.seen(consumer);
             let bodies: Vec<_> =
                 so_far.iter().filter_map(|message| message.body.as_deref()).collect();
-            format!("{} of {count} messages at {consumer}: {bodies:?}", so_far.len())
+            format!("{consumer} received {} of {count} messages: {bodies:?}", so_far.len())
         };
         self.heard.wait(within, what, |state| {
             state.messages.get(consumer).filter(|messages| messages.len() >= count).cloned()
         })
     }
 
-    /// What the consumer has got so far.
     fn seen(&self, consumer: &str) -> Vec<Message> {
         self.heard.state().messages.get(consumer).cloned().unwrap_or_default()
     }
@@ -209,7 +208,7 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         if let Err(e) = self.process.kill().and_then(|()| self.process.wait()) {
-            eprintln!("cannot end the driver: {e}");
+            eprintln!("cannot stop the driver: {e}");
         }
     }
 }
@@ -219,7 +218,7 @@ impl Heard {
         for line in BufReader::new(stdout).lines() {
             let Ok(line) = line else { break };
             let value: Value = serde_json::from_str(&line)
-                .unwrap_or_else(|e| panic!("the driver printed no JSON ({e}): {line}"));
+                .unwrap_or_else(|e| panic!("the driver printed invalid JSON ({e}): {line}"));
             self.take(value);
             self.more.notify_all();
         }
@@ -234,7 +233,7 @@ impl Heard {
         }
         let consumer = value["consumer"].as_str().expect("an event names its consumer").to_owned();
         let message = serde_json::from_value(value.clone())
-            .unwrap_or_else(|e| panic!("not a message ({e}): {value}"));
+            .unwrap_or_else(|e| panic!("invalid message event ({e}): {value}"));
         self.state().messages.entry(consumer).or_default().push(message);
     }
 
@@ -254,7 +253,7 @@ impl Heard {
             if left.is_zero() || state.ended {
                 let ended = state.ended;
                 drop(state);
-                panic!("{} (driver ended: {ended}, waited up to {within:?})", what());
+                panic!("{} (driver exited: {ended}, timeout: {within:?})", what());
             }
             state = self.more.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -279,7 +278,7 @@ impl<'a> Producer<'a> {
         Producer::with(driver, namesrv, &json!({}))
     }
 
-    /// The same with more fields of the driver's `producer.start`: createTopicKey, vip and others.
+    /// Like [`Producer::start`], with extra `producer.start` fields such as createTopicKey or vip.
     pub(crate) fn with(driver: &'a Driver, namesrv: &str, more: &Value) -> Producer<'a> {
         let name = unique("producer");
         let mut command = more.clone();
@@ -290,12 +289,12 @@ impl<'a> Producer<'a> {
         Producer { driver, name }
     }
 
-    /// Its producer group.
+    /// The producer group.
     pub(crate) fn group(&self) -> String {
         format!("producers-{}", self.name)
     }
 
-    /// So many threads that send one message after the other, each until it succeeds.
+    /// Starts threads that send continuously and retry each message until it succeeds.
     pub(crate) fn load(&self, threads: u32, send: &Send) -> Load<'_> {
         let mut command = send.0.clone();
         command.insert("cmd".into(), json!("load.start"));
@@ -305,12 +304,12 @@ impl<'a> Producer<'a> {
         Load(self)
     }
 
-    /// Sends and waits for the outcome, good or bad.
+    /// Sends and waits for success or failure.
     pub(crate) fn send(&self, send: &Send) -> Sent {
         self.finish(self.begin(send))
     }
 
-    /// Takes a held message back by its handle.
+    /// Recalls a held message by its handle.
     pub(crate) fn recall(&self, topic: &str, handle: &str) -> Value {
         let command = json!({
             "cmd": "recall", "producer": self.name, "topic": topic, "handle": handle,
@@ -318,14 +317,14 @@ impl<'a> Producer<'a> {
         self.driver.finish(self.driver.begin(&command))
     }
 
-    /// Sends and insists on success.
+    /// Sends and asserts success.
     pub(crate) fn must_send(&self, send: &Send) -> Sent {
         let sent = self.send(send);
         assert!(sent.ok, "{:?} failed: {sent:?}", send.0);
         sent
     }
 
-    /// Hands the send to the driver; [`Producer::finish`] has its outcome.
+    /// Starts a send without waiting. Pass the returned id to [`Producer::finish`].
     pub(crate) fn begin(&self, send: &Send) -> u64 {
         let mut command = send.0.clone();
         command.insert("cmd".into(), json!("send"));
@@ -333,7 +332,7 @@ impl<'a> Producer<'a> {
         self.driver.begin(&Value::Object(command))
     }
 
-    /// The outcome of the send of that id.
+    /// Waits for the outcome of send `id`.
     pub(crate) fn finish(&self, id: u64) -> Sent {
         let reply = self.driver.finish(id);
         serde_json::from_value(reply.clone()).unwrap_or_else(|e| panic!("{e}: {reply}"))
@@ -346,24 +345,24 @@ impl Drop for Producer<'_> {
     }
 }
 
-/// Threads that send.
+/// A running load generator.
 pub(crate) struct Load<'a>(&'a Producer<'a>);
 
-/// What became of a [`Load`].
+/// The statistics of a finished [`Load`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Loaded {
-    /// Messages; every one of them succeeded in the end.
+    /// Number of messages sent. Each one eventually succeeded.
     pub(crate) sent: i64,
-    /// Tries.
+    /// Number of failed attempts.
     pub(crate) failed: i64,
     pub(crate) slowest_ms: i64,
-    /// What the slowest try came to.
+    /// The outcome of the slowest attempt.
     pub(crate) slowest: String,
 }
 
 impl Load<'_> {
-    /// Stops once each thread has sent its message.
+    /// Stops after each thread has sent its current message.
     pub(crate) fn stop(self) -> Loaded {
         let reply = self.0.driver.must(&json!({"cmd": "load.stop", "producer": self.0.name}));
         serde_json::from_value(reply.clone()).unwrap_or_else(|e| panic!("{e}: {reply}"))
@@ -377,13 +376,13 @@ pub(crate) struct Consumer<'a> {
 }
 
 impl<'a> Consumer<'a> {
-    /// Returns once queues are assigned to it. Reads each topic from its beginning.
+    /// Starts consuming from the first offset. Returns once queues are assigned.
     pub(crate) fn start(driver: &'a Driver, namesrv: &str, topic: &str) -> Consumer<'a> {
         Consumer::filtered(driver, namesrv, topic, &json!({}))
     }
 
-    /// The same with a filter: `{"expression": "A || B"}` or `{"sql": "k = 'v'"}`; or with other
-    /// fields of the driver's `consumer.start`.
+    /// Like [`Consumer::start`], with extra `consumer.start` fields, for example the filter
+    /// `{"expression": "A || B"}` or `{"sql": "k = 'v'"}`.
     pub(crate) fn filtered(
         driver: &'a Driver,
         namesrv: &str,
@@ -400,17 +399,17 @@ impl<'a> Consumer<'a> {
         Consumer { driver, name }
     }
 
-    /// Its consumer group.
+    /// The consumer group.
     pub(crate) fn group(&self) -> String {
         format!("consumers-{}", self.name)
     }
 
-    /// Everything it has received so far.
+    /// The messages received so far.
     pub(crate) fn received(&self) -> Vec<Message> {
         self.driver.seen(&self.name)
     }
 
-    /// Everything it got, once that is at least `count` messages.
+    /// Waits for at least `count` messages, and returns all that were received.
     pub(crate) fn messages(&self, count: usize, within: Duration) -> Vec<Message> {
         self.driver.messages(&self.name, count, within)
     }
@@ -427,30 +426,29 @@ fn unique(what: &str) -> String {
     format!("{what}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// One send, as told to the driver.
+/// A builder for the driver's `send` command.
 #[derive(Clone, Debug)]
 pub(crate) struct Send(Map<String, Value>);
 
 impl Send {
-    /// A synchronous send of that text.
+    /// A synchronous send with a text body.
     pub(crate) fn new(topic: &str, body: &str) -> Send {
         Send(Map::new()).with("topic", topic).with("body", body)
     }
 
-    /// Any field of the driver's `send` command: mode, key, tags, keys, bodySize, flag, wait,
-    /// delayLevel, timeoutMs.
+    /// Sets a command field: mode, key, tags, keys, bodySize, flag, wait, delayLevel or timeoutMs.
     pub(crate) fn with(mut self, field: &str, value: impl Into<Value>) -> Send {
         self.0.insert(field.into(), value.into());
         self
     }
 
-    /// All of these as one batch.
+    /// Combines `sends` into one batch.
     pub(crate) fn batch(sends: &[Send]) -> Send {
         let all = sends.iter().map(|send| Value::Object(send.0.clone()));
         Send(Map::new()).with("batch", all.collect::<Vec<_>>())
     }
 
-    /// By the setter of `Message` of that name, or by the raw property.
+    /// Requests a delay. `kind` is the name of a `Message` setter or of a raw property.
     pub(crate) fn asking(self, kind: &str, value: &str) -> Send {
         if !kind.starts_with("set") {
             return self.property(kind, value);
@@ -459,11 +457,11 @@ impl Send {
         if kind == "setDelayTimeLevel" {
             return self.with("delayLevel", value);
         }
-        // The driver finds these by name: not every version has them.
+        // The driver calls these by reflection, because older clients lack them.
         self.with("setters", json!({ kind: value }))
     }
 
-    /// One raw message property.
+    /// Sets a raw message property.
     pub(crate) fn property(mut self, name: &str, value: impl ToString) -> Send {
         let properties = self.0.entry("properties").or_insert_with(|| json!({}));
         properties[name] = json!(value.to_string());

@@ -1,18 +1,18 @@
-//! A listener that passes frames both ways and tells them by how their headers are written.
+//! A TCP relay that records the header encoding of every frame in both directions.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Frames in one direction so far.
+/// The headers recorded in one direction.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     json: Mutex<Vec<String>>,
     binary: AtomicU64,
 }
 
-/// What passed, by who wrote it.
+/// The recorded headers, by sender.
 #[derive(Debug, Default)]
 pub(crate) struct Tap {
     pub(crate) clients: Arc<Counts>,
@@ -25,12 +25,12 @@ impl Counts {
         self.json.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How many headers were binary.
+    /// The number of binary headers.
     pub(crate) fn binary(&self) -> u64 {
         self.binary.load(Ordering::SeqCst)
     }
 
-    /// The first byte of the header's length says how the header is written.
+    /// The high byte of the header length field is the serialization type.
     fn count(&self, frame: &[u8]) {
         let Some(([_, _, _, _, kind, length @ ..], rest)) = frame.split_first_chunk::<8>() else {
             panic!("no header in {frame:?}");
@@ -45,11 +45,11 @@ impl Counts {
     }
 }
 
-/// Accepts at `from` for as long as this process lives, for the server at `to`.
+/// Relays connections from `from` to the server at `to` until the test process exits.
 pub(crate) fn start(from: SocketAddr, to: SocketAddr) -> Tap {
     let tap = Tap::default();
     let (clients, servers) = (Arc::clone(&tap.clients), Arc::clone(&tap.servers));
-    let listener = TcpListener::bind(from).expect("the tap binds");
+    let listener = TcpListener::bind(from).expect("the recorder binds");
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let (Ok(client), Ok(server)) = (client, TcpStream::connect(to)) else {
@@ -66,7 +66,7 @@ pub(crate) fn start(from: SocketAddr, to: SocketAddr) -> Tap {
 
 fn pass(mut from: TcpStream, mut to: TcpStream, counts: Arc<Counts>) {
     std::thread::spawn(move || {
-        // Ends with an error at the latest when one side closes: then the other is closed too.
+        // The loop ends with an error when one side closes. Then close the other side too.
         while frame(&mut from, &mut to, &counts).is_ok() {}
         to.shutdown(Shutdown::Both).unwrap_or_default();
     });

@@ -1,5 +1,4 @@
-//! What all tests share: one cluster and one Java process, one test at a time, and the checks that
-//! most of them make.
+//! The shared cluster and Java driver, used by one test at a time, and common assertions.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,36 +12,37 @@ use crate::cluster::{BROKER_NAME, Cluster};
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Sent};
 use crate::proxy::ProxyProcess;
 
-/// Correct, not fast: how much later than due a message may be stored before a test fails.
+/// The maximum delivery lateness. It is generous because these tests check correctness, not speed.
 pub(crate) const LATE_MAX_MS: i64 = 1000;
 
-/// How long a test waits for messages beyond their time before it gives up: longer than the 30 s between two heartbeats of
-/// a client, since a 5.x consumer whose first two meet may get nothing before the next ("the subscription is not latest").
+/// How long to wait for a message after its due time. It exceeds the 30 s heartbeat interval: if a
+/// 5.x consumer's first two heartbeats race, it may receive nothing until the next one ("the
+/// subscription is not latest").
 pub(crate) const GRACE: Duration = Duration::from_secs(45);
 
-/// The cluster and the clients. Kept for the whole run.
+/// A cluster and a Java driver. The shared instance lives for the whole test run.
 pub(crate) struct Stage {
     pub(crate) cluster: Cluster,
     pub(crate) driver: Driver,
 }
 
-/// The stage, for one test at a time.
+/// Exclusive access to the shared harness.
 pub(crate) struct Turn {
     stage: &'static Stage,
     _one_at_a_time: MutexGuard<'static, ()>,
 }
 
-/// Waits until no other test has it.
+/// Waits for exclusive access to the shared harness, and starts it on first use.
 pub(crate) fn take() -> Turn {
     static STAGE: OnceLock<Stage> = OnceLock::new();
     static TURN: Mutex<()> = Mutex::new(());
-    // A test that failed leaves nothing behind that the next one would meet: topics are new each time.
+    // Ignore poisoning: each test creates its own topics, so a failure cannot affect the next test.
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     Turn { stage: STAGE.get_or_init(|| Stage::set("4.9.7")), _one_at_a_time: turn }
 }
 
 impl Turn {
-    /// For a test that leaves the stage to others while it waits.
+    /// Returns a reference that outlives the guard, for a test that unlocks during a long wait.
     pub(crate) fn shared(&self) -> &'static Stage {
         self.stage
     }
@@ -57,24 +57,24 @@ impl Deref for Turn {
 }
 
 impl Stage {
-    /// A stage of its own for one test, with a broker of that version.
+    /// Starts a new harness with the given broker version.
     pub(crate) fn set(broker: &str) -> Stage {
         let cluster = Cluster::start(broker);
         let driver = Driver::start(&cluster.scratch(), Client::JAVA_4_9_7);
         Stage { cluster, driver }
     }
 
-    /// A Java process of its own, for another version or another way to start it.
+    /// Starts a separate driver, for another client version or other JVM flags.
     pub(crate) fn driver(&self, client: Client) -> Driver {
         Driver::start(&self.cluster.scratch(), client)
     }
 
-    /// A proxy in front of the cluster.
+    /// Starts a proxy in front of the cluster.
     pub(crate) fn proxy(&self) -> ProxyProcess {
         ProxyProcess::start(&self.cluster.namesrv)
     }
 
-    /// A new topic with that many queues, routed by the name server.
+    /// Creates a uniquely named topic and waits for its route.
     pub(crate) fn topic(&self, name: &str, queues: u32) -> String {
         static NEXT: AtomicU32 = AtomicU32::new(1);
         let topic = format!("{name}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
@@ -84,17 +84,17 @@ impl Stage {
         topic
     }
 
-    /// A producer that uses that name server.
+    /// Starts a producer that uses `namesrv`.
     pub(crate) fn producer(&self, namesrv: &str) -> Producer<'_> {
         Producer::start(&self.driver, namesrv)
     }
 
-    /// A consumer that the proxy has no part in.
+    /// Starts a consumer that bypasses the proxy.
     pub(crate) fn witness(&self, topic: &str) -> Consumer<'_> {
         Consumer::start(&self.driver, &self.cluster.namesrv, topic)
     }
 
-    /// The end of a queue, asked of the broker itself.
+    /// The max offset of a queue, queried directly from the broker.
     pub(crate) fn max_offset(&self, topic: &str, queue: u32) -> i64 {
         let reply = self.driver.must(&json!({
             "cmd": "offset.max", "namesrv": self.cluster.namesrv, "broker": BROKER_NAME,
@@ -103,17 +103,17 @@ impl Stage {
         reply["offset"].as_i64().expect("an offset")
     }
 
-    /// How many messages the broker ever stored in a topic: whatever came twice counts twice.
+    /// The number of messages that the broker has stored in a topic, including duplicates.
     pub(crate) fn stored(&self, topic: &str, queues: u32) -> i64 {
         (0..queues).map(|queue| self.max_offset(topic, queue)).sum()
     }
 
-    /// All that the broker's index finds under a unique key.
+    /// Queries the broker's index by unique key.
     pub(crate) fn query_unique(&self, topic: &str, key: &str) -> Vec<Message> {
         self.query("query.unique", topic, key)
     }
 
-    /// All that the broker's index finds under a word of the keys.
+    /// Queries the broker's index by message key.
     pub(crate) fn query_key(&self, topic: &str, key: &str) -> Vec<Message> {
         self.query("query.key", topic, key)
     }
@@ -126,16 +126,16 @@ impl Stage {
     }
 }
 
-/// The one message of that text.
+/// Returns the message with this body. Panics unless there is exactly one.
 pub(crate) fn find<'a>(messages: &'a [Message], body: &str) -> &'a Message {
     let mut with_body = messages.iter().filter(|message| message.body.as_deref() == Some(body));
     let found = with_body.next().unwrap_or_else(|| panic!("no message {body:?}"));
-    assert_eq!(with_body.count(), 0, "{body:?} came more than once");
+    assert_eq!(with_body.count(), 0, "{body:?} was received more than once");
     found
 }
 
-/// The window in which a message falls due: from the first moment that the proxy may have counted
-/// from to the last.
+/// The range that contains a message's due time. For a relative delay, a test cannot know exactly
+/// when the proxy received the send.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Due {
     pub(crate) earliest_ms: i64,
@@ -148,12 +148,12 @@ impl Due {
         Due { earliest_ms: ms, latest_ms: ms }
     }
 
-    /// So long after the proxy got the send, which was between its start and its outcome.
+    /// A delay relative to the arrival at the proxy, which is between the send and its response.
     pub(crate) fn after(sent: &Sent, delay_ms: i64) -> Due {
         Due { earliest_ms: sent.sent_ms + delay_ms, latest_ms: sent.answered_ms + delay_ms }
     }
 
-    /// Fails where the broker stored the message before its time, or long after.
+    /// Asserts that the broker stored the message neither early nor much too late.
     pub(crate) fn check(self, message: &Message) {
         let early = self.earliest_ms - message.store_timestamp;
         assert!(early <= 0, "{:?} was stored {early} ms early: {message:?}", message.body);
@@ -161,24 +161,25 @@ impl Due {
         assert!(late <= LATE_MAX_MS, "{:?} was stored {late} ms late: {message:?}", message.body);
     }
 
-    /// From now to its time and the grace beyond.
+    /// The time remaining until the message is due, plus [`GRACE`].
     pub(crate) fn patience(self) -> Duration {
         let ahead = u64::try_from(self.latest_ms - now_ms()).unwrap_or(0);
         Duration::from_millis(ahead) + GRACE
     }
 }
 
-/// A held send's id: one of our listeners, and bit 62 of the offset set, which no commitlog reaches.
+/// Asserts that the send was held: its id names a proxy port and has offset bit 62 set, which no
+/// commit log offset reaches.
 pub(crate) fn assert_held(sent: &Sent, proxy: &ProxyProcess) {
     let result = sent.result();
     let port = result.offset_id.address.rsplit(':').next().and_then(|port| port.parse().ok());
-    assert!(port.is_some_and(|port| proxy.owns_port(port)), "not one of our listeners: {sent:?}");
+    assert!(port.is_some_and(|port| proxy.owns_port(port)), "not a proxy port: {sent:?}");
     assert_ne!(result.offset_id.offset & (1 << 62), 0, "bit 62 is not set: {sent:?}");
     assert_eq!(result.offset_msg_id.len(), 32, "{sent:?}");
     assert_eq!(result.queue_offset, 0, "{sent:?}");
 }
 
-/// A relayed send's id: the broker's own address and a place in its commitlog.
+/// Asserts that the send was relayed: its id has the broker's address and a commit log offset.
 pub(crate) fn assert_relayed(sent: &Sent, cluster: &Cluster) {
     let result = sent.result();
     assert_eq!(result.offset_id.address, cluster.broker, "{sent:?}");

@@ -1,15 +1,14 @@
-//! Stock clients against the proxy: a real name server, a real broker, real Java clients and the
-//! proxy's own binary, each a process of its own. Knows nothing of the library; what is asserted is
-//! what a user of a stock cluster would see.
+//! Interoperability tests. A stock name server, broker and clients, and the proxy binary, run as
+//! separate processes. The tests do not use the library and assert only what users can observe.
 //!
-//! Run by `./tests/run.sh`, which brings the jars and the compiled driver. All tests share one
-//! cluster and one Java process and so take turns; topics are their own. Clients of another version
-//! or with other flags run in a Java process of the test that needs them.
+//! Run them with `./tests/run.sh`, which provides the jars and the compiled driver. Tests share one
+//! cluster and one Java process, so they run one at a time, each with its own topics. A test that
+//! needs another client version or other flags starts its own Java process.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a test fails by panicking, wherever the line stands"
+    reason = "tests and their helpers fail by panicking"
 )]
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 
@@ -21,7 +20,7 @@ mod cases;
     unreachable_pub,
     missing_docs,
     clippy::unwrap_used,
-    reason = "shared with other tests, as the rest of tests/support"
+    reason = "tests/support is shared with other test binaries"
 )]
 mod certificates;
 mod child_guard;

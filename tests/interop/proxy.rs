@@ -1,5 +1,4 @@
-//! The proxy under test: the shared guard around its binary, with a data folder and broker ports of
-//! its own.
+//! Runs the proxy binary with its own data directory and broker port range.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -15,7 +14,7 @@ use crate::sockets;
 const BROKER_PORTS: u16 = 8;
 const STOPS_WITHIN: Duration = Duration::from_secs(15);
 
-/// A running proxy with its own data folder. Killed on drop; a failing test gets the end of its log.
+/// A running proxy. It is killed on drop, and the end of its log is printed if the test failed.
 pub(crate) struct ProxyProcess {
     process: process::ProxyProcess,
     broker_ports: u16,
@@ -23,52 +22,52 @@ pub(crate) struct ProxyProcess {
 }
 
 impl ProxyProcess {
-    /// Returns once it says that it is ready.
+    /// Starts a proxy and waits for its ready line.
     pub(crate) fn start(upstream: &str) -> ProxyProcess {
         ProxyProcess::start_with(upstream, &[])
     }
 
-    /// The same with more flags.
+    /// Like [`ProxyProcess::start`], with extra flags.
     pub(crate) fn start_with(upstream: &str, extra: &[&str]) -> ProxyProcess {
         Self::start_as(upstream, |settings| settings.flags(extra))
     }
 
-    /// The same, started otherwise.
+    /// Like [`ProxyProcess::start`], with modified process settings.
     pub(crate) fn start_as(
         upstream: &str,
         change: impl FnOnce(Settings) -> Settings,
     ) -> ProxyProcess {
-        let dir = tempfile::Builder::new().prefix("interop-proxy").tempdir().expect("a folder");
+        let dir = tempfile::Builder::new().prefix("interop-proxy").tempdir().expect("a temp dir");
         let broker_ports = free_ports(BROKER_PORTS);
         let mut settings = change(Settings::new(upstream, dir.path()));
         settings.broker_ports = format!("{}-{}", broker_ports, broker_ports + BROKER_PORTS - 1);
         ProxyProcess { process: process::ProxyProcess::start(settings), broker_ports, _dir: dir }
     }
 
-    /// Kills it, no drain, no goodbye, and starts it again on the same ports and data.
+    /// Kills the proxy with SIGKILL and restarts it with the same ports and data.
     pub(crate) fn restart(&mut self) {
         self.process.restart();
     }
 
-    /// Ends it at once. [`ProxyProcess::restart`] brings it back.
+    /// Kills the proxy with SIGKILL. [`ProxyProcess::restart`] starts it again.
     pub(crate) fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// Stops it as a supervisor does.
+    /// Shuts the proxy down gracefully with SIGTERM.
     pub(crate) fn stop(&mut self) {
         self.process.terminate();
         assert!(self.process.exit_within(STOPS_WITHIN).success());
     }
 
-    /// The same, and starts it again on the same ports and data.
+    /// Shuts the proxy down gracefully and restarts it with the same ports and data.
     pub(crate) fn restart_in_order(&mut self) {
         self.stop();
         self.process.spawn();
         self.process.await_ready();
     }
 
-    /// The same, as another build with other flags.
+    /// Restarts the proxy gracefully with another binary and other flags.
     pub(crate) fn replace(&mut self, binary: &Path, flags: &[&str]) {
         self.stop();
         let settings = &mut self.process.settings;
@@ -78,7 +77,7 @@ impl ProxyProcess {
         self.process.await_ready();
     }
 
-    /// Its open connections to that port of loopback, by the port on its own side.
+    /// The local ports of the proxy's open connections to loopback port `port`.
     pub(crate) fn connections_to(&self, port: u16) -> BTreeSet<u16> {
         sockets::of_process(self.process.pid())
             .into_iter()
@@ -87,7 +86,7 @@ impl ProxyProcess {
             .collect()
     }
 
-    /// What `/metrics` says of a family: the sum over its labels, 0 where it is not there.
+    /// The sum of a metric family over all labels, or 0 if `/metrics` does not list it.
     pub(crate) fn metric(&self, family: &str) -> u64 {
         let name = format!("rocketmq_timer_proxy_{family}");
         self.page("/metrics")
@@ -98,7 +97,7 @@ impl ProxyProcess {
             .sum()
     }
 
-    /// Whether the port is one that stands for a broker.
+    /// Whether `port` is in the proxy's broker port range.
     pub(crate) fn owns_port(&self, port: u16) -> bool {
         (self.broker_ports..self.broker_ports + BROKER_PORTS).contains(&port)
     }

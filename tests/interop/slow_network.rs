@@ -1,12 +1,12 @@
-//! A slow network: a listener that passes bytes both ways and lets those of clients wait.
+//! A TCP relay that adds latency from client to server.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Accepts at `from` for as long as this process lives; what clients write reaches `to` only `lag`
-/// later, answers come back at once.
+/// Relays connections from `from` to `to` until the test process exits. Requests are delayed by
+/// `lag`; responses are not.
 pub(crate) fn start(from: SocketAddr, to: SocketAddr, lag: Duration) {
     let listener = TcpListener::bind(from).expect("the slow listener binds");
     std::thread::spawn(move || {
@@ -22,7 +22,7 @@ pub(crate) fn start(from: SocketAddr, to: SocketAddr, lag: Duration) {
     });
 }
 
-/// Reads at once and writes `lag` later, so that the lag does not add up over many reads.
+/// Reads immediately and writes `lag` later, so that the lag does not accumulate across reads.
 fn copy(mut from: TcpStream, mut to: TcpStream, lag: Duration) {
     let (later, due) = mpsc::channel::<(Instant, Vec<u8>)>();
     let mut end = to.try_clone().expect("a clone");
@@ -49,7 +49,7 @@ fn copy(mut from: TcpStream, mut to: TcpStream, lag: Duration) {
         }
     }
     drop(later);
-    writer.join().expect("the writer ends");
-    // Whoever is gone already cannot be told.
+    writer.join().expect("the writer thread does not panic");
+    // Ignore errors: the peer may have disconnected already.
     end.flush().and_then(|()| end.shutdown(Shutdown::Both)).unwrap_or_default();
 }

@@ -1,9 +1,9 @@
-//! Which TCP connections a process has, as the kernel knows them.
+//! Lists a process's TCP connections from `/proc`.
 
 use std::collections::HashSet;
 use std::fs;
 
-/// An established IPv4 connection, by its two ports: everything here is on loopback.
+/// An established IPv4 connection. The ports identify it, because all traffic is on loopback.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Socket {
     pub(crate) local: u16,
@@ -12,16 +12,16 @@ pub(crate) struct Socket {
 
 const ESTABLISHED: &str = "01";
 
-/// All that the process has open now.
+/// The established connections of process `pid`.
 pub(crate) fn of_process(pid: u32) -> Vec<Socket> {
     let own: HashSet<String> = fs::read_dir(format!("/proc/{pid}/fd"))
-        .expect("the process lives")
+        .expect("the process is running")
         .filter_map(|entry| {
             let target = fs::read_link(entry.ok()?.path()).ok()?;
             Some(target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned())
         })
         .collect();
-    let table = fs::read_to_string("/proc/net/tcp").expect("the kernel's table of connections");
+    let table = fs::read_to_string("/proc/net/tcp").expect("/proc/net/tcp is readable");
     table.lines().skip(1).filter_map(|line| established(line, &own)).collect()
 }
 

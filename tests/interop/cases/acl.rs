@@ -1,4 +1,4 @@
-//! A stock broker that checks signatures, with the proxy between it and clients that sign, that sign wrongly, and that do not.
+//! A stock broker with ACL enabled, and clients with valid, invalid or missing signatures.
 
 use std::process::Command;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const SIGNS: Client = Client {
     version: "4.9.7",
     flags: &["-Ddriver.accessKey=shop-orders", "-Ddriver.secretKey=6f1c0a0e5d7b4f0f"],
 };
-/// They can take messages back.
+/// Version 5.3.3 supports recall.
 const SIGNS_5_3_3: Client = Client { version: "5.3.3", flags: SIGNS.flags };
 const ANOTHER_5_3_3: Client = Client {
     version: "5.3.3",
@@ -46,13 +46,13 @@ fn assert_refused(sent: &Sent, code: i32, words: &str) {
 
 #[test]
 fn what_would_be_refused_at_its_time_is_refused_at_once() {
-    // The machine has room for one cluster more.
+    // Take the lock: the machine can run only one extra cluster at a time.
     let _turn = harness::take();
     let cluster = Cluster::checking("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
     let java = Driver::start(&cluster.scratch(), SIGNS);
     let producer = Producer::start(&java, &proxy.namesrv);
-    // The broker makes the topic with the first message.
+    // The first message makes the broker create the topic.
     let plain = producer.must_send(&Send::new("Signed", "plain"));
     assert_relayed(&plain, &cluster);
     let consumer = Consumer::start(&java, &proxy.namesrv, "Signed");
@@ -76,17 +76,17 @@ fn what_would_be_refused_at_its_time_is_refused_at_once() {
     let timed = |ms: i64| {
         Send::new("Signed", "x").asking("__STARTDELIVERTIME", &(now_ms() + ms).to_string())
     };
-    // Clients keep the words of this code to themselves.
+    // For response code 1, the client does not expose the remark.
     for send in [Send::new("Signed", "x"), timed(60_000)] {
         assert_refused(&unsigned.send(&send), 1, "still failed");
     }
 
-    // Of a key that is known, whether the secret is right is for the broker to say, at the due time.
+    // By default, a wrong secret key is detected only by the broker, at delivery.
     let wrong = Driver::start(&cluster.scratch(), SIGNS_WRONGLY);
     let wrong = Producer::start(&wrong, &proxy.namesrv);
     assert_refused(&wrong.send(&Send::new("Signed", "x")), 1, "still failed");
     assert_held(&wrong.must_send(&timed(100)), &proxy);
-    // Or before, if it is asked: once for a key and an address.
+    // `--acl probe` detects it at send time, with one check per access key and client address.
     let asking = ProxyProcess::start_with(&cluster.namesrv, &["--acl", "probe"]);
     for (client, is_known) in [(SIGNS_WRONGLY, false), (SIGNS, true)] {
         let java = Driver::start(&cluster.scratch(), client);
@@ -95,7 +95,7 @@ fn what_would_be_refused_at_its_time_is_refused_at_once() {
     }
     await_start(
         Duration::from_secs(20),
-        || "the broker refuses it".to_owned(),
+        || "the broker to reject the message".to_owned(),
         || (proxy.metric("dispatch_retries_total") > 0).then_some(()),
     );
     assert_eq!(consumer.messages(4, GRACE).len(), 4);
@@ -111,7 +111,7 @@ fn messages_are_taken_back_for_those_who_may_send_them() {
     own.must_send(&Send::new("Signed", "plain"));
     let due_ms = now_ms() + 60_000;
     let held = own.must_send(&Send::new("Signed", "x").property("__STARTDELIVERTIME", due_ms));
-    let handle = held.result().recall_handle.clone().expect("a handle");
+    let handle = held.result().recall_handle.clone().expect("a recall handle");
     let recalled = |client| {
         let java = Driver::start(&cluster.scratch(), client);
         let producer = Producer::start(&java, &proxy.namesrv);
@@ -132,7 +132,7 @@ fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
     let conf = cluster.scratch();
     let write = |name: &str, text: &str| {
         let path = conf.join(name);
-        std::fs::write(&path, text).expect("it is written");
+        std::fs::write(&path, text).expect("the file is written");
         path.display().to_string()
     };
     write("plain_acl.yml", ACCOUNTS);
@@ -160,7 +160,7 @@ fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
         find(&messages, kind);
     }
 
-    by_go(&proxy, "6f1c0a0e5d7b4f0f").expect("all of it is taken");
+    by_go(&proxy, "6f1c0a0e5d7b4f0f").expect("all Go sends are accepted");
     let messages = consumer.messages(11, GRACE);
     let transactions = ["go transaction", "go transaction with a level"];
     for body in ["go level", "go time", "go batch 1", "go batch 2"].into_iter().chain(transactions)
@@ -168,7 +168,7 @@ fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
         find(&messages, body);
     }
     let accepted = proxy.metric("store_accepted_total");
-    let outcome = by_go(&proxy, "0000000000000000").expect_err("a wrong secret");
+    let outcome = by_go(&proxy, "0000000000000000").expect_err("a wrong secret is rejected");
     assert!(outcome.contains("signature"), "{outcome}");
 
     let forbidden = producer.send(&timed("Forbidden"));
@@ -182,7 +182,7 @@ fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
     assert_eq!(proxy.metric("store_accepted_total"), accepted);
 }
 
-/// `Err` is what the Go client says of its failure, which ends it.
+/// Runs the Go driver, which exits at its first failure. `Err` contains its stderr.
 fn by_go(proxy: &ProxyProcess, secret: &str) -> Result<(), String> {
     let output = Command::new(from_env("ROCKETMQ_TIMER_PROXY_TEST_GO"))
         .args([&proxy.namesrv, "Signed", "1000"])

@@ -1,5 +1,5 @@
-//! Case B42: batches whose messages have delays of their own, or some of them, as Java clients send them. Each comes at
-//! its time, with its own key, and the client can read its answer.
+//! Java batches in which messages have individual delays, or none. Each message is delivered at its
+//! own due time with its own unique key, and the client can parse the response.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ fn each_message_of_a_batch_comes_at_its_own_time() {
     }
 }
 
-/// The accumulator of 5.3.3 puts whatever is sent within milliseconds into one batch.
+/// With auto-batching, the 5.3.3 client combines messages sent within a few milliseconds.
 #[test]
 fn a_client_that_makes_batches_by_itself_loses_nothing() {
     let stage = harness::take();

@@ -1,5 +1,4 @@
-//! A client that writes its headers in the binary form, to a proxy between it and a broker that others
-//! speak JSON to.
+//! A client that uses binary headers, on a broker whose other clients use JSON headers.
 
 use std::net::SocketAddr;
 
@@ -12,7 +11,7 @@ use crate::proxy::ProxyProcess;
 use super::delay_properties::{KINDS, assert_complete, check_arrivals, send_by_every_way};
 use super::relative_delay::broker_address;
 
-/// Clients are sent to this address, and the tap there sees what they write.
+/// The advertised address, at which the frame recorder listens.
 const TAPPED_HOST: &str = "127.0.0.2";
 
 #[test]
@@ -23,7 +22,7 @@ fn every_kind_by_every_way_to_send() {
     let proxy = ProxyProcess::start_with(&stage.cluster.namesrv, &["--advertise", TAPPED_HOST]);
     let tapped = broker_address(&route(&proxy.namesrv, &topic).expect("a route"), TAPPED_HOST);
     let tap = frame_recorder::start(tapped, SocketAddr::new([127, 0, 0, 1].into(), tapped.port()));
-    // One that speaks JSON reads what the other wrote, and the other way round.
+    // One consumer uses JSON headers and the other binary headers.
     let witness = stage.witness(&topic);
     let consumer = Consumer::start(&java, &proxy.namesrv, &topic);
     let producer = Producer::start(&java, &proxy.namesrv);
@@ -31,15 +30,15 @@ fn every_kind_by_every_way_to_send() {
     let expected = send_by_every_way(&proxy, &producer, &topic, &KINDS);
 
     check_arrivals(&expected, &[&witness, &consumer]);
-    let all_sends = u64::try_from(expected.len()).expect("small");
-    assert_eq!(tap.clients.json(), Vec::<String>::new(), "it does not write binary headers");
+    let all_sends = u64::try_from(expected.len()).expect("in range");
+    assert_eq!(tap.clients.json(), Vec::<String>::new(), "the client sent JSON headers");
     assert!(tap.clients.binary() >= all_sends, "{} binary headers", tap.clients.binary());
-    // A broker answers a pull that it let wait in JSON whatever was asked, but no send.
+    // A broker always responds to a suspended pull in JSON, but send responses must be binary.
     let answered = all_sends - all_sends / 4;
     let in_json = tap.servers.json();
     assert!(in_json.iter().all(|header| !header.contains("msgId")), "{in_json:?}");
-    assert!(tap.servers.binary() >= answered, "{} binary answers", tap.servers.binary());
-    assert_eq!(stage.stored(&topic, 4), i64::try_from(expected.len()).expect("small"));
+    assert!(tap.servers.binary() >= answered, "{} binary responses", tap.servers.binary());
+    assert_eq!(stage.stored(&topic, 4), i64::try_from(expected.len()).expect("in range"));
 
     let plain = producer.must_send(&Send::new(&topic, "plain"));
     assert_relayed(&plain, &stage.cluster);

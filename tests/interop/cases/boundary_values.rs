@@ -1,4 +1,4 @@
-//! Case B67 and policies P2, P6: times at or before now, and levels outside the table.
+//! Due times at or before the current time, and out-of-range delay levels (P2, P6).
 
 use std::time::Duration;
 
@@ -38,12 +38,12 @@ fn past_and_zero_pass_untouched_at_once() {
     let messages = witness.messages(asked.len(), GRACE);
     for (kind, value) in asked {
         let message = find(&messages, &format!("{kind}={value}"));
-        assert_eq!(message.properties[kind], value.to_string(), "not untouched: {message:?}");
+        assert_eq!(message.properties[kind], value.to_string(), "modified: {message:?}");
     }
     assert_eq!(stage.stored(&topic, 1), 13);
 }
 
-/// A property without value is none to a stock broker, so it asks for nothing.
+/// A stock broker ignores a property with an empty value, so it does not request a delay.
 #[test]
 fn an_empty_value_passes() {
     let stage = harness::take();
@@ -81,7 +81,7 @@ fn a_few_milliseconds_ahead() {
             let at = now_ms() + ahead_ms;
             let sent =
                 producer.must_send(&Send::new(&topic, &body).property("__STARTDELIVERTIME", at));
-            // Already past on arrival or still ahead, by the luck of the moment: early in no case.
+            // Whether it is held or relayed depends on timing. It must never be early.
             expected.push((body, Due { earliest_ms: at, latest_ms: at.max(sent.answered_ms) }));
         }
     }
@@ -111,5 +111,5 @@ fn a_level_beyond_the_table_is_the_last() {
 
     let messages = witness.messages(1, Duration::from_secs(1) + GRACE);
     Due::after(&sent, 1000).check(find(&messages, "level 1"));
-    assert_eq!(stage.stored(&topic, 1), 1, "a level of 2 h was delivered");
+    assert_eq!(stage.stored(&topic, 1), 1, "a message with a 2 h delay was delivered");
 }

@@ -1,5 +1,6 @@
-//! Messages that are due together go to the broker in batches. Each is sent twice, straight to the broker
-//! and through a proxy that is late with it: a consumer must not see a difference but in times.
+//! Messages that are due together are delivered in batches. Each message is sent twice: directly to
+//! the broker, and through a proxy that is suspended past the due time. The two copies may differ
+//! only in their ids and timestamps.
 
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use super::message_fidelity::{
     COMPRESSED_BODY, assert_filtered_alike, assert_same, by_key, variants,
 };
 
-/// How far ahead the messages are due, so that all are held by then.
+/// The delay, long enough to hold all messages before they are due.
 const AHEAD_MS: i64 = 4_000;
-/// How late the proxy is with them.
+/// How long the proxy stays suspended after the due time.
 const LATE_MS: i64 = 1_500;
 
 #[test]
@@ -53,13 +54,14 @@ fn at_a_broker(version: &str) {
     a_batch_is_what_its_messages_are_alone(&stage, &stage.driver);
 }
 
-/// With clients of that process.
+/// Runs the comparison with the clients in `java`, and retries if the broker is busy.
 fn a_batch_is_what_its_messages_are_alone(stage: &Stage, java: &Driver) {
     let taken_at_once = (0..3).any(|_| a_storm_is_taken_at_once(stage, java));
-    assert!(taken_at_once, "the broker was busy each time");
+    assert!(taken_at_once, "the broker was busy in every attempt");
 }
 
-/// One queue, so that all share a lane. What a busy broker does not take goes alone, which is another matter: false.
+/// Uses one queue, so that all messages share a lane. Returns `false` if the broker was busy: the
+/// proxy then retries messages individually, and there is no batch to check.
 fn a_storm_is_taken_at_once(stage: &Stage, java: &Driver) -> bool {
     let topic = stage.topic("Storm", 1);
     let proxy = stage.proxy();
@@ -72,12 +74,12 @@ fn a_storm_is_taken_at_once(stage: &Stage, java: &Driver) -> bool {
     let due = now_ms() + AHEAD_MS;
     let mut variants = variants(&topic);
     variants.push(Send::new(&topic, "").with("bodySize", COMPRESSED_BODY + 1));
-    // Only neighbours share a batch, and what is compressed does not go with what is not.
+    // Only adjacent messages share a batch, and compressed and uncompressed ones never do.
     variants.swap(5, 6);
     let pairs: Vec<(Sent, Sent)> = variants
         .into_iter()
         .map(|send| {
-            // A 4.x broker ignores it, so that the message may keep it either way.
+            // A 4.x broker ignores this property, so both copies can carry it.
             let send = send.property("__STARTDELIVERTIME", due);
             let (alone, late) = (direct.must_send(&send), through.must_send(&send));
             assert_held(&late, &proxy);
@@ -101,7 +103,7 @@ fn a_storm_is_taken_at_once(stage: &Stage, java: &Driver) -> bool {
             assert_eq!(message.msg_id, sent.result().msg_id);
             let born = born(message);
             assert!((sent.sent_ms..=sent.answered_ms).contains(&born), "{message:?}");
-            // The batch has the time of its oldest; what is compressed is in another one.
+            // A batch has its oldest message's timestamp. Compressed messages form their own batch.
             let together = late.iter().filter(|(other, _)| other.sys_flag == message.sys_flag);
             let oldest = together.map(|(other, _)| self::born(other)).min();
             assert_eq!(Some(message.born_timestamp), oldest, "{message:?}");
@@ -120,11 +122,11 @@ fn a_storm_is_taken_at_once(stage: &Stage, java: &Driver) -> bool {
         let expected = if word == "one" { 4 } else { 2 };
         assert_eq!(stage.query_key(&topic, word).len(), expected, "{word}");
     }
-    assert_eq!(stage.stored(&topic, 1), i64::try_from(2 * pairs.len()).expect("small"));
+    assert_eq!(stage.stored(&topic, 1), i64::try_from(2 * pairs.len()).expect("in range"));
     true
 }
 
-/// When a message was born itself that shared its batch. Only those have it.
+/// The original born timestamp, from a property that only batched messages carry.
 fn born(message: &Message) -> i64 {
     let born = message.properties.get("BORN_TIMESTAMP");
     born.and_then(|born| born.parse().ok()).unwrap_or_else(|| panic!("not in a batch: {message:?}"))

@@ -1,5 +1,5 @@
-//! The web console in a real browser, by mouse and by keyboard: how things are, a message found and cancelled, a topic
-//! paused, and what users wrote shown as text.
+//! The web console in a real browser, with mouse and keyboard: view the status, find and cancel a
+//! message, and pause a topic. User data must be rendered as text, not as HTML.
 
 use serde_json::json;
 
@@ -28,7 +28,7 @@ fn an_operator_finds_cancels_and_pauses() {
     let page = Browser::open(&format!("http://{}/", proxy.admin));
     page.until("#says", "2 messages wait, none is late; nothing that was accepted is lost.");
     page.until("#topics tbody", &topic);
-    // By keyboard alone: the first field of the page is that for a key.
+    // Search by key with the keyboard only.
     page.type_into("[name=name]", &format!("order-4711{ENTER}"));
     page.until("#found", "pending");
     page.click("#found article button");
@@ -56,6 +56,6 @@ fn an_operator_finds_cancels_and_pauses() {
     page.resize(380, 800);
     let overflows =
         "return document.documentElement.scrollWidth > document.documentElement.clientWidth";
-    assert_eq!(page.run(overflows), json!(false), "a phone shows it without scrolling sideways");
+    assert_eq!(page.run(overflows), json!(false), "the page overflows a phone screen");
     assert_eq!(page.errors(), json!([]));
 }

@@ -1,5 +1,5 @@
-//! kill -9 while messages are held: all of them come, once, none early, and clients find the proxy
-//! again where it was.
+//! After kill -9, every held message is delivered exactly once and not early, and clients reconnect
+//! to the same address.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use crate::harness::{self, Due, GRACE, assert_held, find};
 
 const COUNT: usize = 30;
 
-/// What falls due between the two kills may come twice. A debug build reads its log in seconds, on a
-/// loaded machine in more.
+/// Long enough for both restarts, because a message that becomes due between them may be
+/// duplicated. A debug build takes seconds to recover, and longer under load.
 const FIRST_DUE_MS: i64 = 20_000;
 
-/// A 4.9.7 client takes no notice when its connection is closed: its pending pull has to time out
-/// first (30 s), and the broker takes the next one only after a heartbeat (every 30 s, together
-/// 34 s at most).
+/// A 4.9.7 client does not notice a closed connection. Its pending pull must time out first (30 s),
+/// and the broker accepts the next pull only after a heartbeat (every 30 s). Together this takes at
+/// most 34 s.
 const CLIENT_RECOVERS: Duration = Duration::from_secs(34);
 
 #[test]
@@ -29,7 +29,7 @@ fn held_messages_survive_two_kills() {
 
     let mut due = Vec::new();
     for i in 0..COUNT {
-        let ahead_ms = FIRST_DUE_MS + 50 * i64::try_from(i).expect("small");
+        let ahead_ms = FIRST_DUE_MS + 50 * i64::try_from(i).expect("in range");
         let at = now_ms() + ahead_ms;
         let send = Send::new(&topic, &format!("number {i}"));
         let (send, absolute) = if i % 2 == 0 {
@@ -44,7 +44,7 @@ fn held_messages_survive_two_kills() {
     proxy.restart();
     proxy.restart();
     let back_ms = now_ms();
-    assert!(back_ms < due[0].earliest_ms, "back too late for a test of what was held");
+    assert!(back_ms < due[0].earliest_ms, "the restarts took too long for this test");
     let newcomer = Consumer::start(&stage.driver, &proxy.namesrv, &topic);
 
     let late_to_the_party =
@@ -55,11 +55,11 @@ fn held_messages_survive_two_kills() {
         let ahead = Duration::from_millis(u64::try_from(FIRST_DUE_MS).expect("positive"));
         let messages = seen_by.messages(COUNT + 1, ahead + patience);
         for (i, due) in due.iter().enumerate() {
-            // What fell due while nobody was there leaves when somebody is.
+            // A message that became due during the downtime is delivered after the restart.
             let due = Due { latest_ms: due.latest_ms.max(back_ms), ..*due };
             due.check(find(&messages, &format!("number {i}")));
         }
         Due::after(&late_to_the_party, 1000).check(find(&messages, "after the kills"));
     }
-    assert_eq!(stage.stored(&topic, 4), i64::try_from(COUNT + 1).expect("small"), "duplicates");
+    assert_eq!(stage.stored(&topic, 4), i64::try_from(COUNT + 1).expect("in range"), "duplicates");
 }

@@ -1,4 +1,5 @@
-//! Every way to ask for a delay, by every way to send: held, answered in full, delivered on time.
+//! Every delay property in every send mode: the message is held, the producer gets a complete
+//! response, and delivery is on time.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::proxy::ProxyProcess;
 
 const MODES: [&str; 4] = ["sync", "async", "oneway", "selector"];
 
-/// Each property that asks for a delay, the strongest first (P4), and how far ahead this test asks.
+/// The delay properties, highest precedence first (P4), each with a test delay in milliseconds.
 pub(super) const KINDS: [(&str, i64); 5] = [
     ("DELAY", 1000),
     ("__STARTDELIVERTIME", 1500),
@@ -31,13 +32,13 @@ fn every_kind_by_every_way_to_send() {
     let expected = send_by_every_way(&proxy, &producer, &topic, &KINDS);
 
     check_arrivals(&expected, &[&witness, &consumer]);
-    assert_eq!(stage.stored(&topic, 4), i64::try_from(expected.len()).expect("small"));
+    assert_eq!(stage.stored(&topic, 4), i64::try_from(expected.len()).expect("in range"));
 }
 
-/// A send that was accepted: its text, its time, its outcome.
+/// The body, due window and outcome of an accepted send.
 pub(super) type Accepted = (String, Due, Sent);
 
-/// Every kind by every way to send, to a topic with four queues.
+/// Sends every kind of delay in every send mode. The topic must have four queues.
 pub(super) fn send_by_every_way(
     proxy: &ProxyProcess,
     producer: &Producer<'_>,
@@ -68,7 +69,7 @@ pub(super) fn send_by_every_way(
     accepted
 }
 
-/// All of them came to each consumer, in time, as what was sent.
+/// Asserts that each consumer receives every message on time, with its original id and queue.
 pub(super) fn check_arrivals(accepted: &[Accepted], consumers: &[&Consumer<'_>]) {
     for seen_by in consumers {
         let messages = seen_by.messages(accepted.len(), Duration::from_secs(3) + GRACE);
@@ -108,7 +109,7 @@ fn the_strongest_of_several_wins() {
     let producer = stage.producer(&proxy.namesrv);
     let far = now_ms() + 3_600_000;
     let near = now_ms() + 1500;
-    // Each names the winner first and, beside it, all that it beats, an hour ahead.
+    // Each send also carries every lower-precedence property, set to one hour.
     let sends = [
         ("DELAY", "1", 1000),
         ("__STARTDELIVERTIME", &near.to_string(), 0),
@@ -192,12 +193,12 @@ fn no_route_names_the_brokers_real_address() {
     assert!(!body.contains(&stage.cluster.broker), "{body}");
 }
 
-/// Whether a property, or a setter of `Message`, says when rather than how long.
+/// Whether a property or `Message` setter takes a timestamp rather than a duration.
 pub(super) fn is_absolute(kind: &str) -> bool {
     matches!(kind, "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" | "setDeliverTimeMs")
 }
 
-/// What the property says to ask for `ahead_ms` from now, or for `at` where it is absolute.
+/// The property value for a delay of `ahead_ms`, or for the timestamp `at` if `kind` is absolute.
 fn value_of(kind: &str, ahead_ms: i64, at: i64) -> String {
     match kind {
         "DELAY" => if ahead_ms == 1000 { "1" } else { "17" }.to_owned(),
@@ -217,7 +218,7 @@ pub(super) fn assert_complete(sent: &Sent) {
     assert_eq!(result.region_id.as_deref(), Some(REGION), "{sent:?}");
 }
 
-/// One plain message through, so that the first delayed one does not pay for connections.
+/// Sends one plain message so that connection setup does not slow down the first delayed one.
 pub(super) fn warm_up(stage: &Stage, namesrv: &str) {
     let topic = stage.topic("WarmUp", 1);
     stage.producer(namesrv).must_send(&Send::new(&topic, "warm up"));

@@ -1,4 +1,4 @@
-//! Case B39: topics that are deleted, or may not be written to any more, by the time their messages are due.
+//! Topics that are deleted or made read-only before their messages are due.
 
 use serde_json::json;
 
@@ -35,13 +35,13 @@ fn their_messages_are_kept_and_those_of_others_come_on_time() {
     for number in 0..COUNT {
         Due::at(due_ms).check(find(&messages, &format!("number {number}")));
     }
-    // The broker makes the topic again, as it does for any first message.
+    // The broker auto-creates the topic again on the first delivery.
     let back = || (stage.stored(&gone, 1) == COUNT).then_some(());
-    await_start(GRACE, || format!("{gone} to be made again"), back);
+    await_start(GRACE, || format!("{gone} to be recreated"), back);
 
-    // A broker takes what comes for a topic without write permission: clients heed it, and so does the proxy once it has
-    // seen the route. What it has not sent by then waits.
+    // Brokers do not enforce a topic's write permission. Clients respect it, and so does the proxy
+    // once it has seen the route. Messages not sent by then wait until the topic is writable.
     mqadmin(&stage, &format!("updateTopicPerm -p 6 -t {closed}"));
     let back = || (stage.stored(&closed, 1) == COUNT).then_some(());
-    await_start(GRACE, || format!("{closed} to have its messages"), back);
+    await_start(GRACE, || format!("all messages in {closed}"), back);
 }

@@ -1,5 +1,5 @@
-//! What ends a connection: a broker that dies and a proxy that stops. Clients up to 5.1.2 fail what
-//! they wait for only when their connection is reset; after an orderly close they wait 3 s.
+//! Disconnects caused by a broker crash or a proxy shutdown. Clients up to 5.1.2 fail pending
+//! requests only on a connection reset. After a normal close they wait for their 3 s timeout.
 
 use serde_json::json;
 
@@ -9,10 +9,10 @@ use crate::driver::{Loaded, Producer, Send};
 use crate::harness::{self, GRACE};
 use crate::proxy::ProxyProcess;
 
-/// No try to send may take longer, whatever it comes to: a client that waits does so for 3 s.
+/// Limit for one send attempt, successful or not. It is below the client's 3 s timeout.
 const SLOWEST_MS: i64 = 2000;
 const THREADS: u32 = 8;
-/// Between two events of a load.
+/// Number of messages to send between two faults.
 const MESSAGES: i64 = 500;
 
 #[test]
@@ -61,15 +61,15 @@ fn a_proxy_that_stops_keeps_nobody_waiting() {
 
     let loaded = load.stop();
     assert_quick(&loaded);
-    // An answer that a client does not get makes it send again.
+    // A lost response would make the client retry and cause a duplicate.
     assert_eq!(stage.stored(&topic, 4), loaded.sent, "{loaded:?}");
 }
 
-/// Waits until so many more are stored.
+/// Waits until the stored message count has grown by `more`.
 fn await_more(stored: impl Fn() -> i64, more: i64) {
     let before = stored();
     let more = || Some(()).filter(|()| stored() >= before + more);
-    await_start(GRACE, || format!("{before} messages and then no more"), more);
+    await_start(GRACE, || format!("the stored count to grow from {before}"), more);
 }
 
 fn assert_quick(loaded: &Loaded) {

@@ -1,5 +1,6 @@
-//! Every way to send with a delay, by every client, at every broker: one by one, in a batch, in a transaction, and taken
-//! back. Prints the table that the README has. `tests/interop.sh` runs it for all brokers, `tests/run.sh` for one.
+//! Single, batch and transactional delayed sends, and recall, for each client and broker version.
+//! Prints the results for docs/reference/compatibility.md. `tests/interop.sh` runs all broker
+//! versions; `tests/run.sh` runs one.
 
 use std::process::Command;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::driver::{Client, Message, Producer, Send, Sent};
 use crate::harness::{Due, GRACE, Stage, find};
 use crate::proxy::ProxyProcess;
 
-/// Versions of the brokers, with blanks between them.
+/// Environment variable with space-separated broker versions.
 const BROKERS: &str = "ROCKETMQ_TIMER_PROXY_TEST_BROKERS";
 const CLIENTS: [Client; 3] = [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_5_3_3];
 const DELAY_MS: i64 = 1_500;
@@ -23,7 +24,7 @@ const ON_TIME: &str = "on time";
 fn whatever_can_be_sent_can_be_sent_with_a_delay() {
     let brokers = std::env::var(BROKERS).unwrap_or_else(|_| "4.9.7".to_owned());
     let mut table = vec![
-        "| client | broker | one by one | in a batch | in a transaction | taken back |".to_owned(),
+        "| client | broker | single | batch | transaction | recall |".to_owned(),
         "|---|---|---|---|---|---|".to_owned(),
     ];
     for broker in brokers.split_whitespace() {
@@ -43,7 +44,7 @@ fn row(client: &str, broker: &str, recalled: &str) -> String {
     format!("| {client} | {broker} | {ON_TIME} | {ON_TIME} | {ON_TIME} | {recalled} |")
 }
 
-/// Whether this client can take messages back.
+/// Tests one Java client. Returns the table cell that shows whether it supports recall.
 fn by_java(stage: &Stage, proxy: &ProxyProcess, client: Client) -> &'static str {
     let java = stage.driver(client);
     let topic = stage.topic("EveryWay", 1);
@@ -76,11 +77,11 @@ fn by_java(stage: &Stage, proxy: &ProxyProcess, client: Client) -> &'static str 
     for (body, sent, delay_ms) in &expected[..5] {
         Due::after(sent, *delay_ms).check(find(&messages, body));
     }
-    assert_eq!(stage.stored(&topic, 1), i64::try_from(count).expect("few"), "{client:?}");
+    assert_eq!(stage.stored(&topic, 1), i64::try_from(count).expect("in range"), "{client:?}");
     if recalled { "yes" } else { "–" }
 }
 
-/// `false` where the client does not know how.
+/// Returns `false` if the client does not support recall.
 fn recall(producer: &Producer<'_>, topic: &str, sent: &Sent) -> bool {
     let Some(handle) = &sent.result().recall_handle else { return false };
     let reply = producer.recall(topic, handle);

@@ -84,7 +84,7 @@ fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>
         faults(&mut Scenario { group: &mut group, proxied, direct });
     });
 
-    let lost = || format!("acknowledged but not consumed: {:?}", proxied.missing());
+    let lost = || format!("acknowledged messages to be consumed: {:?}", proxied.missing());
     await_start(RECOVERY_TIMEOUT, lost, || proxied.missing().is_empty().then_some(()));
     proxied.assert_none_early();
     println!("{}; {}", proxied.summary(), direct.summary());
@@ -93,7 +93,7 @@ fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>
 impl Scenario<'_> {
     /// Injects a fault, which returns once the name server lists a new master.
     fn inject(&mut self, name: &str, fault: impl FnOnce(&mut ReplicaGroup)) {
-        // Nothing is accepted without a master, so these are what falls due during the outage.
+        // Nothing is accepted without a master, so send now what will be due during the outage.
         for delay_ms in (500..12_000).step_by(500) {
             self.proxied.send(Kind::Delayed, delay_ms);
             self.proxied.send(Kind::DelayedTransaction, delay_ms);
@@ -117,8 +117,8 @@ impl Scenario<'_> {
         }
     }
 
-    /// Waits until every kind of message and every queue works. Only the long form waits for the
-    /// direct consumer, which stalls until its pull from the lost master times out.
+    /// Waits until every kind of message and every queue works. The direct consumer stalls until
+    /// its pull from the lost master times out, so only runs with stock intervals wait for it.
     fn await_recovery(&self, elected_ms: i64) {
         // A second registration appears only with the consumer's next heartbeat.
         let since_ms = elected_ms + client_interval_ms();

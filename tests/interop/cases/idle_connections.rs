@@ -1,6 +1,6 @@
-//! A broker closes what was silent for two minutes: what falls due after more than that is on time all
-//! the same, at the first try. The name of this file puts it first, so that its one long wait passes
-//! while the other tests run.
+//! A broker closes connections that are idle for two minutes. A message due after a longer idle
+//! period must still be delivered on time, at the first attempt. The test releases the harness
+//! while it waits, so that other tests can run.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -10,11 +10,11 @@ use crate::child_guard::{await_start, now_ms};
 use crate::driver::Send;
 use crate::harness::{self, Due, assert_held, find};
 
-/// A broker's limit is 120 s.
+/// Longer than the broker's idle timeout of 120 s.
 const SILENCE_MS: i64 = 132_000;
-/// For a client's connections to go once it is told to stop.
+/// Time for a stopped client's connections to close.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
-/// Long since closed by then: this only keeps a failure from hanging.
+/// Keeps a failing test from hanging. Normally the connection is already closed.
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
 #[test]
@@ -37,7 +37,7 @@ fn what_falls_due_after_a_long_silence_is_on_time_at_the_first_try() {
     }
     Due::at(first).check(find(&witness.messages(1, Due::at(first).patience()), "first"));
     let mut silent = TcpStream::connect(&stage.cluster.broker).expect("the broker accepts");
-    // The producer is gone and its connections with it: what is left is the proxy's own.
+    // The producer has stopped, so only the proxy's own connection remains.
     let own = await_start(
         GONE_WITHIN,
         || format!("one connection to the broker: {:?}", proxy.connections_to(port)),
@@ -48,10 +48,10 @@ fn what_falls_due_after_a_long_silence_is_on_time_at_the_first_try() {
     let messages = witness.messages(2, Due::at(second).patience());
 
     Due::at(second).check(find(&messages, "second"));
-    silent.set_read_timeout(Some(CLOSED_WITHIN)).expect("a limit is set");
+    silent.set_read_timeout(Some(CLOSED_WITHIN)).expect("the read timeout is set");
     let read = silent.read(&mut [0]);
-    assert!(matches!(read, Ok(0)), "the broker has not cut a silent connection: {read:?}");
-    assert_eq!(proxy.connections_to(port), own, "connected anew");
+    assert!(matches!(read, Ok(0)), "the broker did not close an idle connection: {read:?}");
+    assert_eq!(proxy.connections_to(port), own, "the proxy reconnected");
     assert_eq!(proxy.metric("dispatch_retries_total"), 0);
     assert_eq!(proxy.metric("dispatch_delivered_total"), 2);
 }

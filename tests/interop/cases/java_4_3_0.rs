@@ -1,5 +1,5 @@
-//! The Java client 4.3.0. It sends through the VIP channel, two ports below the one that the route
-//! names, unless told not to, and asks for unknown topics by a key that newer brokers do not have.
+//! The Java client 4.3.0. By default it sends through the VIP channel (broker port minus 2), and
+//! creates topics from a default topic that newer brokers do not have.
 
 use serde_json::json;
 
@@ -26,8 +26,8 @@ fn delays_through_the_vip_channel_to_a_topic_that_it_creates() {
 
     assert_relayed(&plain, &stage.cluster);
     assert_complete(&plain);
-    assert_eq!(proxy.connections_to(port - 2).len(), 1, "it does not use the VIP channel");
-    await_start(GRACE, || format!("a route of {topic}"), || route(&proxy.namesrv, &topic));
+    assert_eq!(proxy.connections_to(port - 2).len(), 1, "the VIP channel was not used");
+    await_start(GRACE, || format!("a route for {topic}"), || route(&proxy.namesrv, &topic));
     let witness = stage.witness(&topic);
     let consumer = Consumer::start(&java, &proxy.namesrv, &topic);
 
@@ -40,5 +40,5 @@ fn delays_through_the_vip_channel_to_a_topic_that_it_creates() {
         assert_eq!(message.queue_offset, plain.result().queue_offset);
     }
     check_arrivals(&expected, &[&witness, &consumer]);
-    assert_eq!(stage.stored(&topic, 4), 1 + i64::try_from(expected.len()).expect("small"));
+    assert_eq!(stage.stored(&topic, 4), 1 + i64::try_from(expected.len()).expect("in range"));
 }

@@ -1,5 +1,5 @@
-//! The Java client 5.3.3 on a 4.9.7 broker: its own setters, which that broker takes for properties of
-//! the user and ignores.
+//! The Java client 5.3.3 with a 4.9.7 broker. The broker treats the properties written by the 5.x
+//! timer setters as user properties and ignores them.
 
 use crate::child_guard::now_ms;
 use crate::driver::{Client, Consumer, Producer, Send};
@@ -27,7 +27,7 @@ fn its_setters_are_kept_to_the_millisecond_and_ignored_without_the_proxy() {
 
     let expected = send_by_every_way(&proxy, &producer, &topic, &KINDS);
     check_arrivals(&expected, &[&witness, &consumer]);
-    assert_eq!(stage.stored(&topic, 4), i64::try_from(expected.len()).expect("small"));
+    assert_eq!(stage.stored(&topic, 4), i64::try_from(expected.len()).expect("in range"));
 
     let plain = producer.must_send(&Send::new(&topic, "plain"));
     assert_relayed(&plain, &stage.cluster);

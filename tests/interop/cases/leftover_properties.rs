@@ -1,6 +1,5 @@
-//! Case B15: nothing that a held message leaves behind delays it a second time, or shows at the
-//! consumer but as it would from a broker's own timer. The check is a difference: the same message sent
-//! plain, straight to the broker.
+//! A delivered message is not delayed again by leftover properties, and looks to the consumer as if
+//! the broker had delayed it. Each message is compared with a plain copy sent directly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,8 +47,8 @@ fn a_held_message_takes_no_trip_through_the_brokers_levels() {
     assert_eq!(plain["TAGS"], "A");
     for (i, delays) in asked.iter().enumerate() {
         let mut expected = plain.clone();
-        // The level stays, as from a broker's own timer. So do absolute times: a 4.x broker ignores them,
-        // and a signature over them stays valid.
+        // The delay level is kept, as it is when a broker delays a message. Absolute times are kept
+        // too: a 4.x broker ignores them, and a signature that covers them stays valid.
         expected.extend(
             delays
                 .iter()
@@ -58,17 +57,17 @@ fn a_held_message_takes_no_trip_through_the_brokers_levels() {
         );
         let mut held = as_sent(find(&messages, &format!("held {i}")));
         let is_told = held.remove("DUE_TIMESTAMP").is_some();
-        assert_eq!(held, expected, "asked {delays:?}");
-        // It replaces a relative delay, and corrects an absolute time that a level overrode.
+        assert_eq!(held, expected, "sent with {delays:?}");
+        // DUE_TIMESTAMP replaces a relative delay, or corrects a time that a level overrode.
         let is_relative = delays.iter().any(|(name, _)| name.starts_with("TIMER_DELAY_"));
         let is_overridden = delays.len() > 1 && delays[0].0 == "DELAY";
-        assert_eq!(is_told, is_relative || is_overridden, "asked {delays:?}");
+        assert_eq!(is_told, is_relative || is_overridden, "sent with {delays:?}");
     }
-    assert_eq!(level_queue_ends(&stage), before, "SCHEDULE_TOPIC_XXXX moved");
+    assert_eq!(level_queue_ends(&stage), before, "SCHEDULE_TOPIC_XXXX grew");
     assert_eq!(stage.stored(&topic, 4), 9);
 }
 
-/// The ends of the 18 queues in which a stock broker keeps what it delays by level.
+/// The max offsets of the broker's 18 delay level queues.
 pub(super) fn level_queue_ends(stage: &Stage) -> Vec<i64> {
     (0..LEVELS).map(|queue| stage.max_offset(SCHEDULE_TOPIC, queue)).collect()
 }
@@ -82,8 +81,7 @@ fn with_everything(topic: &str, body: &str) -> Send {
         .property("user-empty-looking", " ")
 }
 
-/// The properties less what differs between any two messages: the id, and what the consumer's own
-/// client adds on the way in.
+/// The properties without the unique key and without those that the consumer's client adds.
 fn as_sent(message: &Message) -> BTreeMap<String, String> {
     let mut properties = message.properties.clone();
     assert_eq!(properties.get("UNIQ_KEY"), Some(&message.uniq_key));

@@ -1,5 +1,5 @@
-//! A message arrives with its level, as from a broker's own timer. So a consumer that is not ready for it
-//! sends on what it got, and has it again after the same time.
+//! A delivered message keeps its delay level, as it does when a broker delays it. A consumer can
+//! therefore resend the message and receive it again after the same delay.
 
 use crate::driver::{Message, Send};
 use crate::harness::{self, Due, GRACE, assert_held, find};
@@ -25,7 +25,7 @@ fn what_is_sent_on_is_delayed_again() {
     }
 }
 
-/// With all properties that the consumer's copy has.
+/// Builds a send with all properties of a consumed message.
 fn sent_on(message: &Message, topic: &str, body: &str) -> Send {
     let properties = message.properties.iter();
     properties.fold(Send::new(topic, body), |send, (name, value)| send.property(name, value))

@@ -1,5 +1,5 @@
-//! Case B17: a held message is the message that was sent. Each is sent twice, once plain and once
-//! delayed, through the proxy; the two must not differ in anything but their times.
+//! Holding does not alter a message. Each message is sent through the proxy twice, with and without
+//! a delay. The two copies may differ only in their ids and timestamps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::driver::{Consumer, Message, Send, Sent};
 use crate::harness::{self, GRACE, assert_held, assert_relayed};
 
-/// Above the client's threshold of 4 KiB, so that the body travels compressed.
+/// Above the client's compression threshold of 4 KiB.
 pub(super) const COMPRESSED_BODY: usize = 6000;
 
 #[test]
@@ -79,10 +79,10 @@ pub(super) fn variants(topic: &str) -> Vec<Send> {
 }
 
 pub(super) fn by_key<'a>(messages: &'a [Message], sent: &Sent) -> &'a Message {
-    let key = sent.uniq_key.as_ref().expect("the client gave it a key");
+    let key = sent.uniq_key.as_ref().expect("the client assigned a unique key");
     let mut found = messages.iter().filter(|message| message.uniq_key == *key);
     let message = found.next().unwrap_or_else(|| panic!("no message {key}"));
-    assert_eq!(found.count(), 0, "{key} came more than once");
+    assert_eq!(found.count(), 0, "{key} was received more than once");
     message
 }
 
@@ -107,7 +107,8 @@ pub(super) fn assert_same(plain: &Message, held: &Message) {
     assert_eq!(stable(held), stable(plain));
 }
 
-/// A consumer with a filter has got exactly those pairs that `wanted` says, both halves.
+/// Asserts that a filtering consumer receives both copies of exactly the pairs marked in
+/// `selected`.
 pub(super) fn assert_filtered_alike(
     consumer: &Consumer<'_>,
     pairs: &[(Sent, Sent)],

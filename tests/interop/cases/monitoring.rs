@@ -1,4 +1,4 @@
-//! The alerts and the dashboard that come with the proxy: valid, and about metrics that it truly has.
+//! The bundled alerts and dashboard are valid and use only metrics that the proxy exports.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::child_guard::await_start;
 use crate::driver::Send;
 use crate::harness::{self, assert_held};
 
-/// They are looked at every few seconds.
+/// Per-topic metrics are sampled only every few seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PREFIX: &str = "rocketmq_timer_proxy_";
 
@@ -22,7 +22,7 @@ fn names(text: &str) -> BTreeSet<&str> {
 fn alerts_and_dashboard_ask_for_what_there_is() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/monitoring");
     let promtool = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_PROMTOOL")
-        .expect("run by tests/run.sh, which brings promtool");
+        .expect("run this test through tests/run.sh, which provides promtool");
     for (what, file) in [("check", "alerts.yml"), ("test", "alerts.test.yml")] {
         let output =
             Command::new(&promtool).args([what, "rules", file]).current_dir(&dir).output().unwrap();
@@ -33,9 +33,9 @@ fn alerts_and_dashboard_ask_for_what_there_is() {
     let (proxy, topic) = (turn.proxy(), turn.topic("Monitored", 1));
     let send = Send::new(&topic, "x").property("TIMER_DELAY_SEC", 3_600);
     assert_held(&turn.producer(&proxy.namesrv).must_send(&send), &proxy);
-    // Metrics by topic come with the first.
+    // Per-topic metrics appear only after a message is held.
     let of_topic = || Some(proxy.page("/metrics")).filter(|page| page.contains(&topic));
-    let page = await_start(PATIENCE, || "metrics of a topic".to_owned(), of_topic);
+    let page = await_start(PATIENCE, || "per-topic metrics".to_owned(), of_topic);
     let known = names(&page);
     for file in ["alerts.yml", "grafana.json"] {
         let text = std::fs::read_to_string(dir.join(file)).unwrap();

@@ -1,5 +1,5 @@
-//! The console tools of 4.9.7 with the proxy as their name server: they work, and where they print
-//! addresses of brokers, these are the proxy's.
+//! mqadmin 4.9.7 works with the proxy as its name server, and prints the proxy's addresses in place
+//! of broker addresses.
 
 use serde_json::json;
 
@@ -28,7 +28,7 @@ fn they_see_the_cluster_and_its_clients_through_the_proxy() {
     let port = address.rsplit(':').next().and_then(|port| port.parse().ok());
     assert!(port.is_some_and(|port| proxy.owns_port(port)), "{list}");
     assert!(!list.contains(real), "{list}");
-    assert!(row.contains(&"V4_9_7"), "the broker itself was not asked: {list}");
+    assert!(row.contains(&"V4_9_7"), "the broker's version is missing: {list}");
 
     let route = run(&stage, &format!("topicRoute -n {namesrv} -t {topic}"));
     assert!(route.contains(address) && route.contains(BROKER_NAME), "{route}");
@@ -40,11 +40,11 @@ fn they_see_the_cluster_and_its_clients_through_the_proxy() {
         assert!(!status.contains(real), "{status}");
     }
 
-    // A producer first tells brokers of itself with its next heartbeat after its first send.
+    // A producer registers with a broker at the first heartbeat after its first send.
     let line = format!("producerConnection -n {namesrv} -g {} -t {topic}", producer.group());
     let producers = await_start(
         GRACE,
-        || format!("{line} prints something"),
+        || format!("output from {line}"),
         || Some(run(&stage, &line)).filter(|printed| !printed.trim().is_empty()),
     );
     assert!(producers.contains("JAVA") && producers.contains("V4_9_7"), "{producers}");
@@ -53,12 +53,12 @@ fn they_see_the_cluster_and_its_clients_through_the_proxy() {
         run(&stage, &format!("consumerConnection -n {namesrv} -g {}", consumer.group()));
     assert!(consumers.contains("JAVA") && consumers.contains(&topic), "{consumers}");
 
-    // Without the proxy the address is the broker's: the check above can fail.
+    // Control: without the proxy, mqadmin prints the real broker address.
     let direct = run(&stage, &format!("clusterList -n {}", stage.cluster.namesrv));
     assert!(direct.contains(real), "{direct}");
 }
 
-/// What the tool printed.
+/// Runs an mqadmin command and returns its output.
 fn run(stage: &Stage, line: &str) -> String {
     let reply = stage.driver.must(&json!({"cmd": "mqadmin", "line": line}));
     let printed = reply["printed"].as_str().expect("text").to_owned();
@@ -66,7 +66,7 @@ fn run(stage: &Stage, line: &str) -> String {
     printed
 }
 
-/// The fields of the line with that word.
+/// The fields of the first line that contains `word`.
 fn row_with<'a>(printed: &'a str, word: &str) -> Vec<&'a str> {
     let line = printed.lines().find(|line| line.contains(word));
     line.unwrap_or_else(|| panic!("no {word} in {printed}")).split_whitespace().collect()

@@ -1,5 +1,5 @@
-//! A topic that its first delayed message brings into being: there for consumers at once, not only
-//! when the message is due.
+//! A topic is auto-created when its first delayed message is held, so consumers can subscribe
+//! before the message is due.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::cluster::{BROKER_NAME, route};
 use crate::driver::{Client, Consumer, Send};
 use crate::harness::{self, Due, LATE_MAX_MS, assert_held};
 
-/// A consumer finds a topic when it looks for its queues, tells the broker of itself with the next
-/// heartbeat, and has them when it looks again: 2 to 4.5 s after the topic came to be.
+/// A consumer discovers the topic in one rebalance, registers with its next heartbeat, and gets
+/// queues in the next rebalance: 2 to 4.5 s after the topic is created.
 const HEARTBEAT_MS: i64 = 500;
 const DELAY_MS: i64 = 6_000;
 
@@ -28,13 +28,13 @@ fn who_waits_for_a_new_topic_gets_its_first_message_on_time() {
     let sent = producer.must_send(&Send::new(&topic, "first").property("TIMER_DELAY_MS", DELAY_MS));
 
     assert_held(&sent, &proxy);
-    // The broker tells the name server without waiting for an answer.
+    // The broker registers the topic with the name server asynchronously.
     let routed = || route(&stage.cluster.namesrv, &topic).filter(|body| body.contains(BROKER_NAME));
-    await_start(Duration::from_secs(1), || format!("a route of {topic}"), routed);
+    await_start(Duration::from_secs(1), || format!("a route for {topic}"), routed);
     let due = Due::after(&sent, DELAY_MS);
     let messages = consumer.messages(1, due.patience());
     let late = now_ms() - due.latest_ms;
-    assert!(late <= LATE_MAX_MS, "came {late} ms late");
+    assert!(late <= LATE_MAX_MS, "received {late} ms late");
     due.check(&messages[0]);
-    assert_eq!(stage.stored(&topic, 4), 1, "the question was stored");
+    assert_eq!(stage.stored(&topic, 4), 1, "the topic probe was stored");
 }

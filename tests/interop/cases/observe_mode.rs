@@ -1,4 +1,4 @@
-//! A first look at a cluster: everything goes as if there was no proxy, and it is told who would gain by one.
+//! Observe mode relays all traffic unchanged and reports which messages the proxy would hold.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use crate::driver::Send;
 use crate::harness::{self, GRACE, assert_relayed, find};
 use crate::proxy::ProxyProcess;
 
-/// What a command says, and its exit code.
+/// Runs a CLI command. Returns its combined stdout and stderr, and its exit code.
 fn say(args: &[&str]) -> (String, Option<i32>) {
     let binary = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
     let output = Command::new(binary).args(args).output().expect("the binary starts");

@@ -1,5 +1,5 @@
-//! Messages of a queue are stored in order of their due times, as a stock broker stores its own levels; and
-//! case B44: nothing waits for what is due later, whatever order the sends came in.
+//! Messages of one queue are stored in due time order, as with a broker's delay levels. No message
+//! waits for one that is due later, regardless of the send order.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::harness::{self, Due, GRACE, assert_held, find};
 const COUNT: i64 = 100;
 const STEP_MS: i64 = 20;
 
-/// The level and the selector leave no mark on the wire that would say that the order matters.
+/// Nothing in these requests tells the proxy that order matters.
 #[test]
 fn synchronous_sends_with_a_level_and_a_selector() {
     const SENDS: usize = 300;
@@ -18,7 +18,7 @@ fn synchronous_sends_with_a_level_and_a_selector() {
     let topic = stage.topic("Selected", 2);
     let proxy = stage.proxy();
     let witness = stage.witness(&topic);
-    // One queue for each: what the broker does with its own is what is wanted of the proxy.
+    // Each producer uses its own queue. The broker's behavior is the reference for the proxy.
     let producers = [stage.producer(&proxy.namesrv), stage.producer(&stage.cluster.namesrv)];
     for number in 0..SENDS {
         for (key, producer) in (0..).zip(&producers) {
@@ -35,11 +35,11 @@ fn synchronous_sends_with_a_level_and_a_selector() {
         let stored = messages.iter().filter(|message| message.queue_id == queue);
         let stored: Vec<usize> =
             stored.map(|m| m.body.as_ref().and_then(|body| body.parse().ok()).unwrap()).collect();
-        assert!(stored.is_sorted() && stored.len() == SENDS, "by {by}: {stored:?}");
+        assert!(stored.is_sorted() && stored.len() == SENDS, "delayed by {by}: {stored:?}");
     }
 }
 
-/// Case B45: a key's messages stay in the queue that the client chose, in their order, whatever else is due between them.
+/// Messages with one sharding key keep their queue and order, even when interleaved with others.
 #[test]
 fn all_of_a_key_stay_together_through_a_restart() {
     const KEYS: i64 = 12;
@@ -81,7 +81,7 @@ fn descending_due_times_in_one_queue() {
     let proxy = stage.proxy();
     let witness = stage.witness(&topic);
     let producer = stage.producer(&proxy.namesrv);
-    // Far enough ahead that the last send is over before the first is due.
+    // Far enough ahead that all sends finish before the first message is due.
     let first_due = now_ms() + 3000;
     let hour =
         producer.must_send(&Send::new(&topic, "in an hour").property("TIMER_DELAY_SEC", 3600));
@@ -102,7 +102,7 @@ fn descending_due_times_in_one_queue() {
         assert_held(&sent, &proxy);
     }
 
-    let count = usize::try_from(COUNT).expect("small");
+    let count = usize::try_from(COUNT).expect("in range");
     let messages = witness.messages(count, Duration::from_secs(6) + GRACE);
     for i in 0..COUNT {
         Due::at(first_due + i * STEP_MS).check(find(&messages, &format!("number {i}")));

@@ -1,4 +1,4 @@
-//! What people install: the package, the unit, the files for containers. Each is judged by the tools of its platform.
+//! Validates the Debian package, systemd unit and container manifests with each platform's tools.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixDatagram;
@@ -12,7 +12,7 @@ fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy")
 }
 
-/// What a tool says, which has to be content.
+/// Runs a command, asserts that it succeeds, and returns its combined stdout and stderr.
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|err| panic!("{command:?}: {err}"));
     let said = [output.stdout, output.stderr].concat();
@@ -34,7 +34,7 @@ fn the_package_has_what_it_takes_and_its_unit_is_sound() {
     let program = root.join("usr/bin/rocketmq-timer-proxy");
     assert!(run(Command::new(&program).arg("--version")).contains(env!("CARGO_PKG_VERSION")));
 
-    // As it is installed, but for the place of the program.
+    // Verify the packaged unit with only the binary's path changed.
     let unit = root.join("lib/systemd/system/rocketmq-timer-proxy.service");
     let text = std::fs::read_to_string(&unit).unwrap();
     let installed = "/usr/bin/rocketmq-timer-proxy";
@@ -52,7 +52,7 @@ fn systemd_is_told_when_it_is_ready_and_when_it_stops() {
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let hear = || {
         let mut said = [0; 256];
-        let len = socket.recv(&mut said).expect("something is said");
+        let len = socket.recv(&mut said).expect("a systemd notification");
         String::from_utf8_lossy(&said[..len]).into_owned()
     };
     let mut proxy = Command::new(BINARY)
@@ -79,10 +79,10 @@ fn files_for_containers_have_the_form_of_their_platforms() {
     let compose = dir.join("container/compose.yml");
     run(Command::new("docker-compose").arg("--file").arg(compose).args(["config", "--quiet"]));
     let validate = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_KUBERNETES_VALIDATE")
-        .expect("run by tests/run.sh, which brings it");
+        .expect("run this test through tests/run.sh, which provides kubernetes-validate");
     for file in ["sidecar.yml", "tier.yml"] {
         let file = dir.join("kubernetes").join(file);
-        // The first release with sidecars.
+        // The first Kubernetes release with native sidecars enabled by default.
         run(Command::new(&validate).args(["--strict", "-k", "1.29"]).arg(file));
     }
 }

@@ -1,5 +1,4 @@
-//! Cases B36, B70 and B71 for clients: what is held can be found by the ids that a send was answered with, by its keys,
-//! and taken back with its handle.
+//! Clients can look up a held message by id or key, and cancel it with its recall handle.
 
 use serde_json::{Value, json};
 
@@ -25,7 +24,7 @@ fn a_client_of_5_3_3_takes_its_message_back() {
     let producer = Producer::start(&java, &proxy.namesrv);
 
     let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELAY_MS", 30_000));
-    let handle = held.result().recall_handle.clone().expect("a handle");
+    let handle = held.result().recall_handle.clone().expect("a recall handle");
     for _ in 0..2 {
         let recalled = producer.recall(&topic, &handle);
         assert_eq!(recalled["uniqKey"].as_str(), held.uniq_key.as_deref(), "{recalled}");
@@ -34,13 +33,13 @@ fn a_client_of_5_3_3_takes_its_message_back() {
     let late = producer.must_send(&Send::new(&topic, "late").property("TIMER_DELAY_MS", 1));
     await_start(
         GRACE,
-        || "it is delivered".to_owned(),
+        || "the message to be delivered".to_owned(),
         || (stage.stored(&topic, 1) == 1).then_some(()),
     );
-    let handle = late.result().recall_handle.clone().expect("a handle");
+    let handle = late.result().recall_handle.clone().expect("a recall handle");
     let refused = await_start(
         GRACE,
-        || "its delivery is known".to_owned(),
+        || "the delivery to be recorded".to_owned(),
         || Some(producer.recall(&topic, &handle)).filter(|reply| reply["code"] == json!(604)),
     );
     assert!(
@@ -80,9 +79,9 @@ fn what_is_held_is_found_and_what_was_delivered_is_the_brokers() {
     assert_held(&sent, &proxy);
     let (id, key) = (sent.result().offset_msg_id.clone(), sent.uniq_key.clone().expect("a key"));
 
-    let seen = view(&stage, &proxy.namesrv, &topic, &id).expect("it is held");
+    let seen = view(&stage, &proxy.namesrv, &topic, &id).expect("the held message is found");
     assert_eq!((seen.body.as_deref(), &seen.uniq_key), (Some("hello"), &key));
-    let due: i64 = seen.properties["DUE_TIMESTAMP"].parse().expect("a time");
+    let due: i64 = seen.properties["DUE_TIMESTAMP"].parse().expect("a timestamp");
     assert!((sent.sent_ms + 4_000..=sent.answered_ms + 4_000).contains(&due), "{seen:?}");
     assert!(seen.properties.contains_key("HELD_UNTIL"), "{seen:?}");
     for (command, name) in [("query.unique", key.as_str()), ("query.key", "order-4711")] {
@@ -96,7 +95,7 @@ fn what_is_held_is_found_and_what_was_delivered_is_the_brokers() {
     Due::after(&sent, 4_000).check(&delivered);
     let seen = await_start(
         GRACE,
-        || "its delivery is known".to_owned(),
+        || "the delivery to be recorded".to_owned(),
         || {
             view(&stage, &proxy.namesrv, &topic, &id)
                 .ok()

@@ -1,11 +1,11 @@
-//! Case B65 and policies P1, P3, P12: what cannot be understood or kept is refused at once, in words
-//! that name the fault, and the connection stays good.
+//! A send that is invalid or cannot be held is rejected immediately with a remark that names the
+//! cause, and the connection remains usable (P1, P3, P12).
 
 use crate::child_guard::now_ms;
 use crate::driver::{Producer, Send, Sent};
 use crate::harness::{self, GRACE, find};
 
-/// The client's own deadline is 3 s; an answer that never comes would take that long.
+/// Well below the client's 3 s timeout, so that a missing response is detected.
 const ANSWERED_WITHIN_MS: i64 = 1000;
 
 const MESSAGE_ILLEGAL: i32 = 13;
@@ -34,7 +34,7 @@ fn values_that_are_no_numbers() {
         }
     }
 
-    assert_eq!(stage.stored(&topic, 1), 0, "a refused message was stored");
+    assert_eq!(stage.stored(&topic, 1), 0, "a rejected message was stored");
     assert_still_good(&producer, &topic);
 }
 
@@ -95,7 +95,7 @@ fn further_ahead_than_allowed() {
     assert_still_good(&producer, &topic);
 }
 
-/// The longest properties that are accepted are delivered; any more would be refused at the due time.
+/// The longest properties that the proxy accepts must also be accepted by the broker at delivery.
 #[test]
 fn more_properties_than_the_broker_can_store() {
     let stage = harness::take();
@@ -163,12 +163,12 @@ fn assert_refused(sent: &Sent, kind: &str) {
     assert_eq!(sent.exception.as_deref(), Some("MQBrokerException"), "{sent:?}");
     let text = sent.text.as_deref().unwrap_or_default();
     assert!(text.contains(kind), "the remark does not name {kind}: {text}");
-    assert!(text.len() < 2000, "the remark quotes too much: {} bytes", text.len());
+    assert!(text.len() < 2000, "the remark is too long: {} bytes", text.len());
     let took = sent.answered_ms - sent.sent_ms;
-    assert!(took < ANSWERED_WITHIN_MS, "answered after {took} ms: {sent:?}");
+    assert!(took < ANSWERED_WITHIN_MS, "the response took {took} ms: {sent:?}");
 }
 
-/// The producer's connection still carries a plain send.
+/// Asserts that a plain send still succeeds.
 fn assert_still_good(producer: &Producer<'_>, topic: &str) {
     let sent = producer.must_send(&Send::new(topic, "plain, afterwards"));
     assert_eq!(sent.result().send_status, "SEND_OK");

@@ -1,5 +1,4 @@
-//! Case B05: a relative delay counts from the arrival of the send at the proxy, neither from when it
-//! was born nor from when it was stored.
+//! A relative delay starts when the send reaches the proxy, not at the born or store timestamp.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use crate::slow_network;
 const LAG: Duration = Duration::from_millis(400);
 const LAG_MS: i64 = 400;
 
-/// Clients are sent to this address; between it and the proxy lies the slow network.
+/// The advertised address, at which the slow network relay listens.
 const SLOW_HOST: &str = "127.0.0.2";
 
 #[test]
@@ -33,7 +32,7 @@ fn relative_delays_count_from_arrival() {
         .map(|&(kind, value, delay_ms)| {
             let sent = producer.must_send(&Send::new(&topic, kind).property(kind, value));
             assert_held(&sent, &proxy);
-            assert!(sent.answered_ms >= sent.sent_ms + LAG_MS, "the lag is not there: {sent:?}");
+            assert!(sent.answered_ms >= sent.sent_ms + LAG_MS, "no lag was added: {sent:?}");
             (kind, delay_ms, sent)
         })
         .collect();
@@ -41,18 +40,18 @@ fn relative_delays_count_from_arrival() {
     let messages = witness.messages(kinds.len(), Duration::from_secs(2) + GRACE);
     for (kind, delay_ms, sent) in &sent {
         let message = find(&messages, kind);
-        // It left the client at the earliest when the send began, so it arrived a lag later.
+        // The request cannot reach the proxy earlier than `LAG` after the send began.
         let due = Due {
             earliest_ms: sent.sent_ms + LAG_MS + delay_ms,
             latest_ms: sent.answered_ms + delay_ms,
         };
         due.check(message);
         let born = message.born_timestamp;
-        assert!((sent.sent_ms..sent.sent_ms + LAG_MS).contains(&born), "born anew: {message:?}");
+        assert!((sent.sent_ms..sent.sent_ms + LAG_MS).contains(&born), "wrong born time: {message:?}");
     }
 }
 
-/// The address that a route has for the broker, on a host that it advertises.
+/// Extracts the broker address on `host` from a route body.
 pub(super) fn broker_address(route: &str, host: &str) -> SocketAddr {
     let start = route.find(host).unwrap_or_else(|| panic!("{host} is not in {route}"));
     let address: String = route[start..]

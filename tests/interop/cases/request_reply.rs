@@ -1,11 +1,10 @@
-//! `request` of the stock client, which waits for a reply: with a delay it comes at its time, and one
-//! whose reply could only come too late is refused at once.
+//! Request-reply messages. A delayed request is delivered on time, but is rejected immediately if
+//! the sender would time out first.
 
 use crate::driver::{Message, Producer, Send};
 use crate::harness::{self, Due, GRACE};
 
 const DELAY_MS: i64 = 1500;
-/// How long the sender waits for its reply.
 const WAITS_MS: i64 = 20_000;
 
 #[test]
@@ -41,13 +40,13 @@ fn a_request_that_would_be_answered_too_late_is_refused() {
     let sent = producer.finish(producer.begin(&send.property("TIMER_DELAY_MS", WAITS_MS)));
 
     assert_eq!(sent.exception.as_deref(), Some("MQClientException"), "{sent:?}");
-    // The client may wake its caller before it has noted why.
+    // The client may wake the caller before it records the cause.
     assert!(matches!(sent.code, None | Some(13)), "{sent:?}");
-    assert!(sent.answered_ms - sent.sent_ms < WAITS_MS / 2, "it waited in vain: {sent:?}");
+    assert!(sent.answered_ms - sent.sent_ms < WAITS_MS / 2, "slow rejection: {sent:?}");
     assert_eq!(stage.stored(&topic, 1), 0);
 }
 
-/// As a consumer would with the client's `MessageUtil.createReplyMessage`.
+/// Sends a reply like the one built by `MessageUtil.createReplyMessage`.
 fn reply(replier: &Producer<'_>, request: &Message) {
     let mut reply = Send::new(&format!("{}_REPLY_TOPIC", request.properties["CLUSTER"]), "pong")
         .property("MSG_TYPE", "reply");

@@ -1,5 +1,5 @@
-//! Clients with two proxies in their list. They stay with the one that they have for as long as their
-//! connection to it lives: it has to send them on when the other one serves them better.
+//! Clients with two proxies in their name server list. A client uses one proxy for as long as the
+//! connection stays open, so a proxy that cannot serve it must make it switch to the other.
 
 use std::time::Duration;
 
@@ -12,14 +12,13 @@ use crate::harness::{self, GRACE};
 use crate::process::Settings;
 use crate::proxy::ProxyProcess;
 
-/// As an upgrade does it, under load.
 #[test]
 fn two_proxies_are_restarted_one_after_the_other_and_no_send_fails() {
     let stage = harness::take();
     let topic = stage.topic("LameDuck", 4);
     let duck = || ProxyProcess::start_with(&stage.cluster.namesrv, &["--lame-duck", "8s"]);
     let (mut first, mut second) = (duck(), duck());
-    // So that the client begins with the first.
+    // Make the client connect to the first proxy.
     second.kill();
     let list = format!("{};{}", first.namesrv, second.namesrv);
     let producer = Producer::with(&stage.driver, &list, &json!({"routePollMs": 2000}));
@@ -30,7 +29,7 @@ fn two_proxies_are_restarted_one_after_the_other_and_no_send_fails() {
     let load = producer.load(2, &Send::new(&topic, "x").asking("TIMER_DELAY_MS", "500"));
     let has_client = |proxy: &ProxyProcess| {
         let has = || (proxy.metric("session_open") > 0).then_some(());
-        await_start(GRACE, || "a client".to_owned(), has);
+        await_start(GRACE, || "a client to connect".to_owned(), has);
     };
     first.restart_in_order();
     has_client(&second);
@@ -39,14 +38,14 @@ fn two_proxies_are_restarted_one_after_the_other_and_no_send_fails() {
 
     let loaded = load.stop();
     assert_eq!(loaded.failed, 0, "{loaded:?}");
-    // What either had held when it stopped comes from it afterwards.
+    // Each proxy delivers its held messages after its restart.
     let all = || (stage.stored(&topic, 4) > loaded.sent).then_some(());
     await_start(GRACE, || format!("{} messages", loaded.sent), all);
     assert_eq!(stage.stored(&topic, 4), 1 + loaded.sent, "{loaded:?}");
 }
 
-/// From the last release, which knew no `--lame-duck`: tries may fail while it stops, and no message is lost or there twice
-/// that was not sent twice.
+/// The previous release has no `--lame-duck`, so attempts may fail while it stops. No message may
+/// be lost, and only a client retry may cause a duplicate.
 #[test]
 fn two_proxies_of_the_last_release_are_upgraded_under_load() {
     let stage = harness::take();
@@ -63,7 +62,7 @@ fn two_proxies_of_the_last_release_are_upgraded_under_load() {
     let goes_on = || {
         let before = stage.stored(&topic, 4);
         let more = || (stage.stored(&topic, 4) > before + 500).then_some(());
-        await_start(GRACE, || "500 messages more".to_owned(), more);
+        await_start(GRACE, || "500 more messages".to_owned(), more);
     };
     goes_on();
     for proxy in [&mut first, &mut second] {
@@ -88,15 +87,15 @@ fn who_finds_a_proxy_without_name_servers_goes_to_the_next_one() {
     let producer = stage.producer(&list);
     let send = Send::new(&topic, "x");
     let failed = producer.send(&send);
-    // What clients throw where a topic has no route. A connection that ends under their question makes
-    // it an IllegalStateException, which few applications catch.
+    // Clients throw this when a topic has no route. Closing the connection during the request would
+    // cause an IllegalStateException instead, which few applications catch.
     assert_eq!(failed.exception.as_deref(), Some("MQClientException"), "{failed:?}");
 
     second.restart();
 
     let within = Duration::from_secs(10);
     let sent = || producer.send(&send).ok.then_some(());
-    await_start(within, || "a send that succeeds".to_owned(), sent);
+    await_start(within, || "a successful send".to_owned(), sent);
     for _ in 0..20 {
         producer.must_send(&send);
     }

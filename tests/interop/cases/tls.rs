@@ -1,4 +1,4 @@
-//! Stock clients that encrypt, to a proxy that wants it, in front of a stock name server and broker that it encrypts to.
+//! TLS from stock clients to the proxy, and from the proxy to a stock name server and broker.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use crate::driver::{Client, Consumer, Driver, Producer, Send};
 use crate::harness::{self, Due, GRACE, assert_held, assert_relayed, find};
 use crate::proxy::ProxyProcess;
 
-/// As `-Dtls.enable=true` alone makes them: they take every certificate.
+/// With only `-Dtls.enable=true`, clients accept any certificate.
 const CLIENTS: [Client; 3] = [
     Client { version: "4.3.0", flags: &["-Dtls.enable=true"] },
     Client { version: "4.9.7", flags: &["-Dtls.enable=true"] },
@@ -19,7 +19,7 @@ const CLIENTS: [Client; 3] = [
 #[test]
 fn all_the_way_from_stock_clients_to_stock_servers() {
     let stage = harness::take();
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let Papers { cert, key } = Authority::new(dir.path(), "ca").papers("localhost");
     let [cert, key] = [cert, key].map(|path| path.display().to_string());
     let flags = ["--tls", "required", "--tls-cert", &cert, "--tls-key", &key];
@@ -39,7 +39,7 @@ fn all_the_way_from_stock_clients_to_stock_servers() {
         find(&messages, "plain");
     }
 
-    // One that does not is not served, and neither is one message of it.
+    // A plaintext client is rejected, and its message is not stored.
     let topic = stage.topic("Plain", 1);
     let plain = Producer::start(&stage.driver, &proxy.namesrv);
     assert!(!plain.send(&Send::new(&topic, "plain")).ok);
@@ -47,16 +47,16 @@ fn all_the_way_from_stock_clients_to_stock_servers() {
 
     let mut send = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
     send.args(["send", "--namesrv", &proxy.namesrv, "--topic", &topic, "--tls"]);
-    let sent = send.output().expect("it runs");
+    let sent = send.output().expect("the binary starts");
     assert!(sent.status.success(), "{sent:?}");
     assert_eq!(stage.stored(&topic, 1), 1);
 }
 
 #[test]
 fn everybody_shows_a_certificate_and_checks_that_of_the_other() {
-    // The machine has room for one cluster more.
+    // Take the lock: the machine can run only one extra cluster at a time.
     let _turn = harness::take();
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let authority = Authority::new(dir.path(), "ca");
     let cluster = Cluster::certified("4.7.1", &authority.papers("127.0.0.1"));
     let ca = authority.file.display().to_string();

@@ -1,5 +1,6 @@
-//! Case B40: transactional messages with a delay, which stock brokers lose or deliver at the commit. Committed, they come
-//! once and at their time; rolled back, never; and the broker's own topics for them do not grow for ever.
+//! Delayed transactional messages, which stock brokers lose or deliver at commit time. Through the
+//! proxy, a committed message is delivered once and on time, a rolled-back message is never
+//! delivered, and the broker's transaction topics do not grow without bound.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use crate::child_guard::now_ms;
 use crate::driver::{Client, Driver, Producer, Send};
 use crate::harness::{self, Due, GRACE, find};
 
-/// What clients send it by. Java from 4.6.0 on takes the level out by itself.
+/// Delay properties and values; 0 stands for an absolute time. Delay levels are omitted because
+/// Java clients since 4.6.0 strip them from transactional messages.
 const KINDS: [(&str, i64); 4] = [
     ("TIMER_DELAY_MS", 1_500),
     ("TIMER_DELAY_SEC", 2),
@@ -68,7 +70,7 @@ fn what_is_committed_before_its_time_comes_at_its_time() {
         let plain_message = find(&messages, "plain");
         assert_eq!(
             plain_message.properties["TRAN_MSG"], "true",
-            "the broker committed it: {plain:?}"
+            "the broker should have committed it: {plain:?}"
         );
         assert_eq!(stage.stored(&topic, 2), 5, "{client:?}");
     }
@@ -92,7 +94,8 @@ fn one_message_object_in_two_transactions_comes_twice() {
     assert_eq!(stage.stored(&topic, 1), 2);
 }
 
-/// Its producer says nothing at first, and the proxy is killed behind a commit: the broker asks, and is told.
+/// One transaction's state is unknown at first, and the proxy is killed right after another
+/// commits. The broker's transaction check resolves whatever is left open.
 #[test]
 fn what_a_broker_has_to_ask_for_comes_once() {
     let stage = harness::take();
@@ -110,7 +113,7 @@ fn what_a_broker_has_to_ask_for_comes_once() {
     let messages = witness.messages(2, Duration::from_secs(20) + GRACE);
     Due::after(&asked, 9_000).check(find(&messages, "asked"));
     Due::after(&killed, 12_000).check(find(&messages, "killed"));
-    // When this one comes, the broker has asked for all that it does not know the end of.
+    // Once this message arrives, the broker has checked all earlier unresolved transactions.
     producer.must_send(&transaction(&topic, "last").with("local", "unknown"));
     witness.messages(3, GRACE);
     assert_eq!(stage.stored(&topic, 1), 3);

@@ -1,5 +1,5 @@
-//! The control runs, without the proxy: what a stock 4.9.7 does by itself. They also prove that the
-//! checks of the other cases can see a difference.
+//! Control tests of stock RocketMQ 4.9.7 without the proxy. They also show that the assertions in
+//! the other tests can detect a difference.
 
 use crate::child_guard::now_ms;
 use crate::cluster::route;
@@ -39,7 +39,7 @@ fn a_stock_broker_moves_its_own_levels_through_its_schedule_topic() {
     let messages = witness.messages(1, GRACE);
     Due::after(&sent, 1000).check(find(&messages, "level 1"));
     let after = level_queue_ends(&stage);
-    assert_eq!(after[0], before[0] + 1, "level 1 took no trip through SCHEDULE_TOPIC_XXXX");
+    assert_eq!(after[0], before[0] + 1, "level 1 did not pass through SCHEDULE_TOPIC_XXXX");
     assert_eq!(after[1..], before[1..]);
     assert!(messages[0].properties.contains_key("REAL_TOPIC"), "{messages:?}");
 }

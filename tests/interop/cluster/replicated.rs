@@ -68,7 +68,7 @@ impl ReplicaGroup {
         directory
     }
 
-    /// Ends a member with kill -9. Its store remains.
+    /// Kills a member with SIGKILL. Its store remains.
     pub(crate) fn kill(&mut self, member: usize) {
         self.members[member].process = None;
     }
@@ -107,7 +107,7 @@ impl ReplicaGroup {
 
     /// Waits until every member is registered with a role, and returns the master.
     pub(crate) fn await_all_members(&self) -> usize {
-        let what = || format!("all members are registered: {:?}", self.registered());
+        let what = || format!("all members to register: {:?}", self.registered());
         await_start(REGISTRATION_TIMEOUT, what, || {
             let ids = self.registered();
             // A DLedger member without a role registers as -1.
@@ -115,7 +115,7 @@ impl ReplicaGroup {
         })
     }
 
-    /// The number of clients among which a member would have a consumer group share its queues.
+    /// The number of clients in a consumer group that are registered with a member.
     pub(crate) fn consumer_count(&self, member: usize, group: &str) -> Option<usize> {
         const GET_CONSUMER_LIST_BY_GROUP: u16 = 38;
         let fields = json!({ "consumerGroup": group }).to_string();
