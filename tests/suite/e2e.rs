@@ -1,5 +1,5 @@
-//! The whole proxy in this process: clients on raw frames on one side, scripted name servers and
-//! brokers on the other, the clock in the test's hand.
+//! End-to-end tests of an in-process proxy, with raw-frame clients, scripted name servers and
+//! brokers, and a clock that the test controls.
 
 mod admission;
 mod backups;

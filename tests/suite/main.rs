@@ -3,7 +3,7 @@
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a panic is how a test fails, in its helpers too"
+    reason = "tests and their helpers fail by panicking"
 )]
 
 #[path = "../support/mod.rs"]

@@ -1,4 +1,4 @@
-//! The scripted peer, the relay and the client themselves: a harness that cannot fail proves nothing.
+//! Tests of the test helpers: the scripted peer, the fault relay and the raw client.
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use tokio::net::TcpStream;
@@ -38,7 +38,7 @@ async fn a_script_decides_each_answer() {
     assert_eq!(client.answer(14).await.header.code, 99);
     client.send(ask(4), 15).await;
     client.closed().await;
-    let log = peer.until("the end", |log| log.open == 0).await;
+    let log = peer.until("the connection to close", |log| log.open == 0).await;
     assert_eq!((log.accepted, log.requests.len()), (1, 5));
 }
 
@@ -72,5 +72,5 @@ async fn a_black_hole_neither_accepts_nor_refuses() {
     let hole = BlackHole::new();
     let connect = TcpStream::connect(hole.address());
     let waited = tokio::time::timeout(std::time::Duration::from_millis(200), connect).await;
-    assert!(waited.is_err(), "expected no outcome");
+    assert!(waited.is_err(), "the connection attempt should hang");
 }

@@ -1,4 +1,4 @@
-//! Admission when a fact is unknown, or has changed since an earlier run.
+//! Admission when a broker's state is unknown, or when it or the configuration has changed.
 
 use rocketmq_timer_proxy::remoting::command::Command;
 

@@ -1,5 +1,5 @@
-//! Batches with delays in them: each message is held for its own time, all of them or none, and has an id that its
-//! sender can read.
+//! Batches that contain delayed messages. A batch is held atomically, and each entry has its own
+//! due time and message id.
 
 use rocketmq_timer_proxy::remoting::command::Command;
 
@@ -52,7 +52,7 @@ async fn each_message_comes_at_its_own_time() {
     proxy.stop().await;
 }
 
-/// Clients from 5.3 on make batches of what several threads send.
+/// Since 5.3, clients can automatically batch the sends of several threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_takes_another_back_does_so_in_a_batch_too() {
     let broker = ScriptedPeer::broker().await;
@@ -81,14 +81,14 @@ async fn a_message_that_takes_another_back_does_so_in_a_batch_too() {
     proxy.stop().await;
 }
 
-/// Memory has room for some of them alone.
+/// Only part of the second batch would fit in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_of_them_are_held_or_none() {
     let broker = ScriptedPeer::broker().await;
     let cluster = super::harness::cluster_body(&[("broker-a", 0, &broker.address())], "");
     let names = ScriptedPeer::name_server("{}", &cluster).await;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
-    // For 2,048 messages.
+    // Capacity for 2,048 messages.
     let small = |config: &mut rocketmq_timer_proxy::config::Config| config.near_memory = 64 << 10;
     let mut proxy = Proxy::start_as(dir, vec![names.address()], TestClock::new(), small).await;
     proxy.ready().await;
@@ -99,7 +99,7 @@ async fn all_of_them_are_held_or_none() {
     let second = client.call(as_batch(&entries), 2).await;
     assert_eq!(second.header.code, 2, "{second:?}");
     let pending = &proxy.metrics.store_pending;
-    until("the second to be forgotten", || pending.get() == 1_500).await;
+    until("only the first batch to be pending", || pending.get() == 1_500).await;
     let third = client.call(as_batch(&entries[..500]), 3).await;
     assert_eq!(third.header.code, 0, "{third:?}");
     drop(client);

@@ -1,5 +1,5 @@
-//! Brokers that refuse, break off, stall and come back: nothing held is lost or forgotten, nobody
-//! gets another's answer, and what breaks for one client breaks for nobody else.
+//! Brokers that reject, disconnect, stall and recover. No held message is lost, no client gets
+//! another client's response, and a fault on one connection does not affect the others.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
 
 const PULL: i32 = 11;
 
-/// `count` sends over eight queues, due one after the other within five seconds from `START + 1 s`.
+/// Builds `count` sends across eight queues, with due times spread over 5 s from `START + 1 s`.
 fn spread(count: usize) -> Vec<Command> {
     let due = |n: usize| START + 1_000 + i64::try_from(n * 5_000 / count).unwrap();
     let queue = |n: usize| i32::try_from(n % 8).unwrap();
@@ -29,20 +29,21 @@ fn ask(code: i32, body: impl Into<Bytes>) -> Command {
     Command::request(code, &[("topic", "Orders")], body.into())
 }
 
-/// What a broker has done with forwards.
+/// The outcomes of delivery attempts, as seen by the broker.
 #[derive(Default)]
 struct Ledger {
     forwards: usize,
     refused: u64,
     busy: u64,
     cut: u64,
-    /// Bodies, and how often each was stored.
+    /// How often each body was stored.
     stored: HashMap<String, usize>,
-    /// The lowest that the gauge of pending messages was above what the broker had confirmed.
+    /// The minimum of the pending gauge minus the number of unacknowledged messages.
     margin: Option<i64>,
 }
 
-/// Fails every 7th and 11th forward, and every 13th by a cut, for the first so many.
+/// Of the first `faults` attempts, rejects every 7th, reports busy for every 11th and, if
+/// `disconnect` is set, closes the connection on every 13th.
 async fn failing_broker(ledger: &Arc<Mutex<Ledger>>, cuts: bool, faults: usize) -> ScriptedPeer {
     let ledger = Arc::clone(ledger);
     ScriptedPeer::start(move |seen| {
@@ -89,7 +90,7 @@ async fn every_refused_forward_is_tried_again_and_counted() {
     proxy.pending(0).await;
     let ledger = std::mem::take(&mut *ledger.lock().unwrap());
     assert_eq!(ledger.stored.len(), COUNT);
-    assert!(ledger.stored.values().all(|times| *times == 1), "sent again though stored");
+    assert!(ledger.stored.values().all(|times| *times == 1), "a message was stored twice");
     assert!(ledger.refused > 200 && ledger.busy > 200);
     let counted = [proxy.retries("refused"), proxy.retries("busy")];
     assert_eq!(counted, [ledger.refused, ledger.busy]);
@@ -113,8 +114,8 @@ async fn cut_connections_between_refusals_lose_nothing() {
     proxy.pending(0).await;
     let ledger = std::mem::take(&mut *ledger.lock().unwrap());
     assert_eq!(ledger.stored.len(), COUNT);
-    assert!(ledger.cut > 100, "{} cuts", ledger.cut);
-    // An answer may have been lost with its connection, so these are upper bounds.
+    assert!(ledger.cut > 100, "{} disconnects", ledger.cut);
+    // A disconnect can lose a response, so the broker's counts are upper bounds.
     assert!((1..=ledger.refused).contains(&proxy.retries("refused")));
     assert!((1..=ledger.busy).contains(&proxy.retries("busy")));
     assert!(proxy.retries("closed") >= ledger.cut);
@@ -122,8 +123,8 @@ async fn cut_connections_between_refusals_lose_nothing() {
     proxy.stop().await;
 }
 
-/// Down, then mute, then well: without a restart everything arrives, and what no broker has
-/// confirmed is pending all the time.
+/// The broker is down, then unresponsive, then healthy. Every message stays pending until it is
+/// acknowledged, and all are delivered without a proxy restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_refused_then_mute_then_well_gets_everything() {
     const COUNT: usize = 1_500;
@@ -154,7 +155,7 @@ async fn a_broker_that_is_refused_then_mute_then_well_gets_everything() {
 
     line.set(Fault::Refuse).await;
     client.reset().await;
-    // A broker that is down looks down to its clients.
+    // While the broker is down, the proxy rejects connections to its port.
     RawClient::turned_away(proxy.port_of("broker-a", 0)).await;
     clock.set(START + 2_000);
     until("refused connections", || proxy.retries("connect") >= 8).await;
@@ -162,13 +163,13 @@ async fn a_broker_that_is_refused_then_mute_then_well_gets_everything() {
 
     line.set(Fault::BlackHole).await;
     clock.set(START + 4_000);
-    // The first that gives up ends the connection, and with it the others of all eight queues.
+    // The first timeout closes the connection, which fails the attempts for all eight queues.
     let given_up = || proxy.retries("timeout") + proxy.retries("closed");
-    until("time-outs", || proxy.retries("timeout") > 0 && given_up() >= 8).await;
+    until("timeouts", || proxy.retries("timeout") > 0 && given_up() >= 8).await;
     assert!(overdue.get() > 800 && pending() == all);
     assert_eq!(proxy.metrics.dispatch_delivered.get(), 0);
 
-    // Whatever was half sent into the hole goes with its connection.
+    // Close the black-holed connection to discard partially sent requests.
     line.set(Fault::Refuse).await;
     line.set(Fault::Pass).await;
     clock.set(START + 6_000);
@@ -177,7 +178,7 @@ async fn a_broker_that_is_refused_then_mute_then_well_gets_everything() {
     let ledger = std::mem::take(&mut *ledger.lock().unwrap());
     assert_eq!(ledger.stored.len(), COUNT);
     assert!(ledger.stored.values().all(|times| *times == 1));
-    // Each queue in order, however often its first message was tried alone.
+    // Each queue stays in order, however often its first message was retried individually.
     let mut queues: HashMap<String, Vec<usize>> = HashMap::new();
     for seen in broker.requests() {
         queues.entry(seen.ext("e")).or_default().push(body_of(&seen).parse().unwrap());
@@ -185,14 +186,13 @@ async fn a_broker_that_is_refused_then_mute_then_well_gets_everything() {
     assert!(queues.len() == 8 && queues.values().all(|numbers| numbers.is_sorted()), "{queues:?}");
     assert!(
         ledger.margin.unwrap() >= 0,
-        "pending fell below what was unconfirmed: {:?}",
+        "the pending gauge fell below the unacknowledged count: {:?}",
         ledger.margin
     );
     proxy.stop().await;
 }
 
-/// An answer that comes twice or under a foreign number completes nothing twice and nothing else, and
-/// one that comes late completes its message.
+/// A duplicate response or an unknown opaque completes no message. A slow response still does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stray_answers_to_forwards_are_dropped_and_counted() {
     let broker = ScriptedPeer::start(|seen| {
@@ -214,7 +214,7 @@ async fn stray_answers_to_forwards_are_dropped_and_counted() {
     let seen = broker.until_requests(310, 3).await;
     until("two deliveries", || proxy.metrics.dispatch_delivered.get() == 2).await;
     let strays = &proxy.metrics.upstream_late_answers;
-    until("two strays", || strays.get() == 2).await;
+    until("two unmatched responses", || strays.get() == 2).await;
     proxy.pending(1).await;
     let late = seen.iter().find(|seen| body_of(seen) == "late").unwrap();
     broker.answer(late, &Reply::stored(0, 0));
@@ -264,7 +264,7 @@ async fn forwards_whose_connection_breaks_at_any_point_are_sent_again() {
     proxy.stop().await;
 }
 
-/// Fifty requests in flight on each of twenty connections, all under the same numbers.
+/// Twenty connections each have fifty requests in flight, with the same opaque values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fault_upstream_ends_its_own_connection_and_no_other() {
     const CLIENTS: usize = 20;
@@ -301,7 +301,7 @@ async fn a_fault_upstream_ends_its_own_connection_and_no_other() {
         for client in &mut *struck {
             client.send(ask(99, "now"), IN_FLIGHT).await;
             if round < 4 {
-                // Be it before or within an answer, as a direct client would see it.
+                // As on a direct connection, whether the fault is before or during the response.
                 client.reset().await;
                 continue;
             }
@@ -312,7 +312,7 @@ async fn a_fault_upstream_ends_its_own_connection_and_no_other() {
             assert_eq!(client.answer(first).await.body, "now");
             assert_eq!(client.answer(second).await.body, "now");
         }
-        // The answers come late and in another order.
+        // Respond late and in reverse order.
         for seen in pulls[pulled - CLIENTS * IN_FLIGHT as usize..].iter().rev() {
             broker.answer(seen, &Reply::body(seen.request.body.clone()));
         }
@@ -326,15 +326,15 @@ async fn a_fault_upstream_ends_its_own_connection_and_no_other() {
         drop(clients);
         broker.until("only the proxy's own connection to remain", |log| log.open == 1).await;
         let twins: HashSet<_> = pulls.iter().map(|seen| seen.connection).collect();
-        assert_eq!(twins.len(), (round + 1) * CLIENTS, "one twin each");
-        until("the sessions to end", || proxy.metrics.session_open.get() == 0).await;
+        assert_eq!(twins.len(), (round + 1) * CLIENTS, "one upstream connection per client");
+        until("the sessions to close", || proxy.metrics.session_open.get() == 0).await;
     }
     broker.script(|_| Act::Reply(Reply::code(0)));
     nobody_home(&proxy, &line).await;
     proxy.stop().await;
 }
 
-/// Each client learns it at once, and the next one after the repair is served.
+/// Clients fail immediately while the broker is down, and can connect again once it recovers.
 async fn nobody_home(proxy: &Proxy, line: &FaultRelay) {
     let port = proxy.port_of("broker-a", 0);
     let mut open = proxy.client().await;
@@ -348,7 +348,7 @@ async fn nobody_home(proxy: &Proxy, line: &FaultRelay) {
     RawClient::connect_when_open(port).await.call(ask(34, ""), 1).await;
 }
 
-/// What the proxy answers itself and what brokers answer, under one number on many connections.
+/// Local and relayed responses use the same opaque on several connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equal_numbers_of_several_clients_never_mix() {
     let broker = ScriptedPeer::start(without_acl(|_| Act::Never)).await;
@@ -359,7 +359,7 @@ async fn equal_numbers_of_several_clients_never_mix() {
         clients.push(proxy.client().await);
     }
     for (n, client) in (0..).zip(&mut clients) {
-        // Odd ones are held under the number that even ones wait on.
+        // Sends from odd clients are held. Even clients wait for the broker, with the same opaque.
         let delay = if n % 2 == 1 { "\u{2}DELAY\u{1}18" } else { "" };
         let send = send_v2("Orders", n, &format!("UNIQ_KEY\u{1}{n}{delay}"), n.to_string());
         client.send(send, 7).await;
@@ -389,7 +389,7 @@ async fn equal_numbers_of_several_clients_never_mix() {
     }
     ids.sort();
     ids.dedup();
-    assert_eq!(ids.len(), 4, "ids of held messages");
+    assert_eq!(ids.len(), 4, "held messages must have distinct ids");
     drop(clients);
     proxy.stop().await;
 }
@@ -401,7 +401,7 @@ async fn a_brokers_own_requests_reach_their_client_and_harm_nobody_when_it_is_si
     let clock = TestClock::new();
     let proxy = Proxy::before(&broker.address(), clock.clone()).await;
     let mut clients: [RawClient; 2] = [proxy.client().await, proxy.client().await];
-    // Whose twin is whose: each has asked once.
+    // One request per client identifies its upstream connection.
     for (n, client) in (0..).zip(&mut clients) {
         client.call(ask(34, format!("client {n}")), 1).await;
     }
@@ -414,7 +414,7 @@ async fn a_brokers_own_requests_reach_their_client_and_harm_nobody_when_it_is_si
     hold_all(&mut clients[0], vec![send]).await;
     clock.advance(1_000);
     let own = broker.until_requests(310, 1).await[0].connection;
-    assert!(!twins.contains(&own), "a forward on a client's connection");
+    assert!(!twins.contains(&own), "delivered on a client's connection");
     for connection in [twins[0], own] {
         for (opaque, code) in (1..).zip(ASKED) {
             let mut request = ask(code, format!("to {connection}"));
@@ -422,11 +422,11 @@ async fn a_brokers_own_requests_reach_their_client_and_harm_nobody_when_it_is_si
             broker.push(connection, &request);
         }
     }
-    // Nobody stands behind our own connection: the broker is told so, five times.
-    let log = broker.until("five refusals", |log| log.answers.len() == 5).await;
+    // The proxy's own connection has no client, so the proxy rejects all five requests.
+    let log = broker.until("five rejections", |log| log.answers.len() == 5).await;
     let refusals: Vec<_> = log.answers.iter().map(|a| (a.header.code, a.header.opaque)).collect();
     assert_eq!(refusals, [(3, 1), (3, 2), (3, 3), (3, 4), (3, 5)]);
-    // The silent client's connection goes on, with the same numbers in use in both directions.
+    // The client does not respond, but its connection still works, even with the same opaques.
     for opaque in 1..=5 {
         assert_eq!(clients[0].call(ask(34, ""), opaque).await.header.code, 0);
         assert_eq!(clients[1].call(ask(34, ""), opaque).await.header.code, 0);
@@ -436,7 +436,7 @@ async fn a_brokers_own_requests_reach_their_client_and_harm_nobody_when_it_is_si
     assert!(clients[0].pushed.iter().all(|request| request.body == format!("to {}", twins[0])));
     assert!(clients[1].pushed.is_empty());
     assert_eq!(broker.log().answers.len(), 5);
-    // And forwards go on over the connection that was asked.
+    // Deliveries continue on the same connection.
     hold_all(&mut clients[1], vec![send_v2("Orders", 0, "DELAY\u{1}1", "held")]).await;
     clock.advance(1_000);
     assert_eq!(broker.until_requests(310, 2).await[1].connection, own);

@@ -1,4 +1,4 @@
-//! Much at once: everything due on the hour, and what has gathered while a broker was away.
+//! Bursts: many messages with one due time, and the backlog after a broker outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ async fn a_message_among_thousands_that_are_due_with_it_waits_for_its_turn_only(
     let mut client = proxy.client().await;
     let due = START + HOUR;
     hold_all(&mut client, sends(TOPICS, EACH, |_| due)).await;
-    // Accepted last, and due with the last of them.
+    // Accepted last, with the same due time as the burst.
     let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
     let other = send_v2("other", 0, &properties, format!("{due}:{TOPICS}:0"));
     hold_all(&mut client, vec![other]).await;
@@ -50,8 +50,8 @@ async fn a_message_among_thousands_that_are_due_with_it_waits_for_its_turn_only(
     let arrived = arrivals(&witness.bodies());
     assert_eq!(arrived.iter().collect::<BTreeSet<_>>().len(), TOPICS * EACH + 1);
     let before = arrived.iter().position(|(topic, _)| *topic == TOPICS).unwrap();
-    // No lane starts more than its window before the others have had their turns.
-    assert!(before < TOPICS * 128, "{before} came first");
+    // Lanes are served round-robin, at most one window of messages at a time.
+    assert!(before < TOPICS * 128, "{before} messages were delivered before it");
     drop(client);
     proxy.stop().await;
 }
@@ -74,7 +74,7 @@ async fn what_has_gathered_in_an_hour_leaves_with_what_falls_due_meanwhile() {
     let mut proxy = Proxy::start(names.address(), clock.clone()).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
-    // All through the hour, and the last tenth a minute after it.
+    // 90% are due during the one-hour outage, and the rest a minute after it.
     let step = HOUR / (EACH as i64 * 9 / 10);
     let due = |n: usize| match n < EACH * 9 / 10 {
         true => START + 60_000 + n as i64 * step,
@@ -90,7 +90,7 @@ async fn what_has_gathered_in_an_hour_leaves_with_what_falls_due_meanwhile() {
     way.set(Fault::Pass).await;
     clock.set(START + HOUR + 180_000);
     let taken = (TOPICS - 1) * EACH;
-    until("all but the refused", || proxy.metrics.dispatch_delivered.get() == taken as u64).await;
+    until("all topics except T3", || proxy.metrics.dispatch_delivered.get() == taken as u64).await;
     assert_eq!(overdue.get(), EACH as i64);
     let mut by_topic: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     let bodies: Vec<_> = broker.requests().iter().flat_map(|seen| seen.bodies()).collect();
@@ -101,7 +101,7 @@ async fn what_has_gathered_in_an_hour_leaves_with_what_falls_due_meanwhile() {
     }
     for (topic, numbers) in by_topic.into_iter().filter(|(topic, _)| *topic != 3) {
         assert_eq!(numbers.iter().collect::<BTreeSet<_>>().len(), EACH, "topic {topic}");
-        assert_eq!(numbers.len(), EACH, "topic {topic}: some came twice");
+        assert_eq!(numbers.len(), EACH, "topic {topic} has duplicates");
     }
     drop(client);
     proxy.stop().await;

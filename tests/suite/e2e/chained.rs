@@ -1,5 +1,5 @@
-//! A proxy behind another one: what the first has held until it was due, the second lets through, though
-//! its messages still name their delay.
+//! Two chained proxies. The second relays what the first delivers, even though the messages still
+//! carry their delay properties.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::support::peer::ScriptedPeer;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_is_held_once() {
     let broker = ScriptedPeer::broker().await;
-    // By the clock of the second one it is early.
+    // This proxy's clock never reaches the due time.
     let second = Proxy::before(&broker.address(), TestClock::new()).await;
     let clock = TestClock::new();
     let dir = Arc::new(tempfile::tempdir().unwrap());

@@ -1,5 +1,5 @@
-//! A data directory belongs to the cluster that it was first used with: another one gets nothing of
-//! it, and puts nothing into it.
+//! A data directory is bound to the first cluster it is used with. The proxy neither delivers its
+//! messages to another cluster nor holds messages for one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::support::{bytes, soon};
 
 const DUE: i64 = START + 5_000;
 
-/// What a name server says that knows `broker-a` of these clusters.
+/// A cluster info body with one broker, `broker-<cluster>`, per (cluster, address) pair.
 fn answer(clusters: &[(&str, &str)]) -> String {
     let one = |(cluster, broker): &(&str, &str)| {
         let name = format!("broker-{cluster}");
@@ -26,7 +26,7 @@ fn answer(clusters: &[(&str, &str)]) -> String {
     match clusters {
         [] => r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#.to_owned(),
         [cluster] => one(cluster),
-        // Of several only the first table counts, and it has the cluster of each broker.
+        // Merge only brokerAddrTable, which names each broker's cluster.
         [first, others @ ..] => others.iter().fold(one(first), |all, other| {
             let other = one(other);
             let entry = other.split_once("Table\":{").unwrap().1.split_once("},\"cluster").unwrap();
@@ -43,7 +43,7 @@ fn delayed(body: &str) -> Command {
     send_v2("Orders", 0, &format!("TIMER_DELIVER_MS\u{1}{DUE}"), format!("{DUE}:{body}"))
 }
 
-/// Waits until the page names this as missing.
+/// Waits until `/ready` reports exactly these conditions as missing.
 pub(crate) async fn ready_says(proxy: &Proxy, missing: &[&str]) {
     let wanted = json!({"ready": missing.is_empty(), "missing": missing});
     soon(&format!("{wanted}"), async {
@@ -54,10 +54,10 @@ pub(crate) async fn ready_says(proxy: &Proxy, missing: &[&str]) {
     .await;
 }
 
-/// A directory with one message for `broker-old` of the cluster `old`.
+/// Creates a directory with one held message for `broker-old` in cluster `old`.
 async fn used_by_old(old: &Witness, clock: &TestClock) -> Arc<TempDir> {
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    // Small segments: each start reads one.
+    // Use small segments, because each startup reads one.
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
     let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":262144}"#;
@@ -92,12 +92,12 @@ async fn another_clusters_name_servers_get_nothing_and_bring_nothing() {
     assert_eq!(client.call(send_v2("Orders", 0, "", plain.clone()), 2).await.header.code, 0);
     ready_says(&proxy, &["ownCluster"]).await;
     clock.set(DUE);
-    until("two tries", || proxy.retries("no_master") >= 2).await;
+    until("two attempts", || proxy.retries("no_master") >= 2).await;
     assert_eq!((old.count(), new.bodies()), (0, vec![plain]));
     drop(client);
     proxy.stop().await;
 
-    // Back where it belongs.
+    // Restart with the original cluster.
     let names = names_of(&[("old", &old.peer.address())]).await;
     let proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
     proxy.delivered(1).await;
@@ -105,7 +105,7 @@ async fn another_clusters_name_servers_get_nothing_and_bring_nothing() {
     proxy.stop().await;
 }
 
-/// All that it held has been delivered: nobody can get what is not his.
+/// With no pending messages, nothing can be delivered to the wrong cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_directory_is_for_whichever_cluster_there_is() {
     let clock = TestClock::new();
@@ -154,7 +154,7 @@ async fn an_adopted_directory_is_the_other_clusters_from_then_on() {
     proxy.stop().await;
 }
 
-/// Two default installations: the names say nothing, but the addresses do.
+/// Two default installations have the same names and differ only in their addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_the_same_name_elsewhere_is_another_one() {
     let clock = TestClock::new();
@@ -167,11 +167,11 @@ async fn a_cluster_of_the_same_name_elsewhere_is_another_one() {
     let mut proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
     proxy.ready().await;
     ready_says(&proxy, &["ownCluster"]).await;
-    until("two tries", || proxy.retries("no_master") >= 2).await;
+    until("two attempts", || proxy.retries("no_master") >= 2).await;
     proxy.stop().await;
     assert_eq!((old.count(), new.count()), (0, 0));
 
-    // The name server has moved, and the broker has not; then the broker does.
+    // It is the same cluster if the name server's address changes first and the broker's later.
     let first = body(&old);
     names.script(move |_| Act::Reply(Reply::body(first.clone())));
     let proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
@@ -186,8 +186,8 @@ async fn a_cluster_of_the_same_name_elsewhere_is_another_one() {
     assert_eq!((old.count(), new.count()), (1, 0));
 }
 
-/// A start on each answer in turn: none, of a name server that was just restarted; one more cluster;
-/// and then that one alone.
+/// The proxy starts three times. The name server lists no cluster (as after its own restart), then
+/// the old and a new cluster, then only the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ignorance_and_further_clusters_are_no_other_cluster() {
     let clock = TestClock::new();
@@ -219,7 +219,7 @@ async fn ignorance_and_further_clusters_are_no_other_cluster() {
     assert_eq!((old.count(), new.count()), (1, 2));
 }
 
-/// A route is all it takes to reach a broker: nothing is held for it before it is clear whose it is.
+/// A client needs only a route to reach a broker, so it can send before the cluster is verified.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_producer_that_is_faster_than_the_first_answer_is_refused_too() {
     let clock = TestClock::new();

@@ -1,4 +1,4 @@
-//! Failover of what may, and never of what is ordered, as the flags say.
+//! Failover to another broker, which never applies to ordered topics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn a_dead_brokers_messages_go_to_another_one_but_for_ordered_topics() {
     let taken = b.until_requests(310, 1).await;
     assert_eq!((body_of(&taken[0]).as_str(), taken[0].ext("e").as_str()), ("audit", "2"));
     let metrics = &proxy.metrics;
-    until("the end of one", || metrics.dispatch_overdue.get() == 2).await;
+    until("one message to complete", || metrics.dispatch_overdue.get() == 2).await;
     assert_eq!(metrics.dispatch_failed_over.get(), 1);
     to_a.set(Fault::Pass).await;
     proxy.delivered(3).await;

@@ -1,4 +1,4 @@
-//! What a broker gets when a held message falls due: the send as it came, byte for byte, less what
+//! A delivered message matches the original send byte for byte, except for the properties that
 //! would delay it again.
 
 use std::fmt::Write;
@@ -9,11 +9,11 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use super::harness::{Proxy, START, TestClock, is_ours, until};
 use crate::support::peer::ScriptedPeer;
 
-/// A send as a Java client writes it.
+/// A send request as a Java client encodes it.
 #[derive(Clone)]
 struct Sent {
     code: i32,
-    /// `key:value` pairs; the value of the properties is a `?`.
+    /// The ext fields. `?` is a placeholder for the properties.
     ext: Vec<(&'static str, &'static str)>,
     properties: String,
     flag: i32,
@@ -67,8 +67,8 @@ impl Sent {
         }
     }
 
-    /// The frame with a binary header, by hand. Java's encoder writes ext fields twice where a hook
-    /// has set them too, so each stands here twice, and only the last counts.
+    /// Encodes a frame with a binary header. Java's encoder repeats ext fields that a hook has also
+    /// set, so every field is written twice here. The last occurrence takes precedence.
     fn binary_frame(&self, opaque: i32) -> Vec<u8> {
         let low_16 = |value: i32| [value.to_be_bytes()[2], value.to_be_bytes()[3]];
         let long = |text: &str| {
@@ -96,7 +96,7 @@ impl Sent {
         frame
     }
 
-    /// The frame, by hand: nothing of ours writes what is compared.
+    /// Encodes a frame with a JSON header, independently of the encoder under test.
     fn frame(&self, opaque: i32) -> Vec<u8> {
         let properties = self.properties.replace('\u{1}', "\\u0001").replace('\u{2}', "\\u0002");
         let mut ext = String::new();
@@ -117,14 +117,13 @@ impl Sent {
         frame
     }
 
-    /// As it is forwarded: these properties, and an answer is wanted.
+    /// The expected delivery: the same send with these properties, and never one-way.
     fn with(&self, properties: impl Into<String>) -> Self {
         Self { properties: properties.into(), flag: 0, ..self.clone() }
     }
 }
 
-/// Holds every first one, lets it fall due, and expects the second one at the broker, whichever
-/// form of header it came with.
+/// Checks each (sent, expected at the broker) pair with both header encodings.
 async fn assert_forwarded(pairs: &[(Sent, Sent)]) {
     assert_forwarded_from(Sent::frame, pairs).await;
     let in_16_bits = |(sent, expected): &(Sent, Sent)| {
@@ -147,13 +146,13 @@ async fn assert_forwarded_from(form: fn(&Sent, i32) -> Vec<u8>, pairs: &[(Sent, 
         if sent.flag == 0 {
             let answer = client.answer(opaque).await;
             assert!(answer.header.code == 0 && is_ours(&answer), "{answer:?}");
-            assert_eq!(answer.encode()[4], form(sent, 0)[4], "answered in the form it came in");
+            assert_eq!(answer.encode()[4], form(sent, 0)[4], "wrong response encoding");
         } else {
-            until("it to be accepted", || proxy.metrics.store_accepted.get() > n as u64).await;
+            until("the hold", || proxy.metrics.store_accepted.get() > n as u64).await;
         }
         assert_eq!(broker.requests().len(), n, "relayed");
         clock.set(DUE);
-        until("a message", || broker.requests().len() > n).await;
+        until("the delivery", || broker.requests().len() > n).await;
         let seen = &broker.requests()[n];
         let expected = expected.frame(seen.request.header.opaque);
         assert!(
@@ -165,7 +164,7 @@ async fn assert_forwarded_from(form: fn(&Sent, i32) -> Vec<u8>, pairs: &[(Sent, 
         );
         proxy.pending(0).await;
     }
-    // One-way sends had no answer: the next frame answers the next request.
+    // One-way sends got no response, so the next frame is the response to this request.
     client.send_bytes(&form(&Sent::of(310, "KEYS\u{1}last"), i32::MAX)).await;
     let next = Command::decode(&client.next_frame().await.unwrap()).unwrap();
     assert_eq!(next.header.opaque, i32::MAX);
@@ -173,9 +172,9 @@ async fn assert_forwarded_from(form: fn(&Sent, i32) -> Vec<u8>, pairs: &[(Sent, 
     proxy.stop().await;
 }
 
-/// When all of these fall due.
+/// The due time of every message in these tests.
 const DUE: EpochMs = START + 10_000;
-/// Each way to ask for that time.
+/// Each delay property, with the value that results in [`DUE`].
 const KINDS: [(&str, &str); 5] = [
     ("DELAY", "3"),
     ("__STARTDELIVERTIME", "1800000010000"),
@@ -188,13 +187,13 @@ fn is_absolute(kind: &str) -> bool {
     matches!(kind, "__STARTDELIVERTIME" | "TIMER_DELIVER_MS")
 }
 
-/// What stands in the place of a relative delay.
+/// Appends `DUE_TIMESTAMP`, which replaces a relative delay.
 fn with_due(properties: &str) -> String {
     let between = if properties.is_empty() || properties.ends_with('\u{2}') { "" } else { "\u{2}" };
     format!("{properties}{between}DUE_TIMESTAMP\u{1}{DUE}\u{2}")
 }
 
-/// A property string, ended with a separator (Go, Java up to 4.9.0) or not.
+/// Joins properties, optionally with a trailing separator (as in Go, and Java up to 4.9.0).
 fn joined(parts: &[String], ended: bool) -> String {
     let mut text = parts.join("\u{2}");
     if ended && !parts.is_empty() {
@@ -256,7 +255,7 @@ async fn several_delays_on_one_message_leave_nothing_either() {
                 add(&[level, other], left);
                 add(&[other, level], left);
             }
-            // The same name twice, and names that only look alike.
+            // Duplicate property names, and names that only resemble delay properties.
             add(&["DELAY\u{1}9", "A\u{1}b", level], &["A\u{1}b"]);
             add(&["DELAY\u{1}0", ms, "DELAY\u{1}-1"], &[]);
             let alike = ["DELAYS\u{1}1", "XDELAY\u{1}1", "TIMER_DELAY_MSX\u{1}1", "delay\u{1}1"];
@@ -279,7 +278,7 @@ async fn what_a_message_is_does_not_change() {
         let java = Sent::of(code, delayed(&properties));
         let left = with_due(&properties);
         pairs.push((java.clone(), java.with(&left)));
-        // `TAGS` with the text null, as a real dump had it.
+        // `TAGS` set to the string "null", as seen in production traffic.
         let null = Sent::of(code, delayed("KEYS\u{1}4711\u{2}TAGS\u{1}null\u{2}WAIT\u{1}false"));
         pairs.push((
             null.clone(),
@@ -288,7 +287,7 @@ async fn what_a_message_is_does_not_change() {
         let mut go = Sent { language: "GO", version: 317, ..java.clone() };
         go.properties.push('\u{2}');
         pairs.push((go.clone(), go.with(&left)));
-        // The ONS client writes releases near 2^31.
+        // The ONS client sends version numbers close to 2^31.
         let ons = Sent { version: 2_147_483_459, ..java.clone() };
         pairs.push((ons.clone(), ons.with(&left)));
         let oneway = Sent { flag: 2, ..java.clone() };
@@ -297,7 +296,7 @@ async fn what_a_message_is_does_not_change() {
         more.ext.push(("zz-later", "field"));
         more.ext.insert(0, ("AccessKey", "key"));
         pairs.push((more.clone(), more.with(&left)));
-        // Compressed by its sysFlag; sizes in one read, in several, and as large as brokers take.
+        // The sysFlag says compressed. Sizes: one read, several reads, and the broker's maximum.
         for len in [0, 256, 100_000, 4 << 20] {
             let body = (0..len).map(|n: usize| (n ^ (n >> 8)) as u8).collect();
             let sized = Sent { body, ..java.clone() };

@@ -1,5 +1,5 @@
-//! A file system that is really full: nothing accepted is lost, what is due goes on leaving and makes
-//! room, and nobody has to restart anything.
+//! On a full file system no accepted message is lost, deliveries continue and free up space, and
+//! the proxy recovers without a restart.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,11 +17,11 @@ use crate::support::soon;
 
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 24 * 60 * MINUTE;
-/// When messages are due, in turn: some in memory, some in files of each level.
+/// Used in rotation, so that messages wait in memory and in the slot files of every level.
 const DELAYS: [i64; 4] = [2 * MINUTE, 30 * MINUTE, 2 * DAY, 20 * DAY];
 const BODY: usize = 64 << 10;
 
-/// A file system in memory for as long as the value lives.
+/// A tmpfs that is unmounted on drop.
 struct Tmpfs(PathBuf);
 
 impl Tmpfs {
@@ -32,7 +32,7 @@ impl Tmpfs {
         let mount = mount.unwrap();
         assert!(
             mount.status.success(),
-            "this test fills a file system of its own, which only root may mount: {}",
+            "cannot mount a tmpfs; this test must run as root: {}",
             String::from_utf8_lossy(&mount.stderr)
         );
         Self(at.to_path_buf())
@@ -41,13 +41,13 @@ impl Tmpfs {
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
-        // Lazily: a test that fails leaves files open.
+        // Unmount lazily, because a failing test leaves files open.
         let umount = Process::new("umount").arg("-l").arg(&self.0).status();
         assert!(umount.unwrap().success() || std::thread::panicking());
     }
 }
 
-/// How often each held message came, by its number.
+/// Delivery counts by message number.
 type Came = Arc<Mutex<BTreeMap<usize, usize>>>;
 
 async fn broker(clock: &TestClock, came: &Came) -> ScriptedPeer {
@@ -55,7 +55,7 @@ async fn broker(clock: &TestClock, came: &Came) -> ScriptedPeer {
     ScriptedPeer::start(move |seen| {
         let text = std::str::from_utf8(&seen.request.body).unwrap().trim_end_matches('.');
         if let Some((due, number)) = text.split_once(':') {
-            assert!(due.parse::<i64>().unwrap() <= clock.now(), "{text} is early");
+            assert!(due.parse::<i64>().unwrap() <= clock.now(), "{text} was delivered early");
             *came.lock().unwrap().entry(number.parse().unwrap()).or_default() += 1;
         }
         Act::Reply(Reply::stored(0, 0))
@@ -63,7 +63,7 @@ async fn broker(clock: &TestClock, came: &Came) -> ScriptedPeer {
     .await
 }
 
-/// Numbers of messages that were accepted.
+/// Sends numbered messages and records which are accepted.
 struct Producer {
     client: RawClient,
     sent: usize,
@@ -71,7 +71,7 @@ struct Producer {
 }
 
 impl Producer {
-    /// Why it was not accepted, if that is so.
+    /// Sends a delayed message. Returns the remark if it is rejected.
     async fn hold(&mut self, now: i64) -> Option<String> {
         let number = self.sent;
         self.sent += 1;
@@ -115,14 +115,14 @@ async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
         }
     };
     assert!(refusal.starts_with("disk full: "), "{refusal}");
-    // Whatever the files take or give back meanwhile, everything else goes on.
+    // Relaying keeps working, whether or not more holds fit.
     for _ in 0..200 {
         producer.hold(START).await;
         producer.relay().await;
     }
     broker.forget();
 
-    // A start has no room either.
+    // Restart while the disk is full.
     drop(producer.client);
     proxy.stop().await;
     let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
@@ -130,13 +130,13 @@ async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
     producer.client = proxy.client().await;
     producer.relay().await;
 
-    // What was in memory leaves, and makes room.
+    // Delivering the near messages frees up space.
     clock.set(START + DELAYS[0]);
     let near = producer.accepted.iter().filter(|number| *number % DELAYS.len() == 0).count();
     proxy.delivered(near).await;
-    soon("room", async {
+    soon("a hold to be accepted", async {
         while producer.hold(clock.now()).await.is_some() {
-            // The far levels try again every 15 s.
+            // The far levels retry every 15 s.
             clock.advance(1_000);
         }
     })
@@ -149,10 +149,10 @@ async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
     proxy.delivered(producer.accepted.len()).await;
     proxy.pending(0).await;
     let counts = std::mem::take(&mut *came.lock().unwrap());
-    assert!(counts.keys().eq(&producer.accepted), "lost or made up");
-    assert!(counts.values().all(|times| *times == 1), "more than once");
+    assert!(counts.keys().eq(&producer.accepted), "missing or unexpected messages");
+    assert!(counts.values().all(|times| *times == 1), "duplicate deliveries");
     until("free space", || {
-        // Segments go with the checkpoint after next, 15 s apart.
+        // Deleting a segment takes two checkpoints, 15 s apart.
         clock.advance(1_000);
         proxy.metrics.store_segments.get() <= 3
     })

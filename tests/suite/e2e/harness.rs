@@ -1,5 +1,5 @@
-//! What every test of the whole has: a running proxy on a directory of its own, a clock that may
-//! stand still, and a broker that notes when each message reached it.
+//! The end-to-end harness: a proxy with its own data directory, a manual clock, and a broker that
+//! records when each message arrives.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,14 +22,14 @@ use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
 use crate::support::{bytes, soon};
 
-/// A round second, far from any time that a real clock shows.
+/// The initial wall time: a whole second, unrelated to the real clock.
 pub(crate) const START: EpochMs = 1_800_000_000_000;
-/// Sends in one go: fewer answers than a session owes before it stops reading.
+/// Below the number of outstanding responses at which a session stops reading.
 const AT_ONCE: usize = 1_000;
 
 // === Time ===
 
-/// Wall time stands still until it is set; waits between tries run on the machine's clock.
+/// Wall time changes only when it is set. Monotonic time, used for retry backoff, is real.
 #[derive(Clone)]
 pub(crate) struct TestClock {
     wall: ManualClock,
@@ -37,7 +37,7 @@ pub(crate) struct TestClock {
     gate: Arc<Gate>,
 }
 
-/// Keeps the store from reading its log while it is shut.
+/// Blocks the store's recovery while it is closed.
 #[derive(Default)]
 struct Gate {
     shut: Mutex<bool>,
@@ -62,7 +62,7 @@ impl TestClock {
         self.wall.wall_ms()
     }
 
-    /// Reading the log takes until [`TestClock::let_recover`].
+    /// Blocks recovery until [`TestClock::unblock_recovery`] is called.
     pub(crate) fn hold_up_recovery(&self) {
         *self.gate.shut.lock().unwrap() = true;
     }
@@ -80,12 +80,12 @@ impl Clock for TestClock {
 
     fn monotonic(&self) -> Duration {
         match std::thread::current().name() {
-            // The first thing that this thread does with a clock is to time the reading of the log.
+            // The writer thread first reads the clock to time its recovery.
             Some("store-writer") => {
                 let shut = self.gate.shut.lock().unwrap();
                 drop(self.gate.bell.wait_while(shut, |shut| *shut).unwrap());
             }
-            // Nobody's patience ends meanwhile, however busy the machine is.
+            // Freeze the watchdog so that waiting holds cannot time out on a busy machine.
             Some("store-watch") if *self.gate.shut.lock().unwrap() => return Duration::ZERO,
             _ => {}
         }
@@ -103,13 +103,13 @@ pub(crate) struct Proxy {
     pub(crate) app: App,
     pub(crate) metrics: Metrics,
     ports: BTreeMap<(String, i64), SocketAddr>,
-    /// Answers 105 and 106 as long as the test lives.
+    /// Keeps the name server alive for route (105) and cluster info (106) requests.
     _names: Option<ScriptedPeer>,
     dir: Arc<TempDir>,
 }
 
 impl Proxy {
-    /// In front of one broker, `broker-a`, and accepting holds.
+    /// Starts a proxy in front of one broker, `broker-a`, and waits until it accepts holds.
     pub(crate) async fn before(broker: &str, clock: impl Clock) -> Self {
         let cluster = cluster_body(&[("broker-a", 0, broker)], "");
         let names = ScriptedPeer::name_server("{}", &cluster).await;
@@ -119,13 +119,13 @@ impl Proxy {
         proxy
     }
 
-    /// With this name server; the log is still being read.
+    /// Starts a proxy in a new directory, without waiting for recovery.
     pub(crate) async fn start(name_server: String, clock: impl Clock) -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         Self::start_in(dir, vec![name_server], clock).await
     }
 
-    /// The same in a directory that may have been used, with several name servers.
+    /// Like [`Proxy::start`], with a given directory and any number of name servers.
     pub(crate) async fn start_in(
         dir: Arc<TempDir>,
         name_servers: Vec<String>,
@@ -134,7 +134,7 @@ impl Proxy {
         Self::start_as(dir, name_servers, clock, |_| ()).await
     }
 
-    /// The same, configured to something else.
+    /// Like [`Proxy::start_in`], with a modified [`Config`].
     pub(crate) async fn start_as(
         dir: Arc<TempDir>,
         name_servers: Vec<String>,
@@ -145,7 +145,7 @@ impl Proxy {
         Self::start_set(dir, name_servers, clock, change).await
     }
 
-    /// The same, with whatever settings.
+    /// Like [`Proxy::start_in`], with modified [`Settings`].
     pub(crate) async fn start_set(
         dir: Arc<TempDir>,
         name_servers: Vec<String>,
@@ -159,12 +159,12 @@ impl Proxy {
         Self { app, metrics, ports: BTreeMap::new(), _names: None, dir }
     }
 
-    /// Its directory, which outlives it.
+    /// The proxy's directory. Keep it to restart with the same data.
     pub(crate) fn dir(&self) -> Arc<TempDir> {
         Arc::clone(&self.dir)
     }
 
-    /// Waits until holds are accepted, and asks for the brokers' ports as a client would.
+    /// Waits until holds are accepted, then discovers the broker ports as a client would.
     pub(crate) async fn ready(&mut self) {
         soon("recovery", self.app.ready()).await.unwrap();
         self.learn_ports().await;
@@ -182,12 +182,12 @@ impl Proxy {
         self.ports = addresses.map(port).collect();
     }
 
-    /// Our address for this broker.
+    /// The proxy's listener address for this broker.
     pub(crate) fn port_of(&self, name: &str, id: i64) -> SocketAddr {
         self.ports[&(name.to_owned(), id)]
     }
 
-    /// A client of `broker-a`.
+    /// Connects a client to the proxy's port for `broker-a`.
     pub(crate) async fn client(&self) -> RawClient {
         RawClient::connect(self.port_of("broker-a", 0)).await
     }
@@ -196,12 +196,12 @@ impl Proxy {
         RawClient::connect(self.app.namesrv).await
     }
 
-    /// Status and body of a page.
+    /// Sends a GET request to the admin API. Returns the status and body.
     pub(crate) async fn get(&self, path: &str) -> (u16, String) {
         self.ask("GET", path, "").await
     }
 
-    /// Status and body of the answer to an operator.
+    /// Sends a request to the admin API. Returns the status and body.
     pub(crate) async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let (host, len) = (self.app.admin, body.len());
         let mut stream = TcpStream::connect(host).await.unwrap();
@@ -220,15 +220,15 @@ impl Proxy {
         self.told("GET", path, "").await
     }
 
-    /// Status and JSON of the answer to an operator.
+    /// Like [`Proxy::http`], but parses the body as JSON.
     pub(crate) async fn told(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
         let (status, text) = self.ask(method, path, body).await;
         let answer = serde_json::from_str(&text);
         (status, answer.unwrap_or_else(|_| panic!("{method} {path}: {text}")))
     }
 
-    /// Waits until nothing due is left, and expects that so many have been delivered by then: one
-    /// more, or one that is handed over and held back, came before its time.
+    /// Waits until dispatch is idle, and asserts that exactly `total` messages were delivered. An
+    /// extra message, whether delivered or waiting in dispatch, was released early.
     pub(crate) async fn delivered(&self, total: usize) {
         let total = u64::try_from(total).unwrap();
         let m = &self.metrics;
@@ -238,7 +238,7 @@ impl Proxy {
         assert_eq!(m.dispatch_delivered.get(), total);
     }
 
-    /// Waits until this many are pending; a completion is counted with its commit.
+    /// Waits until `expected` messages are pending. The gauge drops when a completion is committed.
     pub(crate) async fn pending(&self, expected: i64) {
         let pending = &self.metrics.store_pending;
         until(&format!("{expected} pending"), || pending.get() == expected).await;
@@ -253,7 +253,7 @@ impl Proxy {
         kinds.iter().map(|kind| count(&self.metrics.intercept_held, kind)).sum()
     }
 
-    /// An orderly stop leaves nothing behind.
+    /// Shuts down gracefully, and asserts that no session or in-flight delivery remains.
     pub(crate) async fn stop(self) {
         soon("the proxy to stop", self.app.stop()).await;
         assert_eq!(self.metrics.session_open.get(), 0);
@@ -268,7 +268,7 @@ fn settings(namesrv: &[String], data_dir: PathBuf) -> Settings {
     config.admin.set_port(0);
     config.broker_ports = BrokerPorts::Any;
     config.data_dir = data_dir;
-    // The brokers of these tests look for their messages in sends.
+    // The scripted brokers expect single sends, not batches.
     config.storm_batches = false;
     config.min_free = 0;
     config.history = Duration::from_secs(60);
@@ -276,7 +276,7 @@ fn settings(namesrv: &[String], data_dir: PathBuf) -> Settings {
     settings
 }
 
-/// What a name server answers to 106; `quote` stands around the ids.
+/// A GET_BROKER_CLUSTER_INFO (106) response body. Broker ids are enclosed in `quote`.
 pub(crate) fn cluster_body(brokers: &[(&str, i64, &str)], quote: &str) -> String {
     let mut tables = Vec::new();
     let mut names: Vec<_> = brokers.iter().map(|(name, ..)| *name).collect();
@@ -295,7 +295,8 @@ pub(crate) fn cluster_body(brokers: &[(&str, i64, &str)], quote: &str) -> String
     )
 }
 
-/// A name server that has every topic on each of these brokers: with eight queues on the first, with four on others.
+/// Starts a name server that routes every topic to all of these brokers. The first broker has eight
+/// queues and the others have four.
 pub(crate) async fn names_of(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
     let data = brokers.iter().map(|(name, _, at)| {
         format!(
@@ -311,7 +312,7 @@ pub(crate) async fn names_of(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
     ScriptedPeer::name_server(&route, &cluster_body(brokers, "")).await
 }
 
-/// Returns once `done`; metrics tell nobody that they change.
+/// Polls until `done` returns true, because metrics have no change notification.
 pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
     soon(what, async {
         while !done() {
@@ -323,7 +324,7 @@ pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
 
 // === Messages ===
 
-/// Sends all of these; each must be held.
+/// Sends all messages and asserts that each one is held.
 pub(crate) async fn hold_all(client: &mut RawClient, sends: Vec<Command>) {
     for part in sends.chunks(AT_ONCE) {
         let mut wire = Vec::new();
@@ -336,12 +337,12 @@ pub(crate) async fn hold_all(client: &mut RawClient, sends: Vec<Command>) {
         for (opaque, _) in (0..).zip(part) {
             let answer = client.answer(opaque).await;
             assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
-            assert!(is_ours(&answer), "relayed: {answer:?}");
+            assert!(is_ours(&answer), "relayed instead of held: {answer:?}");
         }
     }
 }
 
-/// Whether this answer to a send is the proxy's own: bit 62 of the id says so.
+/// Whether the proxy generated this send response, as shown by offset bit 62 in the message id.
 pub(crate) fn is_ours(answer: &Command) -> bool {
     let id = answer.header.ext.get("msgId").map_or(&[][..], |id| id);
     let offset = id.get(16..).and_then(|text| std::str::from_utf8(text).ok());
@@ -349,7 +350,7 @@ pub(crate) fn is_ours(answer: &Command) -> bool {
     offset.is_some_and(|offset| offset >> 62 == 1)
 }
 
-/// A send that wants no answer.
+/// Marks a send as one-way.
 pub(crate) fn oneway(mut send: Command) -> Command {
     send.header.flag = 2;
     send
@@ -359,8 +360,8 @@ pub(crate) fn body_of(seen: &Seen) -> String {
     String::from_utf8(seen.request.body.to_vec()).unwrap()
 }
 
-/// A broker that notes the wall time at which each send came, with its body. Bodies say until when
-/// they should have stayed away: `due:anything`.
+/// A broker that records the body and arrival wall time of each send. Bodies must have the form
+/// `<due time>:<anything>`.
 pub(crate) struct Witness {
     pub(crate) peer: ScriptedPeer,
     seen: Arc<Mutex<Vec<(String, EpochMs)>>>,
@@ -381,11 +382,11 @@ impl Witness {
         Self { peer, seen }
     }
 
-    /// Bodies in the order of arrival, each checked not to be early.
+    /// Returns the bodies in arrival order, and asserts that none arrived early.
     pub(crate) fn bodies(&self) -> Vec<String> {
         let seen = self.seen.lock().unwrap();
         for (body, at) in &*seen {
-            assert!(due_of(body) <= *at, "{body} came at {at}");
+            assert!(due_of(body) <= *at, "{body} arrived early, at {at}");
         }
         seen.iter().map(|(body, _)| body.clone()).collect()
     }
@@ -395,7 +396,7 @@ impl Witness {
     }
 }
 
-/// The time that a body starts with.
+/// Parses the due time at the start of a body.
 pub(crate) fn due_of(body: &str) -> EpochMs {
     body.split(':').next().unwrap().parse().unwrap()
 }

@@ -1,5 +1,5 @@
-//! Both forms of header on one connection: each answer in the form of its request, none missing,
-//! none twice, whatever else stands in the header.
+//! JSON and binary headers on one connection. Every request gets exactly one response in its own
+//! encoding, regardless of the other header fields.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::support::bytes;
 use crate::support::client::{send_v1, send_v2};
 use crate::support::peer::ScriptedPeer;
 
-/// What becomes of a request.
+/// How the proxy should handle a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Held,
@@ -19,12 +19,11 @@ enum Fate {
     Relayed,
 }
 
-/// Codes of requests that are relayed, besides sends.
+/// Request codes other than sends, all of which are relayed.
 const OTHERS: [i32; 5] = [11, 34, 36, 105, 31_999];
-/// Names of languages as clients write them; the binary form has a byte for each, and `XX` is in no
-/// release.
+/// Client language names. The binary encoding uses one byte for each.
 const LANGUAGES: [&str; 6] = ["JAVA", "CPP", "GO", "RUST", "OTHER", "PYTHON"];
-/// Of 3.x, 4.x and 5.x.
+/// Version numbers of 3.x, 4.x and 5.x clients.
 const VERSIONS: [i32; 4] = [79, 253, 407, 477];
 
 fn send(n: i32, properties: &str) -> Command {
@@ -32,7 +31,7 @@ fn send(n: i32, properties: &str) -> Command {
     make("T", n % 8, properties, format!("body {n}"))
 }
 
-/// Request number `n`, and its fate. Even ones are JSON, odd ones binary.
+/// Request `n` and its expected handling. Even requests use JSON, odd ones binary headers.
 fn request(n: i32) -> (Command, Fate) {
     let due = START + 60_000;
     let (mut command, fate) = match n % 7 {
@@ -83,7 +82,7 @@ async fn each_answer_has_the_form_of_its_request_and_comes_once() {
             frames.insert(n, frame);
         }
     }
-    // All at once, and in pieces that end anywhere.
+    // Pipeline all requests, in chunks that ignore frame boundaries.
     for piece in all.chunks(1_021) {
         client.send_bytes(piece).await;
     }
@@ -91,18 +90,18 @@ async fn each_answer_has_the_form_of_its_request_and_comes_once() {
         let frame = client.next_frame().await.expect("the connection stays open");
         let answer = Command::decode(&frame).unwrap();
         let n = answer.header.opaque;
-        let (form, fate) = expected.remove(&n).unwrap_or_else(|| panic!("{n} answered again"));
+        let (form, fate) = expected.remove(&n).unwrap_or_else(|| panic!("{n}: duplicate response"));
         assert_eq!(answer.serialize, form, "{n}");
         assert!(answer.is_response(), "{n}");
         let code = if fate == Fate::Refused { 13 } else { 0 };
         assert_eq!(answer.header.code, code, "{n}: {fate:?} {:?}", answer.header.remark);
     }
-    // What was relayed is what was sent, byte for byte, and nothing else reached the broker.
+    // Relayed requests are byte-identical, and no other request reached the broker.
     let ours = |body: &[u8]| body == b"other" || body.starts_with(b"body ");
     for seen in broker.requests().iter().filter(|seen| ours(&seen.request.body)) {
         let n = seen.request.header.opaque;
-        let frame = frames.remove(&n).unwrap_or_else(|| panic!("{n} must not be there"));
-        assert!(*seen.frame.bytes() == frame, "{n} was changed");
+        let frame = frames.remove(&n).unwrap_or_else(|| panic!("{n} must not be relayed"));
+        assert!(*seen.frame.bytes() == frame, "{n} was modified");
     }
     assert!(frames.is_empty(), "{:?}", frames.keys());
     let held = (0..COUNT).filter(|n| request(*n).1 == Fate::Held).count();

@@ -1,4 +1,4 @@
-//! What operators see over HTTP: health, metrics and counts that agree with what happened.
+//! The health, metrics and stats endpoints reflect the actual traffic.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn counts(stats: &Value) -> [u64; 6] {
     COUNTS.map(|name| stats[name].as_u64().unwrap())
 }
 
-/// Ten to hold: four to be delivered, two to a topic that gets no answer, four that stay.
+/// Ten messages: four will be delivered, two get no broker response, and four stay pending.
 fn to_hold() -> Vec<Command> {
     let mute = || send_v2("Mute", 3, "TIMER_DELAY_SEC\u{1}3", "x");
     vec![
@@ -37,7 +37,7 @@ fn to_hold() -> Vec<Command> {
     ]
 }
 
-/// Sends that are refused, dropped, relayed by a rule, and plain. Six reach the broker.
+/// Sends messages that are rejected, dropped, relayed by policy, or plain. Six reach the broker.
 async fn send_others(client: &mut RawClient) {
     for send in [
         delayed("TIMER_DELAY_MS", "soon"),
@@ -80,13 +80,13 @@ async fn counts_and_metrics_agree_with_what_happened() {
 
     hold_all(&mut client, to_hold()).await;
     send_others(&mut client).await;
-    // One exactly on time, three a good three seconds late by then, two without an answer.
+    // One message is on time, three are 3.1 s late, and two get no response.
     clock.set(START + 1_000);
     proxy.delivered(1).await;
     clock.set(START + 5_100);
-    until("all that is due", || broker.requests().len() == 6 + 6).await;
+    until("all due messages", || broker.requests().len() == 6 + 6).await;
     let delivered = &proxy.metrics.dispatch_delivered;
-    until("four answers", || delivered.get() == 4).await;
+    until("four deliveries", || delivered.get() == 4).await;
     proxy.pending(6).await;
     let (_, stats) = proxy.json("/api/v1/stats").await;
     assert_eq!(counts(&stats), [6, 2, 2, 10, 4, 0]);
@@ -100,7 +100,7 @@ async fn counts_and_metrics_agree_with_what_happened() {
     assert_page(&page);
     assert_eq!(proxy.get("/nowhere").await.0, 404);
 
-    // The two are answered after all, and the counts move on.
+    // The broker finally responds to the remaining two.
     for seen in broker.requests().iter().filter(|seen| seen.ext("b") == "Mute") {
         broker.answer(seen, &Reply::stored(3, 0));
     }
@@ -112,7 +112,7 @@ async fn counts_and_metrics_agree_with_what_happened() {
     proxy.stop().await;
 }
 
-/// Every reason that was not given stands at 0.
+/// Reasons that did not occur must be reported as 0.
 fn assert_reasons(stats: &Value) {
     assert_eq!(
         stats["held"],
@@ -160,7 +160,7 @@ fn assert_page(page: &str) {
     assert!(page.ends_with("# EOF\n"));
 }
 
-/// Three of four were 3.1 s late; how late the punctual one was in real time is not judged here.
+/// Three of the four messages were 3.1 s late. The fourth's exact lateness is not checked.
 fn assert_lateness(lateness: &Value) {
     assert_eq!(lateness["count"], 4);
     let up_to = |ms: f64| {
@@ -174,7 +174,7 @@ fn assert_lateness(lateness: &Value) {
     assert!(p50 > 2_000.0 && p50 < p99 && p99 <= 5_000.0, "{p50} {p99}");
 }
 
-/// While the log is read everything is relayed, and what is to be held waits.
+/// Relaying continues during recovery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn until_the_log_has_been_read_holds_wait() {
     let broker = ScriptedPeer::broker().await;
@@ -199,7 +199,7 @@ async fn until_the_log_has_been_read_holds_wait() {
     assert_eq!(ready["missing"], json!(["recovered", "storeHealthy"]));
     assert_eq!(proxy.get("/live").await.0, 200);
     assert_eq!(proxy.metrics.store_pending.get(), 0);
-    // Delays count from the arrival: these are over before anything can be held.
+    // Delays start on arrival, so these messages are due before recovery finishes.
     clock.advance(1_000);
     assert_eq!(broker.requests().len(), 3);
     clock.let_recover();
@@ -237,7 +237,7 @@ async fn a_proxy_without_a_name_server_is_not_ready_until_it_has_one() {
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
     let _names =
         ScriptedPeer::start_at(address, move |_| Act::Reply(Reply::body(cluster.clone()))).await;
-    // It is asked every five seconds.
+    // The name server is polled every five seconds.
     soon("ready", async {
         while proxy.get("/ready").await.0 != 200 {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,5 +1,4 @@
-//! The ports that stand for brokers: the VIP port beside each, and what happens when the broker
-//! behind one is another.
+//! The proxy's per-broker listeners: VIP ports, and changes of the broker behind a port.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,8 +19,8 @@ use crate::support::{bytes, soon};
 #[tokio::test]
 async fn every_broker_has_a_vip_port_of_its_own_for_plain_and_delayed_sends() {
     let clock = TestClock::new();
-    // On addresses of their own, so that nobody else listens two ports below. Only the second has a
-    // VIP port.
+    // Dedicated IP addresses ensure that nothing else listens on port - 2. Only the second broker
+    // has a VIP port.
     let first = ScriptedPeer::broker_alone([127, 77, 0, 1]).await;
     let second = ScriptedPeer::broker_alone([127, 77, 0, 2]).await;
     let mut beside = second.socket_address();
@@ -50,7 +49,7 @@ async fn every_broker_has_a_vip_port_of_its_own_for_plain_and_delayed_sends() {
             let delayed = send_v2("T", 0, &delay, format!("{name} delayed {opaque}"));
             let answer = client.call(delayed, opaque).await;
             assert!(is_ours(&answer), "{answer:?}");
-            // The id names the main port: clients take two off by themselves.
+            // The id contains the main port; clients subtract 2 themselves.
             let id = answer.header.ext.get("msgId").unwrap();
             let port = u32::from_str_radix(std::str::from_utf8(&id[8..16]).unwrap(), 16).unwrap();
             assert_eq!(port, u32::from(main.port()));
@@ -91,7 +90,7 @@ async fn a_role_switch_cuts_the_masters_clients_and_no_others() {
     client.call(ask("to the old"), 1).await;
     bystander.call(ask("before"), 1).await;
 
-    // The slave is the master now. Nobody asks the proxy: it finds out by itself.
+    // Promote the slave. The proxy must detect this without a client request.
     let after = cluster_body(&[("broker-a", 0, &new_at), ("broker-b", 0, &other_at)], "");
     let told: Arc<Mutex<Option<Instant>>> = Arc::default();
     let note = Arc::clone(&told);
@@ -101,8 +100,8 @@ async fn a_role_switch_cuts_the_masters_clients_and_no_others() {
     });
     client.reset().await;
     let since = told.lock().unwrap().unwrap().elapsed();
-    assert!(since < Duration::from_secs(1), "{since:?} after it was known");
-    old.until("the twin to end", |log| log.open == 0).await;
+    assert!(since < Duration::from_secs(1), "reset {since:?} after the route change");
+    old.until("the upstream connection to close", |log| log.open == 0).await;
 
     bystander.call(ask("after"), 2).await;
     // The same port leads to the new master.
@@ -118,7 +117,7 @@ async fn a_role_switch_cuts_the_masters_clients_and_no_others() {
     proxy.stop().await;
 }
 
-/// The machine of the old pod is gone: nothing comes from it any more, not even an end.
+/// The old pod's host is gone and sends nothing, not even a FIN or RST.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_that_moved_takes_its_clients_along_though_the_old_one_is_mute() {
     let olds = [ScriptedPeer::broker().await, ScriptedPeer::broker().await];
@@ -145,7 +144,7 @@ async fn a_pod_that_moved_takes_its_clients_along_though_the_old_one_is_mute() {
         clients.push(client);
     }
     let mut stuck = TcpStream::connect(master).await.unwrap();
-    // Served by now, or it would be the new pod's.
+    // Wait for a response to make sure that this connection goes to the old pod.
     stuck.write_all(&Command::request(34, &[], bytes("")).encode()).await.unwrap();
     stuck.read_u8().await.unwrap();
     for relay in &relays {
@@ -154,7 +153,7 @@ async fn a_pod_that_moved_takes_its_clients_along_though_the_old_one_is_mute() {
     for client in &mut clients {
         client.send(long_poll(), 2).await;
     }
-    // One that sends more than the sockets take: its twin is stuck, most likely within a frame.
+    // Fill the socket buffers so that the upstream write blocks, most likely mid-frame.
     let large = send_v2("T", 0, "", vec![b'x'; 1 << 20]).encode();
     let stuck = tokio::spawn(async move { while stuck.write_all(&large).await.is_ok() {} });
 
@@ -164,7 +163,7 @@ async fn a_pod_that_moved_takes_its_clients_along_though_the_old_one_is_mute() {
     for client in &mut clients {
         client.reset().await;
     }
-    soon("the end of the one that is stuck", stuck).await.unwrap();
+    soon("the blocked connection to close", stuck).await.unwrap();
     let took = told.elapsed();
     assert!(took < Duration::from_secs(1), "{took:?}");
 

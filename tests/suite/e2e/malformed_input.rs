@@ -1,5 +1,5 @@
-//! Bytes that are no frames, on both kinds of port: the connection is closed, nothing that a length
-//! only announces is allocated, and everybody else is served.
+//! Malformed input on broker and name server ports. The proxy closes the connection, allocates
+//! nothing based on a declared length alone, and keeps serving other clients.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -17,7 +17,8 @@ const HTTP_2: &str = "an HTTP/2 preface (a gRPC client?)";
 const TLS: &str = "a TLS handshake";
 const PROXY: &str = "a PROXY protocol header";
 
-/// What is sent, and what it is taken for on a broker's port; the other names only protocols.
+/// Inputs and their rejection labels on a broker port. The name server port has specific labels
+/// only for recognized protocols.
 fn garbage() -> Vec<(Vec<u8>, &'static str)> {
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[0x5a; 500]].concat();
     let mut garbage: Vec<(Vec<u8>, &str)> = [
@@ -43,14 +44,14 @@ fn garbage() -> Vec<(Vec<u8>, &'static str)> {
     for _ in 0..20 {
         let mut noise: Vec<u8> =
             (0..random.random_range(4..5_000)).map(|_| random.random()).collect();
-        // Over every legal length, and no start that anybody knows.
+        // Exceeds every valid length and matches no known protocol.
         noise[0] = random.random_range(0x80..=0xff);
         garbage.push((noise, "frame too long"));
     }
     garbage
 }
 
-/// Writes what is taken of it; the other side may close at any byte.
+/// Writes one byte at a time, and stops if the peer closes the connection.
 async fn dribble(client: &mut RawClient, bytes: &[u8]) {
     for byte in bytes {
         if client.socket.write_all(&[*byte]).await.is_err() {
@@ -88,7 +89,7 @@ async fn whatever_is_no_frame_closes_its_connection_and_no_other() {
     .await;
     let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
     let mut neighbours = Neighbours::new(&proxy).await;
-    // One that waits all the time.
+    // This long poll stays pending throughout the test.
     let mut waiting = proxy.client().await;
     waiting.send(Command::request(11, &[], bytes("")), 77).await;
     let poll = broker.until_requests(11, 1).await.remove(0);
@@ -113,7 +114,7 @@ async fn whatever_is_no_frame_closes_its_connection_and_no_other() {
         until(guess, || more() == expected).await;
         neighbours.assert_served().await;
     }
-    // After a good frame too, and then nothing is guessed.
+    // Garbage after a valid frame also closes the connection, but without protocol detection.
     for mut client in [proxy.client().await, proxy.names_client().await] {
         let before = count(rejected, HTTP_1);
         assert_eq!(client.call(Command::request(106, &[], bytes("")), 1).await.header.code, 0);
@@ -121,7 +122,7 @@ async fn whatever_is_no_frame_closes_its_connection_and_no_other() {
         client.closed().await;
         assert_eq!(count(rejected, HTTP_1), before);
     }
-    // A header that cannot be read. Where it names a delay, relaying it could be early.
+    // A malformed header that mentions a delay is not relayed: the message could arrive early.
     let header = br#"{"extFields":{"i":"DELAY\u00013"#;
     let len = u8::try_from(header.len()).unwrap();
     let mut client = proxy.client().await;
@@ -132,7 +133,7 @@ async fn whatever_is_no_frame_closes_its_connection_and_no_other() {
     client.send_bytes(b"\0\0\0\x08\0\0\0\x04nope").await;
     client.closed().await;
     neighbours.assert_served().await;
-    // Nothing of all this reached the broker.
+    // None of the malformed input reached the broker.
     let foreign: Vec<_> = broker
         .requests()
         .iter()
@@ -146,7 +147,7 @@ async fn whatever_is_no_frame_closes_its_connection_and_no_other() {
     proxy.stop().await;
 }
 
-/// A figure of `/proc/self/status`, in MiB.
+/// Reads a field of `/proc/self/status`, in MiB.
 fn status_mib(name: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
@@ -154,8 +155,8 @@ fn status_mib(name: &str) -> u64 {
     kib / 1_024
 }
 
-/// Loose bounds, since other tests run in this process: a hundred announcements of 2 GiB each would
-/// be far beyond them.
+/// The bounds are loose because other tests share this process. Allocating 100 declared lengths of
+/// 2 GiB would still far exceed them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn announced_lengths_and_silent_connections_cost_no_memory() {
     let broker = ScriptedPeer::broker().await;
@@ -168,13 +169,13 @@ async fn announced_lengths_and_silent_connections_cost_no_memory() {
             client.closed().await;
         }
     }
-    // As long as a frame may be, and then nothing more of it.
+    // Declare the maximum frame length, then send only the header.
     let header = br#"{"code":310,"opaque":1,"extFields":{"b":"T","i":"DELAY\u00013"}}"#;
     let prefix = [0, 0xff, 0xff, 0xfc, 0, 0, 0, u8::try_from(header.len()).unwrap()];
     let begun = [&prefix[..], header].concat();
     let plain = [&prefix[..7], &[2], b"{}"].concat();
     let mut silent = Vec::new();
-    // More than the budget has: those who wait for it are large, and small ones pass them.
+    // Exceed the frame budget. Large frames wait for it, but small frames must still pass.
     for _ in 0..8 {
         let (mut client, mut names) = (proxy.client().await, proxy.names_client().await);
         client.send_bytes(&begun).await;
@@ -197,7 +198,7 @@ async fn announced_lengths_and_silent_connections_cost_no_memory() {
     assert!(after[1] < before[1] + 256, "VmRSS in MiB: {} -> {}", before[1], after[1]);
     drop(silent);
     let open = &proxy.metrics.session_open;
-    until("silent sessions to end", || open.get() == 1).await;
+    until("the idle sessions to close", || open.get() == 1).await;
     neighbours.assert_served().await;
     drop(neighbours);
     proxy.stop().await;

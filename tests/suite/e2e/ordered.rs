@@ -1,4 +1,4 @@
-//! Ordered topics: order survives a broker that is busy, and a restart.
+//! Ordered topics keep their order when the broker is busy and across a restart.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,8 +7,8 @@ use super::harness::{Proxy, START, TestClock, body_of, cluster_body, hold_all, u
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
-/// A broker that answers the first message with this code when it comes first, and what it has stored
-/// in which order.
+/// Starts a broker that rejects the message "first" once, with `code`. Also returns the bodies that
+/// it stores, in order.
 async fn not_at_first(code: i32, remark: &'static str) -> (ScriptedPeer, Arc<Mutex<Vec<String>>>) {
     let stored: Arc<Mutex<Vec<String>>> = Arc::default();
     let (log, first) = (Arc::clone(&stored), AtomicBool::new(true));
@@ -26,7 +26,7 @@ async fn not_at_first(code: i32, remark: &'static str) -> (ScriptedPeer, Arc<Mut
     (broker.await, stored)
 }
 
-/// The topic has an order configuration, known from a file: no name server says so in this test.
+/// The proxy knows that the topic is ordered only from its saved file, not from the name server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_a_configured_topic_are_stored_in_order_after_a_restart() {
     let (broker, stored) = not_at_first(2, "[OVERLOAD]system busy").await;
@@ -54,15 +54,14 @@ async fn messages_of_a_configured_topic_are_stored_in_order_after_a_restart() {
     clock.set(due);
     let mut proxy = Proxy::start_in(dir, servers, clock).await;
     proxy.ready().await;
-    until("three stored", || stored.lock().unwrap().len() == 3).await;
+    until("three stored messages", || stored.lock().unwrap().len() == 3).await;
     assert_eq!(*stored.lock().unwrap(), ["first", "second", "third"]);
     proxy.delivered(3).await;
     assert_eq!(proxy.retries("busy"), 1);
     proxy.stop().await;
 }
 
-/// The same messages of a topic that says nothing of an order: only what is wrong with one of them lets
-/// the others pass.
+/// On an unordered topic, a message is overtaken only if the broker rejects that specific message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_an_order_the_others_pass_a_message_that_is_refused() {
     let (broker, stored) = not_at_first(13, "the message is illegal").await;
@@ -74,7 +73,7 @@ async fn without_an_order_the_others_pass_a_message_that_is_refused() {
     let sends = sends.map(|body| send_v2("ledger", 1, &properties, body));
     hold_all(&mut proxy.client().await, sends.to_vec()).await;
     clock.set(due);
-    until("three stored", || stored.lock().unwrap().len() == 3).await;
+    until("three stored messages", || stored.lock().unwrap().len() == 3).await;
     assert_eq!(*stored.lock().unwrap(), ["second", "third", "first"]);
     proxy.delivered(3).await;
     proxy.stop().await;

@@ -1,4 +1,4 @@
-//! Starts and restarts while name servers are down.
+//! Name server and broker outages.
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
@@ -36,11 +36,11 @@ async fn a_restart_without_name_servers_serves_routes_relays_and_holds() {
     let mut proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
     proxy.ready().await;
     let answer = proxy.names_client().await.call(ask("T"), 1).await;
-    assert_eq!(answer.body, before, "the same ports in the same bytes");
+    assert_eq!(answer.body, before, "the route changed across the restart");
     let ours = broker_addresses(&before).unwrap().into_values().next().unwrap();
     assert_eq!(ours, proxy.port_of("broker-a", 0).to_string());
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 2);
-    // The listener leads to the broker: sends pass, and what is held is delivered.
+    // Relaying and delivery both work.
     let mut client = proxy.client().await;
     let body = format!("{}:plain", clock.now());
     client.call(send_v2("T", 1, "", body.clone()), 1).await;
@@ -51,7 +51,7 @@ async fn a_restart_without_name_servers_serves_routes_relays_and_holds() {
     clock.set(due);
     proxy.delivered(1).await;
     assert_eq!(witness.bodies().len(), 2);
-    // The page says what is missing.
+    // The readiness endpoint reports the missing name server.
     let (status, page) = proxy.get("/ready").await;
     assert_eq!((status, page.contains("nameServer")), (503, true), "{page}");
     drop(client);
@@ -70,10 +70,10 @@ async fn a_new_master_is_looked_for_every_second() {
     hold_all(&mut proxy.client().await, vec![send]).await;
     to_it.set(Fault::Refuse).await;
     clock.advance(1_000);
-    until("a failed try", || proxy.retries("connect") > 0).await;
+    until("a failed attempt", || proxy.retries("connect") > 0).await;
     let asked = || names.requests_of(106).len();
     let before = asked();
-    // Every five seconds, as in good times, would take longer than anybody waits here.
-    until("seven more questions", || asked() >= before + 7).await;
+    // At the normal five-second interval, this wait would time out.
+    until("seven more polls", || asked() >= before + 7).await;
     proxy.stop().await;
 }

@@ -1,5 +1,5 @@
-//! Operators see how things are and have them go otherwise: topics wait or go slowly, brokers are relieved, and what
-//! became of each message is told.
+//! Operator overrides (pause, rate limit, redirect), status reports, message history and bulk
+//! cancellation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::support::peer::{Act, Reply, ScriptedPeer};
 
 const PAUSE: &str = "/api/v1/pauses?topic=Orders";
 
-/// What the status page says once `done`.
+/// Polls the status endpoint until `done` accepts the response, and returns it.
 async fn status_when(proxy: &Proxy, what: &str, done: impl Fn(&Value) -> bool) -> Value {
     page_when(proxy, "/api/v1/status", what, done).await
 }
 
-/// The same of any page.
+/// Polls `path` until `done` accepts the response, and returns it.
 async fn page_when(proxy: &Proxy, page: &str, what: &str, done: impl Fn(&Value) -> bool) -> Value {
     let mut last = Value::Null;
     for _ in 0..2_000 {
@@ -29,7 +29,7 @@ async fn page_when(proxy: &Proxy, page: &str, what: &str, done: impl Fn(&Value) 
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    panic!("{what}: {last}")
+    panic!("timed out waiting for {what}: {last}")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,7 +47,7 @@ async fn a_paused_topic_waits_through_a_restart_and_others_do_not() {
     let other = send_v2("Other", 0, "TIMER_DELAY_SEC\u{1}1", "other");
     let sends = vec![order(1, "close", 1_000), order(2, "close", 1_000), other];
     hold_all(&mut proxy.client().await, sends).await;
-    crate::support::soon("the counts", async {
+    crate::support::soon("the topic counts", async {
         while proxy.get("/api/v1/topics").await.0 != 200 {}
     })
     .await;
@@ -57,18 +57,18 @@ async fn a_paused_topic_waits_through_a_restart_and_others_do_not() {
     assert_eq!(paused["pending"], 2);
     clock.advance(60_000);
     until("the other topic", || proxy.metrics.dispatch_delivered.get() == 1).await;
-    let status = status_when(&proxy, "two wait", |s| s["overdue"] == 2).await;
+    let status = status_when(&proxy, "two overdue messages", |s| s["overdue"] == 2).await;
     let says = status["says"].as_str().unwrap();
     assert!(says.contains("none is late; 2 wait for paused topics"), "{says}");
     assert_eq!(status["causes"][0]["remedy"]["label"], "Resume");
-    assert_eq!(proxy.json("/late?by=1s").await.0, 200, "nobody wonders where they are");
+    assert_eq!(proxy.json("/late?by=1s").await.0, 200, "paused messages are not late");
     proxy.stop().await;
 
     let proxy = start().await;
     until("both to be due again", || proxy.metrics.dispatch_overdue.get() == 2).await;
-    // After a start all is counted first.
+    // After a restart, the per-topic counts must be rebuilt first.
     let is_counted = |page: &Value| page["topics"].is_array();
-    let topics = page_when(&proxy, "/api/v1/topics", "the count", is_counted).await;
+    let topics = page_when(&proxy, "/api/v1/topics", "the topic counts", is_counted).await;
     let paused = &topics["topics"][0]["paused"];
     assert_eq!((&paused["reason"], &paused["by"]), (&json!("stock-taking"), &json!("loopback")));
     assert_eq!(proxy.metrics.dispatch_delivered.get(), 0);
@@ -97,7 +97,7 @@ async fn a_topic_goes_as_fast_as_it_may() {
     assert_eq!(proxy.told("PUT", rate, r#"{"perSecond": 20}"#).await.1["limit"], 20);
     let start = tokio::time::Instant::now();
     clock.advance(1_000);
-    until("half of them", || proxy.metrics.dispatch_delivered.get() >= 20).await;
+    until("20 deliveries", || proxy.metrics.dispatch_delivered.get() >= 20).await;
     assert!(start.elapsed() > Duration::from_millis(800), "{:?}", start.elapsed());
     assert_eq!(proxy.told("DELETE", rate, "").await.0, 200);
     proxy.delivered(40).await;
@@ -119,7 +119,7 @@ async fn no_queue_of_a_slow_topic_has_it_all() {
     let rate = "/api/v1/rates?topic=Orders";
     assert_eq!(proxy.told("PUT", rate, r#"{"perSecond": 100}"#).await.0, 200);
     clock.advance(1_000);
-    until("a half of them", || proxy.metrics.dispatch_delivered.get() >= 100).await;
+    until("100 deliveries", || proxy.metrics.dispatch_delivered.get() >= 100).await;
     let taken = [&a, &b].map(|broker| broker.requests_of(310).len());
     assert!(taken.iter().all(|count| *count > 20), "{taken:?}");
     let status = proxy.json("/api/v1/status").await.1;
@@ -139,13 +139,13 @@ async fn what_waits_for_a_dead_broker_goes_where_an_operator_sends_it() {
     hold_all(&mut proxy.client().await, vec![order(1, "close", 1_000), order(2, "close", 1_000)])
         .await;
     to_a.set(Fault::Refuse).await;
-    // Whoever finds it dead first has the port closed.
+    // The first failed connection to the broker closes its port on the proxy.
     let _producer = proxy.client().await;
     clock.advance(600_000);
     let is_known = |status: &Value| {
         status["causes"][0]["broker"] == "broker-a" && status["closed"] == json!(["broker-a"])
     };
-    let status = status_when(&proxy, "the broker is known to be dead", is_known).await;
+    let status = status_when(&proxy, "the broker to be reported down", is_known).await;
     let says = status["says"].as_str().unwrap();
     assert!(says.starts_with("2 messages are late, the oldest by 9m59s; broker-a: "), "{says}");
     assert!(says.contains("; producers can send nothing to broker-a; "), "{says}");
@@ -193,8 +193,8 @@ async fn the_life_of_a_message_is_told_to_its_end() {
     let sends = vec![order(1, "close", 1_000), bad, order(2, "close", 90_000)];
     hold_all(&mut proxy.client().await, sends).await;
     clock.advance(1_000);
-    until("one to be delivered", || proxy.metrics.dispatch_delivered.get() == 1).await;
-    until("one to be refused", || proxy.retries("refused") > 0).await;
+    until("one delivery", || proxy.metrics.dispatch_delivered.get() == 1).await;
+    until("one rejection", || proxy.retries("refused") > 0).await;
 
     let (_, good) = proxy.json("/api/v1/timers/AC110001close?body=true").await;
     let good = &good["messages"][0];
@@ -255,7 +255,7 @@ async fn many_are_cancelled_by_name_and_by_time() {
         (200, "never order-0\nnever AC110001close\nunknown nobody\nnever order-0\n")
     );
     let again = proxy.ask("POST", "/api/v1/timers/cancel?topic=Orders", names).await;
-    assert_eq!(again, (200, said), "repeating it is safe");
+    assert_eq!(again, (200, said), "cancel must be idempotent");
     let (status, problem) = proxy.told("POST", "/api/v1/timers/cancel", "a\n\nb c").await;
     assert_eq!(
         (status, &problem["detail"]),

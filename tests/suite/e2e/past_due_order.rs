@@ -1,5 +1,5 @@
-//! A send whose time has just passed goes behind what is due and still leaving for its queue, and straight
-//! to the broker when nothing is.
+//! A send whose due time has just passed waits behind the due messages of its queue that are not
+//! yet delivered. If there are none, it is relayed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,7 @@ async fn a_send_whose_time_has_passed_waits_for_those_that_are_leaving() {
     hold_all(&mut client, vec![due_at(due, 0, "first")]).await;
     clock.set(due + 5);
     assert!(is_ours(&client.call(due_at(due + 5, 0, "second"), 1).await));
-    // Plain sends, other queues, and a half message, which is the broker's, wait for nobody.
+    // Plain sends, sends to other queues and half messages are relayed without waiting.
     let half = format!("TRAN_MSG\u{1}true\u{2}__STARTDELIVERTIME\u{1}{due}");
     let others = [
         send_v2("Orders", 0, "KEYS\u{1}k", "plain"),
@@ -47,12 +47,12 @@ async fn a_send_whose_time_has_passed_waits_for_those_that_are_leaving() {
     let stored: Vec<_> = broker.requests_of(310).iter().map(body_of).collect();
     let place = |body| stored.iter().rposition(|stored| stored == body);
     assert!(place("first") < place("second"), "{stored:?}");
-    assert!(!is_ours(&client.call(due_at(due, 0, "third"), 9).await), "nothing is leaving");
+    assert!(!is_ours(&client.call(due_at(due, 0, "third"), 9).await), "the lane is empty");
     drop(client);
     proxy.stop().await;
 }
 
-/// Some clients sign wherever they send.
+/// Some clients sign requests even if the broker has ACL disabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_signature_that_nobody_checks_lets_no_send_overtake() {
     let broker = ScriptedPeer::start(|seen| match body_of(seen).as_str() {
@@ -70,7 +70,8 @@ async fn a_signature_that_nobody_checks_lets_no_send_overtake() {
     assert!(is_ours(&client.call(second, 1).await));
 }
 
-/// Whoever still has it, the wheel or what sends: a message that is due in this very millisecond is first.
+/// A held message due in the current millisecond goes first, whether it is still in the wheel or
+/// already in dispatch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_send_for_the_same_millisecond_does_not_overtake() {
     let broker = ScriptedPeer::broker().await;

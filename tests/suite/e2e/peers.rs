@@ -1,4 +1,4 @@
-//! Several proxies in front of one cluster: whichever is asked answers for all of them.
+//! Several proxies in front of one cluster. Any proxy responds on behalf of all its peers.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::support::peer::ScriptedPeer;
 
 const BY_KEY: &str = "/api/v1/timers?topic=Orders&key=order-7";
 
-/// An address that no other test has, so that it can be known before the proxy is there.
+/// A fixed address that no other test uses, so it can be in the peer list before the proxy starts.
 const OWN: &str = "127.31.7.2:9878";
 
 async fn proxy(names: &ScriptedPeer, peers: Vec<String>) -> Proxy {
@@ -30,7 +30,7 @@ async fn proxy(names: &ScriptedPeer, peers: Vec<String>) -> Proxy {
     proxy
 }
 
-/// Asks until all have answered, which on a busy machine may take more than a second.
+/// Retries until all peers respond, which can take more than a second on a busy machine.
 pub(super) async fn answered(proxy: &Proxy, method: &str, path: &str, body: &str) -> Value {
     loop {
         let (status, answer) = proxy.told(method, path, body).await;
@@ -73,13 +73,13 @@ async fn a_payment_that_lands_on_another_proxy_cancels_all_the_same() {
     assert_eq!(outcomes(&both), ["never", "never"]);
     first.pending(1).await;
     second.pending(0).await;
-    let names = "AC110008close\nnobody\n";
+    let keys = "AC110008close\nnobody\n";
     let mut said = String::new();
     while said.is_empty() || said.contains("undecided") {
-        said = second.ask("POST", "/api/v1/timers/cancel", names).await.1;
+        said = second.ask("POST", "/api/v1/timers/cancel", keys).await.1;
     }
     assert_eq!(said, "never AC110008close\nunknown nobody\n");
-    // By the id that its producer got.
+    // Reschedule by the message id from the send response.
     let answer = first.client().await.call(order(9, "close", 60_000), 1).await;
     let id = std::str::from_utf8(answer.header.ext.get("msgId").unwrap()).unwrap().to_owned();
     let path = format!("/api/v1/timers/{id}");
@@ -131,7 +131,7 @@ async fn a_client_takes_back_what_another_proxy_holds() {
     assert_eq!(away.call(named.clone(), 2).await.header.code, 0);
     first.pending(1).await;
 
-    // Nobody says that a message will not come while a proxy that may hold it is silent.
+    // A recall must not report success while a peer that may hold the message is unreachable.
     drop(client);
     first.stop().await;
     let open = away.call(recall(&held[2]), 3).await;

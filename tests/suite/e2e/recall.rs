@@ -1,4 +1,4 @@
-//! What clients can ask of held messages over the ports of brokers: to take them back, and to see them.
+//! Client requests that recall or query held messages through a broker port.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -59,12 +59,12 @@ async fn a_handle_takes_back_what_has_not_gone_and_says_so_truthfully() {
         let remark = String::from_utf8(refused.header.remark.clone().unwrap().to_vec()).unwrap();
         assert!(refused.header.code == 604 && remark.contains(words), "{remark}");
     }
-    assert_eq!(broker.requests().len(), 1, "none of it is for the broker");
+    assert_eq!(broker.requests().len(), 1, "recall requests must not reach the broker");
     drop(client);
     proxy.stop().await;
 }
 
-/// A client that tries again sends its key again, and so does whoever sends on what he has received.
+/// A unique key repeats when a producer retries or a consumer resends a message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_messages_with_one_key_a_handle_takes_back_its_own() {
     let clock = TestClock::new();
@@ -87,7 +87,7 @@ async fn of_messages_with_one_key_a_handle_takes_back_its_own() {
     proxy.pending(1).await;
     assert_eq!(recall(&mut client, "Orders", &handles[3]).await.header.code, 0);
     proxy.pending(0).await;
-    // With the delay of the first, and much later.
+    // The same delay as the first message, but sent much later.
     clock.advance(600_000);
     let last = text(&client.call(held("A1", 300), 9).await, "recallHandle");
     assert_eq!(recall(&mut client, "Orders", &last).await.header.code, 0);
@@ -151,12 +151,12 @@ async fn held_messages_are_shown_beside_the_brokers_own() {
     assert!(by_word.body.starts_with(b"broker's") && by_word.body.ends_with(&shown.body));
     let by_key = client.call(query("A1", "true"), 4).await;
     assert_eq!((by_key.header.code, &by_key.body), (0, &shown.body));
-    assert!(by_key.header.ext.get("indexLastUpdatePhyoffset").is_some(), "clients need it");
+    assert!(by_key.header.ext.get("indexLastUpdatePhyoffset").is_some(), "required by clients");
     assert_eq!(client.call(query("A1", "false"), 5).await.header.code, 22);
 
     clock.advance(5_000);
     proxy.delivered(1).await;
-    until("the delivery to be known", || broker.requests_of(310).len() == 1).await;
+    until("the broker to receive the message", || broker.requests_of(310).len() == 1).await;
     let delivered = client.call(view(), 6).await;
     assert_eq!(
         (delivered.header.code, delivered.body.as_ref()),
@@ -169,7 +169,7 @@ async fn held_messages_are_shown_beside_the_brokers_own() {
     proxy.stop().await;
 }
 
-/// Where brokers check signatures, they show messages to nobody without one.
+/// A broker with ACL enabled rejects unsigned queries, so the proxy must too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_neither_see_nor_take_back_what_is_held() {
     let (clock, broker) = (TestClock::new(), checking(false).await);

@@ -1,5 +1,5 @@
-//! Delays that cannot be read, kept or held yet, and those that have passed: each send is answered
-//! at once by one rule, and its connection goes on.
+//! Invalid, unsupported and past-due delays. Each send gets an immediate, consistent response, and
+//! the connection remains usable.
 
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ use crate::support::peer::{Act, Reply, ScriptedPeer};
 const TIMED: [&str; 4] =
     ["__STARTDELIVERTIME", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"];
 
-/// As slow as an answer may be, in real time.
+/// Measured on the real clock.
 const PROMPT: Duration = Duration::from_millis(100);
-/// A machine that is busy makes one answer late; what waits for something makes all of them late.
+/// A busy machine can delay one response, but a blocking bug would delay all of them.
 const TRIES: usize = 5;
 
-/// What becomes of a value.
+/// How the proxy should handle a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// The broker gets it as it is.
+    /// Passed to the broker unchanged.
     Relayed,
     Held,
     Refused,
-    /// One-way, and nobody could be told.
+    /// Discarded, because a one-way send cannot be given a rejection.
     Dropped,
 }
 
-/// A broker that refuses an unreadable level in its own words, as stock ones do.
+/// A broker that rejects an invalid delay level with the stock broker's remark.
 async fn broker() -> ScriptedPeer {
     ScriptedPeer::start(|seen| match seen.request.body.as_ref() {
         _ if seen.request.is_oneway() => Act::Never,
@@ -47,7 +47,7 @@ struct Scene {
     client: RawClient,
     /// Requests that reached the broker so far.
     relayed: usize,
-    /// Sends that were to be held so far.
+    /// Sends that should have been held so far.
     held: u64,
 }
 
@@ -59,8 +59,8 @@ impl Scene {
         Self { broker, proxy, client, relayed: 0, held: 0 }
     }
 
-    /// Expects this fate, and that the connection goes on: the next plain send arrives, and nothing
-    /// between.
+    /// Asserts the outcome of a send. Then checks that a plain send on the same connection reaches
+    /// the broker, with nothing unexpected before it.
     async fn assert_fate(&mut self, send: Command, fate: Fate, what: &str) -> Option<Command> {
         let wire = {
             let mut send = send.clone();
@@ -73,7 +73,7 @@ impl Scene {
             (Fate::Held, Some(answer)) => assert!(is_ours(answer), "{what}: {answer:?}"),
             (Fate::Relayed, Some(answer)) => assert!(!is_ours(answer), "{what}: {answer:?}"),
             (Fate::Refused, Some(answer)) => assert_eq!(answer.header.code, 13, "{what}"),
-            (Fate::Dropped, Some(_)) => panic!("{what}: an answer to a one-way send"),
+            (Fate::Dropped, Some(_)) => panic!("{what}: a one-way send got a response"),
         }
         let plain = self.client.call(send_v2("Orders", 0, "KEYS\u{1}k", "plain"), 6).await;
         assert_eq!(plain.header.code, 0, "{what}");
@@ -82,12 +82,12 @@ impl Scene {
         assert_eq!(requests.last().unwrap().request.body, "plain", "{what}");
         match fate {
             Fate::Relayed => {
-                assert_eq!(tried, tries, "{what}: relayed");
+                assert_eq!(tried, tries, "{what}: not relayed");
                 for seen in &requests[self.relayed..self.relayed + tried] {
-                    assert!(seen.frame.bytes() == &wire, "{what}: changed");
+                    assert!(seen.frame.bytes() == &wire, "{what}: modified");
                 }
             }
-            _ => assert_eq!(tried, 0, "{what}: relayed"),
+            _ => assert_eq!(tried, 0, "{what}: unexpectedly relayed"),
         }
         self.held += if fate == Fate::Held { tries as u64 } else { 0 };
         until(what, || self.proxy.metrics.store_accepted.get() == self.held).await;
@@ -95,8 +95,8 @@ impl Scene {
         answer
     }
 
-    /// The answer, if one is due, and how often the send was sent: one of several must be answered
-    /// quickly.
+    /// Repeats the send until a response arrives quickly enough. Returns the response (`None` for a
+    /// one-way send) and the number of attempts.
     async fn prompt_answer(&mut self, send: &Command, what: &str) -> (Option<Command>, usize) {
         let clock = SystemClock::new();
         for tries in 1..=TRIES {
@@ -110,11 +110,11 @@ impl Scene {
                 return (Some(answer), tries);
             }
         }
-        panic!("{what}: no answer within {PROMPT:?}");
+        panic!("{what}: no response within {PROMPT:?}");
     }
 }
 
-/// A send whose properties are any bytes at all: no encoder of JSON would write them.
+/// Builds a send with arbitrary bytes in a property value, which a JSON encoder would not allow.
 fn raw_send(oneway: bool, kind: &str, value: &[u8]) -> Vec<u8> {
     let mut header = format!(
         r#"{{"code":310,"extFields":{{"a":"g","b":"Orders","e":"0","f":"0","g":"1","h":"0","i":"{kind}\u0001"#
@@ -133,7 +133,7 @@ fn raw_send(oneway: bool, kind: &str, value: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Values, and what they are as a time, as a delay and as a level.
+/// Test values, each with its outcome as a timestamp, as a relative delay and as a delay level.
 fn values() -> Vec<(String, [Fate; 3])> {
     use Fate::{Held, Refused, Relayed};
     let no_number = [Refused, Refused, Relayed];
@@ -158,14 +158,14 @@ fn values() -> Vec<(String, [Fate; 3])> {
     ]
     .map(|value| (value.to_owned(), no_number))
     .into();
-    // What no broker sees as a property is none.
+    // Brokers ignore a property with an empty value.
     values.push((String::new(), [Relayed, Relayed, Relayed]));
-    // Java reads these: a time in 1970, and delays.
+    // Java parses these as 5000: a timestamp in 1970, or a valid delay.
     let readable = [Relayed, Held, Held];
     values.push(("+5000".to_owned(), readable));
     values.push(("005000".to_owned(), readable));
     values.push(("\u{ff15}\u{ff10}\u{ff10}\u{ff10}".to_owned(), readable));
-    // Too long for a number, and too long for a read.
+    // The first overflows i64. The second is also larger than one socket read.
     for digits in ["9223372036854775808".to_owned(), "7".repeat(64 * 1024)] {
         values.push((digits, no_number));
     }
@@ -191,13 +191,13 @@ async fn every_value_that_is_no_number_is_answered_at_once() {
                 let answer = scene.assert_fate(send, fate, &what).await.unwrap();
                 let remark = answer.header.remark.unwrap_or_default();
                 if fate == Fate::Refused {
-                    // Bounded and printable, whatever the value was.
+                    // The remark is short and printable for any value.
                     let text = std::str::from_utf8(&remark).unwrap();
                     assert!(text.contains(kind) && text.len() < 400, "{text}");
                     assert!(!text.chars().any(char::is_control), "{text:?}");
                     assert!(text.contains("--max-delay"), "{text}");
                 } else if body == "bad level" {
-                    assert_eq!(answer.header.code, 1, "the broker's own answer");
+                    assert_eq!(answer.header.code, 1, "expected the broker's response");
                     assert_eq!(remark, "java.lang.NumberFormatException");
                 }
             }
@@ -221,7 +221,7 @@ async fn one_way_sends_follow_the_same_rule_without_an_answer() {
                 "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" => fates[0],
                 _ => fates[1],
             };
-            // Readable and ahead would come early; what is not has no time to be early for.
+            // Relaying a huge number would deliver it early. A non-numeric value has no due time.
             let fate = match fate {
                 Fate::Refused if digits => Fate::Dropped,
                 Fate::Refused => Fate::Relayed,
@@ -248,7 +248,6 @@ fn total(family: &ByWhy, reasons: &[&'static str]) -> u64 {
     reasons.iter().map(|why| count(family, why)).sum()
 }
 
-/// Bytes that are no UTF-8, and a bare NUL inside the JSON.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_that_are_no_text_are_refused_too() {
     let Scene { broker, proxy, mut client, .. } = Scene::new(TestClock::new()).await;
@@ -272,7 +271,7 @@ async fn values_that_are_no_text_are_refused_too() {
     proxy.stop().await;
 }
 
-/// A dump from production: a marker where the time belongs, beside a level far above the table.
+/// Seen in production: a marker instead of a timestamp, together with a huge delay level.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_huge_level_beside_an_unreadable_time_is_the_last_level() {
     let clock = TestClock::new();
@@ -284,7 +283,8 @@ async fn a_huge_level_beside_an_unreadable_time_is_the_last_level() {
     assert_eq!(broker.requests().len(), 0);
     clock.advance(1);
     let seen = broker.until_requests(310, 2).await;
-    // The other has not waited in a file, which takes time that this clock does not give.
+    // The order may vary: only "x" is loaded from a slot file, and the clock jump leaves no time to
+    // preload it.
     let held = seen.iter().find(|seen| seen.request.body == "x").unwrap();
     let due = START + 7_200_000;
     let left =
@@ -294,7 +294,7 @@ async fn a_huge_level_beside_an_unreadable_time_is_the_last_level() {
     proxy.stop().await;
 }
 
-// === Times that have passed, and delays of nothing ===
+// === Past due times and zero delays ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn past_zero_and_negative_times_go_through_untouched() {
@@ -310,7 +310,7 @@ async fn past_zero_and_negative_times_go_through_untouched() {
         }
         cases.push((kind, now + 1, Held));
         cases.push((kind, now + 3, Held));
-        // Seconds, where milliseconds belong.
+        // Timestamps in seconds instead of milliseconds.
         cases.extend([1_000_000_000, now / 1_000, 10_000_000_000].map(|s| (kind, s, Refused)));
     }
     for kind in ["TIMER_DELAY_SEC", "TIMER_DELAY_MS"] {
@@ -328,20 +328,20 @@ async fn past_zero_and_negative_times_go_through_untouched() {
             if fate == Refused && value > 0 {
                 assert!(std::str::from_utf8(&remark).unwrap().contains("seconds"), "{remark:?}");
             }
-            // One-way, all but the seconds go the same way.
+            // One-way sends have the same outcome, except that they are relayed, not rejected.
             let fate = if fate == Refused { Relayed } else { fate };
             scene.assert_fate(oneway(send), fate, &format!("{what}, one-way")).await;
         }
     }
     let Scene { broker, proxy, client, .. } = scene;
     let metrics = &proxy.metrics;
-    // Tries repeated for a late answer only add.
+    // These are lower bounds, because a slow response causes a retry.
     assert!(count(&metrics.intercept_relayed, "past") >= 2 * (2 * 12 + 2 * 2));
     assert!(count(&metrics.intercept_refused, "seconds") >= 2 * 6);
     assert!(count(&metrics.intercept_refused, "unreadable") >= 2 * 4);
     assert_eq!(count(&metrics.intercept_relayed, "oneway_unreadable"), 2 * (6 + 4));
     assert_eq!(count(&metrics.intercept_relayed, "bad_level"), 0);
-    // What was held leaves at its time, and the gauge is back at its old value.
+    // The held messages are delivered when due, and the pending gauge returns to zero.
     let held = usize::try_from(proxy.held()).unwrap();
     assert!(held >= 16);
     assert_eq!(metrics.store_pending.get(), proxy.held().cast_signed());
@@ -382,7 +382,7 @@ async fn delays_beyond_the_longest_are_refused_in_words_that_name_the_limit() {
     proxy.stop().await;
 }
 
-// === What cannot be held by this version ===
+// === Sends that cannot be held ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
@@ -420,10 +420,10 @@ async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
         let remark = answer.header.remark.unwrap();
         let text = std::str::from_utf8(&remark).unwrap();
         assert!(text.contains(word), "{text}");
-        assert_eq!(answer.serialize, form, "answered in the form of the request");
+        assert_eq!(answer.serialize, form, "the response must use the request's encoding");
         scene.assert_fate(oneway(send), Fate::Dropped, word).await;
     }
-    // Without a time ahead they are the broker's.
+    // Without a future due time, they are relayed.
     for send in [
         as_batch(&[("KEYS\u{1}a", "one"), (&past, "two")]),
         as_batch(&[("KEYS\u{1}DELAY", "one"), ("", "DELAY\u{2}")]),
@@ -434,7 +434,7 @@ async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
         binary(send_v2("Orders", 0, &past, "x")),
         binary(send_v2("Orders", 0, "KEYS\u{1}k", "x")),
     ] {
-        scene.assert_fate(send, Fate::Relayed, "nothing ahead").await;
+        scene.assert_fate(send, Fate::Relayed, "no future due time").await;
     }
     let dropped = &scene.proxy.metrics.intercept_dropped;
     assert_eq!(["batch", "half"].map(|why| count(dropped, why)), [3, 1]);
@@ -443,7 +443,7 @@ async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
     proxy.stop().await;
 }
 
-/// A client whose connection is closed sends it again, and is told nothing.
+/// If the proxy closed the connection instead, the client would retry without learning the cause.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_over_the_limit_is_answered_and_the_next_one_served() {
     let broker = broker().await;

@@ -1,5 +1,4 @@
-//! What passes: routes with our addresses in them and not a byte else changed, and every other frame
-//! as it came.
+//! Relayed traffic. In routes only the broker addresses are rewritten; other frames are unchanged.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,10 +13,10 @@ use crate::support::bytes;
 use crate::support::client::{RawClient, send_v1, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
 
-/// First release whose name server quotes the ids.
+/// The first version for which the name server quotes broker ids.
 const VERSION_4_9_4: i32 = 401;
 
-/// What a name server answers to 105.
+/// A GET_ROUTEINFO_BY_TOPIC (105) response body.
 fn route_body(brokers: &[(&str, i64, &str)], quote: &str) -> String {
     let mut names: Vec<_> = brokers.iter().map(|(name, ..)| *name).collect();
     names.dedup();
@@ -41,18 +40,18 @@ fn route_body(brokers: &[(&str, i64, &str)], quote: &str) -> String {
     )
 }
 
-/// The frame's text with the number under which it went taken out.
+/// Removes the opaque field from a frame.
 fn without_opaque(frame: &[u8]) -> Vec<u8> {
     let at = frame.windows(9).position(|w| w == b"\"opaque\":").unwrap();
     let digits = frame[at + 9..].iter().take_while(|b| b.is_ascii_digit() || **b == b'-').count();
-    // The two lengths change with the number of digits.
+    // Skip both length fields too, because they depend on the number of digits.
     [&frame[8..at], &frame[at + 9 + digits..]].concat()
 }
 
-/// The name server's words for a topic that is not there.
+/// The stock name server's remark for an unknown topic.
 const UNKNOWN: &str = "No topic route info in name server for the topic: Unknown\nSee http://x";
 
-/// Quotes ids as a 4.9.4 name server does, by the request.
+/// A name server that quotes broker ids depending on the request, as 4.9.4 does.
 async fn quoting_name_server(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
     let routes = ["", "\""].map(|quote| route_body(brokers, quote));
     let cluster = cluster_body(brokers, "");
@@ -106,7 +105,7 @@ async fn routes_carry_our_addresses_and_nothing_else_is_changed() {
             if standard {
                 request.header.ext.set("acceptStandardJsonOnly".into(), "true".into());
             }
-            // The binary form has 16 bits for the release.
+            // The binary encoding has only 16 bits for the version.
             request.header.version = version;
             request.serialize = form;
             let quote = match form {
@@ -124,7 +123,7 @@ async fn routes_carry_our_addresses_and_nothing_else_is_changed() {
     let unknown = Command::request(105, &[("topic", "Unknown")], bytes(""));
     let unknown = client.call(unknown, 71).await;
     assert_eq!((unknown.header.code, unknown.header.remark.unwrap()), (17, UNKNOWN.into()));
-    // Behind each address, and behind the one for the VIP channel, is that very broker.
+    // Each advertised address and its VIP port lead to the right broker.
     for (n, peer) in (0..).zip(&peers) {
         let port: SocketAddr = ours[n].parse().unwrap();
         for port in [port.port(), port.port() - 2] {
@@ -138,7 +137,7 @@ async fn routes_carry_our_addresses_and_nothing_else_is_changed() {
     proxy.stop().await;
 }
 
-/// On a slave's port nothing is held: it is only read from, or lies idle.
+/// Nothing is held on a slave's port, because a slave serves only reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sends_to_a_slave_and_topics_of_the_brokers_own_are_relayed() {
     let (master, slave) = (ScriptedPeer::broker().await, ScriptedPeer::broker().await);
@@ -170,7 +169,7 @@ fn frame_of(form: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Codes that brokers know, and some that nobody knows.
+/// Known and unknown request codes.
 const CODES: [i32; 27] = [
     10,
     310,
@@ -201,7 +200,7 @@ const CODES: [i32; 27] = [
     i32::MIN,
 ];
 
-/// All that clients send to brokers, and what nobody sends yet; each under the number of its place.
+/// Both common and unusual client frames. Each frame's opaque is its index.
 fn client_frames() -> Vec<Vec<u8>> {
     let mut frames: Vec<Vec<u8>> = Vec::new();
     let mut add = |frame: &dyn Fn(i32) -> Vec<u8>| {
@@ -227,7 +226,7 @@ fn client_frames() -> Vec<Vec<u8>> {
             });
         }
     }
-    // As fastjson would take it too: quotes of either kind or none, blanks, numbers for texts.
+    // Lenient JSON that fastjson accepts: single or no quotes, whitespace, numbers for strings.
     for header in [
         r#"{code:310,opaque:OPAQUE,extFields:{b:'T',e:3,i:"KEYS\u0001k"}}"#,
         "  {\"code\" : \"28\" ,\t\"opaque\":\"OPAQUE\"\n}  ",
@@ -240,7 +239,7 @@ fn client_frames() -> Vec<Vec<u8>> {
             frame_of(0, header.as_bytes(), b"")
         });
     }
-    // Bodies that fill several reads, with the names of delays in them.
+    // Bodies that span several reads and contain delay property names.
     for len in [60_000, 70_000, 1_000_000, 4 << 20] {
         add(&|opaque| {
             let body = b"DELAY\x013\x02".repeat(len / 8);
@@ -253,7 +252,7 @@ fn client_frames() -> Vec<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
-    // An answer in a form of its own, odd but legal, of any size.
+    // A response of any size, with unusual but valid formatting.
     let answer = |opaque: i32, len: usize| {
         let header = format!(
             r#"{{ 'code':-7, flag:1,"language":"XX","opaque":{opaque},"extFields":{{"n":1,"b":true,"z":null}},"remark":"\u00e9","more":[1]}}"#
@@ -272,7 +271,7 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
     let all = frames.concat();
     let expected: Vec<_> =
         (0..frames.len()).map(|n| answer(i32::try_from(n).unwrap(), n * 7_919)).collect();
-    // One after the other, then all at once in pieces that end anywhere.
+    // First one at a time, then pipelined in chunks that ignore frame boundaries.
     for (frame, expected) in frames.iter().zip(&expected) {
         client.send_bytes(frame).await;
         assert!(client.next_frame().await.unwrap().bytes() == expected);
@@ -291,12 +290,12 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
             assert!(frame.bytes() == expected);
         }
     };
-    crate::support::soon("all answers", async { tokio::join!(write, read) }).await;
+    crate::support::soon("all responses", async { tokio::join!(write, read) }).await;
     let requests = broker.requests();
     assert_eq!(requests.len(), 2 * frames.len());
     for (n, seen) in requests.iter().enumerate() {
         let sent = &frames[n % frames.len()];
-        assert!(seen.frame.bytes() == sent, "frame {n} was changed");
+        assert!(seen.frame.bytes() == sent, "frame {n} was modified");
     }
     drop((client, second));
     proxy.stop().await;
@@ -305,7 +304,7 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_for_name_servers_pass_but_for_their_number() {
     let names = ScriptedPeer::start(move |seen| match seen.code() {
-        // As 4.x name servers do with what they do not know.
+        // A 4.x name server does not respond to unknown request codes.
         9_999 => Act::Never,
         106 => Act::Reply(Reply::body(cluster_body(&[("broker-a", 0, "127.0.0.1:1")], ""))),
         code => {
@@ -345,13 +344,13 @@ async fn frames_for_name_servers_pass_but_for_their_number() {
     for (seen, sent) in seen.iter().zip(&sent) {
         assert_eq!(without_opaque(seen.frame.bytes()), without_opaque(sent));
     }
-    // Unanswered there, unanswered here, and no obstacle to what comes after.
+    // A request that the name server ignores gets no response and does not block later requests.
     client.send(Command::request(9_999, &[], Bytes::new()), 40).await;
     names.until_requests(9_999, 1).await;
     client.send(Command::request(201, &[], Bytes::new()), 41).await;
     let next = Command::decode(&client.next_frame().await.unwrap()).unwrap();
     assert_eq!(next.header.opaque, 41);
-    // What only brokers may say is refused, and the name server never hears of it.
+    // Requests reserved for brokers are rejected and never reach the name server.
     for code in [103, 104, 322] {
         let answer = client.call(Command::request(code, &[], Bytes::new()), code).await;
         assert_eq!(answer.header.code, 3);

@@ -1,4 +1,4 @@
-//! A first look that changes nothing, and topics that are left alone.
+//! Gradual rollout: observe mode and topic filters.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ async fn a_first_look_changes_nothing_and_tells_what_would_become_of_each() {
         assert!(answer.header.code == 0 && !is_ours(&answer), "{answer:?}");
         assert_eq!(broker.requests_of(310).pop().unwrap().ext("i"), properties);
     }
-    // The broker commits it, as without the proxy.
+    // The commit reaches the broker, as it would without the proxy.
     let delayed = half("TIMER_DELAY_SEC\u{1}5\u{2}", "x");
     assert_eq!(client.call(delayed.clone(), 2).await.header.code, 0);
     assert_eq!(broker.requests_of(310).pop().unwrap().request.header.ext, delayed.header.ext);
@@ -74,7 +74,7 @@ async fn topics_that_are_left_alone_are_the_brokers() {
         let answer = client.call(send_v2(topic, 0, "DELAY\u{1}3\u{2}", "x"), 1).await;
         assert_eq!(is_ours(&answer), is_held, "{topic}");
     }
-    until("a count", || proxy.metrics.store_pending.get() == 1).await;
+    until("one pending message", || proxy.metrics.store_pending.get() == 1).await;
     drop(client);
     proxy.stop().await;
 }

@@ -1,4 +1,4 @@
-//! When messages leave: never a millisecond early, none behind a later one, whatever the clock does.
+//! Delivery timing. No message is early or waits behind a later one, even if the clock jumps.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ fn at(due: EpochMs) -> Command {
     delayed(ABSOLUTE[usize::from(due % 2 == 0)], due, due)
 }
 
-/// Moves the clock from one due time to the next. At each, just what is due leaves.
+/// Steps the clock through the due times, and checks that exactly the due messages are delivered.
 struct Walk<'a> {
     clock: &'a TestClock,
     proxy: &'a Proxy,
@@ -61,7 +61,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-// === To the millisecond ===
+// === Millisecond precision ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_leaves_early_around_the_borders_of_slots() {
@@ -69,14 +69,14 @@ async fn nothing_leaves_early_around_the_borders_of_slots() {
     let witness = Witness::start(&clock).await;
     let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    // Arrivals just before, on and just after a border.
+    // Messages arrive just before, on and just after a boundary.
     for (round, offset) in (0..).zip([-1, 0, 1]) {
         clock.set(START + round * 100_000 + offset);
         let now = clock.now();
         let mut sends = Vec::new();
         for second in [1, 2, 3, 10, 60] {
             let border = START + round * 100_000 + second * 1_000;
-            // Also where slots are made ready, some time before they open.
+            // Also cover the moment at which a slot is prepared, shortly before it opens.
             let about = (-3..=3).chain(-202..=-198);
             sends.extend(about.map(|ms| at(border + ms)));
         }
@@ -85,8 +85,8 @@ async fn nothing_leaves_early_around_the_borders_of_slots() {
         sends.extend([1, 2, 10].map(|s| delayed("TIMER_DELAY_SEC", s, now + s * 1_000)));
         let levels = [(1, 1_000), (2, 5_000), (3, 10_000)];
         sends.extend(levels.map(|(level, ms)| delayed("DELAY", level, now + ms)));
-        // Each has a companion a millisecond before it, so that its own millisecond begins with
-        // proof that the clock was looked at just before.
+        // Add a message due 1 ms before each one. Its delivery proves that the proxy read the clock
+        // at that time and did not release the later message.
         let due = |send: &Command| due_of(std::str::from_utf8(&send.body).unwrap());
         let dues: Vec<_> = sends.iter().map(due).collect();
         sends.extend(dues.into_iter().filter(|due| due - 1 > now).map(|due| at(due - 1)));
@@ -101,7 +101,7 @@ async fn nothing_leaves_early_around_the_borders_of_slots() {
     proxy.stop().await;
 }
 
-/// Be it held or relayed: it needs no further tick of the clock.
+/// Whether it is held or relayed, the message must not need another clock tick.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_due_as_it_arrives_leaves_at_once() {
     let clock = TestClock::new();
@@ -110,7 +110,7 @@ async fn what_is_due_as_it_arrives_leaves_at_once() {
     let mut client = proxy.client().await;
     let mut ours = 0;
     for n in 0..200 {
-        // Every other time the clock moves on while the send is under way.
+        // In every second round, the clock advances while the send is in flight.
         let due = clock.now() + n % 2;
         client.send(at(due), 0).await;
         if n % 4 == 3 {
@@ -146,23 +146,23 @@ async fn on_the_machines_clock_too_nothing_is_early() {
     hold_all(&mut client, sends).await;
     for seen in broker.until_requests(310, total).await {
         let due = due_of(&body_of(&seen));
-        assert!(due <= seen.at_ms, "due {due}, came {}", seen.at_ms);
+        assert!(due <= seen.at_ms, "due at {due}, arrived at {}", seen.at_ms);
     }
-    // As short as it gets; the commit may take longer than the delay.
+    // The shortest possible delay. The disk commit may take longer than that.
     for n in 0..100 {
         let before = clock.wall_ms();
         client.call(send_v2("Orders", 0, "TIMER_DELAY_MS\u{1}1", "x"), 0).await;
         let seen = broker.until_requests(310, total + n + 1).await.pop().unwrap();
-        assert!(before < seen.at_ms, "sent {before}, came {}", seen.at_ms);
+        assert!(before < seen.at_ms, "sent at {before}, arrived at {}", seen.at_ms);
     }
     proxy.delivered(total + 100).await;
     drop(client);
     proxy.stop().await;
 }
 
-// === From when a delay counts ===
+// === Start of a relative delay ===
 
-/// The sender's clock is 7 s behind; only the proxy's counts, from the last byte of the frame.
+/// The producer's clock is 7 s behind. The delay starts when the frame's last byte arrives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relative_delays_count_from_arrival_by_the_proxys_clock() {
     let clock = TestClock::new();
@@ -205,7 +205,7 @@ async fn relative_delays_count_from_arrival_by_the_proxys_clock() {
     proxy.stop().await;
 }
 
-// === Who waits for whom ===
+// === Ordering ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_that_came_in_descending_order_leave_in_ascending_order() {
@@ -233,7 +233,7 @@ async fn no_message_waits_for_one_that_is_due_later() {
     let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     let mut walk = Walk::new(&clock, &proxy, &witness);
-    // Some are held while others fall due.
+    // Hold new messages while earlier ones become due.
     for round in 0..5 {
         let now = clock.now();
         let sends: Vec<_> = (0..200).map(|_| at(now + random.random_range(1..60_000))).collect();
@@ -247,7 +247,7 @@ async fn no_message_waits_for_one_that_is_due_later() {
     walk.through().await;
     let in_order = witness.bodies();
     assert!(in_order.is_sorted_by_key(|body| due_of(body)), "out of order");
-    // An hour ahead of all the others in its queue.
+    // The first message is due an hour after the others in its queue.
     let now = clock.now();
     let mut sends = vec![at(now + 3_600_000)];
     sends.extend((0..10).map(|_| delayed("TIMER_DELAY_SEC", 1, now + 1_000)));
@@ -262,7 +262,7 @@ async fn no_message_waits_for_one_that_is_due_later() {
     proxy.stop().await;
 }
 
-// === A clock that is set ===
+// === Clock jumps ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_set_an_hour_back_and_five_years_forward() {
@@ -277,7 +277,7 @@ async fn a_clock_set_an_hour_back_and_five_years_forward() {
     walk.expect(&sends);
     hold_all(&mut client, sends).await;
     walk.to(START + 10).await;
-    // An hour back: what was held waits for its own time, and delays count from now.
+    // One hour back: held messages keep their due times, and new delays start at the new time.
     let now = START + 10 - HOUR;
     walk.to(now).await;
     let sends =
@@ -291,7 +291,7 @@ async fn a_clock_set_an_hour_back_and_five_years_forward() {
     assert_eq!(walk.left, 4);
     walk.to(START + 10_000).await;
     assert_eq!(walk.left, 5);
-    // Five years on, all is due at once.
+    // Five years forward: everything is due at once.
     let now = START + 5 * 365 * DAY;
     walk.to(now).await;
     assert_eq!(walk.left, 8);
@@ -301,7 +301,7 @@ async fn a_clock_set_an_hour_back_and_five_years_forward() {
     walk.to(now + 998).await;
     walk.to(now + 999).await;
     walk.to(now + 1_000).await;
-    // Back in the present the machine works as ever.
+    // Back at the original time, delivery works normally.
     let sends = vec![delayed("TIMER_DELAY_SEC", 1, START + 1_000), at(START + 999)];
     walk.to(START).await;
     walk.expect(&sends);

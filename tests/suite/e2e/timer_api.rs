@@ -1,4 +1,4 @@
-//! Held messages in the hands of operators and of the shops that sent them: found, cancelled, moved.
+//! Finding, cancelling and rescheduling held messages through the admin API and the CLI.
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ async fn a_paid_order_is_not_closed() {
     }
     let (_, closed) = proxy.told("DELETE", &format!("{BY_KEY}&tag=close"), "").await;
     assert_eq!(outcomes(&closed), ["never"]);
-    // Repeating it is safe, and takes the other copy, too.
+    // Cancelling again is safe. Without the tag, it also cancels the second message.
     let (_, both) = proxy.told("DELETE", BY_KEY, "").await;
     assert_eq!((&both["by"], outcomes(&both)), (&json!("key"), vec!["never", "never"]));
     assert_eq!(states(&proxy.told("GET", BY_KEY, "").await.1), ["cancelled", "cancelled"]);
@@ -126,14 +126,14 @@ async fn what_a_broker_may_have_is_not_promised_to_stay_away() {
     let mut client = proxy.client().await;
     hold_all(&mut client, vec![order(7, "close", 1_000)]).await;
     clock.advance(1_000);
-    until("a send", || proxy.metrics.dispatch_in_flight.get() == 1).await;
+    until("a delivery in flight", || proxy.metrics.dispatch_in_flight.get() == 1).await;
     let (status, answer) = proxy.told("DELETE", BY_KEY, "").await;
     assert_eq!((status, outcomes(&answer)), (200, vec!["undecided"]));
-    until("its answer is given up", || proxy.retries("timeout") > 0).await;
+    until("the delivery to time out", || proxy.retries("timeout") > 0).await;
     proxy.pending(0).await;
     for _ in 0..2 {
         let (_, answer) = proxy.told("DELETE", BY_KEY, "").await;
-        assert_eq!(outcomes(&answer), ["maybe"], "however often");
+        assert_eq!(outcomes(&answer), ["maybe"], "the outcome must be stable");
     }
     drop(client);
     proxy.stop().await;
@@ -230,7 +230,7 @@ async fn a_careless_request_changes_nothing() {
     proxy.stop().await;
 }
 
-/// What the binary says, with its exit code.
+/// Runs a CLI command. Returns its exit code and its combined stdout and stderr.
 async fn command(proxy: &Proxy, args: &[&str]) -> (i32, String) {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
     command.args(args).arg("--admin").arg(proxy.app.admin.to_string());

@@ -1,4 +1,4 @@
-//! Encryption: what clients speak, who they are, and whom the proxy speaks to.
+//! TLS and certificate verification for client, admin and upstream connections.
 
 use std::path::PathBuf;
 use std::process;
@@ -21,13 +21,13 @@ fn identity(papers: &Papers) -> Identity {
     Identity { cert: papers.cert.clone(), key: papers.key.clone() }
 }
 
-/// A send for that time, with a body that says so.
+/// A send that is due at `due_ms`, with the due time in its body.
 fn send_at(due_ms: i64) -> Command {
     let properties = format!("__STARTDELIVERTIME\u{1}{due_ms}\u{2}");
     send_v2("Orders", 0, &properties, format!("{due_ms}:"))
 }
 
-/// A proxy in front of a witness, with other settings.
+/// A proxy with custom TLS settings in front of a recording broker.
 struct Scene {
     clock: TestClock,
     broker: Witness,
@@ -37,7 +37,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// As clients see it; brokers are spoken to in plain frames.
+    /// Starts a proxy with a server certificate. Upstream connections are plaintext.
     async fn of_clients(change: impl FnOnce(&Authority, &mut Settings)) -> (Self, Authority) {
         let (dir, clock) = (tempfile::tempdir().unwrap(), TestClock::new());
         let authority = Authority::new(dir.path(), "ca");
@@ -73,7 +73,7 @@ async fn where_both_are_permitted_the_first_byte_tells() {
     for address in [port, scene.proxy.port_of("broker-a", 0)] {
         let mut client = RawClient::connect(address).await;
         hold_all(&mut client, vec![send_at(due_ms); 50]).await;
-        // Larger than what a cipher has in one piece, and than what is read at once.
+        // Larger than one TLS record and than one socket read.
         let large = format!("0:{}", "7".repeat(300_000));
         let relayed = client.call(send_v2("Orders", 0, "", large.clone()), 7).await;
         assert!(!is_ours(&relayed) && relayed.header.code == 0, "{relayed:?}");
@@ -102,7 +102,7 @@ async fn where_it_is_required_nothing_of_a_plain_connection_counts() {
         let ahead = send_at(scene.clock.now() + 60_000);
         let all = [ask.encode(), past.encode(), oneway(past).encode(), oneway(ahead).encode()];
         client.send_bytes(&all.concat()).await;
-        assert!(client.next_frame().await.is_none(), "it was answered");
+        assert!(client.next_frame().await.is_none(), "a plaintext request got a response");
     }
     let rejected = &scene.proxy.metrics.session_rejected;
     let why = "plain where TLS is required";
@@ -128,7 +128,7 @@ async fn the_admin_address_may_want_tls_of_operators_and_of_other_proxies() {
     let mut plain = TcpStream::connect(&admin).await.unwrap();
     plain.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
-    // It may be reset, with the request unread.
+    // The connection may be reset, because the request was not read.
     drop(plain.read_to_end(&mut answer).await);
     assert!(answer.is_empty(), "{}", String::from_utf8_lossy(&answer));
 
@@ -169,7 +169,7 @@ async fn when_a_certificate_expires_is_measured() {
     };
     let (scene, _) = Scene::of_clients(expired).await;
     let year_2000 = 946_684_800;
-    until("a measure", || scene.proxy.metrics.tls_expires_at.get() == year_2000).await;
+    until("the expiry metric", || scene.proxy.metrics.tls_expires_at.get() == year_2000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,7 +185,7 @@ async fn clients_may_have_to_show_a_certificate() {
         let names = authority.encrypting(scene.proxy.app.namesrv, papers).await;
         let mut client = RawClient::connect(names).await;
         client.send_bytes(&ask.encode()).await;
-        assert!(client.next_frame().await.is_none(), "{papers:?} were enough");
+        assert!(client.next_frame().await.is_none(), "{papers:?} was accepted");
     }
     let own = authority.papers("a-client");
     let names = authority.encrypting(scene.proxy.app.namesrv, Some(&own)).await;
@@ -228,7 +228,7 @@ async fn brokers_are_spoken_to_if_somebody_vouches_for_them() {
         assert_eq!(answer.header.code == 0, is_known, "{papers:?}: {answer:?}");
     }
 
-    // Whoever it is: and so all the way, with what is relayed and what is held.
+    // Without verification, any certificate works for both relaying and delivery.
     let mut proxy = start(&other.expired_papers("x"), BrokerTls::Unverified, None).await;
     proxy.ready().await;
     let mut client = proxy.client().await;

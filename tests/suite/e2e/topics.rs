@@ -1,4 +1,5 @@
-//! New topics: made before their first message is answered, and refused while that can still be told.
+//! A new topic is created before its first message is acknowledged. If the broker rejects the
+//! topic, the producer gets that rejection at send time.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -15,10 +16,10 @@ use crate::support::client::{send_v1, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
 use crate::support::soon;
 
-/// A queue that no topic has.
+/// The queue id of topic probes. No topic has this queue.
 const NO_QUEUE: &str = "2147483647";
 
-/// A name server and a broker that make topics as stock ones do.
+/// A name server and broker that auto-create topics like stock RocketMQ.
 struct Stock {
     state: Arc<Mutex<State>>,
     broker: ScriptedPeer,
@@ -28,9 +29,9 @@ struct Stock {
 #[derive(Default)]
 struct State {
     topics: BTreeSet<String>,
-    /// Topics have nine queues by now, and not four.
+    /// Whether topics have nine queues instead of four.
     grown: bool,
-    /// What the broker does about sends for no queue, in place of judging the topic.
+    /// Overrides how the broker handles topic probes.
     says: Option<Act>,
 }
 
@@ -83,7 +84,7 @@ impl Stock {
         self.state.lock().unwrap().says = act.into();
     }
 
-    /// Sends for no queue.
+    /// The topic probes that the broker has received.
     fn questions(&self) -> Vec<Seen> {
         let mut seen = self.broker.requests();
         seen.retain(|seen| queue_and_topic(seen)[0] == NO_QUEUE);
@@ -96,7 +97,7 @@ impl State {
         if self.grown { 9 } else { 4 }
     }
 
-    /// Judges the topic, makes it, and only then looks at the queue.
+    /// Like a stock broker, validates and creates the topic before it checks the queue id.
     fn store(&mut self, seen: &Seen) -> Act {
         if !matches!(seen.code(), 10 | 310) {
             return Act::Reply(Reply::code(0));
@@ -135,7 +136,7 @@ async fn a_new_topic_is_there_when_its_first_message_is_answered() {
         assert!(!stock.has(topic));
         assert!(is_ours(&proxy.client().await.call(send.clone(), 1).await));
         assert!(stock.has(topic));
-        // Made as the sender would have made it, and nothing is stored.
+        // The probe uses the producer's header fields and stores nothing.
         let question = stock.questions().pop().unwrap().request;
         let mut expected = send.header.ext;
         expected.set(queue.into(), NO_QUEUE.into());
@@ -143,7 +144,7 @@ async fn a_new_topic_is_there_when_its_first_message_is_answered() {
         assert_eq!(question.header.ext, expected);
         assert_eq!((question.header.flag, question.body.len()), (0, 0));
     }
-    // Further ones ask nobody, nor do those for what the name server knows.
+    // No probe is needed for later messages, or for topics that the name server knows.
     stock.add("Known");
     let more = ["New", "Old", "Known", "Known"].map(|topic| delayed(topic, "c"));
     hold_all(&mut proxy.client().await, more.to_vec()).await;
@@ -162,11 +163,11 @@ async fn while_a_topic_is_asked_for_only_its_own_messages_wait() {
     let mut client = proxy.client().await;
     let held = &proxy.metrics.store_accepted;
     let mut topics = 0;
-    // They wait for half a second: on a busy machine that may be over before the others are sent.
+    // Messages wait at most 500 ms for a probe. Retry if a busy machine takes longer than that.
     loop {
         let (topic, before) = (format!("New{topics}"), held.get());
         topics += 1;
-        assert!(topics < 20, "the others are held up");
+        assert!(topics < 20, "the probe blocks unrelated sends");
         for n in 0..50 {
             client.send(delayed(&topic, &n.to_string()), n).await;
         }
@@ -189,7 +190,7 @@ async fn while_a_topic_is_asked_for_only_its_own_messages_wait() {
     let last = sends.iter().filter(|seen| seen.ext("b") == format!("New{}", topics - 1));
     let came: Vec<_> = last.map(body_of).filter(|body| !body.is_empty()).collect();
     let sent: Vec<_> = (0..50).map(|n: i32| n.to_string()).collect();
-    assert_eq!(came, sent, "held in the order in which they were sent");
+    assert_eq!(came, sent, "messages must be held in send order");
     proxy.stop().await;
 }
 
@@ -210,9 +211,9 @@ async fn whoever_has_nothing_to_say_refuses_nothing() {
         assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
         assert!(!stock.has(&topic));
     }
-    // They are made as soon as the broker takes the time, but for the one that needs a signature.
+    // The topics are created once the broker recovers, except the one that needs a signature.
     stock.says(None);
-    until("the topics", || (0..3).all(|n| stock.has(&format!("New{n}")))).await;
+    until("the topics to be created", || (0..3).all(|n| stock.has(&format!("New{n}")))).await;
     assert!(!stock.has("New3"));
     clock.advance(5_000);
     proxy.delivered(4).await;
@@ -238,10 +239,10 @@ async fn a_topic_that_the_broker_refuses_is_refused_in_its_words() {
     }
     assert_eq!(count(&proxy.metrics.intercept_refused, "topic"), 4);
     assert_eq!(proxy.metrics.store_accepted.get(), 0);
-    // Whoever sends one-way would not hear of it: the message is tried at its time.
+    // A one-way producer cannot see a rejection, so the message is held and attempted when due.
     client.send(oneway(delayed("New", "x")), 0).await;
-    until("it to be held", || proxy.metrics.store_accepted.get() == 1).await;
-    // A topic that was just made works at once.
+    until("the message to be held", || proxy.metrics.store_accepted.get() == 1).await;
+    // A newly created topic works immediately.
     stock.add("New");
     hold_all(&mut client, vec![delayed("New", "x")]).await;
     clock.set(START + 5_000);
@@ -249,7 +250,7 @@ async fn a_topic_that_the_broker_refuses_is_refused_in_its_words() {
     proxy.stop().await;
 }
 
-/// Routes name them like any other.
+/// System topics have routes like any other topic.
 #[tokio::test]
 async fn a_topic_of_the_brokers_own_is_refused_at_once() {
     let (clock, stock) = (TestClock::new(), Stock::start().await);
@@ -265,7 +266,7 @@ async fn a_topic_of_the_brokers_own_is_refused_at_once() {
     proxy.stop().await;
 }
 
-/// Its broker would refuse it, too, but only when it is due.
+/// The broker would reject the message too, but only at delivery.
 #[tokio::test]
 async fn a_queue_that_the_topic_does_not_have_is_refused_until_it_has_it() {
     let (clock, stock) = (TestClock::new(), Stock::start().await);
@@ -279,7 +280,7 @@ async fn a_queue_that_the_topic_does_not_have_is_refused_until_it_has_it() {
     let words = "queueId[4] is illegal: broker broker-a has 4 queues of the topic T";
     assert_eq!((refused.header.code, remark.as_str()), (1, words));
     stock.state.lock().unwrap().grown = true;
-    // What was read a moment ago is not read again.
+    // Retry, because the route is cached briefly.
     let mut tries = 3..;
     let held = async { while client.call(to(4), tries.next().unwrap()).await.header.code != 0 {} };
     soon("the new queue", held).await;

@@ -1,5 +1,6 @@
-//! Transactions with a delay: the broker has the half until its producer commits it, then the proxy has the message until
-//! its time. Whatever fails between leaves a half that the broker asks for again.
+//! Delayed transactions. The broker stores the half message until the commit; the proxy then holds
+//! the message until it is due. After a failure in between, the half message remains and the
+//! broker's transaction check triggers a retry.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,7 +10,7 @@ use super::harness::{Proxy, START, TestClock, names_of};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
 
-/// Halves as a stock broker has them: the properties and the body of each, by its place.
+/// The properties and body of each half message at the broker, indexed by queue offset.
 pub(super) type Halves = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 
 pub(super) const COMMIT: &str = "8";
@@ -19,7 +20,7 @@ fn place(number: usize) -> u64 {
     5_000 + 1_000 * number as u64
 }
 
-/// A half in the form in which brokers show messages.
+/// Encodes a half message in the broker's stored message format.
 fn shown(number: usize, (properties, body): &(String, Vec<u8>)) -> Vec<u8> {
     let topic = b"RMQ_SYS_TRANS_HALF_TOPIC";
     let host = [&[127, 0, 0, 1][..], &10_911_u32.to_be_bytes()].concat();
@@ -87,7 +88,7 @@ pub(super) fn half(delay: &str, body: &'static str) -> Command {
     send_v2("Orders", 0, &properties, body)
 }
 
-/// What a producer says of the half with this number.
+/// The END_TRANSACTION request for half message `number`.
 fn end(number: usize, how: &str, is_answer: bool) -> Command {
     let (place, number) = (place(number).to_string(), number.to_string());
     let ext = [
@@ -105,7 +106,7 @@ pub(super) async fn committed(client: &mut RawClient, number: usize, is_answer: 
     client.call(end(number, COMMIT, is_answer), 7).await
 }
 
-/// How the broker has been told that halves ended.
+/// The `commitOrRollback` values of the END_TRANSACTION requests that the broker received.
 pub(super) fn ends(broker: &ScriptedPeer) -> Vec<String> {
     broker.requests_of(37).iter().map(|seen| seen.ext("commitOrRollback")).collect()
 }
@@ -120,12 +121,12 @@ async fn a_commit_before_its_time_is_held_once_however_often_it_comes() {
     assert_eq!(answer.header.code, 0);
     let due = START + 5_000;
     let as_sent = format!("__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
-    assert!(halves.lock().unwrap()[0].0.ends_with(&as_sent), "whoever fetches it knows when");
+    assert!(halves.lock().unwrap()[0].0.ends_with(&as_sent), "the half message has no due time");
 
     for _ in 0..2 {
         assert_eq!(committed(&mut client, 0, false).await.header.code, 0);
     }
-    // The broker has asked meanwhile, and has it at another place.
+    // A transaction check stores the half message again at a new offset.
     let again = halves.lock().unwrap()[0].clone();
     halves.lock().unwrap().push(again);
     assert_eq!(committed(&mut client, 1, true).await.header.code, 0);
@@ -139,7 +140,7 @@ async fn a_commit_before_its_time_is_held_once_however_often_it_comes() {
     assert_eq!((sent.request.body.as_ref(), sent.ext("b").as_str()), (&b"order"[..], "Orders"));
     let left = format!("UNIQ_KEY\u{1}A1\u{2}PGROUP\u{1}group\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
     assert_eq!(sent.ext("i"), left);
-    // It is known even now.
+    // A duplicate commit is detected even after delivery.
     assert_eq!(committed(&mut client, 1, true).await.header.code, 0);
     assert_eq!(
         (ends(&broker), proxy.metrics.store_accepted.get()),
@@ -167,7 +168,7 @@ async fn halves_without_a_delay_are_the_brokers_and_cost_no_question() {
     );
     drop(client);
 
-    // Another proxy, or this one after a restart, has to look once.
+    // After a restart, the proxy must fetch the half message once, as another proxy would.
     let dir = proxy.dir();
     proxy.stop().await;
     let mut proxy = Proxy::start_in(dir, vec![names.address()], TestClock::new()).await;
@@ -192,7 +193,7 @@ async fn what_fails_before_the_message_is_on_disk_leaves_the_half() {
     });
     let answer = committed(&mut client, 0, false).await;
     assert_eq!((answer.header.code, ends(&broker).len()), (2, 0), "{answer:?}");
-    // One of another group would be refused by the broker, and is its to refuse.
+    // A commit from another producer group is relayed for the broker to reject.
     let shown = shown(0, &halves.lock().unwrap()[0]);
     broker.script(move |seen| match seen.code() {
         33 => Act::Reply(Reply::body(shown.clone())),
@@ -249,7 +250,7 @@ async fn a_cancel_does_not_overtake_a_commit() {
         33 => Act::Reply(Reply::body(shown(0, &halves.lock().unwrap()[0]))),
         _ => Act::Reply(Reply::code(0)),
     });
-    // A check-back completes it, whatever the retry of the first commit is waiting for.
+    // A transaction check completes the commit without waiting for the background retry.
     assert_eq!(committed(&mut client, 0, true).await.header.code, 0);
     assert_eq!(client.call(cancel, 3).await.header.code, 0);
     proxy.pending(0).await;

@@ -1,4 +1,4 @@
-//! Held messages that go elsewhere: into a file and back, and to another proxy, each once.
+//! Export, import and evacuation transfer each held message exactly once.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::ScriptedPeer;
 use crate::support::soon;
 
-/// What a command says on stdout and on stderr, and its exit code.
+/// Runs a CLI command. Returns its stdout, stderr and exit code.
 async fn say(proxy: &Proxy, args: &[&str]) -> (String, String, Option<i32>) {
     say_to(proxy.app.admin, args).await
 }
@@ -49,9 +49,9 @@ async fn what_is_written_out_is_held_elsewhere_once_however_often_it_is_read() {
     let path = dir.path().join("timers.jsonl");
     std::fs::write(&path, &file).unwrap();
     let (_, said, _) = say(&here, &["import", path.to_str().unwrap()]).await;
-    assert!(said.contains("0 messages are held, 7 were before"), "by whoever has them: {said}");
+    assert!(said.contains("0 messages are held, 7 were before"), "import at the source: {said}");
     assert!(file.ends_with("{\"messages\":7,\"complete\":true}\n"), "{file}");
-    // As an editor on Windows saves it, with a line twice.
+    // Add a byte order mark and CRLF, as a Windows editor does, and duplicate one line.
     let first = file.lines().next().unwrap().to_owned();
     file = format!("\u{feff}{}", format!("{first}\n{file}").replace('\n', "\r\n"));
     let import = async |text: &str| {
@@ -69,7 +69,7 @@ async fn what_is_written_out_is_held_elsewhere_once_however_often_it_is_read() {
     let words = ["0 messages are held, 6 were before, 1 are refused", "is not whole"];
     assert!(words.iter().all(|part| said.contains(part)) && code == Some(1), "{said}");
 
-    // What has been delivered meanwhile is not held anew.
+    // Messages that have already been delivered are not held again.
     clock.set(START + 2 * 60_000);
     there.delivered(2).await;
     let (_, said, _) = import(&file).await;
@@ -85,7 +85,7 @@ async fn a_proxy_that_is_taken_away_leaves_nothing_behind_and_nothing_twice() {
     let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
     let here = Proxy::before(&broker.address(), clock.clone()).await;
     let there = Proxy::before(&broker.address(), clock.clone()).await;
-    // Some are near, in memory, and some far, in files or the log.
+    // A mix of near messages (in memory) and far messages (in slot files or the timerlog).
     let orders = (0..9).map(|n| order(n, "close", 1 + 3_600_000 * n)).collect();
     hold_all(&mut here.client().await, orders).await;
     let to = there.app.admin.to_string();
@@ -110,7 +110,7 @@ async fn a_proxy_that_is_taken_away_leaves_nothing_behind_and_nothing_twice() {
     assert!(said.contains("moved") && said.contains(&to), "{said}");
     let (_, said, code) = say(&here, &["cancel", "AC110003close"]).await;
     assert!(said.contains(&to) && code == Some(4), "{said}");
-    // What was given away is not held here again, unless somebody says that it is lost there. And back.
+    // Reimporting transferred messages requires `--again`. Evacuating them back does not.
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("timers.jsonl");
     std::fs::write(&path, &file).unwrap();
@@ -123,7 +123,7 @@ async fn a_proxy_that_is_taken_away_leaves_nothing_behind_and_nothing_twice() {
     let (_, said, code) = say(&there, &["evacuate", "--to", &own]).await;
     assert!(said.contains("9 messages are at") && code == Some(0), "{said}");
     let (_, said, _) = say(&here, &["import", path, "--again"]).await;
-    assert!(said.contains("0 messages are held, 9 were before"), "they came back: {said}");
+    assert!(said.contains("0 messages are held, 9 were before"), "already transferred back: {said}");
     let (_, said, code) = say(&here, &["evacuate", "--to", &to]).await;
     assert!(said.contains("9 messages are at") && code == Some(0), "{said}");
     let (_, said, code) = say(&here, &["import", path, "--again"]).await;
@@ -138,7 +138,7 @@ async fn a_proxy_that_is_taken_away_leaves_nothing_behind_and_nothing_twice() {
     there.stop().await;
 }
 
-/// Clients send to a proxy that is being stopped until they have found another one.
+/// Clients keep sending to a stopping proxy until they switch to another one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_comes_after_an_evacuation_follows_at_the_end() {
     let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
@@ -154,7 +154,7 @@ async fn what_comes_after_an_evacuation_follows_at_the_end() {
 
     let stopped = tokio::spawn(here.stop());
     let to = there.app.admin.to_string();
-    soon("an evacuation of a proxy that is being stopped", async {
+    soon("an evacuation during shutdown", async {
         while !say_to(admin, &["evacuate", "--to", &to]).await.1.contains("it is being stopped") {}
     })
     .await;
@@ -173,7 +173,7 @@ async fn a_proxy_that_takes_messages_and_does_not_say_so_is_asked_until_it_does(
     let orders = (0..9).map(|n| order(n, "close", 60_000)).collect();
     hold_all(&mut here.client().await, orders).await;
     let relay = FaultRelay::start(there.app.admin.to_string()).await;
-    // What it says of itself passes, and what it says of messages does not.
+    // Let the target's first response through, but cut off the import results.
     relay.set(Fault::CutAfter(400)).await;
 
     let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
@@ -184,7 +184,7 @@ async fn a_proxy_that_takes_messages_and_does_not_say_so_is_asked_until_it_does(
     let line = line.unwrap().unwrap();
     assert!(line.contains("Messages in doubt: 9"), "{line}");
     there.pending(9).await;
-    // It is dead for a moment, too.
+    // The target is also briefly unreachable.
     relay.set(Fault::Refuse).await;
     relay.set(Fault::Pass).await;
     let ended = spawn_blocking(move || evacuate.wait()).await.unwrap().unwrap();

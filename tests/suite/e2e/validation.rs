@@ -1,4 +1,4 @@
-//! What a broker would refuse at the due time is refused when it is sent.
+//! A message that the broker would reject at delivery is rejected at send time.
 
 use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
@@ -44,12 +44,12 @@ async fn what_no_broker_takes() {
     let metrics = &proxy.metrics;
     assert_eq!(count(&metrics.intercept_refused, "illegal"), 4);
     assert_eq!(count(&metrics.intercept_dropped, "illegal"), 4);
-    until("one to be held", || metrics.store_accepted.get() == 1).await;
+    until("one held message", || metrics.store_accepted.get() == 1).await;
     drop(client);
     proxy.stop().await;
 }
 
-/// A broker that takes small messages only and says so in its configuration.
+/// A broker whose configuration has a small `maxMessageSize`.
 async fn small_one() -> ScriptedPeer {
     ScriptedPeer::start(|seen| {
         Act::Reply(match seen.code() {
@@ -79,11 +79,11 @@ async fn what_is_too_large_for_this_one() {
     client.send(oneway(send(1_001)), 0).await;
     let answer = client.call(send(1_000), 2).await;
     assert!(is_ours(&answer));
-    // It answers as its broker does.
+    // The response carries the broker's region and trace settings.
     let ext = ["MSG_REGION", "TRACE_ON"].map(|key| answer.header.ext.get(key).unwrap().clone());
     assert_eq!(ext, ["north", "false"]);
     assert_eq!(count(&proxy.metrics.intercept_dropped, "illegal"), 1);
-    assert_eq!(broker.requests_of(GET_BROKER_CONFIG).len(), 1, "asked once for all messages");
+    assert_eq!(broker.requests_of(GET_BROKER_CONFIG).len(), 1, "the config must be cached");
     clock.set(START + 5_000);
     proxy.delivered(1).await;
     drop(client);
@@ -93,7 +93,7 @@ async fn what_is_too_large_for_this_one() {
 pub(super) const NO_KEY: &str =
     "org.apache.rocketmq.acl.common.AclException: No accessKey is configured";
 
-/// A broker that answers what is signed, or to whose white list this proxy belongs.
+/// A broker with ACL enabled. It rejects unsigned requests unless the proxy is `whitelisted`.
 pub(super) async fn checking(trusts_all: bool) -> ScriptedPeer {
     ScriptedPeer::start(move |seen| {
         Act::Reply(match seen.code() {
@@ -140,13 +140,13 @@ async fn what_its_signature_would_not_get_past_the_broker() {
         proxy.delivered(5 - refused as usize).await;
         let sent = broker.requests_of(310);
         let is_as_signed = sent.iter().any(|seen| seen.ext("i") == relative);
-        assert_eq!(is_as_signed, !trusts_all, "a broker of 4.x does not heed it: {sent:?}");
+        assert_eq!(is_as_signed, !trusts_all, "kept only if ACL applies: {sent:?}");
         drop(client);
         proxy.stop().await;
     }
 }
 
-/// A proxy that asks this broker for senders, and its name server.
+/// Starts a proxy with `--acl probe`. Also returns its name server.
 async fn probing(broker: &ScriptedPeer, clock: &TestClock) -> (Proxy, ScriptedPeer) {
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
     let names = ScriptedPeer::name_server("{}", &cluster).await;
@@ -166,17 +166,17 @@ async fn that_a_broker_trusts_the_proxys_address_is_told_before_the_first_messag
         let (proxy, _names) = probing(&broker, &TestClock::new()).await;
         broker.until_requests(GET_BROKER_CONFIG, 1).await;
         let white_listed = &proxy.metrics.upstream_white_listed;
-        until("an answer", || white_listed.get() == i64::from(trusts_all)).await;
+        until("the whitelist metric", || white_listed.get() == i64::from(trusts_all)).await;
         let (status, ready) = proxy.json("/ready").await;
         assert_eq!((status, ready["warnings"].is_array()), (200, trusts_all), "{ready}");
-        // Nobody can prove who sends it.
+        // The sender cannot be authenticated in either case.
         let answer = proxy.client().await.call(send_v2("Orders", 0, DELAY, "x"), 1).await;
         let words = if trusts_all { "white list" } else { NO_KEY };
         assert!(answer.header.code != 0 && remark(&answer).contains(words), "{answer:?}");
     }
 }
 
-/// The broker knows `good` and nobody else, and has `listed` on a white list, whatever is signed so.
+/// The broker authenticates only the key `good`, and accepts `listed` with any signature.
 #[tokio::test]
 async fn a_broker_is_asked_once_whether_it_knows_a_sender() {
     const NOT_HIS: &str = "org.apache.rocketmq.acl.common.AclException: Check signature failed";
@@ -210,7 +210,7 @@ async fn a_broker_is_asked_once_whether_it_knows_a_sender() {
     hold_all(&mut client, good).await;
     let asked = broker.requests_of(28);
     let of = |key| asked.iter().filter(|seen| seen.ext("AccessKey") == key).count();
-    // Each time beside a wrong signature, which has to be refused.
+    // Each probe is paired with a wrong signature, which the broker must reject.
     assert_eq!((of("good"), of("bad")), (2, 4));
     clock.set(START + 5_000);
     proxy.delivered(20).await;
@@ -218,7 +218,7 @@ async fn a_broker_is_asked_once_whether_it_knows_a_sender() {
     proxy.stop().await;
 }
 
-/// The proxy's secret is wrong, and is put right while it runs.
+/// One broker accepts the proxy's access key and the other does not.
 #[tokio::test]
 async fn what_the_proxy_would_have_to_sign_waits_for_an_account_that_the_broker_knows() {
     let broker = checking(false).await;
@@ -276,7 +276,7 @@ async fn a_place_on_a_white_list_lets_nobody_in_whom_the_rules_keep_out() {
     hold_all(&mut listed, vec![send()]).await;
 }
 
-/// As at a broker; whoever meant seconds finds it in the log and in the metrics.
+/// Brokers clamp the level too. The log and a metric help users who mistook levels for seconds.
 #[tokio::test]
 async fn a_level_above_the_table_is_the_last_and_is_counted() {
     let (clock, broker) = (TestClock::new(), ScriptedPeer::broker().await);
@@ -288,7 +288,7 @@ async fn a_level_above_the_table_is_the_last_and_is_counted() {
     assert_eq!(proxy.metrics.intercept_level_above_table.get(), 2);
     clock.set(START + 2 * 3_600_000);
     proxy.delivered(3).await;
-    until("all", || proxy.metrics.store_pending.get() == 0).await;
+    until("all completions", || proxy.metrics.store_pending.get() == 0).await;
     drop(client);
     proxy.stop().await;
 }
