@@ -31,15 +31,18 @@ fn main() {
             answer_all(socket.expect("accept a connection"));
         }
     });
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("build the runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("build the runtime");
     for body in [16, 1024] {
         runtime.block_on(measure(&address, body));
     }
 }
 
 async fn measure(address: &str, body: usize) {
-    let client = Client::connect(address, WITHIN, &Metrics::new()).await.expect("connect to the peer");
+    let client =
+        Client::connect(address, WITHIN, &Metrics::new()).await.expect("connect to the peer");
     let request = send(Bytes::from(vec![b'x'; body]));
     let clock = SystemClock::new();
     let (wall, cpu) = (clock.monotonic(), thread_cpu());
@@ -108,7 +111,8 @@ fn answer_all(mut socket: TcpStream) {
         out.clear();
         while let Some(frame) = Frame::take(&mut buffer).expect("frames") {
             let header = frame.header();
-            let at = memchr::memmem::find(header, b"\"opaque\":").expect("request has an opaque") + 9;
+            let at =
+                memchr::memmem::find(header, b"\"opaque\":").expect("request has an opaque") + 9;
             let digits = header[at..].iter().take_while(|b| b.is_ascii_digit());
             let opaque: Vec<u8> = digits.copied().collect();
             let start = out.len();

@@ -104,10 +104,7 @@ fn run_parts(bench: &Bench, machine: &Value, notes: &[String]) -> anyhow::Result
         parts.insert(part.name().to_owned(), cases.iter().flat_map(Case::json).collect());
     }
     let bars = thresholds::judged(&parts);
-    show(&format!(
-        "\nthresholds (for two cores) and results\n\n{}",
-        thresholds::table(&bars)
-    ))?;
+    show(&format!("\nthresholds (for two cores) and results\n\n{}", thresholds::table(&bars)))?;
     if json {
         let version = env!("CARGO_PKG_VERSION");
         let runs = bench.options.runs;

@@ -259,7 +259,8 @@ pub fn parse_advertise(text: &str) -> Result<String, Invalid> {
         Ok(_) => Ok(text.to_owned()),
         Err(_) if is_host(text) => Ok(text.to_owned()),
         Err(_) => Err(Invalid(
-            "expected an IP address or host name without a scheme or port, such as 10.0.0.7".to_owned(),
+            "expected an IP address or host name without a scheme or port, such as 10.0.0.7"
+                .to_owned(),
         )),
     }
 }
@@ -279,8 +280,7 @@ pub fn parse_delay_levels(text: &str) -> Result<Vec<i64>, Invalid> {
     if text == "off" {
         return Ok(Vec::new());
     }
-    let allowed =
-        "expected off, or space-separated numbers with the unit s, m, h or d, such as \"1s 5s 10s \
+    let allowed = "expected off, or space-separated numbers with the unit s, m, h or d, such as \"1s 5s 10s \
          1m 1h\"";
     let levels: Vec<_> = text.split(' ').filter(|level| !level.is_empty()).collect();
     if levels.is_empty() {

@@ -46,7 +46,9 @@ pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) enum TimerError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    #[error("no such message is known: it was never held, or it completed longer ago than --history")]
+    #[error(
+        "no such message is known: it was never held, or it completed longer ago than --history"
+    )]
     NotFound,
     #[error("{0:?} is a message key, not an id: give the topic as well")]
     KeyWithoutTopic(String),

@@ -183,7 +183,9 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
     let (mut anchors, mut budget) = (HashMap::new(), MAX_COPIED_BYTES);
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(|err| match tab(&text) {
-            Some(line) => format!("line {line}: YAML does not allow tabs for indentation; use spaces"),
+            Some(line) => {
+                format!("line {line}: YAML does not allow tabs for indentation; use spaces")
+            }
             None => format!("line {}: {}", err.marker().line(), err.info()),
         })?;
         let line = span.start.line();

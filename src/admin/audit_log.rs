@@ -58,7 +58,9 @@ impl Audit {
         tracing::info!(principal = who, request, body, status, forwarded, "admin request");
         let mut waiting = lock(&self.files.waiting);
         if waiting.len() > WAITING {
-            tracing::error!("dropped an entry of audit.jsonl because writes are stalled; check the disk");
+            tracing::error!(
+                "dropped an entry of audit.jsonl because writes are stalled; check the disk"
+            );
             return;
         }
         let is_first = waiting.is_empty();

@@ -105,7 +105,9 @@ pub(super) async fn guard(
     let (most, noted) = (limits.max_bytes, limits.audited_bytes);
     let forwarded = parts.headers.contains_key(header::PEER);
     let Ok(Ok(body)) = timeout(BODY_WITHIN, to_bytes(body, most)).await else {
-        let why = format!("exceeds {most} bytes, is truncated, or was not received within {BODY_WITHIN:?}");
+        let why = format!(
+            "exceeds {most} bytes, is truncated, or was not received within {BODY_WITHIN:?}"
+        );
         return Problem::of("the body", why).into_response();
     };
     let request = format!("{} {}", parts.method, parts.uri);
@@ -132,13 +134,17 @@ fn with_token(tokens: &Tokens, headers: &HeaderMap, wants: May) -> Result<Arc<st
     match given.and_then(|given| tokens.whose(given.trim())) {
         Some((who, may)) if may >= wants => Ok(who),
         Some((who, _)) => {
-            let why = format!("the token {who} is read-only; changes require a token with \"full\" permission");
+            let why = format!(
+                "the token {who} is read-only; changes require a token with \"full\" permission"
+            );
             Err(Problem::new(StatusCode::FORBIDDEN, why))
         }
         None => {
             let why = match given {
                 Some(_) => "invalid token: it is not in the proxy's --admin-token-file",
-                None => "a token is required: send Authorization: Bearer TOKEN, or use --token-file",
+                None => {
+                    "a token is required: send Authorization: Bearer TOKEN, or use --token-file"
+                }
             };
             Err(Problem::new(StatusCode::UNAUTHORIZED, why))
         }

@@ -71,9 +71,14 @@ fn message_routes() -> Vec<Route> {
             .text_body(TEXT)
             .returns_text(TEXT)
             .slow(),
-        Route::new(Post, path::RECALL, changes::recall, "between proxies: forward a client's recall")
-            .body::<Recall>()
-            .returns::<Recalled>(),
+        Route::new(
+            Post,
+            path::RECALL,
+            changes::recall,
+            "between proxies: forward a client's recall",
+        )
+        .body::<Recall>()
+        .returns::<Recalled>(),
         Route::new(Get, path::PARKED, messages::parked, "list parked messages")
             .returns_merged::<Messages>()
             .slow(),

@@ -121,8 +121,9 @@ impl StatusService {
         let mut closed = self.closed.borrow().clone();
         // Ignore a broker that has left the cluster, unless no broker remains.
         closed.retain(|name| masters.is_empty() || masters.contains_key(name));
-        let stopping = (self.stopping.stage() > Stage::Running)
-            .then(|| "this proxy is shutting down and directs its clients to other proxies".to_owned());
+        let stopping = (self.stopping.stage() > Stage::Running).then(|| {
+            "this proxy is shutting down and directs its clients to other proxies".to_owned()
+        });
         let mut status = diagnosis::status(&topics, &overview, &masters, self.timers.now_ms());
         if let Some(doubt) = &*self.timers.doubt.load() {
             status.in_doubt = doubt.ids.len() as u64;

@@ -145,10 +145,7 @@ mod tests {
             ("\na full short", "line 2: the token has fewer than 16 characters"),
             ("a admin 9b2d4e8c7a615f30", "line 1: expected NAME read TOKEN or NAME full TOKEN"),
             ("9b2d4e8c7a615f30", "line 1: expected NAME read TOKEN or NAME full TOKEN"),
-            (
-                "a full 9b2d4e8c7a615f30\nb read 9b2d4e8c7a615f30",
-                "line 2: duplicate token",
-            ),
+            ("a full 9b2d4e8c7a615f30\nb read 9b2d4e8c7a615f30", "line 2: duplicate token"),
         ] {
             assert_eq!(parse(text).unwrap_err().0, why);
         }

@@ -7,8 +7,7 @@ use crate::upstream::broker_config::ACCOUNT_REFUSED;
 /// Clients of the proxy can then bypass the broker's ACL.
 const TRUSTED: &str = "a broker skips ACL checks because this proxy's address is on its IP whitelist; remove the \
      address from that whitelist (the log names the broker)";
-const OBSERVES: &str =
-    "--mode observe: nothing is held, and delayed messages are relayed to their brokers \
+const OBSERVES: &str = "--mode observe: nothing is held, and delayed messages are relayed to their brokers \
      immediately";
 
 const KEYS_FAILED: &str = "the key index has failed and is being rebuilt (the log has the cause): until then lookups, cancels \

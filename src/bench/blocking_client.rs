@@ -117,6 +117,7 @@ pub(super) fn master(namesrv: SocketAddr) -> anyhow::Result<SocketAddr> {
     let answer = Wire::open(namesrv)?.demand(request::GET_BROKER_CLUSTER_INFO, &[])?;
     let brokers = broker_addresses(&answer.body)?;
     let master = brokers.into_iter().find(|(broker, _)| broker.id == 0);
-    let (_, address) = master.with_context(|| format!("name server {namesrv} lists no master broker"))?;
+    let (_, address) =
+        master.with_context(|| format!("name server {namesrv} lists no master broker"))?;
     address.parse().with_context(|| format!("broker address {address} is not IP:PORT"))
 }

@@ -45,7 +45,8 @@ pub(crate) async fn proxy(settings: impl Into<Settings>, ahead: Duration) -> any
 /// Runs [`Role::Copy`]. Terminates TLS if `identity` is given.
 pub(crate) async fn copy(to: SocketAddr, identity: Option<Identity>) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot bind a loopback port")?;
+    let listener =
+        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot bind a loopback port")?;
     let doorman = identity.map(Doorman::to_encrypted).transpose()?;
     say!("ready {}", listener.local_addr()?);
     loop {

@@ -31,8 +31,10 @@ impl Scratch {
         let shown = dir.display();
         let kind = Kind::of(dir).with_context(|| format!("cannot use --data-dir {shown}"))?;
         if dir.join("FORMAT").exists() {
-            bail!("--data-dir {shown} is a proxy's data directory; use another directory on that \
-                 disk");
+            bail!(
+                "--data-dir {shown} is a proxy's data directory; use another directory on that \
+                 disk"
+            );
         }
         let free = Disk::default().free(dir)?;
         if free < room {

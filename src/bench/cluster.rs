@@ -154,7 +154,9 @@ pub(super) fn delete(topics: &[Topic], last: &Topic) -> anyhow::Result<()> {
 fn number(header: &crate::remoting::header::Header, name: &str) -> anyhow::Result<usize> {
     let value =
         header.ext.get(name).and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
-    value.with_context(|| format!("the broker's response (code {}) has no field {name}", header.code))
+    value.with_context(|| {
+        format!("the broker's response (code {}) has no field {name}", header.code)
+    })
 }
 
 /// A message from a pull response.

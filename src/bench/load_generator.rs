@@ -96,7 +96,8 @@ impl Load<'_> {
         let mut count = 0;
         while let Some(frame) = wire.frame()? {
             let code = integer(frame.header(), b"\"code\":").unwrap_or(-1);
-            let opaque = integer(frame.header(), b"\"opaque\":").context("a response has no opaque")?;
+            let opaque =
+                integer(frame.header(), b"\"opaque\":").context("a response has no opaque")?;
             self.ledger.answered(
                 opaque.saturating_sub(FIRST_OPAQUE as i64) as usize,
                 code as i32,

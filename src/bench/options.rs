@@ -90,16 +90,8 @@ pub enum Part {
 impl Part {
     /// Every scenario, with its command-line name and description.
     pub const ALL: [(&'static str, &'static str, Self); 6] = [
-        (
-            "disk",
-            "raw write and sync rate of the disk, compared with the store",
-            Self::Disk,
-        ),
-        (
-            "hold",
-            "throughput and latency of delayed sends",
-            Self::Hold,
-        ),
+        ("disk", "raw write and sync rate of the disk, compared with the store", Self::Disk),
+        ("hold", "throughput and latency of delayed sends", Self::Hold),
         ("steady", "delivery lateness at a fixed send rate, with delays from 100 ms", Self::Steady),
         ("storm", "delivery rate of a burst of messages that are all due at once", Self::Storm),
         (

@@ -26,7 +26,8 @@ pub(super) struct Stub {
 
 impl Stub {
     pub(super) fn start() -> anyhow::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot bind a loopback port")?;
+        let listener =
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot bind a loopback port")?;
         let address = listener.local_addr()?;
         let ledger = Arc::new(ArcSwap::from_pointee(Ledger::new(0)));
         let current = Arc::clone(&ledger);

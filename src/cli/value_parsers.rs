@@ -61,7 +61,8 @@ fn value_of<T>(
     parse: impl Fn(&str) -> Result<T, Invalid>,
     (least, most): (&str, &str),
 ) -> Result<T, Invalid> {
-    parse(text).map_err(|Invalid(said)| Invalid(format!("{said}; the valid range is {least} to {most}")))
+    parse(text)
+        .map_err(|Invalid(said)| Invalid(format!("{said}; the valid range is {least} to {most}")))
 }
 
 /// Validates a time but returns the text, so that a duration is relative to when it is used.
@@ -87,8 +88,7 @@ pub(super) fn rate(text: &str) -> Result<Rate, Invalid> {
         return Ok(Rate(None));
     }
     let rate = text.parse().ok().filter(|rate| *rate > 0).map(|rate| Rate(Some(rate)));
-    let why =
-        "expected messages per second, such as 100, or off for no limit; to stop delivery, use \
+    let why = "expected messages per second, such as 100, or off for no limit; to stop delivery, use \
          the pause command";
     rate.ok_or_else(|| Invalid(why.to_owned()))
 }

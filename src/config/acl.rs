@@ -21,9 +21,9 @@ impl AclSettings {
     /// Rejects an access key that is too short for brokers.
     pub fn check(&self) -> Result<(), Invalid> {
         match &self.own {
-            Some((key, _)) if key.trim().len() <= 6 => {
-                Err(Invalid("--access-key is too short: brokers require more than 6 characters".to_owned()))
-            }
+            Some((key, _)) if key.trim().len() <= 6 => Err(Invalid(
+                "--access-key is too short: brokers require more than 6 characters".to_owned(),
+            )),
             _ => Ok(()),
         }
     }

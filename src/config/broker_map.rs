@@ -9,8 +9,7 @@ use super::Invalid;
 /// A broker's VIP channel port is its port minus this offset (`MixAll.brokerVIPChannel`).
 pub const VIP: u16 = 2;
 
-const ALLOWED: &str =
-    "expected comma-separated entries NAME:ID=PORT with ID 0 for the master and a PORT from 3 to \
+const ALLOWED: &str = "expected comma-separated entries NAME:ID=PORT with ID 0 for the master and a PORT from 3 to \
      65535 (a broker uses PORT and PORT-2), such as broker-a:0=20011,broker-a:1=20015";
 
 /// Pinned ports by broker name and id. No two of them overlap.

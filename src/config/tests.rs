@@ -126,7 +126,10 @@ fn contradictions_are_refused_with_both_sides_named() {
     });
     assert!(said.contains("--delay-levels is 1h30m, which exceeds --max-delay 1h"), "{said}");
     let said = refusal(|c| c.listen.set_port(20_999));
-    assert!(said.contains("--listen 127.0.0.1:20999 is within --broker-ports 20000-20999"), "{said}");
+    assert!(
+        said.contains("--listen 127.0.0.1:20999 is within --broker-ports 20000-20999"),
+        "{said}"
+    );
     let said = refusal(|c| c.admin.set_port(20_000));
     assert!(said.contains("--admin 127.0.0.1:20000 is within"), "{said}");
     let said = refusal(|c| c.admin.set_port(9877));
@@ -190,8 +193,7 @@ fn a_broker_map_that_clashes_is_refused_with_the_entry_and_what_is_allowed() {
     for (port, clash) in [(20_011, true), (20_013, true), (20_009, true), (20_012, false)] {
         let text = format!("a:0=20011,b:0={port}");
         let refused = text.parse::<BrokerMap>().map_err(|err| err.to_string());
-        let words =
-            format!(r#"entry 2 ("b:0={port}") overlaps a:0=20011: a broker uses PORT and"#);
+        let words = format!(r#"entry 2 ("b:0={port}") overlaps a:0=20011: a broker uses PORT and"#);
         assert_eq!(refused.is_err(), clash, "{port}");
         assert!(refused.err().is_none_or(|said| said.starts_with(&words)));
     }

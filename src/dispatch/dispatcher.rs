@@ -227,7 +227,10 @@ impl<S: Source> Dispatcher<S> {
             let left = end.saturating_sub(self.parts.clock.monotonic());
             let Ok(event) = tokio::time::timeout(left, self.events.recv()).await else {
                 let unanswered = under_way(&self.brokers);
-                tracing::warn!(unanswered, "stopped with unconfirmed sends; a restart retries them");
+                tracing::warn!(
+                    unanswered,
+                    "stopped with unconfirmed sends; a restart retries them"
+                );
                 break;
             };
             if let Some(event) = event {

@@ -63,7 +63,9 @@ impl<S: Source> Alone<S> {
             let sending = turn.carry(Arc::clone(&self.clock), self.retries.clone());
             let carried = master.send(&client, sending).await;
             let (mut jobs, fate) = (carried.jobs, carried.fate);
-            job = jobs.pop().ok_or_else(|| DispatchError::Panicked("isolated send lost its job".to_owned()))?;
+            job = jobs
+                .pop()
+                .ok_or_else(|| DispatchError::Panicked("isolated send lost its job".to_owned()))?;
             match fate {
                 // Not the message's fault. `job.maybe_stored` records that the broker may have it.
                 Fate::HungUp { .. } if master.is_replaced() => {

@@ -135,7 +135,11 @@ impl<'a> Ask<'a> {
                 std::mem::swap(&mut winner, &mut loser);
             }
             let (winner, loser) = (winner.property(), loser.property());
-            tracing::debug!(used = winner, ignored = loser, "message has multiple delay properties");
+            tracing::debug!(
+                used = winner,
+                ignored = loser,
+                "message has multiple delay properties"
+            );
         }
         ask
     }

@@ -76,7 +76,14 @@ impl Observed {
                 return;
             }
             let Sort { client, topic, .. } = &sort;
-            tracing::info!(client, topic, action = would.as_str(), reason = by, remark, "observed a delayed send");
+            tracing::info!(
+                client,
+                topic,
+                action = would.as_str(),
+                reason = by,
+                remark,
+                "observed a delayed send"
+            );
         }
         let seen = table.sorts.entry(sort).or_default();
         seen.messages += 1;

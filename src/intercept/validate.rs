@@ -69,9 +69,7 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<Size, String> {
     let topic = String::from_utf8_lossy(view.topic());
     let units = topic.encode_utf16().count();
     if units > TOPIC_UNITS {
-        return Err(format!(
-            "the topic name has {units} characters; the limit is {TOPIC_UNITS}"
-        ));
+        return Err(format!("the topic name has {units} characters; the limit is {TOPIC_UNITS}"));
     }
     let properties = stored_properties(view.properties(), cluster);
     if properties > PROPERTIES_BYTES {
@@ -177,7 +175,8 @@ mod tests {
 
     #[test]
     fn what_the_broker_s_json_reader_obeys_is_refused() {
-        let words = "ext field \"@type\" is not allowed: the name is reserved by the broker's JSON parser";
+        let words =
+            "ext field \"@type\" is not allowed: the name is reserved by the broker's JSON parser";
         assert_eq!(with("@type", "x"), Err(words.to_owned()));
     }
 }

@@ -6,15 +6,11 @@
 /// A metric's name without the common prefix, and its help text.
 pub(super) type MetricInfo = (&'static str, &'static str);
 
-pub(super) const SESSION_OPENED: MetricInfo = (
-    "session_opened",
-    "Client connections accepted on broker endpoints",
-);
+pub(super) const SESSION_OPENED: MetricInfo =
+    ("session_opened", "Client connections accepted on broker endpoints");
 
-pub(super) const SESSION_OPEN: MetricInfo = (
-    "session_open",
-    "Client connections currently open on broker endpoints",
-);
+pub(super) const SESSION_OPEN: MetricInfo =
+    ("session_open", "Client connections currently open on broker endpoints");
 
 pub(super) const SESSION_REJECTED: MetricInfo = (
     "session_rejected",
@@ -75,20 +71,14 @@ pub(super) const INTERCEPT_LEVEL_ABOVE_TABLE: MetricInfo = (
      once per hour",
 );
 
-pub(super) const STORE_ACCEPTED: MetricInfo = (
-    "store_accepted",
-    "Delayed messages stored and acknowledged",
-);
+pub(super) const STORE_ACCEPTED: MetricInfo =
+    ("store_accepted", "Delayed messages stored and acknowledged");
 
-pub(super) const STORE_PENDING: MetricInfo = (
-    "store_pending",
-    "Messages accepted and not yet delivered, cancelled or transferred",
-);
+pub(super) const STORE_PENDING: MetricInfo =
+    ("store_pending", "Messages accepted and not yet delivered, cancelled or transferred");
 
-pub(super) const STORE_COMMIT_RECORDS: MetricInfo = (
-    "store_commit_records",
-    "Records written per group commit of the timerlog",
-);
+pub(super) const STORE_COMMIT_RECORDS: MetricInfo =
+    ("store_commit_records", "Records written per group commit of the timerlog");
 
 pub(super) const STORE_SYNC_SECONDS: MetricInfo = (
     "store_sync_seconds",
@@ -136,15 +126,11 @@ pub(super) const STORE_CHECKPOINTS: MetricInfo = (
      rises",
 );
 
-pub(super) const STORE_FAR_BYTES: MetricInfo = (
-    "store_far_bytes",
-    "Bytes written to slot files, which store messages that are not due soon",
-);
+pub(super) const STORE_FAR_BYTES: MetricInfo =
+    ("store_far_bytes", "Bytes written to slot files, which store messages that are not due soon");
 
-pub(super) const STORE_MOVED: MetricInfo = (
-    "store_moved",
-    "Overdue messages copied out of old timerlog segments by compaction",
-);
+pub(super) const STORE_MOVED: MetricInfo =
+    ("store_moved", "Overdue messages copied out of old timerlog segments by compaction");
 
 pub(super) const STORE_SCRUBBED_BYTES: MetricInfo = (
     "store_scrubbed_bytes",
@@ -181,10 +167,8 @@ pub(super) const STORE_HISTORY_BYTES: MetricInfo = (
      when a new history file is started",
 );
 
-pub(super) const DISPATCH_DELIVERED: MetricInfo = (
-    "dispatch_delivered",
-    "Due messages delivered and confirmed by a broker",
-);
+pub(super) const DISPATCH_DELIVERED: MetricInfo =
+    ("dispatch_delivered", "Due messages delivered and confirmed by a broker");
 
 pub(super) const DISPATCH_STORED_LESS: MetricInfo = (
     "dispatch_stored_less",
@@ -211,10 +195,8 @@ pub(super) const DISPATCH_OVERDUE: MetricInfo = (
      disk. If it stays above 0 for minutes, a broker is down or slow",
 );
 
-pub(super) const DISPATCH_IN_FLIGHT: MetricInfo = (
-    "dispatch_in_flight",
-    "Deliveries sent to a broker and waiting for its response",
-);
+pub(super) const DISPATCH_IN_FLIGHT: MetricInfo =
+    ("dispatch_in_flight", "Deliveries sent to a broker and waiting for its response");
 
 pub(super) const DISPATCH_PARKED: MetricInfo = (
     "dispatch_parked",

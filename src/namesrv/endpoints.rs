@@ -84,8 +84,10 @@ pub struct EndpointListener {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EndpointError {
     /// No pair of ports is left.
-    #[error("no free pair of ports in --broker-ports for broker {broker} (id {id}, {cluster}); widen \
-         the range")]
+    #[error(
+        "no free pair of ports in --broker-ports for broker {broker} (id {id}, {cluster}); widen \
+         the range"
+    )]
     NoPorts {
         /// Broker name.
         broker: String,

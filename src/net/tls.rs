@@ -237,7 +237,8 @@ impl Upstream {
             return Ok(None);
         }
         let name = settings.broker_name.clone().map(ServerName::try_from).transpose();
-        let name = name.map_err(|_| Invalid("--upstream-tls-name is not a valid host name".to_owned()))?;
+        let name =
+            name.map_err(|_| Invalid("--upstream-tls-name is not a valid host name".to_owned()))?;
         let (ca, own) = (settings.broker_ca.clone(), settings.to_brokers.clone());
         let paths: Vec<_> = own.iter().flat_map(Identity::files).chain(ca.clone()).collect();
         let config = Followed::read(
@@ -291,9 +292,18 @@ fn explained(err: &io::Error) -> String {
             "UnsupportedCertVersion",
             "the server certificate is X.509 version 1; reissue it with a subjectAltName",
         ),
-        ("UnknownIssuer", "the server certificate is not issued by a CA in --upstream-tls-ca or --admin-ca"),
-        ("CertificateRequired", "the server requires a client certificate; set --upstream-tls-cert"),
-        ("BadCertificate", "the client certificate is missing or was rejected; check --upstream-tls-cert"),
+        (
+            "UnknownIssuer",
+            "the server certificate is not issued by a CA in --upstream-tls-ca or --admin-ca",
+        ),
+        (
+            "CertificateRequired",
+            "the server requires a client certificate; set --upstream-tls-cert",
+        ),
+        (
+            "BadCertificate",
+            "the client certificate is missing or was rejected; check --upstream-tls-cert",
+        ),
         ("InvalidContentType", "the server does not use TLS"),
         ("eof", "the server closed the connection; check that it has TLS enabled"),
     ];

@@ -39,7 +39,8 @@ fn text() -> impl Strategy<Value = Bytes> {
 
 fn header() -> impl Strategy<Value = Header> {
     let language = prop::sample::select(vec!["JAVA", "GO", "RUST", "NODE_JS", "CPP"]);
-    let remark = prop::option::of(text().prop_filter("binary omits an empty remark", |t| !t.is_empty()));
+    let remark =
+        prop::option::of(text().prop_filter("binary omits an empty remark", |t| !t.is_empty()));
     let ext = prop_oneof![9 => vec((text(), text()), 0..20), 1 => vec((text(), text()), 0..120)];
     (any::<i16>(), language, any::<i16>(), any::<i32>(), any::<i32>(), remark, ext).prop_map(
         |(code, language, version, opaque, flag, remark, pairs)| {

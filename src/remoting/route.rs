@@ -250,7 +250,8 @@ fn queue_data(reader: &mut Reader<'_>) -> Result<QueueData, RouteError> {
         Ok(())
     })?;
     Ok(QueueData {
-        broker: broker.ok_or_else(|| RouteError("queueDatas entry has no brokerName".to_owned()))?,
+        broker: broker
+            .ok_or_else(|| RouteError("queueDatas entry has no brokerName".to_owned()))?,
         write_queues,
         perm,
     })
@@ -337,7 +338,8 @@ fn broker_data<'a>(
                 let id = std::str::from_utf8(id).ok().and_then(|id| id.parse().ok());
                 let id = id.ok_or_else(|| RouteError("broker id is not an integer".to_owned()))?;
                 let address = reader.text()?;
-                let address = address.ok_or_else(|| RouteError("broker address is null".to_owned()))?;
+                let address =
+                    address.ok_or_else(|| RouteError("broker address is null".to_owned()))?;
                 addresses.push((id, address));
                 Ok(())
             })?,

@@ -386,8 +386,7 @@ impl<'a> Inbound<'a> {
             return Err(unreadable(err));
         };
         let request = bare(numbers, serialize);
-        let remark =
-            format!("{err}: cannot determine the requested delay; nothing was stored");
+        let remark = format!("{err}: cannot determine the requested delay; nothing was stored");
         let rejection = Rejection { code: MESSAGE_ILLEGAL, remark, why: why::UNREADABLE };
         self.session.context.reject(&request, &rejection, reservation);
         Ok(())

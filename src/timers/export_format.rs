@@ -162,7 +162,8 @@ pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Resul
                     imported: restore it with send --from FILE"
             .to_owned());
     };
-    let id = message_id::decode(&source.id).ok_or("id: not a message id issued by a timer proxy")?;
+    let id =
+        message_id::decode(&source.id).ok_or("id: not a message id issued by a timer proxy")?;
     let signer = signer_of(&mut send, source.seal.as_deref(), own)?;
     let accepted_ms = source.accepted_ms;
     let mut hold = hold::signed_record(

@@ -199,8 +199,10 @@ impl Importer {
                 results[position].outcome =
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
             } else if !masters.is_empty() && !masters.contains_key(&hold.lane.broker) {
-                results[position].outcome =
-                    ImportOutcome::Refused(format!("there is no broker {} in this cluster", hold.lane.broker));
+                results[position].outcome = ImportOutcome::Refused(format!(
+                    "there is no broker {} in this cluster",
+                    hold.lane.broker
+                ));
             } else {
                 let (sender, receiver) = oneshot::channel();
                 submitted.push((position, hold.original_id(), receiver));
@@ -304,8 +306,12 @@ fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
             State::Unknown(_) => (0, ImportOutcome::Undecided),
             // If two proxies transferred it to each other and both said "known", it would be lost.
             State::InDoubt(_) | State::Changing => (1, ImportOutcome::Refused(cause())),
-            State::Held | State::Rescheduled => (2, ImportOutcome::Known(Some(message_id::short(timer.id.0)))),
-            State::Cancelled | State::MaybeDelivered | State::Delivered => (3, ImportOutcome::Known(None)),
+            State::Held | State::Rescheduled => {
+                (2, ImportOutcome::Known(Some(message_id::short(timer.id.0))))
+            }
+            State::Cancelled | State::MaybeDelivered | State::Delivered => {
+                (3, ImportOutcome::Known(None))
+            }
             State::Transferred(_) | State::Ended if is_wanted_back || !is_latest => return None,
             // "Known" would make the source drop what may be the last copy.
             State::Transferred(_) | State::Ended if source == Source::LegacyHandoff => {
@@ -313,8 +319,10 @@ fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
                 (4, ImportOutcome::Refused(cause.to_owned()))
             }
             State::Transferred(to) => {
-                let cause = format!("it was transferred to the proxy at {to}; if that proxy has lost it, repeat \
-                     with --again");
+                let cause = format!(
+                    "it was transferred to the proxy at {to}; if that proxy has lost it, repeat \
+                     with --again"
+                );
                 (4, ImportOutcome::Refused(cause))
             }
             State::Ended => (5, ImportOutcome::Known(None)),

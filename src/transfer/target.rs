@@ -64,8 +64,10 @@ impl Target {
                 }
                 Ok(_) => error = anyhow!("the proxy there has another data directory now"),
                 Err(err) => {
-                    error = err.context("no timer proxy responds at this address; use the target's --admin \
-                         address")
+                    error = err.context(
+                        "no timer proxy responds at this address; use the target's --admin \
+                         address",
+                    )
                 }
             }
         }

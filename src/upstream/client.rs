@@ -268,8 +268,7 @@ impl Client {
     fn encoded(&self, request: Request, opaque: i32) -> Result<Bytes, UpstreamError> {
         let bytes = request.encode(opaque);
         if bytes.is_empty() {
-            let why =
-                "the request exceeds the frame size limit; restore the larger --max-frame that \
+            let why = "the request exceeds the frame size limit; restore the larger --max-frame that \
                  was set when the message was held";
             return Err(self.shared.link.error(why));
         }

@@ -277,8 +277,12 @@ impl Connector {
     fn log(&mut self, failure: Option<&UpstreamError>) {
         let before = self.reachable.replace(failure.is_none());
         match (before, failure) {
-            (None | Some(true), Some(err)) => tracing::warn!(%err, "upstream server is unreachable"),
-            (Some(false), None) => tracing::info!(address = self.address, "upstream server is reachable again"),
+            (None | Some(true), Some(err)) => {
+                tracing::warn!(%err, "upstream server is unreachable")
+            }
+            (Some(false), None) => {
+                tracing::info!(address = self.address, "upstream server is reachable again")
+            }
             _ => {}
         }
     }

@@ -26,7 +26,9 @@ pub(crate) fn read_text(path: &Path, most: u64) -> Result<String, Invalid> {
     let read = File::open(path).and_then(|open| open.take(most).read_to_string(&mut text));
     match read {
         Err(err) => Err(at(&err)),
-        Ok(len) if len as u64 == most => Err(at(&format_args!("file must be smaller than {} KiB", most >> 10))),
+        Ok(len) if len as u64 == most => {
+            Err(at(&format_args!("file must be smaller than {} KiB", most >> 10)))
+        }
         Ok(_) => Ok(text),
     }
 }
@@ -107,10 +109,7 @@ impl<T> Followed<T> {
         *seen = now;
         match (self.make)() {
             Ok(made) => {
-                tracing::info!(
-                    flag = self.flag,
-                    "reloaded the changed files"
-                );
+                tracing::info!(flag = self.flag, "reloaded the changed files");
                 self.made.store(made);
                 true
             }

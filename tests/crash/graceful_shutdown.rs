@@ -52,10 +52,15 @@ async fn a_stop_in_the_middle_of_a_storm_loses_nothing_and_repeats_nothing() {
         rig.ledger.answered(number as u64, judged(&answer));
     }
     let begun = |code: i32| matches!(code, 10 | 310 | 320);
-    rig.broker.until("the burst to start", |log| log.requests.iter().any(|seen| begun(seen.code()))).await;
+    rig.broker
+        .until("the burst to start", |log| log.requests.iter().any(|seen| begun(seen.code())))
+        .await;
     rig.stop(GRACE);
     let before = rig.ledger.verdict();
-    assert!(before.arrivals > 0 && before.lost.len() > STORM / 4, "the shutdown must interrupt the burst: {before}");
+    assert!(
+        before.arrivals > 0 && before.lost.len() > STORM / 4,
+        "the shutdown must interrupt the burst: {before}"
+    );
 
     rig.revive().await;
     rig.settle().await;

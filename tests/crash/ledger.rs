@@ -350,10 +350,7 @@ impl fmt::Display for Verdict {
         let ages: Vec<_> = self.ages_ms.values().flatten().copied().collect();
         match (middle(&ages), ages.iter().max()) {
             (Some(half), Some(last)) => {
-                write!(
-                    f,
-                    ", confirmed up to {last} ms before the kill (median {half} ms)"
-                )
+                write!(f, ", confirmed up to {last} ms before the kill (median {half} ms)")
             }
             _ => Ok(()),
         }

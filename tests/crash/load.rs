@@ -135,7 +135,8 @@ impl Client {
 
     fn answered(&mut self, frame: &Frame) {
         let answer = Command::decode(frame).unwrap();
-        let number = self.waiting.remove(&answer.header.opaque).expect("a response to a send in flight");
+        let number =
+            self.waiting.remove(&answer.header.opaque).expect("a response to a send in flight");
         self.ledger.answered(number, judged(&answer));
     }
 }

@@ -121,7 +121,8 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     rig.proxy.await_ready();
     let admin = rig.proxy.admin.clone();
     let missing = json!(["ownCluster"]);
-    look("the cluster mismatch", async || get(&admin, "/ready").await.1["missing"] == missing).await;
+    look("the cluster mismatch", async || get(&admin, "/ready").await.1["missing"] == missing)
+        .await;
     assert_ne!(rig.stats().await["pending"], 0);
     // The error is logged only after recovery, because an empty store suits any cluster.
     look("an error", async || rig.proxy.log().contains("ERROR")).await;

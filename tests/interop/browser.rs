@@ -45,7 +45,8 @@ impl Browser {
             "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"},
         }}});
         let session = browser.ask("POST", "/session", &wish).expect("a session");
-        browser.session = format!("/session/{}", session["sessionId"].as_str().expect("a session id"));
+        browser.session =
+            format!("/session/{}", session["sessionId"].as_str().expect("a session id"));
         browser.tell("/url", &json!({ "url": url }));
         browser
     }

@@ -45,7 +45,11 @@ fn all_parts_count_right_and_leave_nothing() {
         }
     }
     assert!(rows(&report, "disk").iter().all(|row| row["figures"]["messages_per_s"].is_object()));
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "temporary files must be removed");
+    assert_eq!(
+        std::fs::read_dir(dir.path()).unwrap().count(),
+        0,
+        "temporary files must be removed"
+    );
 }
 
 #[test]
@@ -59,9 +63,6 @@ fn the_directory_of_a_proxy_is_not_touched() {
         .unwrap();
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        said.starts_with("error: ") && said.contains("is a proxy's data directory"),
-        "{said}"
-    );
+    assert!(said.starts_with("error: ") && said.contains("is a proxy's data directory"), "{said}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }

@@ -192,7 +192,11 @@ fn a_delay_over_the_maximum() {
             )
         );
         let oneway = Case { oneway: true, ..case(&over) };
-        assert_eq!(refused(&oneway.decide()), Some("over_max_delay"), "must not be delivered early");
+        assert_eq!(
+            refused(&oneway.decide()),
+            Some("over_max_delay"),
+            "must not be delivered early"
+        );
     }
     let own_table = Case {
         policy: Policy { delay_levels_ms: vec![10_800_000], ..policy },

@@ -36,7 +36,10 @@ pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 /// Polls `done` with a real-time timeout, for tests whose clock is paused.
-#[expect(clippy::disallowed_methods, reason = "the test's clock is paused, so this needs real time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test's clock is paused, so this needs real time"
+)]
 pub async fn stands(what: &str, done: impl Fn() -> bool) {
     let started = std::time::Instant::now();
     while !done() {

@@ -382,7 +382,9 @@ async fn serve(
     let mut buffer = BytesMut::new();
     let mut heard = Instant::now();
     loop {
-        while let Some(frame) = Frame::take(&mut buffer).expect("the peer received an invalid frame") {
+        while let Some(frame) =
+            Frame::take(&mut buffer).expect("the peer received an invalid frame")
+        {
             let silent = heard.elapsed();
             heard = Instant::now();
             receive(frame, connection, silent, shared);

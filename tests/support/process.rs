@@ -122,7 +122,9 @@ impl ProxyProcess {
     pub fn await_ready(&mut self) {
         let line = match self.stdout.recv_timeout(READY_WITHIN) {
             Ok(line) => line,
-            Err(RecvTimeoutError::Timeout) => panic!("the proxy was not ready within {READY_WITHIN:?}"),
+            Err(RecvTimeoutError::Timeout) => {
+                panic!("the proxy was not ready within {READY_WITHIN:?}")
+            }
             Err(RecvTimeoutError::Disconnected) => panic!("the proxy exited before it was ready"),
         };
         let Some((namesrv, admin)) = parse_ready(&line) else {

@@ -65,11 +65,18 @@ fn new_due_time(api: &Services, body: &Bytes, call: &mut Call) -> Result<Operati
     let (delay, max) =
         (due_ms.saturating_sub(now_ms), api.status.settings.config.policy.max_delay_ms);
     if delay < 0 {
-        return Err(Problem::of("due", "is in the past; use 0s to deliver the message immediately"));
+        return Err(Problem::of(
+            "due",
+            "is in the past; use 0s to deliver the message immediately",
+        ));
     } else if delay > max {
         return Err(Problem::of(
             "due",
-            format!("is {} ahead, but --max-delay allows only {}", Millis(delay.into()), Millis(max.into())),
+            format!(
+                "is {} ahead, but --max-delay allows only {}",
+                Millis(delay.into()),
+                Millis(max.into())
+            ),
         ));
     }
     // Use a form that peers of every release accept. A short delay must not become a past time.

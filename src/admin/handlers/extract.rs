@@ -138,7 +138,11 @@ pub(super) fn time_range(
     };
     let range =
         time("from", from)?.unwrap_or(EpochMs::MIN)..time("to", to)?.unwrap_or(EpochMs::MAX);
-    if range.start > range.end { Err(Problem::of("from", "must not be later than `to`")) } else { Ok(range) }
+    if range.start > range.end {
+        Err(Problem::of("from", "must not be later than `to`"))
+    } else {
+        Ok(range)
+    }
 }
 
 /// Formats a bound of a parsed range so that peers of every release read the same time.

@@ -124,9 +124,10 @@ pub(crate) async fn resume(State(api): Api, mut call: Call) -> Reply<Resumed> {
 pub(crate) async fn limit(State(api): Api, mut call: Call, body: Bytes) -> Reply<RateSet> {
     let RateRequest { per_second } = parse_body(&body, r#"{"perSecond": 100}"#)?;
     let rate = u32::try_from(per_second).ok().filter(|rate| (1..=MAX_RATE).contains(rate));
-    let invalid =
-        format!("must be from 1 to {MAX_RATE}; use DELETE to remove the rate limit, or pause the \
-             topic to stop delivery");
+    let invalid = format!(
+        "must be from 1 to {MAX_RATE}; use DELETE to remove the rate limit, or pause the \
+             topic to stop delivery"
+    );
     let rate = rate.ok_or_else(|| Problem::of("perSecond", invalid))?;
     call.request = call.request.body(body);
     let mut all = set_rate(&api, Some(rate), &mut call).await?;

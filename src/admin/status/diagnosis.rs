@@ -174,7 +174,7 @@ pub(super) fn causes(
                     "not writable for topic {topic}: restore its write permission or write queues"
                 ),
                 remedy: None,
-proxy: None,
+                proxy: None,
             });
         }
         let Some(Refusal { words, by }) = &backlog.refusal else { continue };
@@ -355,7 +355,8 @@ mod tests {
         overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
         let states = topics(&[], &overview, &Steering::default(), &Rates::default(), NOW);
         let said = status(&states, &overview, &masters(), NOW).summary(&[]);
-        let why = "; b: not writable for topic orders: restore its write permission or write queues;";
+        let why =
+            "; b: not writable for topic orders: restore its write permission or write queues;";
         assert!(said.contains(why), "{said}");
     }
 

@@ -170,7 +170,9 @@ fn cursor_of(timer: &Timer) -> Option<String> {
 fn parking_cause(cause: Parked) -> String {
     match cause {
         Parked::Refused(code) => format!("the broker rejects this message with code {code}"),
-        Parked::HungUp => "the broker closes the connection when it receives this message".to_owned(),
+        Parked::HungUp => {
+            "the broker closes the connection when it receives this message".to_owned()
+        }
         Parked::Unreadable => "the message cannot be read from disk".to_owned(),
     }
 }

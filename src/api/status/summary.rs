@@ -7,7 +7,10 @@ impl Status {
     /// `excluded` are the proxies whose messages are not counted.
     pub(crate) fn summary(&self, excluded: &[String]) -> String {
         let mut parts = vec![match self.late {
-            0 => format!("{}, none is late", count(self.pending, "message is pending", "messages are pending")),
+            0 => format!(
+                "{}, none is late",
+                count(self.pending, "message is pending", "messages are pending")
+            ),
             late => {
                 let age = self.at_ms.saturating_sub(self.oldest_ms.unwrap_or(self.at_ms)).max(0)
                     / 1_000

@@ -64,7 +64,10 @@ impl Http {
         self.next = None;
         while line != "\r\n" {
             line.clear();
-            ensure!(self.socket.read_line(&mut line)? > 0, "the admin server closed the connection");
+            ensure!(
+                self.socket.read_line(&mut line)? > 0,
+                "the admin server closed the connection"
+            );
             let Some((name, value)) = line.split_once(':') else { continue };
             match name.to_ascii_lowercase().as_str() {
                 "content-length" => len = value.trim().parse()?,

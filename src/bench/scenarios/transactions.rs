@@ -88,7 +88,8 @@ fn one(wire: &mut Wire, id: usize, delay: &str, body: usize) -> anyhow::Result<(
     let text = |key| -> anyhow::Result<&str> {
         Ok(std::str::from_utf8(stored.header.ext.get(key).context("incomplete send response")?)?)
     };
-    let place = message_id::offset(text("msgId")?).context("msgId has no commit log offset")?.to_string();
+    let place =
+        message_id::offset(text("msgId")?).context("msgId has no commit log offset")?.to_string();
     let ended = wire.demand(
         request::END_TRANSACTION,
         &[

@@ -141,7 +141,9 @@ impl Proxy {
         let name =
             self.admin.parse().map_or_else(|_| self.admin.clone(), |it| reachable(it).to_string());
         let mut error = anyhow!("the host name resolves to no address");
-        for address in lookup_host(&name).await.with_context(|| format!("cannot resolve --admin {name}"))? {
+        for address in
+            lookup_host(&name).await.with_context(|| format!("cannot resolve --admin {name}"))?
+        {
             match (Client { address, name: name.clone(), tls: tls.clone() })
                 .send(&request, TIMEOUT)
                 .await
@@ -156,7 +158,10 @@ impl Proxy {
     fn no_response(&self) -> String {
         let hint =
             if self.admin_ca.is_none() { "; if it requires TLS, set --admin-ca" } else { "" };
-        format!("no response from {} (check that a proxy is running with this --admin address{hint})", self.admin)
+        format!(
+            "no response from {} (check that a proxy is running with this --admin address{hint})",
+            self.admin
+        )
     }
 }
 

@@ -196,7 +196,11 @@ impl Queues<'_> {
         let answer = self.ask(code, ext).await?;
         if answer.header.code != response::SUCCESS {
             let remark = answer.header.remark.unwrap_or_default();
-            bail!("the offset query failed with code {}: {}", answer.header.code, String::from_utf8_lossy(&remark));
+            bail!(
+                "the offset query failed with code {}: {}",
+                answer.header.code,
+                String::from_utf8_lossy(&remark)
+            );
         }
         number(&answer, name)
     }

@@ -134,7 +134,8 @@ async fn brokers(address: &str, line: &Line) -> anyhow::Result<Vec<(String, Stri
     let client = Client::connect_over(address, PATIENCE, &Metrics::new(), line).await?;
     let ask = Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new());
     let answer = client.request(ask, PATIENCE).await?;
-    let brokers = broker_addresses(&answer.body).context("the server is not a RocketMQ name server")?;
+    let brokers =
+        broker_addresses(&answer.body).context("the server is not a RocketMQ name server")?;
     let masters = brokers.into_iter().filter(|(broker, _)| broker.id == 0);
     Ok(masters.map(|(broker, address)| (broker.name, address)).collect())
 }
@@ -181,8 +182,10 @@ async fn look_at_broker(found: &mut Findings, name: &str, address: &str, line: &
                         let seconds = ahead_ms / 1_000;
                         found.warn(
                             &what,
-                            format!("the local clock differs from the broker's by {seconds:+} s; \
-                                 synchronize both with NTP"),
+                            format!(
+                                "the local clock differs from the broker's by {seconds:+} s; \
+                                 synchronize both with NTP"
+                            ),
                         );
                     }
                 }
@@ -224,7 +227,9 @@ async fn look_at_ports(found: &mut Findings, settings: &Settings, brokers: usize
         let what = format!("--broker-ports {first}-{last}");
         match free >= wanted {
             true if brokers == 0 => found.well(&what, "has free ports"),
-            true => found.well(&what, format!("enough free ports for {}", plural(brokers, "broker"))),
+            true => {
+                found.well(&what, format!("enough free ports for {}", plural(brokers, "broker")))
+            }
             false => found.fail(&what, format!("needs {wanted} free ports, but has {free}")),
         }
     }

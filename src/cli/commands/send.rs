@@ -67,7 +67,11 @@ pub(crate) async fn send(errand: &Errand) -> anyhow::Result<ExitCode> {
         }
         Err(err) => {
             let is_closed = matches!(err.downcast_ref(), Some(UpstreamError::Closed { .. }));
-            let hint = if is_closed && !errand.tls { " (if the proxy requires TLS, add --tls)" } else { "" };
+            let hint = if is_closed && !errand.tls {
+                " (if the proxy requires TLS, add --tls)"
+            } else {
+                ""
+            };
             note!("error: {location}{err:#}{hint}");
             Outcome::Failed
         }
@@ -87,7 +91,10 @@ impl One {
         let mut record = Record::new(&self.topic, self.body.clone().into(), now_ms);
         if let Some(due) = &self.due {
             // As for any producer, a past date means no delay and a negative delay is an error.
-            ensure!(!due.trim().starts_with('-'), "--delay: {due} is negative; use 0s for no delay");
+            ensure!(
+                !due.trim().starts_with('-'),
+                "--delay: {due} is negative; use 0s for no delay"
+            );
             record.due_ms = Some(parse_time(due, now_ms).context("--delay")?);
         }
         let properties = [(name::KEYS, &self.keys), (name::TAGS, &self.tag)].into_iter();

@@ -319,7 +319,11 @@ async fn evacuate(proxy: &Proxy, to: &str, ids: bool) -> anyhow::Result<ExitCode
         // A proxy that is shutting down transfers later messages itself before it exits.
         let rest_follows = given.stopping && after.is_none();
         if takes_none || rest_follows || after.is_none() && (moved == 0 || !refused.is_empty()) {
-            note!("transferred {} to {to}, {} remaining at this proxy", plural(progress.done, "message"), given.pending);
+            note!(
+                "transferred {} to {to}, {} remaining at this proxy",
+                plural(progress.done, "message"),
+                given.pending
+            );
             for (why, messages) in refused.iter().take(SHOWN) {
                 note!("{messages} not transferred: {why}");
             }

@@ -80,8 +80,7 @@ async fn ports_kept_for_others_are_left_alone() {
     let kept = BTreeMap::from([(broker("broker-a", 0), port)]);
     let mut range = Ports::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
     let refused = range.open(&broker("broker-b", 0), &kept).unwrap_err();
-    let words =
-        "no free pair of ports in --broker-ports for broker broker-b (id 0, DefaultCluster); \
+    let words = "no free pair of ports in --broker-ports for broker broker-b (id 0, DefaultCluster); \
          widen the range";
     assert_eq!(refused.to_string(), words);
     assert_eq!(range.open(&broker("broker-a", 0), &kept).unwrap().port, port);

@@ -249,7 +249,8 @@ impl Answering {
                 Ok(answer) => {
                     let remark = answer.header.remark.unwrap_or_default();
                     let remark = String::from_utf8_lossy(&remark);
-                    let remark = ours(&format!("name server {address} rejected the request: {remark}"));
+                    let remark =
+                        ours(&format!("name server {address} rejected the request: {remark}"));
                     return Err((answer.header.code, remark));
                 }
                 Err(err) => {

@@ -30,7 +30,9 @@ fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
     let read = File::open(path).and_then(|file| file.take(MOST + 1).read_to_end(&mut bytes));
     match read {
         Err(err) => Err(at(path, err)),
-        Ok(len) if len as u64 > MOST => Err(at(path, format_args!("file is larger than {} KiB", MOST >> 10))),
+        Ok(len) if len as u64 > MOST => {
+            Err(at(path, format_args!("file is larger than {} KiB", MOST >> 10)))
+        }
         Ok(_) => Ok(bytes.strip_prefix(b"\xef\xbb\xbf").map(<[u8]>::to_vec).unwrap_or(bytes)),
     }
 }
@@ -68,8 +70,12 @@ pub(super) fn worry(path: &Path, now_ms: EpochMs) -> Option<String> {
         _ if from.timestamp() > now_ms / 1_000 => {
             Some(format!("{path} is not valid before {from}; check the system clock"))
         }
-        ..0 => Some(format!("{path} has expired ({until}); renew it, or TLS verification will fail")),
-        0..SOON_S => Some(format!("{path} expires in {} ({until})", plural(left_s / 86_400, "day"))),
+        ..0 => {
+            Some(format!("{path} has expired ({until}); renew it, or TLS verification will fail"))
+        }
+        0..SOON_S => {
+            Some(format!("{path} expires in {} ({until})", plural(left_s / 86_400, "day")))
+        }
         _ => None,
     }
 }

@@ -56,15 +56,15 @@ impl Requests {
         let at = timer.ended_at().unwrap_or_default();
         match (body, &timer.state) {
             (Some(body), _) => Command { body, ..reply(request, SUCCESS, &[]) },
-            (None, State::Delivered) => {
-                nothing(&format!("the message was delivered at {at}, but the broker did not return it"))
-            }
+            (None, State::Delivered) => nothing(&format!(
+                "the message was delivered at {at}, but the broker did not return it"
+            )),
             (None, State::Cancelled | State::MaybeDelivered) => {
                 nothing(&format!("the message was cancelled at {at}"))
             }
-            (None, state) => nothing(
-                state.explanation().as_deref().unwrap_or("cannot read the held message"),
-            ),
+            (None, state) => {
+                nothing(state.explanation().as_deref().unwrap_or("cannot read the held message"))
+            }
         }
     }
 

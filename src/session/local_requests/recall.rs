@@ -97,10 +97,7 @@ fn target_of(request: &Command) -> Result<Recall, String> {
     // Authorization has checked the request's topic, not the handle's.
     let topic = String::from_utf8_lossy(text(request, "topic"));
     if topic != handle.topic {
-        return Err(format!(
-            "recallHandle: issued for topic {:?}, not {topic:?}",
-            handle.topic
-        ));
+        return Err(format!("recallHandle: issued for topic {:?}, not {topic:?}", handle.topic));
     }
     Ok(Recall {
         topic: handle.topic,

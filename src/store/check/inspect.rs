@@ -281,8 +281,7 @@ impl Surveyor {
                 file: path.to_path_buf(),
                 offset: found.contents.end,
                 bytes: found.torn,
-                why: "unfinished write that was never acknowledged; startup discards it"
-                    .to_owned(),
+                why: "unfinished write that was never acknowledged; startup discards it".to_owned(),
             });
         }
     }
@@ -369,9 +368,7 @@ impl Surveyor {
         let begun = checkpoint.generation > 0;
         for file in unnamed {
             match begun {
-                true => {
-                    found.notes.push(whole(&file, "not in the checkpoint; startup removes it"))
-                }
+                true => found.notes.push(whole(&file, "not in the checkpoint; startup removes it")),
                 false => {
                     found.refused = true;
                     found.damaged.push(whole(&file, "no checkpoint; the proxy cannot start"))

@@ -55,7 +55,10 @@ impl Far {
         let count = places.len();
         self.parts.moved.add(places);
         self.parts.metrics.store_moved.inc_by(count as u64);
-        tracing::info!(messages = count, "compacted the oldest segments: copied overdue messages to slot files");
+        tracing::info!(
+            messages = count,
+            "compacted the oldest segments: copied overdue messages to slot files"
+        );
         self.emptied = Some(Emptied { upto: old.upto, unread });
         Ok(())
     }

@@ -53,7 +53,10 @@ impl Far {
         self.catalog.append(changes, blocks, &mut || Self::pace(&self.parts, left, &mut since))?;
         changes.kept.extend(&written.unread);
         for lsn in &written.unread {
-            tracing::error!(lsn = lsn.0, "cannot read message to copy it to a slot file; it stays in the timerlog");
+            tracing::error!(
+                lsn = lsn.0,
+                "cannot read message to copy it to a slot file; it stays in the timerlog"
+            );
         }
         Ok(written)
     }

@@ -129,7 +129,9 @@ impl SlotFile {
         match self.file.read_exact_at(&mut found, 0) {
             Ok(()) if found == *header(self.number, slot, format) => Ok(Ok(())),
             Ok(()) => Ok(Err("header is corrupt or belongs to another file")),
-            Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Ok(Err("header is missing or truncated")),
+            Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => {
+                Ok(Err("header is missing or truncated"))
+            }
             Err(err) => Err(err),
         }
     }

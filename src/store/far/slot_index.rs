@@ -118,7 +118,12 @@ impl Sorted {
         let header = header_of(slot.number, state.len, format, &lanes, runs.entries);
         write(&path, &header, runs, &codec, disk)?;
         let built = Self::open(far_dir, slot.number, state.len, format)?;
-        built.ok_or_else(|| io::Error::other(format!("slot index {} is corrupt immediately after writing", path.display())))
+        built.ok_or_else(|| {
+            io::Error::other(format!(
+                "slot index {} is corrupt immediately after writing",
+                path.display()
+            ))
+        })
     }
 
     /// Returns an empty index, used for a missing slot file.

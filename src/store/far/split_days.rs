@@ -69,7 +69,12 @@ impl Far {
             changes.set(state);
             Ok((Vec::new(), ()))
         })?;
-        tracing::debug!(day_ms = state.slot.start_ms, bytes = end, total = state.len, "split day file");
+        tracing::debug!(
+            day_ms = state.slot.start_ms,
+            bytes = end,
+            total = state.len,
+            "split day file"
+        );
         Ok(true)
     }
 }

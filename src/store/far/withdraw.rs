@@ -16,7 +16,10 @@ impl Far {
             self.recount = true;
             if !self.catalog.give_back(place) {
                 let lsn = place.1.0;
-                tracing::error!(lsn, "disk full: cannot undo a withdrawal; restart to deliver the message");
+                tracing::error!(
+                    lsn,
+                    "disk full: cannot undo a withdrawal; restart to deliver the message"
+                );
             }
         }
         let (all, mut new) = self.parts.inbox.take_withdrawals();

@@ -260,7 +260,10 @@ fn whatever_lanes_do_each_message_comes_once_and_in_order() {
                     let Some(due) = hands.pop(&rig, topic) else { break };
                     let key = (due.due_ms, due.lsn);
                     if let Some(before) = last.insert(topic, key).filter(|_| ordered) {
-                        assert!(before < key, "{topic}: {key:?} released after {before:?}, seed {seed}");
+                        assert!(
+                            before < key,
+                            "{topic}: {key:?} released after {before:?}, seed {seed}"
+                        );
                     }
                     rig.store.complete(due);
                     left -= 1;

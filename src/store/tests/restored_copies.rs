@@ -117,7 +117,8 @@ fn one_file_of_an_older_copy_or_another_store_costs_no_more_than_it_held() {
         let (came, damaged) = delivered(&files);
         let lost = now.pending.difference(&came).count();
         let again = came.difference(&now.pending).count();
-        let what = format!("{}: {lost} lost, {again} redelivered, {damaged} corrupt", path.display());
+        let what =
+            format!("{}: {lost} lost, {again} redelivered, {damaged} corrupt", path.display());
         assert!(lost <= ONE_FILE && again <= ONE_FILE, "{what}");
         // Only losses must be reported. Redeliveries are long overdue, which startup warns about.
         assert!(damaged > 0 || lost == 0, "{what}");

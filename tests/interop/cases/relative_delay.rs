@@ -47,7 +47,10 @@ fn relative_delays_count_from_arrival() {
         };
         due.check(message);
         let born = message.born_timestamp;
-        assert!((sent.sent_ms..sent.sent_ms + LAG_MS).contains(&born), "wrong born time: {message:?}");
+        assert!(
+            (sent.sent_ms..sent.sent_ms + LAG_MS).contains(&born),
+            "wrong born time: {message:?}"
+        );
     }
 }
 

@@ -123,7 +123,10 @@ async fn a_proxy_that_is_taken_away_leaves_nothing_behind_and_nothing_twice() {
     let (_, said, code) = say(&there, &["evacuate", "--to", &own]).await;
     assert!(said.contains("9 messages are at") && code == Some(0), "{said}");
     let (_, said, _) = say(&here, &["import", path, "--again"]).await;
-    assert!(said.contains("0 messages are held, 9 were before"), "already transferred back: {said}");
+    assert!(
+        said.contains("0 messages are held, 9 were before"),
+        "already transferred back: {said}"
+    );
     let (_, said, code) = say(&here, &["evacuate", "--to", &to]).await;
     assert!(said.contains("9 messages are at") && code == Some(0), "{said}");
     let (_, said, code) = say(&here, &["import", path, "--again"]).await;

@@ -214,8 +214,10 @@ async fn writes_reach_every_name_server_and_fail_with_the_first_that_failed() {
     }
     second.script(|_| Act::Reply(Reply::code(22).remark("no such key")));
     let answer = client.call(ask(102), 2).await;
-    let words =
-        format!("rocketmq-timer-proxy: name server {} rejected the request: no such key", second.address());
+    let words = format!(
+        "rocketmq-timer-proxy: name server {} rejected the request: no such key",
+        second.address()
+    );
     assert_eq!((answer.header.code, text(&answer)), (22, words));
     second.stop().await;
     let answer = client.call(ask(102), 3).await;

@@ -40,7 +40,9 @@ async fn each_write_arrives_whole_at_every_name_server() {
             let answer = client.call(write(code, form), code).await;
             assert_eq!((answer.header.code, answer.serialize), (0, form), "code {code}");
             for names in &three {
-                let [seen] = &names.requests_of(code)[..] else { panic!("expected one request with code {code}") };
+                let [seen] = &names.requests_of(code)[..] else {
+                    panic!("expected one request with code {code}")
+                };
                 let mut expected = write(code, form);
                 expected.header.opaque = seen.request.header.opaque;
                 assert_eq!(seen.frame.bytes(), &expected.encode(), "code {code}");

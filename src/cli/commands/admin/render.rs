@@ -143,8 +143,10 @@ impl Render for Messages {
         text.optional("count", self.count);
         text.optional("next", self.next.as_ref());
         if self.messages.len() > MAX_MESSAGES {
-            note!("the result may be truncated; use `list --topic` to page through all held \
-                 messages");
+            note!(
+                "the result may be truncated; use `list --topic` to page through all held \
+                 messages"
+            );
         }
     }
 }

@@ -165,7 +165,11 @@ mod tests {
 
         assert!(!send_all(&rest, NOW, async |_, _| Outcome::Early).await.unwrap());
         let expected = format!("{}\n{}\n", EXPORT.lines().nth(1).unwrap(), trailer(1));
-        assert_eq!(fs::read_to_string(&last).unwrap(), expected, "must stop after an early delivery");
+        assert_eq!(
+            fs::read_to_string(&last).unwrap(),
+            expected,
+            "must stop after an early delivery"
+        );
         assert!(send_all(&last, NOW, async |_, _| Outcome::Sent).await.unwrap());
     }
 

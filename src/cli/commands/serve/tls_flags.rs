@@ -16,9 +16,7 @@ const MODES: [(&str, ClientTls); 3] = [
 
 // No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
-#[command(
-    next_help_heading = "TLS (files are reloaded when they change)"
-)]
+#[command(next_help_heading = "TLS (files are reloaded when they change)")]
 pub(crate) struct Tls {
     /// TLS for client connections to the name server port and the broker ports. "off" accepts only
     /// plaintext, "permissive" accepts both like a stock broker, and "required" accepts only TLS.
