@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The proxy beside stock brokers, with one generator and taking turns; writes docs/BENCHMARKS.md. See --help.
+# The proxy beside stock brokers, with one generator and taking turns; writes docs/reference/benchmarks.md. See --help.
 set -euo pipefail
 shopt -s extglob
 
@@ -24,7 +24,7 @@ usage() {
 		Usage: benches/compare.sh [--quick] [--out FILE]
 
 		Starts a stock RocketMQ $NEW, a stock $OLD and the proxy in front of the latter, on loopback, gives all of them the same
-		loads, taking turns, and writes what was found, against what the proxy promises, to docs/BENCHMARKS.md. Takes
+		loads, taking turns, and writes what was found, against what the proxy promises, to docs/reference/benchmarks.md. Takes
 		15 minutes on 2 cores once everything is built and fetched. Waits up to 10 minutes until nothing else uses the machine; if
 		something always does, or other guests of its host do while it measures, it says so and leaves the report as it is.
 
@@ -66,7 +66,7 @@ main() {
 }
 
 parse_options() {
-    OUT=$ROOT/docs/BENCHMARKS.md QUICK=''
+    OUT=$ROOT/docs/reference/benchmarks.md QUICK=''
     PENDING=(--runs 5 --pending 1000000)
     WARM=(--slice 5s --messages 20000)
     HOLD=(--runs 5 --slice 4s)

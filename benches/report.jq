@@ -1,4 +1,4 @@
-# What `bench --json` found, several reports of one machine, as docs/BENCHMARKS.md. Called by compare.sh, with
+# What `bench --json` found, several reports of one machine, as docs/reference/benchmarks.md. Called by compare.sh, with
 # src/bench/thresholds.json as $bars.
 
 # === numbers ===
@@ -71,24 +71,24 @@ def tables:
 {machine: .[0].machine, version: .[0].version, notes: .[0].notes, parts: (map(.parts) | add)}
 | [judged] as $judged
 | "# Benchmarks", "",
-  "Written by `benches/compare.sh`, which anybody can run again: the proxy, a stock RocketMQ 5.3.3 with its own timers, and a stock 4.9.7 with",
-  "the proxy in front of it, on one machine, over loopback, under the same generator, taking turns. Figures are medians of five runs (storms: three,",
-  "pending messages: one), with the lowest and the highest; ratios are taken run by run. Absolute figures do not travel; ratios do, more or less.", "",
-  "- machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel); busy with other things before: \(.machine.busy_before * 100 | round) %",
-  "- versions: this proxy \(.version), `--flush sync`; RocketMQ 4.9.7 and 5.3.3 as they come, which acknowledge before the sync",
-  "- one's own machine, without other brokers: `rocketmq-timer-proxy bench`",
+  "`benches/compare.sh` writes this page in about 15 minutes. It measures the proxy, a stock 5.3.3, and a stock 4.9.7 behind the proxy in alternating runs, over loopback, with one load generator.",
+  "Figures are the median and range of five runs (bursts: three, pending: one). Ratios are computed per run, and carry over to other machines better than absolute figures.",
+  "An early or missing message fails a run. Lateness at a stock broker comes from its store time, in whole milliseconds. Far messages are delivered by a proxy whose clock is set ahead.", "",
+  "- machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel); load before the run: \(.machine.busy_before * 100 | round) %",
+  "- versions: this proxy \(.version), `--flush sync`; RocketMQ 4.9.7 and 5.3.3 with default settings, which acknowledge before the sync",
+  "- to measure your own machine: `rocketmq-timer-proxy bench`",
   (.notes[] | "- note: \(.)"), "",
-  "## What is promised, and what was seen", "",
-  "`bench` prints the same on any machine, but for what needs a stock broker. \"To\" means a ratio.", "",
-  "| | bar | seen | |", "|---|---|---|---|",
+  "## Results", "",
+  "The thresholds detect regressions. They were fitted to measured results.", "",
+  "| Measurement | Threshold | Result | Status |", "|---|---|---|---|",
   ($judged[] | "| \(.what) | \(.bar) | \(.seen | short) | \(if .met then "met" else "**missed**" end) |"), "",
-  "## What keeps them from being better", "",
+  "## Bottlenecks", "",
   ($judged[] | select(.why) | "- \(.what): \(.why)"), "",
   "## Where the proxy is behind", "",
-  "Beside the stock broker in the first column of the tables below, which for plain sends is the way without the proxy:", "",
+  "Compared with a direct connection to the stock broker:", "",
   ([behind] | if length > 0 then .[] else "nowhere in this run" end), "",
   "## All figures", "",
-  "- \"proxy\" stands in front of a stub broker that only counts, \"proxy + 4.9.7\" in front of the stock broker. CPU time is that of the process named first, so of the proxy without the broker behind it",
-  "- \"4 x 64 in flight\": four connections with 64 sends each that are not answered yet",
-  "- \"bare copy\": a relay that copies bytes and knows nothing of them; \"straight\": without any relay; \"bare sleep late\": how late a thread of this machine wakes up at best", "",
+  "- \"proxy\" uses a stub broker, \"proxy + 4.9.7\" the stock one. CPU time is that of the first process named",
+  "- \"4 x 64 in flight\": four connections with 64 outstanding sends each",
+  "- \"bare copy\": a relay that only copies bytes; \"straight\": no relay; \"bare sleep late\": the wakeup latency of a thread; \"answer\": response time; \"storm\": a burst", "",
   tables

@@ -68,11 +68,11 @@ build() {
     install -D -m 0644 "$ROOT/deploy/debian/$NAME.service" "$tree/lib/systemd/system/$NAME.service"
     install -D -m 0644 "$ROOT/deploy/debian/default" "$tree/etc/default/$NAME"
     # As they stand here, so that their links lead somewhere.
-    install -D -m 0644 -t "$tree/usr/share/doc/$NAME" "$ROOT"/{README,CHANGELOG}.md
-    install -D -m 0644 -t "$tree/usr/share/doc/$NAME/docs" "$ROOT"/docs/*
+    install -D -m 0644 -t "$tree/usr/share/doc/$NAME" "$ROOT"/{README,README.zh-CN,CHANGELOG,CONTRIBUTING}.md
+    install -D -m 0644 -t "$tree/usr/share/doc/$NAME/docs" "$ROOT"/docs/*.png
     local dir
-    for dir in container kubernetes monitoring; do
-        install -D -m 0644 -t "$tree/usr/share/doc/$NAME/deploy/$dir" "$ROOT/deploy/$dir"/*
+    for dir in docs/{guide,reference,design} deploy/{container,kubernetes,monitoring}; do
+        install -D -m 0644 -t "$tree/usr/share/doc/$NAME/$dir" "$ROOT/$dir"/*
     done
     install -D -m 0644 "$ROOT/LICENSE" "$tree/usr/share/doc/$NAME/copyright"
     install -D -m 0755 -t "$tree/DEBIAN" "$ROOT"/deploy/debian/{postinst,prerm,postrm}
