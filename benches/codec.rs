@@ -26,21 +26,23 @@ fn frame(bytes: &Bytes) -> Frame {
 }
 
 fn plain_sends(c: &mut Criterion) {
-    for (form, serialize) in [("json", SerializeType::Json), ("binary", SerializeType::RocketMq)] {
+    for (encoding, serialize) in
+        [("json", SerializeType::Json), ("binary", SerializeType::RocketMq)]
+    {
         let bytes = send(serialize, PROPERTIES);
         let frame = frame(&bytes);
         assert!(!scan::may_ask_for_delay(serialize, frame.header()));
         assert!(!scan::may_be_batch(serialize, frame.header()));
-        c.bench_function(&format!("scan/plain_1k_{form}"), |b| {
+        c.bench_function(&format!("scan/plain_1k_{encoding}"), |b| {
             b.iter(|| {
                 let header = black_box(&frame).header();
                 scan::may_ask_for_delay(serialize, header) || scan::may_be_batch(serialize, header)
             });
         });
-        c.bench_function(&format!("scan/no_half_1k_{form}"), |b| {
+        c.bench_function(&format!("scan/no_half_1k_{encoding}"), |b| {
             b.iter(|| scan::may_be_half(black_box(frame.header())));
         });
-        c.bench_function(&format!("take_and_scan/plain_1k_{form}"), |b| {
+        c.bench_function(&format!("take_and_scan/plain_1k_{encoding}"), |b| {
             b.iter_batched_ref(
                 || BytesMut::from(&bytes[..]),
                 |buffer| {
@@ -58,13 +60,15 @@ fn plain_sends(c: &mut Criterion) {
 
 fn delayed_sends(c: &mut Criterion) {
     let properties = format!("{PROPERTIES}\u{2}__STARTDELIVERTIME\u{1}1800000000000");
-    for (form, serialize) in [("json", SerializeType::Json), ("binary", SerializeType::RocketMq)] {
+    for (encoding, serialize) in
+        [("json", SerializeType::Json), ("binary", SerializeType::RocketMq)]
+    {
         let frame = frame(&send(serialize, &properties));
-        c.bench_function(&format!("decode/delayed_1k_{form}"), |b| {
+        c.bench_function(&format!("decode/delayed_1k_{encoding}"), |b| {
             b.iter(|| Command::decode(black_box(&frame)));
         });
         let command = Command::decode(&frame).expect("valid header");
-        c.bench_function(&format!("encode/delayed_1k_{form}"), |b| {
+        c.bench_function(&format!("encode/delayed_1k_{encoding}"), |b| {
             b.iter(|| black_box(&command).encode());
         });
     }
@@ -88,9 +92,9 @@ fn delayed_sends(c: &mut Criterion) {
 }
 
 /// Maps every broker to the same endpoint.
-struct Everyone;
+struct SingleEndpoint;
 
-impl route::Ours for Everyone {
+impl route::AddressMapper for SingleEndpoint {
     fn by_id(&self, _: &route::BrokerId) -> Option<String> {
         Some("127.0.0.1:20003".to_owned())
     }
@@ -117,7 +121,7 @@ fn routes(c: &mut Criterion) {
         queues.join(",")
     );
     c.bench_function("route/rewrite_16_brokers", |b| {
-        b.iter(|| route::rewrite(black_box(body.as_bytes()), &Everyone));
+        b.iter(|| route::rewrite(black_box(body.as_bytes()), &SingleEndpoint));
     });
 }
 

@@ -13,7 +13,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use rocketmq_timer_proxy::config::Policy;
 use rocketmq_timer_proxy::dispatch::forward;
 use rocketmq_timer_proxy::intercept::decide::{Decision, decide};
-use rocketmq_timer_proxy::intercept::hold::{self, Pending};
+use rocketmq_timer_proxy::intercept::hold::{self, PendingResponse};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::{Frame, SerializeType};
 use rocketmq_timer_proxy::store::{Held, Outcome, TimerId};
@@ -45,12 +45,12 @@ fn holds(c: &mut Criterion) {
                 let Decision::Hold { due_ms, .. } = decide(&command, NOW, true, &policy) else {
                     panic!("expected the send to be held");
                 };
-                let pending = Pending::of(&command, HOST, 20_000);
+                let pending = PendingResponse::of(&command, HOST, 20_000);
                 let client = "10.0.0.9:40123".to_owned();
                 let record = hold::record(&command, "broker-a", due_ms, NOW, client, false);
-                let mut answer = Vec::new();
-                pending.write_answer(&[Outcome::Held(TimerId(4_711))], &mut answer);
-                (record, answer)
+                let mut response = Vec::new();
+                pending.write_answer(&[Outcome::Held(TimerId(4_711))], &mut response);
+                (record, response)
             });
         });
     }
@@ -70,12 +70,12 @@ fn holds(c: &mut Criterion) {
             )
         });
     });
-    let pending = Pending::of(&command, HOST, 20_000);
+    let pending = PendingResponse::of(&command, HOST, 20_000);
     c.bench_function("hold/answer", |b| {
         b.iter(|| {
-            let mut answer = Vec::new();
-            black_box(&pending).write_answer(&[Outcome::Held(TimerId(4_711))], &mut answer);
-            answer
+            let mut response = Vec::new();
+            black_box(&pending).write_answer(&[Outcome::Held(TimerId(4_711))], &mut response);
+            response
         });
     });
 }

@@ -21,14 +21,14 @@ use rustix::time::{ClockId, clock_gettime};
 
 const REQUESTS: usize = 400_000;
 const WINDOW: usize = 512;
-const WITHIN: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 fn main() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind a free port");
     let address = listener.local_addr().expect("get the local address").to_string();
     thread::spawn(move || {
         for socket in listener.incoming() {
-            answer_all(socket.expect("accept a connection"));
+            respond_to_all(socket.expect("accept a connection"));
         }
     });
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -42,21 +42,21 @@ fn main() {
 
 async fn measure(address: &str, body: usize) {
     let client =
-        Client::connect(address, WITHIN, &Metrics::new()).await.expect("connect to the peer");
+        Client::connect(address, TIMEOUT, &Metrics::new()).await.expect("connect to the peer");
     let request = send(Bytes::from(vec![b'x'; body]));
     let clock = SystemClock::new();
     let (wall, cpu) = (clock.monotonic(), thread_cpu());
     let mut window = VecDeque::with_capacity(WINDOW);
     for _ in 0..REQUESTS {
         if window.len() == WINDOW {
-            finish(&mut window).await;
+            await_oldest(&mut window).await;
         }
         let request = Request::Command(request.clone());
-        let started = client.start(request, WITHIN, Silence::Ends).await;
+        let started = client.start(request, TIMEOUT, Silence::Ends).await;
         window.push_back(started.expect("send a request"));
     }
     while !window.is_empty() {
-        finish(&mut window).await;
+        await_oldest(&mut window).await;
     }
     let (wall, cpu) = (clock.monotonic() - wall, thread_cpu() - cpu);
     let each = cpu.as_nanos() / REQUESTS as u128;
@@ -64,10 +64,10 @@ async fn measure(address: &str, body: usize) {
     println!("upstream/pipelined body={body}: {rate:.0} requests/s, {each} ns of CPU each");
 }
 
-async fn finish(window: &mut VecDeque<rocketmq_timer_proxy::upstream::client::InFlight>) {
+async fn await_oldest(window: &mut VecDeque<rocketmq_timer_proxy::upstream::client::InFlight>) {
     if let Some(in_flight) = window.pop_front() {
-        let answer = in_flight.answer().await.expect("receive a response");
-        assert_eq!(answer.header.code, 0);
+        let response = in_flight.answer().await.expect("receive a response");
+        assert_eq!(response.header.code, 0);
     }
 }
 
@@ -90,7 +90,7 @@ fn send(body: Bytes) -> Command {
 }
 
 /// Responds to every frame with code 0, a few ext fields and the request's opaque.
-fn answer_all(mut socket: TcpStream) {
+fn respond_to_all(mut socket: TcpStream) {
     socket.set_nodelay(true).expect("set TCP_NODELAY");
     let mut template = Command::request(0, &[], Bytes::new());
     template.header.flag = 1;
@@ -102,7 +102,7 @@ fn answer_all(mut socket: TcpStream) {
     template.serialize = SerializeType::Json;
     template.header.opaque = 1_000_000_000;
     let template = template.encode();
-    let place = memchr::memmem::find(&template, b"1000000000").expect("template has an opaque");
+    let opaque_at = memchr::memmem::find(&template, b"1000000000").expect("template has an opaque");
     let mut buffer = BytesMut::new();
     let mut chunk = vec![0; 256 * 1024];
     let mut out = Vec::new();
@@ -118,7 +118,7 @@ fn answer_all(mut socket: TcpStream) {
             let start = out.len();
             out.extend_from_slice(&template);
             // Right-aligned; JSON allows spaces before a number.
-            let field = &mut out[start + place..start + place + 10];
+            let field = &mut out[start + opaque_at..start + opaque_at + 10];
             field.fill(b' ');
             field[10 - opaque.len()..].copy_from_slice(&opaque);
         }

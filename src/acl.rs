@@ -16,20 +16,20 @@ use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
 
-pub(crate) use self::rules::By;
-use self::rules::Rules;
+use self::rules::AclRules;
+pub(crate) use self::rules::AuthMethod;
 use self::signature::Secret;
 pub(crate) use self::signer::{Signer, has_reserved_field};
 use crate::config::Invalid;
 use crate::config::acl::AclSettings;
 use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
-use crate::util::reload::{self, Followed, read_text};
+use crate::util::reload::{self, Reloadable, read_text};
 
 /// Size limit of `--secret-key-file`.
-const MOST: u64 = 4_096;
+const MAX_SECRET_FILE_BYTES: u64 = 4_096;
 /// How a broker's remark starts when its ACL denies a request.
-const REFUSED: &str = "org.apache.rocketmq.acl.common.AclException: ";
+const DENIAL_PREFIX: &str = "org.apache.rocketmq.acl.common.AclException: ";
 
 /// Permission to sign with the proxy's account. It comes from [`Acl::authorize`], or from a record
 /// or a sealed export line that stores such a decision.
@@ -45,7 +45,7 @@ impl Grant {
 
 /// The permission that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Right {
+pub(crate) enum AccessRight {
     /// Any valid account or whitelisted address.
     Connect,
     /// Permission on the request's topic: SUB for a query, otherwise PUB.
@@ -55,25 +55,25 @@ pub(crate) enum Right {
 /// A request that the rules allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Authorized {
-    pub(crate) by: By,
+    pub(crate) method: AuthMethod,
     /// `None` if the proxy has no account.
     pub(crate) grant: Option<Grant>,
 }
 
 /// The credentials that the proxy signs with.
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(crate) struct ProxyAccount {
     access_key: String,
-    secret: Followed<Secret>,
+    secret: Reloadable<Secret>,
 }
 
 /// The ACL rules and the proxy's account. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Acl {
-    rules: Option<Arc<Followed<Rules>>>,
+    rules: Option<Arc<Reloadable<AclRules>>>,
     /// Whether brokers are asked to verify each sender's signature (`--acl probe`).
     pub(crate) probes: bool,
-    pub(crate) own: Option<Arc<Account>>,
+    pub(crate) account: Option<Arc<ProxyAccount>>,
 }
 
 impl Acl {
@@ -81,37 +81,38 @@ impl Acl {
     pub(crate) fn read(settings: &AclSettings) -> Result<Self, Invalid> {
         settings.check()?;
         let rules = settings.rules.clone().map(|conf| {
-            let (again, conf) = (conf.clone(), conf);
+            let (watched, conf) = (conf.clone(), conf);
             let paths = move || {
-                let folders = [again.clone(), again.join("acl")];
-                rules::files(&again).into_iter().chain(folders).collect()
+                let folders = [watched.clone(), watched.join("acl")];
+                rules::list_files(&watched).into_iter().chain(folders).collect()
             };
-            Followed::read("--acl-dir", paths, move || Rules::read(&conf).map(Arc::new))
+            Reloadable::read("--acl-dir", paths, move || AclRules::read(&conf).map(Arc::new))
         });
-        let own = settings.own.as_ref().map(|(key, file)| Account::read(key, file));
+        let own = settings.own.as_ref().map(|(key, file)| ProxyAccount::read(key, file));
         Ok(Self {
             rules: rules.transpose()?.map(Arc::new),
             probes: settings.probes,
-            own: own.transpose()?.map(Arc::new),
+            account: own.transpose()?.map(Arc::new),
         })
     }
 
     /// Whether the proxy authenticates senders.
-    pub(crate) fn counts(&self) -> bool {
+    pub(crate) fn authenticates_senders(&self) -> bool {
         self.probes || self.rules.is_some()
     }
 
     /// Reloads the files whenever they change, and never returns. While a file is invalid, its
     /// previous contents stay in effect.
-    pub(crate) async fn follow(self) -> anyhow::Result<()> {
+    pub(crate) async fn watch_files(self) -> anyhow::Result<()> {
         loop {
-            reload::pause().await;
-            let (rules, own) = (self.rules.clone(), self.own.clone());
-            let look = move || {
-                rules.is_some_and(|rules| rules.look()) | own.is_some_and(|own| own.secret.look())
+            reload::wait_for_next_poll().await;
+            let (rules, own) = (self.rules.clone(), self.account.clone());
+            let reload_changed = move || {
+                rules.is_some_and(|rules| rules.reload_if_changed())
+                    | own.is_some_and(|own| own.secret.reload_if_changed())
             };
             // Cancellation during runtime shutdown is harmless.
-            drop(spawn_blocking(look).await);
+            drop(spawn_blocking(reload_changed).await);
         }
     }
 
@@ -121,22 +122,26 @@ impl Acl {
         &self,
         request: &Command,
         client: &str,
-        right: Right,
+        right: AccessRight,
     ) -> Option<Result<Authorized, String>> {
         let rules = self.rules.as_ref()?.load();
-        let by = match right {
-            Right::Topic => rules.judge(request, ip(client)),
-            Right::Connect => rules
-                .identify(request, ip(client))
-                .map(|account| account.map_or(By::Address, |_| By::Signature)),
+        let method = match right {
+            AccessRight::Topic => rules.authorize(request, client_ip(client)),
+            AccessRight::Connect => rules
+                .identify(request, client_ip(client))
+                .map(|account| account.map_or(AuthMethod::Address, |_| AuthMethod::Signature)),
         };
-        let grant = self.own.as_ref().map(|_| Grant(()));
-        Some(by.map(|by| Authorized { by, grant }).map_err(|why| format!("{REFUSED}{why}")))
+        let grant = self.account.as_ref().map(|_| Grant(()));
+        Some(
+            method
+                .map(|method| Authorized { method, grant })
+                .map_err(|why| format!("{DENIAL_PREFIX}{why}")),
+        )
     }
 
     /// Whether the rules list the proxy's account without PUB on this topic.
     pub(crate) fn denies_own_account(&self, topic: &[u8]) -> bool {
-        let (Some(rules), Some(own)) = (&self.rules, &self.own) else { return false };
+        let (Some(rules), Some(own)) = (&self.rules, &self.account) else { return false };
         rules.load().may_publish(&own.access_key, topic) == Some(false)
     }
 }
@@ -147,17 +152,17 @@ pub(crate) fn is_denial(code: i32, remark: &str) -> bool {
 }
 
 /// The IP address in `ip:port`, or 0.0.0.0 if it cannot be parsed.
-fn ip(client: &str) -> IpAddr {
+fn client_ip(client: &str) -> IpAddr {
     client.parse().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |client: SocketAddr| client.ip())
 }
 
-impl Account {
+impl ProxyAccount {
     pub(crate) fn read(key: &str, file: &Path) -> Result<Self, Invalid> {
         let (path, file) = (file.to_owned(), file.to_owned());
-        let secret = Followed::read(
+        let secret = Reloadable::read(
             "--secret-key-file",
             move || vec![path.clone()],
-            move || secret_in(&file).map(Arc::new),
+            move || read_secret(&file).map(Arc::new),
         );
         Ok(Self { access_key: key.to_owned(), secret: secret? })
     }
@@ -176,14 +181,14 @@ impl Account {
     }
 }
 
-fn secret_in(file: &Path) -> Result<Secret, Invalid> {
-    let at = |Invalid(why)| Invalid(format!("--secret-key-file {why}"));
-    let text = read_text(file, MOST).map_err(at)?;
+fn read_secret(file: &Path) -> Result<Secret, Invalid> {
+    let with_flag = |Invalid(why)| Invalid(format!("--secret-key-file {why}"));
+    let text = read_text(file, MAX_SECRET_FILE_BYTES).map_err(with_flag)?;
     let secret = text.trim_start_matches('\u{feff}').trim();
     if secret.is_empty() || secret.contains(char::is_whitespace) {
         let why = format!("{}: the file must contain only the secret key", file.display());
-        return Err(at(Invalid(why)));
+        return Err(with_flag(Invalid(why)));
     }
-    reload::look_at_mode(file);
+    reload::warn_if_world_readable(file);
     Ok(Secret::new(secret))
 }

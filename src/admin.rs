@@ -31,25 +31,25 @@ use axum::{Json, Router};
 use prometheus_client::encoding::text::encode;
 use tokio::net::TcpListener;
 
-use self::auth::Gate;
-use self::handlers::Services;
+use self::auth::AuthState;
+use self::handlers::AdminServices;
 use self::readiness::Readiness;
 use self::stats::Stats;
-use self::tls_listener::Doors;
+use self::tls_listener::AdminTlsListener;
 use self::warnings::warnings;
 use crate::api::header;
 use crate::api::status::{Live, Ready};
 use crate::config::Config;
 use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
-use crate::net::tls::Doorman;
+use crate::net::tls::ClientAcceptor;
 use crate::shutdown::{Stage, Stopping};
 
 /// `/live` fails once the timing wheel has made no progress for this long while a message is due.
 pub const WHEEL_STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// The monitoring endpoints: path, description for the index at `/`, and handler.
-fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Pages>)> {
+fn routes() -> Vec<(&'static str, &'static str, MethodRouter<ServerOptions>)> {
     vec![
         ("/live", "liveness: 200, or 503 if the timing wheel is stuck", get(live)),
         ("/ready", "readiness: 200, or 503 with the unmet conditions", get(ready)),
@@ -87,89 +87,102 @@ impl fmt::Debug for State {
 /// The options of [`serve`]: a [`State`] plus extensions that do not break library users.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Pages {
+pub struct ServerOptions {
     /// The state of the monitoring endpoints.
     pub state: State,
     /// The effective configuration, by flag.
     pub flags: Vec<(&'static str, String)>,
     /// The admin API and its authorization.
-    pub(crate) api: Option<(Arc<Services>, Gate)>,
+    pub(crate) api: Option<(Arc<AdminServices>, AuthState)>,
     /// `None` if the server only speaks plain HTTP.
-    pub(crate) doorman: Option<Arc<Doorman>>,
+    pub(crate) tls_acceptor: Option<Arc<ClientAcceptor>>,
 }
 
-impl From<State> for Pages {
+/// The name in release 0.1.0.
+pub use ServerOptions as Pages;
+
+impl From<State> for ServerOptions {
     fn from(state: State) -> Self {
-        Self { flags: state.config.flags(), state, api: None, doorman: None }
+        Self { flags: state.config.flags(), state, api: None, tls_acceptor: None }
     }
 }
 
-impl FromRef<Pages> for State {
-    fn from_ref(pages: &Pages) -> Self {
-        pages.state.clone()
+impl FromRef<ServerOptions> for State {
+    fn from_ref(options: &ServerOptions) -> Self {
+        options.state.clone()
     }
 }
 
 /// Runs the admin server until [`Stage::Cut`], so that a graceful shutdown can be monitored. Does
 /// not wait for requests that are still in flight then.
-pub async fn serve(listener: TcpListener, pages: impl Into<Pages>, mut stopping: Stopping) {
-    let mut pages = pages.into();
-    let doorman = pages.doorman.take();
-    let (metrics, router) = (pages.state.metrics.clone(), router(pages));
+pub async fn serve(
+    listener: TcpListener,
+    options: impl Into<ServerOptions>,
+    mut stopping: Stopping,
+) {
+    let mut options = options.into();
+    let tls_acceptor = options.tls_acceptor.take();
+    let (metrics, router) = (options.state.metrics.clone(), router(options));
     // Both listeners retry accept errors internally, so this future never completes.
-    let served = async {
-        match doorman {
+    let server = async {
+        match tls_acceptor {
             None => axum::serve(listener, router).await,
-            Some(doorman) => axum::serve(Doors::new(listener, doorman, metrics), router).await,
+            Some(tls_acceptor) => {
+                axum::serve(AdminTlsListener::new(listener, tls_acceptor, metrics), router).await
+            }
         }
     };
     tokio::select! {
-        _ = served => {}
+        _ = server => {}
         () = stopping.reached(Stage::Cut) => {}
     }
 }
 
-fn router(pages: Pages) -> Router {
+fn router(options: ServerOptions) -> Router {
     let mut index = "rocketmq-timer-proxy\n\n".to_owned();
-    let mut list = |path: &str, about: &str| index.push_str(&format!("{path:<24} {about}\n"));
+    let mut list =
+        |path: &str, description: &str| index.push_str(&format!("{path:<24} {description}\n"));
     let mut router = Router::new();
-    for (path, about, answer) in routes() {
-        list(path, about);
-        router = router.route(path, answer);
+    for (path, description, handler) in routes() {
+        list(path, description);
+        router = router.route(path, handler);
     }
-    let api = pages.api.clone();
+    let api = options.api.clone();
     let table = api.as_ref().map(|_| routes::table()).unwrap_or_default();
     for methods in table.chunk_by(|a, b| a.path == b.path) {
-        list(methods[0].path, &methods.iter().map(|it| &*it.about).collect::<Vec<_>>().join("; "));
+        list(
+            methods[0].path,
+            &methods.iter().map(|it| &*it.description).collect::<Vec<_>>().join("; "),
+        );
     }
     // Browsers get the console; other clients get the plain-text index.
     let has_console = api.is_some();
-    let first = move |headers: HeaderMap| async move {
+    let root = move |headers: HeaderMap| async move {
         let accepts = headers.get(ACCEPT).and_then(|accepts| accepts.to_str().ok());
         match accepts.is_some_and(|accepts| accepts.contains("text/html")) && has_console {
             true => console::page(),
             false => index.into_response(),
         }
     };
-    let router = router.route("/", get(first)).with_state(pages);
+    let router = router.route("/", get(root)).with_state(options);
     let router = router.merge(console::router());
-    let Some((services, gate)) = api else { return router };
+    let Some((services, auth)) = api else { return router };
     let identity = [
         (header::PROCESS, services.peers.process.clone()),
         (header::STORE, services.peers.store.clone()),
     ];
     let identify = move |response: Response| std::future::ready((identity.clone(), response));
-    router.merge(routes::router(services, &gate)).layer(map_response(identify))
+    router.merge(routes::router(services, &auth)).layer(map_response(identify))
 }
 
 async fn live(Shared(state): Shared<State>) -> Response {
     let stuck = (state.wheel_stuck_for)();
     let live = stuck < WHEEL_STUCK_AFTER;
     let body = Live { live, wheel_stuck_ms: stuck.as_millis() as u64 };
-    (status(live), Json(body)).into_response()
+    (health_status(live), Json(body)).into_response()
 }
 
-async fn ready(Shared(Pages { state, api, .. }): Shared<Pages>) -> Response {
+async fn ready(Shared(ServerOptions { state, api, .. }): Shared<ServerOptions>) -> Response {
     let mut missing = state.readiness.missing();
     if state.stopping.stage() != Stage::Running {
         missing.push("running");
@@ -178,7 +191,7 @@ async fn ready(Shared(Pages { state, api, .. }): Shared<Pages>) -> Response {
     let mode = api.map_or(Mode::Hold, |(services, _)| services.status.settings.adoption.mode);
     let missing = missing.into_iter().map(str::to_owned).collect();
     let body = Ready { ready, missing, warnings: warnings(&state.metrics, mode) };
-    (status(ready), Json(body)).into_response()
+    (health_status(ready), Json(body)).into_response()
 }
 
 async fn metrics(Shared(state): Shared<State>) -> Response {
@@ -186,22 +199,22 @@ async fn metrics(Shared(state): Shared<State>) -> Response {
     let mut page = String::new();
     match encode(&mut page, state.metrics.registry()) {
         Ok(()) => ([(CONTENT_TYPE, OPEN_METRICS)], page).into_response(),
-        Err(err) => failed(err),
+        Err(err) => encoding_error(err),
     }
 }
 
-async fn stats(Shared(pages): Shared<Pages>) -> Response {
-    match Stats::with_flags(&pages.state.metrics, pages.flags) {
+async fn stats(Shared(options): Shared<ServerOptions>) -> Response {
+    match Stats::with_flags(&options.state.metrics, options.flags) {
         Ok(stats) => Json(stats).into_response(),
-        Err(err) => failed(err),
+        Err(err) => encoding_error(err),
     }
 }
 
-fn status(well: bool) -> StatusCode {
-    if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+fn health_status(is_healthy: bool) -> StatusCode {
+    if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
-fn failed(err: fmt::Error) -> Response {
+fn encoding_error(err: fmt::Error) -> Response {
     tracing::error!(%err, "cannot encode the metrics");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }

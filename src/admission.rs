@@ -19,27 +19,27 @@ use bytes::Bytes;
 pub(crate) use self::rejection::Rejection;
 use self::signing::SigningFacts;
 use crate::acl::signature::ACCESS_KEY;
-use crate::acl::{Acl, Grant, Right, Signer};
+use crate::acl::{AccessRight, Acl, Grant, Signer};
 use crate::config::adoption::{Adoption, Mode};
 use crate::intercept::decide::is_system_topic;
 use crate::intercept::signature_status::SignatureStatus;
-use crate::intercept::validate::Size;
+use crate::intercept::validate::StoredSize;
 use crate::metrics::why;
 use crate::remoting::code::request::{QUERY_MESSAGE, RECALL_MESSAGE};
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::remoting::send::{SIGNATURE, Send, SendField, is_send};
-use crate::upstream::broker_config::{BrokerConfig, Signatures};
-use crate::upstream::broker_metadata::BrokerState;
+use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
+use crate::upstream::broker_metadata::BrokerMetadata;
 use crate::upstream::config_cache::ConfigState;
-use crate::upstream::probe_cache::Verdict;
+use crate::upstream::probe_cache::ProbeVerdict;
 use crate::upstream::signature_probe::ProbeError;
 use crate::util::text::plural;
 
 /// Whether the proxy holds the messages of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum HoldScope {
     Held,
     /// `--mode observe`.
     Observed,
@@ -49,12 +49,12 @@ pub(crate) enum Scope {
 
 /// What a request asks the proxy to do.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Action<'a> {
+pub(crate) enum AdmissionAction<'a> {
     /// Hold a single send or the members of a batch.
     Hold {
         /// The first message, as a single send. All have the same topic and queue.
         first: &'a Command,
-        largest: Size,
+        largest: StoredSize,
         /// Whether the batch also has members that cancel other messages.
         cancels: bool,
     },
@@ -62,7 +62,7 @@ pub(crate) enum Action<'a> {
     Prepare,
     /// Hold a half message that the broker has stored, on a commit or a check-back response.
     Commit,
-    /// Cancel held messages, by a recall or a canceling send.
+    /// Cancel held messages, by a recall or a cancelling send.
     Cancel,
     /// Show held messages.
     Read,
@@ -82,54 +82,62 @@ pub(crate) struct Admission {
     pub(crate) adoption: Arc<Adoption>,
     pub(crate) broker: BrokerId,
     /// `None` in sessions that a library user builds without upstream connections.
-    pub(crate) state: Option<Arc<BrokerState>>,
+    pub(crate) state: Option<Arc<BrokerMetadata>>,
     /// The client's address and port.
     pub(crate) client: String,
 }
 
 impl Admission {
-    pub(crate) fn scope(&self, topic: &[u8]) -> Scope {
+    pub(crate) fn scope(&self, topic: &[u8]) -> HoldScope {
         match self.adoption.mode {
-            _ if is_system_topic(topic) || !self.adoption.concerns(topic) => Scope::Skipped,
-            Mode::Observe => Scope::Observed,
-            Mode::Hold => Scope::Held,
+            _ if is_system_topic(topic) || !self.adoption.concerns(topic) => HoldScope::Skipped,
+            Mode::Observe => HoldScope::Observed,
+            Mode::Hold => HoldScope::Held,
         }
     }
 
-    /// Whether no topic is in [`Scope::Held`].
-    pub(crate) fn only_observes(&self) -> bool {
+    /// Whether no topic is in [`HoldScope::Held`].
+    pub(crate) fn is_observe_mode(&self) -> bool {
         self.adoption.mode == Mode::Observe
     }
 
     /// Permission to read from the broker with the proxy's account on behalf of this request.
     pub(crate) fn read_grant(&self, request: &Command) -> Option<Grant> {
-        self.acl.authorize(request, &self.client, Right::Connect)?.ok()?.grant
+        self.acl.authorize(request, &self.client, AccessRight::Connect)?.ok()?.grant
     }
 
     pub(crate) async fn admit(
         &self,
         request: &Command,
-        action: Action<'_>,
+        action: AdmissionAction<'_>,
     ) -> Result<Admitted, Rejection> {
         let Some(state) = &self.state else {
             return Ok(Admitted { signer: Signer::Sender, config: ConfigState::Unknown });
         };
         let right = match action {
-            Action::Read if request.header.code == QUERY_MESSAGE => Right::Topic,
+            AdmissionAction::Read if request.header.code == QUERY_MESSAGE => AccessRight::Topic,
             // Brokers require no topic permission for these either.
-            Action::Read | Action::Commit => Right::Connect,
-            Action::Hold { .. } | Action::Prepare | Action::Cancel => Right::Topic,
+            AdmissionAction::Read | AdmissionAction::Commit => AccessRight::Connect,
+            AdmissionAction::Hold { .. } | AdmissionAction::Prepare | AdmissionAction::Cancel => {
+                AccessRight::Topic
+            }
         };
-        if matches!(action, Action::Read | Action::Cancel | Action::Hold { cancels: true, .. }) {
+        if matches!(
+            action,
+            AdmissionAction::Read
+                | AdmissionAction::Cancel
+                | AdmissionAction::Hold { cancels: true, .. }
+        ) {
             let signer = Box::pin(self.check_access(state, request, right)).await?;
-            if !matches!(action, Action::Hold { .. }) {
+            if !matches!(action, AdmissionAction::Hold { .. }) {
                 return Ok(Admitted { signer, config: state.config.peek() });
             }
         }
-        let known = state.config.get().await;
-        let config = known.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
+        let config_state = state.config.get().await;
+        let config =
+            config_state.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
         let signer = self.choose_signer(request, action, right, config)?;
-        if let Action::Hold { first, largest, .. } = action {
+        if let AdmissionAction::Hold { first, largest, .. } = action {
             self.check_signature(state, request, config).await?;
             self.check_size(largest, config)?;
             let routable = async {
@@ -139,16 +147,16 @@ impl Admission {
             // A one-way sender cannot be told, and the topic may exist by the due time.
             routable.await.or_else(|err| if request.is_oneway() { Ok(()) } else { Err(err) })?;
         }
-        Ok(Admitted { signer, config: known })
+        Ok(Admitted { signer, config: config_state })
     }
 
-    /// Authorizes reading or canceling. No broker checks these later, so a last known configuration
+    /// Authorizes reading or cancelling. No broker checks these later, so a last known configuration
     /// is not enough and probe results are not cached.
     async fn check_access(
         &self,
-        state: &BrokerState,
+        state: &BrokerMetadata,
         request: &Command,
-        right: Right,
+        right: AccessRight,
     ) -> Result<Signer, Rejection> {
         if let Some(decision) = self.acl.authorize(request, &self.client, right) {
             let grant = decision.map_err(Rejection::denied)?.grant;
@@ -157,23 +165,23 @@ impl Admission {
         let ConfigState::Current(config) = state.config.get().await else {
             return Err(Rejection::acl_unknown(&self.broker.name));
         };
-        let verified = match &config.signatures {
-            Signatures::Unchecked => Ok(()),
-            Signatures::WhiteListed => Err(ProbeError::WhiteListed),
-            Signatures::Checked(remark) if request.header.ext.get(SIGNATURE).is_none() => {
+        let verified = match &config.acl {
+            BrokerAclMode::Disabled => Ok(()),
+            BrokerAclMode::WhiteListed => Err(ProbeError::WhiteListed),
+            BrokerAclMode::Enforced(remark) if request.header.ext.get(SIGNATURE).is_none() => {
                 return Err(Rejection::denied(remark.clone()));
             }
-            Signatures::Checked(_) if is_send(request) => {
+            BrokerAclMode::Enforced(_) if is_send(request) => {
                 return Err(Rejection::acl_setup(
                     &self.broker.name,
-                    "ACL is enabled, and authorizing a canceling send needs the broker's rules (--acl file)",
+                    "ACL is enabled, and authorizing a cancelling send needs the broker's rules (--acl file)",
                 ));
             }
             // A query is forwarded, so the broker checks its topic itself.
-            Signatures::Checked(_) if request.header.code != RECALL_MESSAGE => {
+            BrokerAclMode::Enforced(_) if request.header.code != RECALL_MESSAGE => {
                 state.signatures.verify(request).await
             }
-            Signatures::Checked(_) => {
+            BrokerAclMode::Enforced(_) => {
                 let probe = &state.signatures;
                 let (topic, signature) =
                     tokio::join!(probe.verify_publisher(request), probe.verify(request));
@@ -191,12 +199,12 @@ impl Admission {
     fn choose_signer(
         &self,
         request: &Command,
-        action: Action<'_>,
-        right: Right,
+        action: AdmissionAction<'_>,
+        right: AccessRight,
         config: &BrokerConfig,
     ) -> Result<Signer, Rejection> {
         let rules = self.acl.authorize(request, &self.client, right);
-        if rules.is_none() && config.signatures == Signatures::Unchecked {
+        if rules.is_none() && config.acl == BrokerAclMode::Disabled {
             return Ok(Signer::Sender);
         }
         let topic = Send::of(&request.header).map(|send| send.topic());
@@ -207,7 +215,7 @@ impl Admission {
             signature: SignatureStatus::of(request),
             account_lacks_topic: topic.is_some_and(|topic| self.acl.denies_own_account(topic)),
             probes: self.acl.probes,
-            is_commit: matches!(action, Action::Commit),
+            is_commit: matches!(action, AdmissionAction::Commit),
         }
         .choose()
     }
@@ -215,11 +223,11 @@ impl Admission {
     /// `--acl probe`: the broker verifies the sender's signature.
     async fn check_signature(
         &self,
-        state: &BrokerState,
+        state: &BrokerMetadata,
         send: &Command,
         config: &BrokerConfig,
     ) -> Result<(), Rejection> {
-        if !self.acl.probes || config.signatures == Signatures::Unchecked {
+        if !self.acl.probes || config.acl == BrokerAclMode::Disabled {
             return Ok(());
         }
         let key = send.header.ext.get(ACCESS_KEY).map_or(&[][..], |key| key);
@@ -229,8 +237,8 @@ impl Admission {
         verified.map_err(|err| Rejection::from_probe(err, &self.broker.name))
     }
 
-    fn check_size(&self, size: Size, config: &BrokerConfig) -> Result<(), Rejection> {
-        let Some(limit) = config.limit_below(size.body, size.around) else { return Ok(()) };
+    fn check_size(&self, size: StoredSize, config: &BrokerConfig) -> Result<(), Rejection> {
+        let Some(limit) = config.exceeded_limit(size.body, size.overhead) else { return Ok(()) };
         let remark = format!(
             "a message with a body of {} bytes is too large for broker {}: its maxMessageSize is {limit}",
             size.body, self.broker.name
@@ -240,23 +248,27 @@ impl Admission {
 
     /// If the broker does not respond, the message is accepted; delivery retries until it succeeds.
     async fn check_topic(
-        state: &BrokerState,
+        state: &BrokerMetadata,
         send: &Command,
         signer: Signer,
     ) -> Result<(), Rejection> {
         match state.topics.ensure(topic_of(send), &send.header, signer.grant()).await {
-            Verdict::Fine => Ok(()),
-            Verdict::Refused { code, remark } => Err(Rejection::new(code, why::TOPIC, remark)),
+            ProbeVerdict::Accepted => Ok(()),
+            ProbeVerdict::Rejected { code, remark } => {
+                Err(Rejection::new(code, why::TOPIC, remark))
+            }
         }
     }
 
-    async fn check_queue(&self, state: &BrokerState, send: &Command) -> Result<(), Rejection> {
+    async fn check_queue(&self, state: &BrokerMetadata, send: &Command) -> Result<(), Rejection> {
         let topic = topic_of(send);
         let queue = Send::of(&send.header).map_or(-1, |send| send.queue_id());
-        if !state.topics.may_lack(topic, queue) {
+        if !state.topics.may_be_out_of_range(topic, queue) {
             return Ok(());
         }
-        let Some(count) = Box::pin(state.topics.lacks(topic, queue)).await else { return Ok(()) };
+        let Some(count) = Box::pin(state.topics.count_if_out_of_range(topic, queue)).await else {
+            return Ok(());
+        };
         let count = plural(count, "queue");
         let remark = format!(
             "queueId[{queue}] is illegal: broker {} has {count} for topic {}",

@@ -22,27 +22,27 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::credentials::Access;
-use self::disk_monitor::Room;
-use self::services::Services;
-use self::shutdown::AtLast;
+use self::credentials::AppCredentials;
+use self::disk_monitor::DiskMonitor;
+use self::services::SharedServices;
+use self::shutdown::FinalSteps;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::clock::Clock;
 use crate::config::{Config, OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
-use crate::dispatch::lane::Pace;
+use crate::dispatch::lane::LaneConfig;
 use crate::dispatch::startup_gate::StartupGate;
-use crate::intercept::observe_mode::Observed;
+use crate::intercept::observe_mode::ObservationRecorder;
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
 use crate::namesrv::facade;
 use crate::namesrv::routes::{LastRoutes, RouteSettings};
 use crate::remoting::frame;
 use crate::session;
-use crate::session::local_requests::{self, Requests};
+use crate::session::local_requests::{self, LocalRequests};
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{self, Notice, OpenError, Opening, Recovery, Store};
-use crate::upstream::broker_metadata::Brokers;
+use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::upstream::order::{self, OrderSettings, OrderTopics};
@@ -50,17 +50,17 @@ use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::budget::Budget;
 
 /// Maximum total bytes of fully buffered frames on all broker ports.
-const FRAMES: usize = 64 << 20;
+const FRAME_BUDGET_BYTES: usize = 64 << 20;
 /// A separate budget for the name server port, so that a stall there cannot block sends.
-const NAMES_FRAMES: usize = 32 << 20;
+const NAMESRV_FRAME_BUDGET_BYTES: usize = 32 << 20;
 /// Maximum concurrent client connections, if the open file limit allows that many.
-const CONNECTIONS: u64 = 10_000;
+const MAX_CONNECTIONS: u64 = 10_000;
 /// A connection limit below this is logged as a warning: a busy producer group may reach it.
-const FEW_CONNECTIONS: u64 = 1_000;
+const LOW_CONNECTION_LIMIT: u64 = 1_000;
 /// How long the first delivery waits for the name servers to identify their cluster.
-const FIRST_CONTACT: Duration = Duration::from_secs(3);
+const FIRST_REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between attempts to count the pending messages.
-const COUNT_AGAIN: Duration = Duration::from_millis(200);
+const COUNT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// File descriptors reserved for everything except client connections.
 const RESERVED_FILES: u64 = 512;
 
@@ -70,7 +70,7 @@ pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut app = App::start(settings, clock).await?;
-    let mut stopped = async move || {
+    let mut stop_signal = async move || {
         tokio::select! {
             _ = terminate.recv() => "SIGTERM",
             _ = interrupt.recv() => "SIGINT",
@@ -79,13 +79,13 @@ pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow
     let outcome = tokio::select! {
         ready = app.ready() => match ready.and_then(|()| ready_notification::ready(&app)) {
             Ok(()) => tokio::select! {
-                signal = stopped() => Ok(signal),
+                signal = stop_signal() => Ok(signal),
                 failure = app.failed() => Err(failure),
             },
             // Do not return early: clients that waited for recovery still need a response.
             Err(failure) => Err(failure),
         },
-        signal = stopped() => Ok(signal),
+        signal = stop_signal() => Ok(signal),
     };
     ready_notification::stopping();
     match &outcome {
@@ -111,31 +111,31 @@ pub struct App {
     recovered: Option<oneshot::Receiver<Result<Recovery, OpenError>>>,
     on_store_failure: OnStoreFailure,
     stop: Stop,
-    at_last: AtLast,
+    final_steps: FinalSteps,
     lame_duck: Duration,
     grace: Duration,
-    sessions: Arc<session::Shared>,
+    sessions: Arc<session::SessionShared>,
     /// Tasks that must finish before the store is closed: the name server facade and dispatch.
-    drained: JoinSet<anyhow::Result<()>>,
+    drain_tasks: JoinSet<anyhow::Result<()>>,
     /// Background tasks, aborted at the end of the shutdown.
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
 /// Dependencies shared by the tasks.
-struct Common {
+struct AppContext {
     settings: Settings,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     nameservers: NameServers,
     cluster: Cluster,
     /// The proxy's own connections to brokers.
-    brokers: Pool,
-    access: Access,
+    broker_pool: Pool,
+    credentials: AppCredentials,
     budget: Budget,
     max_connections: usize,
     stopping: Stopping,
-    observed: Observed,
-    services: Services,
+    observed: ObservationRecorder,
+    services: SharedServices,
 }
 
 impl App {
@@ -146,76 +146,88 @@ impl App {
         clock: Arc<dyn Clock>,
     ) -> anyhow::Result<Self> {
         let settings = settings.into();
-        frame::set_largest(settings.max_frame);
+        frame::set_max_frame_size(settings.max_frame);
         Self::start_with(settings, clock).await
     }
 
     async fn start_with(settings: Settings, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
         let config = &settings.config;
-        let access = Access::read(&settings)?;
+        let credentials = AppCredentials::read(&settings)?;
         let (namesrv, admin) = (bind(config.listen, "listen"), bind(config.admin, "admin"));
         let (namesrv, admin) = (namesrv.await?, admin.await?);
         let metrics = Metrics::new();
         let is_new = !config.data_dir.join("FORMAT").exists();
         let Opening { store, due, recovered } =
-            Store::open(options(config), Arc::clone(&clock), &metrics)
-                .map_err(|err| data_dir::explained(err, &config.data_dir))?;
-        data_dir::tell(&config.data_dir, is_new);
+            Store::open(store_options(config), Arc::clone(&clock), &metrics)
+                .map_err(|err| data_dir::explain_open_error(err, &config.data_dir))?;
+        data_dir::log_location(&config.data_dir, is_new);
         let (stop, stopping) = crate::shutdown::stop();
-        let (asking, to_names) = (NameServerSettings::default(), access.to_name_servers());
-        let nameservers = NameServers::over(&config.namesrv, asking, metrics.clone(), to_names);
-        let watching = ClusterSettings {
+        let (namesrv_settings, connect_options) =
+            (NameServerSettings::default(), credentials.namesrv_options());
+        let nameservers = NameServers::with_options(
+            &config.namesrv,
+            namesrv_settings,
+            metrics.clone(),
+            connect_options,
+        );
+        let cluster_settings = ClusterSettings {
             adopt: config.adopt_store,
             ..ClusterSettings::in_dir(&config.data_dir)
         };
         let readiness = Readiness::new();
         let (pending, latches) = (store.clone(), readiness.clone());
-        let held = Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
-        let (services, evacuator) = Services::open(&settings, &store, &access, &clock, &metrics)?;
-        let common = Common {
+        let has_pending =
+            Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
+        let (services, evacuator) =
+            SharedServices::open(&settings, &store, &credentials, &clock, &metrics)?;
+        let context = AppContext {
             clock,
             metrics: metrics.clone(),
-            cluster: Cluster::start_for(nameservers.clone(), watching, held),
+            cluster: Cluster::start_with_store(nameservers.clone(), cluster_settings, has_pending),
             nameservers,
-            brokers: Pool::over(PoolSettings::brokers(), metrics.clone(), access.to_brokers()),
-            access,
-            budget: Budget::new(FRAMES.max(4 * settings.max_frame as usize)),
-            max_connections: connections(),
+            broker_pool: Pool::with_options(
+                PoolSettings::brokers(),
+                metrics.clone(),
+                credentials.broker_options(),
+            ),
+            credentials,
+            budget: Budget::new(FRAME_BUDGET_BYTES.max(4 * settings.max_frame as usize)),
+            max_connections: connection_limit(),
             stopping,
             services,
-            observed: Observed::default(),
+            observed: ObservationRecorder::default(),
             settings,
         };
-        let config = &common.settings.config;
+        let config = &context.settings.config;
         let settings = OrderSettings::in_dir(&config.data_dir);
-        let (ordered, ordered_kept_true) = order::watch(common.nameservers.clone(), settings);
-        let brokers = common.broker_states();
-        let sessions = common.sessions(&store, ordered, Arc::clone(&brokers));
+        let (ordered, order_refresh) = order::watch(context.nameservers.clone(), settings);
+        let brokers = context.broker_states();
+        let sessions = context.build_sessions(&store, ordered, Arc::clone(&brokers));
         let mut app = Self {
             namesrv: namesrv.local_addr()?,
             admin: admin.local_addr()?,
             metrics,
             store,
-            clock: Arc::clone(&common.clock),
+            clock: Arc::clone(&context.clock),
             readiness,
-            cluster: common.cluster.clone(),
+            cluster: context.cluster.clone(),
             recovered: Some(recovered),
             on_store_failure: config.on_store_failure,
             stop,
-            at_last: AtLast::default(),
+            final_steps: FinalSteps::default(),
             lame_duck: config.lame_duck,
             grace: config.grace,
             sessions,
-            drained: JoinSet::new(),
+            drain_tasks: JoinSet::new(),
             tasks: JoinSet::new(),
         };
-        let gate = app.spawn_admin(admin, &common, evacuator);
-        app.follow(&common, brokers);
+        let gate = app.spawn_admin(admin, &context, evacuator);
+        app.spawn_reloaders(&context, brokers);
         app.tasks.spawn(async move {
-            ordered_kept_true.await;
+            order_refresh.await;
             Ok(())
         });
-        app.spawn_network(namesrv, due, gate, &common).await;
+        app.spawn_network(namesrv, due, gate, &context).await;
         app.readiness.set(Latch::Ports);
         Ok(app)
     }
@@ -235,8 +247,8 @@ impl App {
         self.readiness.set(Latch::Recovered);
         let counted = self.store.clone();
         self.tasks.spawn(async move {
-            while counted.count().await.is_err() {
-                tokio::time::sleep(COUNT_AGAIN).await;
+            while counted.init_due_histogram().await.is_err() {
+                tokio::time::sleep(COUNT_RETRY_DELAY).await;
             }
             Ok(())
         });
@@ -250,12 +262,12 @@ impl App {
         }
         let (store, readiness) = (self.store.clone(), self.readiness.clone());
         let on_failure = self.on_store_failure;
-        let mut room = Room::new(store.clone(), Arc::clone(&self.clock));
-        room.look(&readiness).await;
+        let mut disk_monitor = DiskMonitor::new(store.clone(), Arc::clone(&self.clock));
+        disk_monitor.check(&readiness).await;
         self.tasks.spawn(async move {
             tokio::select! {
                 () = store.failed() => {}
-                () = room.watch(&readiness) => {}
+                () = disk_monitor.watch(&readiness) => {}
             }
             readiness.clear(Latch::StoreHealthy);
             match on_failure {
@@ -272,11 +284,11 @@ impl App {
     /// Waits until an essential task fails and returns its error.
     pub async fn failed(&mut self) -> anyhow::Error {
         loop {
-            let ended = tokio::select! {
-                Some(ended) = self.drained.join_next() => ended,
-                Some(ended) = self.tasks.join_next() => ended,
+            let result = tokio::select! {
+                Some(result) = self.drain_tasks.join_next() => result,
+                Some(result) = self.tasks.join_next() => result,
             };
-            match ended {
+            match result {
                 Ok(Ok(())) => {}
                 Ok(Err(failure)) => return failure,
                 Err(panic) => return anyhow::Error::new(panic),
@@ -289,11 +301,11 @@ impl App {
         namesrv: TcpListener,
         due: mpsc::UnboundedReceiver<Notice>,
         gate: StartupGate,
-        common: &Common,
+        context: &AppContext,
     ) {
-        let (config, cluster) = (&common.settings.config, &common.cluster);
-        self.keep_latch(Latch::NameServer, cluster.answered(), |answered| *answered);
-        self.keep_latch(Latch::OwnCluster, cluster.bound(), |bound| !bound.is_foreign());
+        let (config, cluster) = (&context.settings.config, &context.cluster);
+        self.sync_latch(Latch::NameServer, cluster.answered(), |answered| *answered);
+        self.sync_latch(Latch::OwnCluster, cluster.bound(), |bound| !bound.is_foreign());
         let (created, endpoints) = mpsc::channel(16);
         self.spawn_sessions(endpoints, config.advertise.parse().ok());
         let settings = EndpointSettings {
@@ -302,49 +314,49 @@ impl App {
             ports: config.broker_ports,
             map: config.broker_map.clone(),
             file: config.data_dir.join("endpoints.json"),
-            clock: Arc::clone(&common.clock),
+            clock: Arc::clone(&context.clock),
         };
         let endpoints = Endpoints::start(settings, cluster.clone(), created);
         endpoints.settled().await;
-        self.spawn_dispatch(due, gate, common);
+        self.spawn_dispatch(due, gate, context);
         let parts = facade::Parts {
-            nameservers: common.nameservers.clone(),
+            nameservers: context.nameservers.clone(),
             cluster: cluster.clone(),
             endpoints,
             routes: LastRoutes::start(
                 RouteSettings::in_dir(&config.data_dir),
-                Arc::clone(&common.clock),
-                common.metrics.clone(),
+                Arc::clone(&context.clock),
+                context.metrics.clone(),
             ),
-            budget: Budget::new(NAMES_FRAMES),
-            metrics: common.metrics.clone(),
-            clock: Arc::clone(&common.clock),
-            stopping: common.stopping.clone(),
-            max_connections: common.max_connections,
+            budget: Budget::new(NAMESRV_FRAME_BUDGET_BYTES),
+            metrics: context.metrics.clone(),
+            clock: Arc::clone(&context.clock),
+            stopping: context.stopping.clone(),
+            max_connections: context.max_connections,
         };
-        let doorman = common.access.tls.clients.clone();
-        self.drained.spawn(async move {
-            facade::serve_with(namesrv, parts, doorman).await;
+        let acceptor = context.credentials.tls.clients.clone();
+        self.drain_tasks.spawn(async move {
+            facade::serve_with(namesrv, parts, acceptor).await;
             Ok(())
         });
     }
 
     /// Keeps a readiness latch in sync with a watched value.
-    fn keep_latch<T: Send + Sync + 'static>(
+    fn sync_latch<T: Send + Sync + 'static>(
         &mut self,
         latch: Latch,
-        mut known: watch::Receiver<T>,
-        holds: fn(&T) -> bool,
+        mut value: watch::Receiver<T>,
+        is_set: fn(&T) -> bool,
     ) {
         let readiness = self.readiness.clone();
-        let tell = move |known: &T| match holds(known) {
+        let update = move |value: &T| match is_set(value) {
             true => readiness.set(latch),
             false => readiness.clear(latch),
         };
-        tell(&known.borrow_and_update());
+        update(&value.borrow_and_update());
         self.tasks.spawn(async move {
-            while known.changed().await.is_ok() {
-                tell(&known.borrow_and_update());
+            while value.changed().await.is_ok() {
+                update(&value.borrow_and_update());
             }
             Ok(())
         });
@@ -365,52 +377,52 @@ impl App {
         &mut self,
         due: mpsc::UnboundedReceiver<Notice>,
         gate: StartupGate,
-        common: &Common,
+        context: &AppContext,
     ) {
-        let cluster = common.cluster.clone();
-        let pool = common.brokers.clone();
-        let followed = pool.clone().follow(cluster.watch());
+        let cluster = context.cluster.clone();
+        let pool = context.broker_pool.clone();
+        let pool_updates = pool.clone().follow(cluster.watch());
         self.tasks.spawn(async move {
-            followed.await;
+            pool_updates.await;
             Ok(())
         });
-        let config = &common.settings.config;
-        let mut pace = Pace::new(config.park_after);
-        pace.batches_after = pace.batches_after.filter(|_| config.storm_batches);
+        let config = &context.settings.config;
+        let mut lane_config = LaneConfig::new(config.park_after);
+        lane_config.batches_after = lane_config.batches_after.filter(|_| config.storm_batches);
         let (stop, stopping) = crate::shutdown::stop();
-        self.at_last.dispatch = Some(stop);
+        self.final_steps.dispatch = Some(stop);
         let (dispatcher, controls) = Dispatcher::new(dispatcher::Parts {
             source: self.store.clone(),
             due,
             cluster: cluster.clone(),
             pool,
-            nameservers: common.nameservers.clone(),
-            clock: Arc::clone(&common.clock),
-            metrics: common.metrics.clone(),
+            nameservers: context.nameservers.clone(),
+            clock: Arc::clone(&context.clock),
+            metrics: context.metrics.clone(),
             stopping,
-            pace,
+            pace: lane_config,
             failover: Failover::new(config.failover_after.clone()),
         });
         // Cannot fail: dispatch is started only once.
-        drop(common.services.overrides.controls.set(controls));
-        let dispatcher = dispatcher.steered(common.services.overrides.steering(), gate);
-        self.drained.spawn(async move {
+        drop(context.services.overrides.controls.set(controls));
+        let dispatcher = dispatcher.with_overrides(context.services.overrides.current(), gate);
+        self.drain_tasks.spawn(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.
-            drop(timeout(FIRST_CONTACT, cluster.refresh()).await);
+            drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
             dispatcher.run().await.context("dispatch failed")
         });
     }
 }
 
-impl Common {
-    fn sessions(
+impl AppContext {
+    fn build_sessions(
         &self,
         store: &Store,
         ordered: watch::Receiver<Arc<OrderTopics>>,
-        brokers: Arc<Brokers>,
-    ) -> Arc<session::Shared> {
-        let parts = session::Parts {
+        brokers: Arc<BrokerRegistry>,
+    ) -> Arc<session::SessionShared> {
+        let parts = session::SessionParts {
             clock: Arc::clone(&self.clock),
             policy: self.settings.config.policy.clone(),
             ordered,
@@ -421,25 +433,30 @@ impl Common {
             stopping: self.stopping.clone(),
             max_connections: self.max_connections,
         };
-        let requests = Requests::new(local_requests::Parts {
+        let requests = LocalRequests::new(local_requests::LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
             policy: parts.policy.clone(),
-            ordered: parts.ordered.clone(),
+            order_topics: parts.ordered.clone(),
             bound: parts.bound.clone(),
             cluster: self.cluster.clone(),
-            pool: self.brokers.clone(),
+            pool: self.broker_pool.clone(),
             budget: self.budget.clone(),
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
             timers: Arc::clone(&self.services.timers),
             peers: Arc::clone(&self.services.peers),
         });
-        session::Shared::with(parts, Some(brokers), Some(requests), self.for_sessions())
+        session::SessionShared::with_extras(
+            parts,
+            Some(brokers),
+            Some(requests),
+            self.session_extras(),
+        )
     }
 }
 
-fn options(config: &Config) -> store::Options {
+fn store_options(config: &Config) -> store::Options {
     let mut options =
         store::Options::new(config.data_dir.clone(), config.flush, config.near_memory);
     options.min_free = config.min_free;
@@ -456,24 +473,24 @@ async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
 
 /// Returns how many client connections the open file limit allows; each also needs an upstream
 /// connection. First raises the soft limit, which is often only 1,024, to the hard limit.
-fn connections() -> usize {
+fn connection_limit() -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
     let files = if raised { maximum } else { current };
     let files = files.unwrap_or(u64::MAX).saturating_sub(RESERVED_FILES);
-    let most = (files / 2).clamp(16, CONNECTIONS);
-    if most < CONNECTIONS {
-        let raise = CONNECTIONS * 2 + RESERVED_FILES;
-        let said = format!(
-            "the open file limit allows {most} client connections; raise ulimit -n to {raise} to \
-             allow {CONNECTIONS}"
+    let limit = (files / 2).clamp(16, MAX_CONNECTIONS);
+    if limit < MAX_CONNECTIONS {
+        let required = MAX_CONNECTIONS * 2 + RESERVED_FILES;
+        let message = format!(
+            "the open file limit allows {limit} client connections; raise ulimit -n to {required} to \
+             allow {MAX_CONNECTIONS}"
         );
-        if most < FEW_CONNECTIONS {
-            tracing::warn!("{said}");
+        if limit < LOW_CONNECTION_LIMIT {
+            tracing::warn!("{message}");
         } else {
-            tracing::info!("{said}");
+            tracing::info!("{message}");
         }
     }
-    usize::try_from(most).unwrap_or(usize::MAX)
+    usize::try_from(limit).unwrap_or(usize::MAX)
 }

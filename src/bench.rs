@@ -29,7 +29,7 @@ mod thresholds;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 
 use anyhow::Context;
@@ -39,19 +39,19 @@ use tokio::sync::oneshot;
 
 pub use options::{Options, Part, Shape, Target};
 
-use cleanup::Scratch;
-use environment::{Bench, PROXY};
+use cleanup::BenchResources;
+use environment::{BenchContext, PROXY};
 use report::Case;
-use stub_broker::Stub;
+use stub_broker::StubBroker;
 
 /// Runs the benchmark and prints the results. The exit code is 1 if the proxy delivered a message
 /// early or lost one.
 pub fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let scratch = Arc::new(Scratch::new(&options.data_dir, options.room())?);
+    let scratch = Arc::new(BenchResources::new(&options.data_dir, options.required_disk_bytes())?);
     let (done, outcome) = oneshot::channel();
-    let own = Arc::clone(&scratch);
+    let thread_scratch = Arc::clone(&scratch);
     // Measure on another thread, so that this one can handle signals.
-    thread::spawn(move || done.send(measure(options, own)));
+    thread::spawn(move || done.send(measure(options, thread_scratch)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime
         .block_on(async {
@@ -65,28 +65,32 @@ pub fn run(options: Options) -> anyhow::Result<ExitCode> {
                 _ = hangup.recv() => anyhow::bail!("the terminal was closed"),
             }
         })
-        .inspect_err(|_| scratch.clear())
+        .inspect_err(|_| scratch.clean_up())
 }
 
-fn measure(options: Options, scratch: Arc<Scratch>) -> anyhow::Result<ExitCode> {
+fn measure(options: Options, scratch: Arc<BenchResources>) -> anyhow::Result<ExitCode> {
     let machine = machine::describe(&options.data_dir);
-    let mut notes = notes(&options, &scratch);
-    notes.extend(machine::busy(&machine));
+    let mut notes = environment_warnings(&options, &scratch);
+    notes.extend(machine::load_warning(&machine));
     notes.iter().for_each(|note| note!("note: {note}"));
-    let bench = Bench {
+    let bench = BenchContext {
         options,
         scratch,
-        stub: Stub::start()?,
+        stub: StubBroker::start()?,
         binary: std::env::current_exe()?,
         topics: parking_lot::Mutex::default(),
     };
-    let outcome = run_parts(&bench, &machine, &notes);
+    let outcome = run_scenarios(&bench, &machine, &notes);
     bench.delete_topics();
     outcome
 }
 
 /// Runs the selected scenarios, prints their results and returns the exit code.
-fn run_parts(bench: &Bench, machine: &Value, notes: &[String]) -> anyhow::Result<ExitCode> {
+fn run_scenarios(
+    bench: &BenchContext,
+    machine: &Value,
+    notes: &[String],
+) -> anyhow::Result<ExitCode> {
     let json = bench.options.json;
     // With --json, stdout is reserved for the report and the tables go to stderr.
     let show = |text: &str| match json {
@@ -94,38 +98,38 @@ fn run_parts(bench: &Bench, machine: &Value, notes: &[String]) -> anyhow::Result
         true => io::stderr().write_all(text.as_bytes()).or(Ok(())),
         false => io::stdout().write_all(text.as_bytes()),
     };
-    show(&format!("{}\n", machine::line(machine)))?;
-    let (mut parts, mut wrong) = (Map::new(), 0);
+    show(&format!("{}\n", machine::summary_line(machine)))?;
+    let (mut parts, mut violations) = (Map::new(), 0);
     for part in &bench.options.parts {
         let cases = scenarios::measure(*part, bench)?;
-        wrong += cases.iter().map(broken_promises).sum::<u64>();
+        violations += cases.iter().map(count_violations).sum::<u64>();
         show(&format!("\n{}: {}\n", part.name(), part.about()))?;
         cases.iter().try_for_each(|case| show(&format!("\n{}", case.table())))?;
         parts.insert(part.name().to_owned(), cases.iter().flat_map(Case::json).collect());
     }
-    let bars = thresholds::judged(&parts);
-    show(&format!("\nthresholds (for two cores) and results\n\n{}", thresholds::table(&bars)))?;
+    let verdicts = thresholds::evaluate(&parts);
+    show(&format!("\nthresholds (for two cores) and results\n\n{}", thresholds::table(&verdicts)))?;
     if json {
         let version = env!("CARGO_PKG_VERSION");
         let runs = bench.options.runs;
         let report = json!({
-            "version": version, "machine": machine, "notes": notes, "runs": runs, "parts": parts, "bars": bars
+            "version": version, "machine": machine, "notes": notes, "runs": runs, "parts": parts, "bars": verdicts
         });
         writeln!(io::stdout(), "{report:#}")?;
     }
-    if wrong > 0 {
-        note!("error: messages that the proxy delivered early or lost: {wrong}");
+    if violations > 0 {
+        note!("error: messages that the proxy delivered early or lost: {violations}");
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn broken_promises(case: &Case) -> u64 {
+fn count_violations(case: &Case) -> u64 {
     case.count(PROXY, "early") + case.count(PROXY, "missing")
 }
 
 /// Warnings about conditions that distort the results.
-fn notes(options: &Options, scratch: &Scratch) -> Vec<String> {
+fn environment_warnings(options: &Options, scratch: &BenchResources) -> Vec<String> {
     let mut notes = Vec::new();
     if scratch.in_memory {
         notes.push(format!(

@@ -16,18 +16,18 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::bench::Options;
 use crate::bench::child::Role;
-use crate::cli::commands::admin::{AdminCommand, Proxy};
-use crate::cli::commands::audit::Search;
-use crate::cli::commands::send::Errand;
-use crate::cli::commands::transfer::Move;
+use crate::cli::commands::admin::{AdminCommand, AdminOptions};
+use crate::cli::commands::audit::AuditOptions;
+use crate::cli::commands::send::SendOptions;
+use crate::cli::commands::transfer::TransferCommand;
 use crate::config::tls::Identity;
 use crate::config::{Config, Invalid, Settings};
 
-use self::commands::admin::flags::{Ask, Send};
-use self::commands::audit::flags::Audit;
-use self::commands::bench::{Bench, BenchChild};
-use self::commands::serve::Serve;
-use self::commands::transfer::flags::Moving;
+use self::commands::admin::flags::{AdminSubcommand, SendArgs};
+use self::commands::audit::flags::AuditArgs;
+use self::commands::bench::{BenchArgs, BenchChild};
+use self::commands::serve::ServeArgs;
+use self::commands::transfer::flags::TransferSubcommand;
 pub use self::run::main;
 
 /// The exit code for a usage error (`EX_USAGE`).
@@ -46,15 +46,15 @@ pub(crate) enum Action {
     /// Check every record of a data directory.
     Verify(PathBuf),
     /// Send a request to a running proxy's admin API.
-    Ask(Proxy, Box<AdminCommand>),
+    Admin(AdminOptions, Box<AdminCommand>),
     /// Export, import or evacuate held messages.
-    Move(Proxy, Move),
+    Transfer(AdminOptions, TransferCommand),
     /// Send messages through a running proxy.
-    Send(Errand),
+    Send(SendOptions),
     /// Check the configuration and the environment.
     Check(Box<Settings>),
     /// Find clients that bypass the proxy.
-    Audit(Search),
+    Audit(AuditOptions),
     /// Benchmark the proxy on this machine.
     Bench(Box<Options>),
     /// Run the proxy as a child of `bench`, with its clock set ahead by this duration.
@@ -81,24 +81,24 @@ pub enum Task {
 
 /// Parses the arguments and the environment. `--help` and `--version` also return `Err`; see
 /// [`exit_code`].
-fn read<I>(args: I) -> Result<Action, clap::Error>
+fn parse_action<I>(args: I) -> Result<Action, clap::Error>
 where
     I: IntoIterator<Item = OsString>,
 {
     let action = match Cli::try_parse_from(join_negative(args))?.command {
         Command::Serve(serve) => serve.into_settings().map(Box::new).map(Action::Serve),
-        Command::Inspect(Offline { dir }) => Ok(Action::Inspect(dir)),
-        Command::Verify(Offline { dir }) => Ok(Action::Verify(dir)),
-        Command::Ask(ask) => {
-            let (proxy, command) = ask.into_command();
-            Ok(Action::Ask(proxy, Box::new(command)))
+        Command::Inspect(DataDirArgs { dir }) => Ok(Action::Inspect(dir)),
+        Command::Verify(DataDirArgs { dir }) => Ok(Action::Verify(dir)),
+        Command::Admin(admin) => {
+            let (proxy, command) = admin.into_command();
+            Ok(Action::Admin(proxy, Box::new(command)))
         }
-        Command::Move(moving) => {
-            let (proxy, wanted) = moving.into_move();
-            Ok(Action::Move(proxy, wanted))
+        Command::Transfer(transfer) => {
+            let (proxy, request) = transfer.into_command();
+            Ok(Action::Transfer(proxy, request))
         }
-        Command::Send(send) => Ok(Action::Send(send.into_errand())),
-        Command::Audit(audit) => Ok(Action::Audit(audit.into_search())),
+        Command::Send(send) => Ok(Action::Send(send.into_options())),
+        Command::Audit(audit) => Ok(Action::Audit(audit.into_options())),
         Command::Check(serve) => serve.into_settings().map(Box::new).map(Action::Check),
         Command::Bench(bench) => Ok(Action::Bench(Box::new(bench.into_options()))),
         Command::BenchChild(child) => child.into_action(),
@@ -113,19 +113,19 @@ pub fn parse<I>(args: I) -> Result<Task, clap::Error>
 where
     I: IntoIterator<Item = OsString>,
 {
-    let known = |settings: Box<Settings>| Config::try_from(*settings).map(Box::new);
-    let task = match read(args)? {
-        Action::Serve(settings) => known(settings).map(Task::Serve),
+    let to_config = |settings: Box<Settings>| Config::try_from(*settings).map(Box::new);
+    let task = match parse_action(args)? {
+        Action::Serve(settings) => to_config(settings).map(Task::Serve),
         Action::Inspect(dir) => Ok(Task::Inspect(dir)),
         Action::Verify(dir) => Ok(Task::Verify(dir)),
         Action::Bench(options) => Ok(Task::Bench(options)),
-        Action::Ask(..)
-        | Action::Move(..)
+        Action::Admin(..)
+        | Action::Transfer(..)
         | Action::Send(_)
         | Action::Check(_)
         | Action::Audit(_) => Err(Invalid("this program does not support that command".to_owned())),
         Action::BenchProxy(settings, ahead) => {
-            known(settings).map(|config| Task::BenchChild(Role::Proxy(config, ahead)))
+            to_config(settings).map(|config| Task::BenchChild(Role::Proxy(config, ahead)))
         }
         Action::BenchCopy(to, _) => Ok(Task::BenchChild(Role::Copy(to))),
     };
@@ -188,9 +188,9 @@ pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     names
         .filter(|name| {
             name.strip_prefix(ENV_PREFIX).is_some_and(|rest| {
-                let others = ["PORT", "CACHE"].contains(&rest)
+                let is_reserved = ["PORT", "CACHE"].contains(&rest)
                     || ["PORT_", "SERVICE_", "TEST_"].iter().any(|start| rest.starts_with(start));
-                !others && !known.contains(&name.as_str())
+                !is_reserved && !known.contains(&name.as_str())
             })
         })
         .collect()
@@ -217,7 +217,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Serve(Box<Serve>),
+    Serve(Box<ServeArgs>),
     /// Summarize the messages and files in a data directory.
     ///
     /// Lists segments, slot files, and pending messages by topic and broker. The proxy must be
@@ -225,37 +225,37 @@ enum Command {
     /// segments; `verify` reads every record.
     ///
     /// Exit codes: 0 success, 1 corruption found or directory unreadable, 64 usage error.
-    Inspect(Offline),
+    Inspect(DataDirArgs),
     /// Check every record in a data directory for corruption.
     ///
     /// Prints the file, offset, length and reason of each corrupt region. The proxy must be
     /// stopped, and the directory is not modified.
     ///
     /// Exit codes: 0 intact, 1 corruption found or directory unreadable, 64 usage error.
-    Verify(Offline),
+    Verify(DataDirArgs),
     #[command(flatten)]
-    Ask(Ask),
+    Admin(AdminSubcommand),
     #[command(flatten)]
-    Move(Moving),
+    Transfer(TransferSubcommand),
     /// Send a test message, or resend a backup, as a producer.
     ///
     /// Exit codes: 0 all messages were held or sent, 1 a message failed or was delivered early.
-    Send(Send),
+    Send(SendArgs),
     /// Check the configuration and environment before the first start.
     ///
     /// Takes the same flags as `serve` and changes nothing. Checks certificates, ACL files, name
     /// servers, brokers, clock skew, ports, the open file limit, free space and sync latency.
     ///
     /// Exit codes: 0 the proxy can run (possibly with warnings), 1 a check failed.
-    Check(Box<Serve>),
-    Audit(Audit),
-    Bench(Box<Bench>),
+    Check(Box<ServeArgs>),
+    Audit(AuditArgs),
+    Bench(Box<BenchArgs>),
     #[command(subcommand, hide = true)]
     BenchChild(BenchChild),
 }
 
 #[derive(Debug, Args)]
-struct Offline {
+struct DataDirArgs {
     /// Data directory (--data-dir) of a stopped proxy, or a snapshot of one.
     #[arg(value_name = "DIR")]
     dir: PathBuf,

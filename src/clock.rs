@@ -96,7 +96,7 @@ impl Clock for SystemClock {
 /// the wall clock is set, so neither precision nor a clock step needs polling.
 struct SystemAlarm {
     timer: OwnedFd,
-    bell: OwnedFd,
+    wakeup: OwnedFd,
 }
 
 impl SystemAlarm {
@@ -105,8 +105,8 @@ impl SystemAlarm {
             TimerfdClockId::Realtime,
             TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
         )?;
-        let bell = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Self { timer, bell })
+        let wakeup = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        Ok(Self { timer, wakeup })
     }
 
     /// Sets the deadline. Returns false if the clock was stepped since the last call.
@@ -141,18 +141,18 @@ impl Alarm for SystemAlarm {
             }
         }
         let mut fds =
-            [PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.bell, PollFlags::IN)];
+            [PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.wakeup, PollFlags::IN)];
         // An interrupted poll is a spurious wakeup, which callers expect.
         if poll(&mut fds, None).is_ok() && !fds[1].revents().is_empty() {
             let mut count = [0; 8];
             // Resets the counter; its value does not matter.
-            let _drained = rustix::io::read(&self.bell, &mut count);
+            let _drained = rustix::io::read(&self.wakeup, &mut count);
         }
     }
 
     fn ring(&self) {
         // Fails only if the counter is full, in which case a wakeup is already pending.
-        let _rung = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
+        let _rung = rustix::io::write(&self.wakeup, &1u64.to_ne_bytes());
     }
 }
 
@@ -211,7 +211,7 @@ impl Clock for ManualClock {
         let alarm = Arc::new(ManualAlarm {
             time: Arc::downgrade(&self.shared),
             rung: Mutex::new(false),
-            bell: Condvar::new(),
+            wakeup: Condvar::new(),
         });
         self.shared.alarms.lock().push(Arc::clone(&alarm));
         Ok(alarm)
@@ -221,7 +221,7 @@ impl Clock for ManualClock {
 struct ManualAlarm {
     time: std::sync::Weak<ManualTime>,
     rung: Mutex<bool>,
-    bell: Condvar,
+    wakeup: Condvar,
 }
 
 impl Alarm for ManualAlarm {
@@ -232,14 +232,14 @@ impl Alarm for ManualAlarm {
         };
         let mut rung = self.rung.lock();
         while !*rung && !reached() {
-            self.bell.wait(&mut rung);
+            self.wakeup.wait(&mut rung);
         }
         *rung = false;
     }
 
     fn ring(&self) {
         *self.rung.lock() = true;
-        self.bell.notify_all();
+        self.wakeup.notify_all();
     }
 }
 
@@ -265,7 +265,7 @@ mod tests {
     fn manual_alarm_wakes_when_the_clock_reaches_its_time() {
         let clock = ManualClock::new(1_000);
         let alarm = clock.alarm().unwrap();
-        let seen = {
+        let waiter = {
             let (clock, alarm) = (clock.clone(), Arc::clone(&alarm));
             std::thread::spawn(move || {
                 while clock.wall_ms() < 5_000 {
@@ -276,7 +276,7 @@ mod tests {
         };
         clock.advance(Duration::from_secs(3));
         clock.set_wall(7_000);
-        assert_eq!(seen.join().unwrap(), 7_000);
+        assert_eq!(waiter.join().unwrap(), 7_000);
         assert_eq!(clock.monotonic(), Duration::from_secs(3));
     }
 }

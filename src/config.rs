@@ -198,7 +198,7 @@ impl std::str::FromStr for BrokerPorts {
             return Ok(Self::Any);
         }
         let range = text.split_once('-').and_then(|(first, last)| {
-            let (first, last) = (port(first)?, port(last)?);
+            let (first, last) = (parse_port(first)?, parse_port(last)?);
             (first.checked_add(2)? <= last).then_some(Self::Range(first, last))
         });
         range.ok_or_else(|| {
@@ -212,7 +212,7 @@ impl std::str::FromStr for BrokerPorts {
 }
 
 /// Parses a nonzero port that consists only of digits.
-fn port(text: &str) -> Option<u16> {
+fn parse_port(text: &str) -> Option<u16> {
     let plain = text.bytes().all(|b| b.is_ascii_digit());
     text.parse().ok().filter(|port| plain && *port > 0)
 }
@@ -222,7 +222,7 @@ pub(crate) fn is_address(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, digits)| {
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let is_ip6 = |host: &str| host.parse::<std::net::Ipv6Addr>().is_ok();
-        port(digits).is_some() && (is_host(host) || bracketed.is_some_and(is_ip6))
+        parse_port(digits).is_some() && (is_host(host) || bracketed.is_some_and(is_ip6))
     })
 }
 
@@ -313,9 +313,9 @@ impl Config {
         self.check_ports()?;
         let max = self.policy.max_delay_ms;
         let levels = &self.policy.delay_levels_ms;
-        let own = *levels != Policy::default().delay_levels_ms;
+        let is_custom = *levels != Policy::default().delay_levels_ms;
         match levels.iter().enumerate().find(|(_, ms)| **ms > max) {
-            Some((i, ms)) if own => Err(Invalid(format!(
+            Some((i, ms)) if is_custom => Err(Invalid(format!(
                 "level {} of --delay-levels is {}, which exceeds --max-delay {}; raise \
                  --max-delay or remove the level",
                 i + 1,
@@ -343,8 +343,8 @@ impl Config {
             // Broker ports are bound on the address of --listen.
             let shared =
                 address.ip() == listen || listen.is_unspecified() || address.ip().is_unspecified();
-            let taking = self.broker_map.taking(address.port());
-            if let Some(entry) = taking.filter(|_| shared) {
+            let pinned = self.broker_map.entry_using(address.port());
+            if let Some(entry) = pinned.filter(|_| shared) {
                 return Err(Invalid(format!(
                     "--broker-map {entry} conflicts with {flag} {address} (a broker uses PORT and \
                      PORT-2); change one of the ports"
@@ -358,8 +358,9 @@ impl Config {
                 self.listen, self.admin
             )));
         }
-        let own = [self.listen.to_string(), format!("{}:{}", self.advertise, self.listen.port())];
-        if let Some(server) = self.namesrv.iter().find(|server| own.contains(server)) {
+        let own_addresses =
+            [self.listen.to_string(), format!("{}:{}", self.advertise, self.listen.port())];
+        if let Some(server) = self.namesrv.iter().find(|server| own_addresses.contains(server)) {
             return Err(Invalid(format!(
                 "--namesrv {server} is this proxy's own address; set it to the real name server"
             )));
@@ -371,7 +372,7 @@ impl Config {
     pub fn flags(&self) -> Vec<(&'static str, String)> {
         let ms = |duration: Duration| Millis::from(duration).to_string();
         let levels = &self.policy.delay_levels_ms;
-        let levels: Vec<_> = levels.iter().map(|ms| level(*ms)).collect();
+        let levels: Vec<_> = levels.iter().map(|ms| format_level(*ms)).collect();
         vec![
             ("namesrv", self.namesrv.join(";")),
             ("listen", self.listen.to_string()),
@@ -428,12 +429,12 @@ impl Config {
 }
 
 /// Formats a delay level in the broker's syntax: one number and one unit.
-fn level(ms: i64) -> String {
+fn format_level(ms: i64) -> String {
     let seconds = ms / 1_000;
     let units = [("d", 86_400), ("h", 3_600), ("m", 60)];
-    let fitting = units.into_iter().find(|(_, unit)| seconds != 0 && seconds % unit == 0);
-    let (unit, of) = fitting.unwrap_or(("s", 1));
-    format!("{}{unit}", seconds / of)
+    let exact = units.into_iter().find(|(_, unit)| seconds != 0 && seconds % unit == 0);
+    let (unit, unit_secs) = exact.unwrap_or(("s", 1));
+    format!("{}{unit}", seconds / unit_secs)
 }
 
 #[cfg(test)]

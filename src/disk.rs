@@ -16,9 +16,9 @@ use std::sync::Arc;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
 /// Concurrency of one [`Disk::sync_all`] call.
-const SYNCS: usize = 8;
+const SYNC_CONCURRENCY: usize = 8;
 /// Files that [`Disk::replace_all`] writes before syncing. Each holds a descriptor until then.
-const TOGETHER: usize = 64;
+const REPLACE_BATCH_FILES: usize = 64;
 
 /// A file operation, as passed to the fault injection hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -104,17 +104,17 @@ impl Disk {
     }
 
     /// Writes all of `bytes` at `offset`.
-    pub fn write_at(&self, file: &File, path: &Path, bytes: &[u8], at: u64) -> io::Result<()> {
+    pub fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.fault.before(DiskOp::Write, path)?;
         self.fault.writes(path, bytes.len() as u64);
-        file.write_all_at(bytes, at)
+        file.write_all_at(bytes, offset)
     }
 
     /// Overwrites `len` bytes at `offset` with zeros.
-    pub fn zero(&self, file: &File, path: &Path, at: u64, len: u64) -> io::Result<()> {
+    pub fn zero(&self, file: &File, path: &Path, offset: u64, len: u64) -> io::Result<()> {
         self.fault.before(DiskOp::Write, path)?;
         self.fault.writes(path, len);
-        write_zeros(file, at, len)
+        write_zeros(file, offset, len)
     }
 
     /// Truncates the file to `len` bytes and syncs it.
@@ -135,11 +135,11 @@ impl Disk {
         for (_, path) in files {
             self.fault.before(DiskOp::Sync, path)?;
         }
-        let each = files.len().div_ceil(SYNCS).max(1);
+        let chunk_len = files.len().div_ceil(SYNC_CONCURRENCY).max(1);
         let syncs = files
-            .chunks(each)
+            .chunks(chunk_len)
             .map(|files| move || files.iter().try_for_each(|(file, _)| file.sync_data()));
-        side_by_side(syncs).map(drop)
+        run_parallel(syncs).map(drop)
     }
 
     /// Makes file creations, renames and removals in `dir` durable.
@@ -157,7 +157,7 @@ impl Disk {
     /// Atomically replaces the contents of `path`. After a crash the file has either the old or the
     /// new contents. The new contents are durable on return.
     pub fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        self.publish(&self.write_new(path, bytes)?, path)
+        self.publish(&self.write_temporary(path, bytes)?, path)
     }
 
     /// Like [`Disk::replace`] for many files in `dir`, with shared syncs. Consumes `files` lazily.
@@ -166,18 +166,19 @@ impl Disk {
         dir: &Path,
         files: impl IntoIterator<Item = (PathBuf, Vec<u8>)>,
     ) -> io::Result<()> {
-        let write = |(path, bytes): (PathBuf, Vec<u8>)| Ok((self.write_new(&path, &bytes)?, path));
+        let write =
+            |(path, bytes): (PathBuf, Vec<u8>)| Ok((self.write_temporary(&path, &bytes)?, path));
         let mut files = files.into_iter().map(write).peekable();
         while files.peek().is_some() {
-            let some = files.by_ref().take(TOGETHER).collect::<io::Result<Vec<_>>>()?;
-            let some: Vec<_> = some.iter().map(|(file, path)| (file, path.as_path())).collect();
-            self.publish_all(dir, &some)?;
+            let batch = files.by_ref().take(REPLACE_BATCH_FILES).collect::<io::Result<Vec<_>>>()?;
+            let batch: Vec<_> = batch.iter().map(|(file, path)| (file, path.as_path())).collect();
+            self.publish_all(dir, &batch)?;
         }
         Ok(())
     }
 
     /// Writes `bytes` to the [`temporary`] file for `path`.
-    fn write_new(&self, path: &Path, bytes: &[u8]) -> io::Result<File> {
+    fn write_temporary(&self, path: &Path, bytes: &[u8]) -> io::Result<File> {
         let temporary = temporary(path);
         let file = self.create(&temporary)?;
         self.write_at(&file, &temporary, bytes, 0)?;
@@ -224,7 +225,7 @@ impl Disk {
 
 /// Runs blocking jobs in parallel, the first one on the calling thread. Waits for all of them, even
 /// if one fails.
-pub(crate) fn side_by_side<T: Send, E: From<io::Error> + Send>(
+pub(crate) fn run_parallel<T: Send, E: From<io::Error> + Send>(
     jobs: impl IntoIterator<Item = impl FnOnce() -> Result<T, E> + Send>,
 ) -> Result<Vec<T>, E> {
     std::thread::scope(|scope| {
@@ -245,7 +246,7 @@ pub fn temporary(path: &Path) -> PathBuf {
 }
 
 /// Asks the kernel to read a range of the file into the page cache.
-pub(crate) fn want(file: &File, offset: u64, len: u64) {
+pub(crate) fn prefetch(file: &File, offset: u64, len: u64) {
     // This is only a hint; a failure just makes the later read slower.
     let advised = fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed);
     advised.unwrap_or_default();
@@ -264,14 +265,14 @@ fn dir_of(path: &Path) -> &Path {
     }
 }
 
-fn write_zeros(file: &File, at: u64, len: u64) -> io::Result<()> {
+fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
-    let end = at + len;
-    let mut at = at;
-    while at < end {
-        let piece = usize::try_from(end - at).unwrap_or(usize::MAX).min(ZEROS.len());
-        file.write_all_at(&ZEROS[..piece], at)?;
-        at += piece as u64;
+    let end = offset + len;
+    let mut offset = offset;
+    while offset < end {
+        let chunk_len = usize::try_from(end - offset).unwrap_or(usize::MAX).min(ZEROS.len());
+        file.write_all_at(&ZEROS[..chunk_len], offset)?;
+        offset += chunk_len as u64;
     }
     Ok(())
 }
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_syncs_none_is_left_out() {
+    fn sync_all_syncs_every_file() {
         use std::sync::atomic::{AtomicUsize, Ordering};
         struct Count(AtomicUsize);
         impl Fault for Count {

@@ -248,26 +248,26 @@ impl Metrics {
     pub fn new() -> Self {
         let mut families = Families(Registry::with_prefix("rocketmq_timer_proxy"));
         let f = &mut families;
-        let refused = from_zero(&[why::REFUSED.as_slice(), &why::BY_BROKER].concat());
+        let refused = zeroed_counters(&[why::REFUSED.as_slice(), &why::BY_BROKER].concat());
         Self {
             session_opened: f.add(help::SESSION_OPENED),
             session_open: f.add(help::SESSION_OPEN),
             session_rejected: f.add(help::SESSION_REJECTED),
-            intercept_held: f.with(help::INTERCEPT_HELD, from_zero(&why::HELD)),
-            intercept_refused: f.with(help::INTERCEPT_REFUSED, refused),
-            intercept_relayed: f.with(
+            intercept_held: f.register(help::INTERCEPT_HELD, zeroed_counters(&why::HELD)),
+            intercept_refused: f.register(help::INTERCEPT_REFUSED, refused),
+            intercept_relayed: f.register(
                 help::INTERCEPT_RELAYED,
-                from_zero(&[why::RELAYED.as_slice(), &why::BY_FLAG].concat()),
+                zeroed_counters(&[why::RELAYED.as_slice(), &why::BY_FLAG].concat()),
             ),
-            intercept_dropped: f.with(
+            intercept_dropped: f.register(
                 help::INTERCEPT_DROPPED,
-                from_zero(&[why::REFUSED.as_slice(), &[why::ILLEGAL]].concat()),
+                zeroed_counters(&[why::REFUSED.as_slice(), &[why::ILLEGAL]].concat()),
             ),
             intercept_level_above_table: f.add(help::INTERCEPT_LEVEL_ABOVE_TABLE),
             store_accepted: f.add(help::STORE_ACCEPTED),
             store_pending: f.add(help::STORE_PENDING),
-            store_commit_records: f.with(help::STORE_COMMIT_RECORDS, records()),
-            store_sync_seconds: f.with(help::STORE_SYNC_SECONDS, seconds()),
+            store_commit_records: f.register(help::STORE_COMMIT_RECORDS, records_histogram()),
+            store_sync_seconds: f.register(help::STORE_SYNC_SECONDS, seconds_histogram()),
             store_poisoned: f.add(help::STORE_POISONED),
             store_damaged: f.add(help::STORE_DAMAGED),
             store_segments: f.add(help::STORE_SEGMENTS),
@@ -285,7 +285,7 @@ impl Metrics {
             store_history_bytes: f.add(help::STORE_HISTORY_BYTES),
             dispatch_delivered: f.add(help::DISPATCH_DELIVERED),
             dispatch_stored_less: f.add(help::DISPATCH_STORED_LESS),
-            dispatch_retries: f.with(help::DISPATCH_RETRIES, from_zero(&why::RETRIED)),
+            dispatch_retries: f.register(help::DISPATCH_RETRIES, zeroed_counters(&why::RETRIED)),
             dispatch_overdue: f.add(help::DISPATCH_OVERDUE),
             dispatch_in_flight: f.add(help::DISPATCH_IN_FLIGHT),
             dispatch_parked: f.add(help::DISPATCH_PARKED),
@@ -293,7 +293,8 @@ impl Metrics {
             dispatch_possible_duplicates: f.add(help::DISPATCH_POSSIBLE_DUPLICATES),
             dispatch_unwritable: f.add(help::DISPATCH_UNWRITABLE),
             topics: TopicMetrics::new(f),
-            dispatch_lateness_seconds: f.with(help::DISPATCH_LATENESS_SECONDS, seconds()),
+            dispatch_lateness_seconds: f
+                .register(help::DISPATCH_LATENESS_SECONDS, seconds_histogram()),
             tls_expires_at: f.add(help::TLS_EXPIRES_AT),
             transactions_open_commits: f.add(help::TRANSACTIONS_OPEN_COMMITS),
             handoff_in_doubt: f.add(help::HANDOFF_IN_DOUBT),
@@ -320,7 +321,7 @@ impl Default for Metrics {
 
 /// Creates a family with every series initialized to 0. Prometheus's `rate()` would miss the first
 /// increment of a series that only appears then.
-fn from_zero(reasons: &[&'static str]) -> ByWhy {
+fn zeroed_counters(reasons: &[&'static str]) -> ByWhy {
     let family = ByWhy::default();
     for why in reasons {
         drop(family.get_or_create(&Why { why }));
@@ -328,14 +329,14 @@ fn from_zero(reasons: &[&'static str]) -> ByWhy {
     family
 }
 
-fn seconds() -> Histogram {
+fn seconds_histogram() -> Histogram {
     Histogram::new([
         0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0,
         60.0, 600.0,
     ])
 }
 
-fn records() -> Histogram {
+fn records_histogram() -> Histogram {
     Histogram::new([1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1024.0, 4096.0])
 }
 
@@ -343,10 +344,10 @@ struct Families(Registry);
 
 impl Families {
     fn add<M: Metric + Clone + Default>(&mut self, info: MetricInfo) -> M {
-        self.with(info, M::default())
+        self.register(info, M::default())
     }
 
-    fn with<M: Metric + Clone>(&mut self, (name, help): MetricInfo, metric: M) -> M {
+    fn register<M: Metric + Clone>(&mut self, (name, help): MetricInfo, metric: M) -> M {
         self.0.register(name, help, metric.clone());
         metric
     }

@@ -21,13 +21,13 @@ use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::fan_out::FanOut;
-pub(crate) use self::members::Members;
-use crate::api::client::{Client, Request, Response};
+pub(crate) use self::members::PeerMembers;
+use crate::api::client::{AdminClient, Request, Response};
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
-use crate::net::tls::Upstream;
-use crate::util::log_limit::Quiet;
+use crate::net::tls::UpstreamConnector;
+use crate::util::log_limit::LogLimiter;
 
 /// The timeout for requests that a peer handles within a second.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
@@ -47,18 +47,18 @@ pub(crate) struct Peers {
     /// The ids of this process and of its data directory.
     pub(crate) process: String,
     pub(crate) store: String,
-    pub(crate) members: Members,
+    pub(crate) members: PeerMembers,
     own_addresses: DashSet<SocketAddr>,
     suspects: DashSet<SocketAddr>,
-    tls: Option<Arc<Upstream>>,
+    tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
-    log: Quiet,
+    log: LogLimiter,
     clock: SystemClock,
 }
 
 /// An address that a peer may have.
 struct Candidate {
-    client: Client,
+    client: AdminClient,
     /// False for a remembered address, which may belong to another host by now.
     is_configured: bool,
 }
@@ -67,19 +67,19 @@ impl Peers {
     pub(crate) fn new(
         names: Vec<String>,
         (data_dir, store): (&Path, u64),
-        tls: Option<Arc<Upstream>>,
+        tls: Option<Arc<UpstreamConnector>>,
         token: TokenSource,
     ) -> std::io::Result<Self> {
         Ok(Self {
             names,
             process: rand::random::<u64>().to_string(),
             store: format!("{store:x}"),
-            members: Members::read(data_dir)?,
+            members: PeerMembers::read(data_dir)?,
             own_addresses: DashSet::new(),
             suspects: DashSet::new(),
             tls,
             token,
-            log: Quiet::default(),
+            log: LogLimiter::default(),
             clock: SystemClock::new(),
         })
     }
@@ -96,8 +96,8 @@ impl Peers {
         (self.token)()
     }
 
-    pub(crate) fn client(&self, address: SocketAddr, name: &str) -> Client {
-        Client { address, name: name.to_owned(), tls: self.tls.clone() }
+    pub(crate) fn client(&self, address: SocketAddr, name: &str) -> AdminClient {
+        AdminClient { address, name: name.to_owned(), tls: self.tls.clone() }
     }
 
     /// Starts a fan-out that authenticates with the proxy's own token.

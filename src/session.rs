@@ -40,33 +40,33 @@ use crate::acl::Acl;
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
 use crate::config::adoption::Adoption;
-use crate::intercept::observe_mode::Observed;
+use crate::intercept::observe_mode::ObservationRecorder;
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::Lease;
 use crate::net::tls::Tls;
 use crate::remoting::route::BrokerId;
-use crate::session::local_requests::Requests;
+use crate::session::local_requests::LocalRequests;
 use crate::shutdown::Stopping;
-use crate::store::{Hold, HoldError, LaneKey, Outcome, Receipt, Store, Tell};
-use crate::upstream::broker_metadata::Brokers;
-use crate::upstream::cluster_binding::Bound;
+use crate::store::{Hold, HoldCallback, HoldError, LaneKey, Outcome, Receipt, Store};
+use crate::upstream::broker_metadata::BrokerRegistry;
+use crate::upstream::cluster_binding::ClusterBinding;
 use crate::upstream::order::OrderTopics;
 use crate::util::budget::Budget;
-use crate::util::log_limit::{Quiet, QuietTopics};
+use crate::util::log_limit::{LogLimiter, TopicLogLimiter};
 
 /// Accepts messages to hold. Implemented by the store and by test doubles.
 pub trait Holder: Send + Sync {
-    /// Queues a message, and calls `receipt` with the result. Must not block.
-    fn hold(&self, hold: Hold, receipt: Receipt);
+    /// Queues a message, and calls `callback` with the result. Must not block.
+    fn hold(&self, hold: Hold, callback: Receipt);
 
     /// Like [`Holder::hold`], with a callback that receives a more detailed outcome.
-    fn submit(&self, hold: Hold, tell: Tell) {
-        self.hold(hold, Box::new(move |outcome| tell(outcome.into())));
+    fn submit(&self, hold: Hold, callback: HoldCallback) {
+        self.hold(hold, Box::new(move |outcome| callback(outcome.into())));
     }
 
     /// Like [`Holder::submit`], for a batch: either all messages are held or none.
-    fn submit_all(&self, holds: Vec<(Hold, Tell)>) {
-        holds.into_iter().for_each(|(hold, tell)| self.submit(hold, tell));
+    fn submit_all(&self, holds: Vec<(Hold, HoldCallback)>) {
+        holds.into_iter().for_each(|(hold, callback)| self.submit(hold, callback));
     }
 
     /// Whether the lane has undelivered messages that were due by the given time.
@@ -81,65 +81,68 @@ pub trait Holder: Send + Sync {
 }
 
 impl Holder for Store {
-    fn hold(&self, hold: Hold, receipt: Receipt) {
-        Self::hold(self, hold, receipt);
+    fn hold(&self, hold: Hold, callback: Receipt) {
+        Self::hold(self, hold, callback);
     }
 
-    fn submit(&self, hold: Hold, tell: Tell) {
-        Self::submit(self, hold, tell);
+    fn submit(&self, hold: Hold, callback: HoldCallback) {
+        Self::submit(self, hold, callback);
     }
 
-    fn submit_all(&self, holds: Vec<(Hold, Tell)>) {
+    fn submit_all(&self, holds: Vec<(Hold, HoldCallback)>) {
         Self::submit_all(self, holds);
     }
 
     fn is_leaving(&self, lane: &LaneKey, by_ms: EpochMs) -> bool {
-        Self::is_leaving(self, lane, by_ms)
+        Self::is_delivering(self, lane, by_ms)
     }
 
     fn refusal(&self) -> Option<HoldError> {
-        Self::refusal(self)
+        Self::rejection(self)
     }
 }
 
 /// State shared by all sessions.
-pub struct Shared {
+pub struct SessionShared {
     clock: Arc<dyn Clock>,
     policy: Policy,
-    ordered: watch::Receiver<Arc<OrderTopics>>,
-    bound: watch::Receiver<Bound>,
+    order_topics: watch::Receiver<Arc<OrderTopics>>,
+    bound: watch::Receiver<ClusterBinding>,
     holder: Arc<dyn Holder>,
     budget: Budget,
     metrics: Metrics,
     stopping: Stopping,
     /// `None`: messages are held without any check against their brokers.
-    brokers: Option<Arc<Brokers>>,
+    brokers: Option<Arc<BrokerRegistry>>,
     /// `None`: commits, recalls and queries are relayed to the broker.
-    requests: Option<Arc<Requests>>,
+    requests: Option<Arc<LocalRequests>>,
     connections: Arc<Semaphore>,
     tasks: TaskTracker,
-    log: Quiet,
+    log: LogLimiter,
     /// Rate-limits warnings about out-of-range delay levels, per topic.
-    levels: QuietTopics,
+    level_warnings: TopicLogLimiter,
     /// The brokers whose proxy ports are closed because they refuse connections.
-    closed: watch::Sender<BTreeSet<String>>,
+    closed_brokers: watch::Sender<BTreeSet<String>>,
     tls: Tls,
     acl: Acl,
     adoption: Arc<Adoption>,
-    observed: Observed,
+    observed: ObservationRecorder,
 }
+
+/// The name in release 0.1.0.
+pub use SessionShared as Shared;
 
 /// Further dependencies. Adding fields to the public [`SessionParts`] would break its users.
 #[derive(Default)]
-pub(crate) struct More {
+pub(crate) struct SessionExtras {
     pub(crate) tls: Tls,
     pub(crate) acl: Acl,
     pub(crate) adoption: Adoption,
-    pub(crate) observed: Observed,
+    pub(crate) observed: ObservationRecorder,
 }
 
 /// The dependencies and limits of [`SessionShared`].
-pub struct Parts {
+pub struct SessionParts {
     /// Provides the arrival time of messages.
     pub clock: Arc<dyn Clock>,
     /// The delay policy.
@@ -147,7 +150,7 @@ pub struct Parts {
     /// Topics with an order configuration.
     pub ordered: watch::Receiver<Arc<OrderTopics>>,
     /// The clusters that the data directory is bound to.
-    pub bound: watch::Receiver<Bound>,
+    pub bound: watch::Receiver<ClusterBinding>,
     /// Stores held messages.
     pub holder: Arc<dyn Holder>,
     /// The memory budget for buffered frames, reserved until they are on disk.
@@ -160,25 +163,28 @@ pub struct Parts {
     pub max_connections: usize,
 }
 
-impl Shared {
+/// The name in release 0.1.0.
+pub use SessionParts as Parts;
+
+impl SessionShared {
     /// Creates the state, without TLS, ACL or broker checks.
-    pub fn new(parts: Parts) -> Arc<Self> {
-        Self::with(parts, None, None, Default::default())
+    pub fn new(parts: SessionParts) -> Arc<Self> {
+        Self::with_extras(parts, None, None, Default::default())
     }
 
     /// Like [`Self::new`], with optional TLS, ACL, broker checks and local request handling.
-    pub(crate) fn with(
-        parts: Parts,
-        brokers: Option<Arc<Brokers>>,
-        requests: Option<Requests>,
-        More { tls, acl, adoption, observed }: More,
+    pub(crate) fn with_extras(
+        parts: SessionParts,
+        brokers: Option<Arc<BrokerRegistry>>,
+        requests: Option<LocalRequests>,
+        SessionExtras { tls, acl, adoption, observed }: SessionExtras,
     ) -> Arc<Self> {
         Arc::new(Self {
             brokers,
             requests: requests.map(Arc::new),
             clock: parts.clock,
             policy: parts.policy,
-            ordered: parts.ordered,
+            order_topics: parts.ordered,
             bound: parts.bound,
             holder: parts.holder,
             budget: parts.budget,
@@ -186,9 +192,9 @@ impl Shared {
             stopping: parts.stopping,
             connections: Arc::new(Semaphore::new(parts.max_connections)),
             tasks: TaskTracker::new(),
-            log: Quiet::default(),
-            levels: QuietTopics::default(),
-            closed: watch::Sender::default(),
+            log: LogLimiter::default(),
+            level_warnings: TopicLogLimiter::default(),
+            closed_brokers: watch::Sender::default(),
             tls,
             acl,
             adoption: Arc::new(adoption),
@@ -197,48 +203,48 @@ impl Shared {
     }
 
     /// The names of the brokers that refuse connections, so that producers cannot send to them.
-    pub(crate) fn closed(&self) -> watch::Receiver<BTreeSet<String>> {
-        self.closed.subscribe()
+    pub(crate) fn closed_brokers(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.closed_brokers.subscribe()
     }
 
     /// Records whether a port is closed. Only a master's main port counts, since producers send to
     /// masters.
-    fn note_port(&self, door: &Door, is_closed: bool) {
-        if door.vip || door.broker.id != 0 {
+    fn set_port_closed(&self, endpoint: &BrokerEndpoint, is_closed: bool) {
+        if endpoint.vip || endpoint.broker.id != 0 {
             return;
         }
-        let name = &door.broker.name;
-        self.closed.send_if_modified(|closed| match is_closed {
+        let name = &endpoint.broker.name;
+        self.closed_brokers.send_if_modified(|closed| match is_closed {
             true => closed.insert(name.clone()),
             false => closed.remove(name),
         });
     }
 
     /// Holds a message, unless the data directory is bound to another cluster.
-    fn hold(&self, cluster: &str, hold: Hold, tell: Tell) {
-        let refusal = self.bound.borrow().refusal(cluster);
-        match refusal {
-            Some(why) => tell(Outcome::Refused(HoldError::OtherCluster(why))),
-            None => self.holder.submit(hold, tell),
+    fn hold(&self, cluster: &str, hold: Hold, callback: HoldCallback) {
+        let mismatch = self.bound.borrow().refusal(cluster);
+        match mismatch {
+            Some(why) => callback(Outcome::Refused(HoldError::OtherCluster(why))),
+            None => self.holder.submit(hold, callback),
         }
     }
 
     /// Like [`Self::hold`], for a batch.
-    fn hold_all(&self, cluster: &str, holds: Vec<(Hold, Tell)>) {
-        let refusal = self.bound.borrow().refusal(cluster);
-        match refusal {
-            Some(why) => holds
-                .into_iter()
-                .for_each(|(_, tell)| tell(Outcome::Refused(HoldError::OtherCluster(why.clone())))),
+    fn hold_all(&self, cluster: &str, holds: Vec<(Hold, HoldCallback)>) {
+        let mismatch = self.bound.borrow().refusal(cluster);
+        match mismatch {
+            Some(why) => holds.into_iter().for_each(|(_, callback)| {
+                callback(Outcome::Refused(HoldError::OtherCluster(why.clone())))
+            }),
             None if holds.is_empty() => {}
             None => self.holder.submit_all(holds),
         }
     }
 
     /// The error with which any hold for this cluster would currently be rejected.
-    fn refusal(&self, cluster: &str) -> Option<HoldError> {
-        let foreign = self.bound.borrow().refusal(cluster).map(HoldError::OtherCluster);
-        foreign.or_else(|| self.holder.refusal())
+    fn hold_error(&self, cluster: &str) -> Option<HoldError> {
+        let cluster_mismatch = self.bound.borrow().refusal(cluster).map(HoldError::OtherCluster);
+        cluster_mismatch.or_else(|| self.holder.refusal())
     }
 
     /// Waits for all listeners and sessions to finish. Call it once shutdown has reached
@@ -251,7 +257,7 @@ impl Shared {
 
 /// A listener's advertised address and the broker that it relays to.
 #[derive(Debug, Clone)]
-pub struct Door {
+pub struct BrokerEndpoint {
     /// The broker that the listener relays to.
     pub broker: BrokerId,
     /// The IP in the ids of held messages. `None` uses the address that the client connected to.
@@ -266,6 +272,9 @@ pub struct Door {
     /// The broker's current `host:port`; `None` while it is unknown.
     pub target: watch::Receiver<Option<String>>,
 }
+
+/// The name in release 0.1.0.
+pub use BrokerEndpoint as Door;
 
 #[cfg(test)]
 mod tests;

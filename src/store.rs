@@ -39,27 +39,32 @@ mod withdrawn;
 mod writer;
 
 pub use self::cancel_reschedule::{ChangeError, Changed};
-pub use self::check::inspect::{Damaged, Depth, SegmentReport, SlotReport, Survey, survey};
-pub(crate) use self::completion_waiters::Completion;
+pub use self::check::inspect::{Damaged, Depth, InspectReport, SegmentReport, SlotReport, survey};
+pub(crate) use self::completion_waiters::DeliverySubscription;
 pub use self::error::{HoldError, OpenError, ReadError};
 pub use self::handle::{Opening, Store};
-pub use self::hold_outcome::{Outcome, Tell};
+pub use self::hold_outcome::{HoldCallback, Outcome};
 pub use self::level::Level;
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
 };
-pub use self::near::order_gate::{Notice, Shed, Stops, Withdrawal, Withdrawn};
+pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Withdrawn};
 pub use self::options::{NEAR_BYTES, Options};
 pub use self::query::Found;
 pub(crate) use self::query::LookupError;
 pub use self::query::history::{End, Ending, Identity};
-pub(crate) use self::query::history::{Last as LastEnds, Life, Story, Wanted as WantedEnds};
+pub(crate) use self::query::history::{HistoryDetails, HistoryFilter, HistoryQuery, HistoryRecord};
 pub use self::query::key_index::NotReady;
 pub use self::query::list::Filter;
-pub(crate) use self::query::list::with_bodies::Whole;
+pub(crate) use self::query::list::with_bodies::MessagePage;
 pub use self::recovery::Recovery;
 pub(crate) use self::topic_counts::TopicCount;
-pub(crate) use self::transfer::Taken;
+pub(crate) use self::transfer::WithdrawnMessage;
+
+// The names in release 0.1.0.
+pub use self::{
+    HoldCallback as Tell, InspectReport as Survey, OrderGate as Stops, SpillRequest as Shed,
+};
 
 #[cfg(test)]
 mod tests;

@@ -27,8 +27,8 @@ pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::select::{Selector, check_count};
-pub(crate) use self::timer::{State, Timer};
-use crate::acl::Account;
+pub(crate) use self::timer::{Timer, TimerState};
+use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};
 use crate::store::{Hold, LookupError, Lsn, Store, TimerId};
@@ -73,13 +73,13 @@ pub(crate) struct TimerSettings {
     /// Where a cancel by time range saves its messages.
     pub(crate) backup_dir: PathBuf,
     /// Seals the exported messages that the proxy signs.
-    pub(crate) account: Option<Arc<Account>>,
+    pub(crate) account: Option<Arc<ProxyAccount>>,
     /// The topics that were paused when the previous process ended, and since when.
     pub(crate) paused_at_start: BTreeMap<String, EpochMs>,
 }
 
 /// A handoff whose result is unknown.
-pub(crate) struct Doubt {
+pub(crate) struct InDoubtHandoff {
     pub(crate) ids: HashSet<TimerId>,
     pub(crate) target: String,
     pub(crate) since_ms: EpochMs,
@@ -91,7 +91,7 @@ pub(crate) struct TimerService {
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
     /// The transfer service writes this field and the next two.
-    pub(crate) doubt: ArcSwapOption<Doubt>,
+    pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
     /// No record from this position on was written by an earlier process.
@@ -107,7 +107,7 @@ impl TimerService {
             store,
             settings,
             commits: Arc::default(),
-            doubt: ArcSwapOption::empty(),
+            in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
             recovered_end: OnceLock::new(),
             started_ms: clock.wall_ms(),

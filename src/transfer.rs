@@ -21,11 +21,11 @@ mod target;
 
 use std::io;
 
-pub(crate) use self::evacuator::{Evacuation, Evacuator};
+pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
 pub(crate) use self::export::export;
-pub(crate) use self::handoff_files::Files;
-pub(crate) use self::import::{Importer, Source};
-pub(crate) use self::target::Destination;
+pub(crate) use self::handoff_files::HandoffFiles;
+pub(crate) use self::import::{ImportSource, Importer};
+pub(crate) use self::target::EvacuationTarget;
 use crate::store::{HoldError, LookupError};
 
 #[derive(Debug, thiserror::Error)]

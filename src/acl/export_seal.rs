@@ -9,17 +9,17 @@
 use memchr::memmem;
 use subtle::ConstantTimeEq;
 
-use super::signature::{remove, signed_content};
+use super::signature::{remove_fields, signed_content};
 use super::signer::{PROXY_FIELD, RESERVED_FIELDS, VERBATIM_FIELD};
-use super::{Account, Grant, Signer};
+use super::{Grant, ProxyAccount, Signer};
 use crate::remoting::command::Command;
 use crate::remoting::header::Header;
 use crate::remoting::stored;
 
-const PREFIX: &str = "timerProxySeal2:";
+const SEAL_PREFIX: &str = "timerProxySeal2:";
 
 /// Seals a send that was decoded from a record, if the proxy signs it. Returns the legacy seal.
-pub(crate) fn apply(send: &mut Command, account: &Account) -> Option<String> {
+pub(crate) fn apply(send: &mut Command, account: &ProxyAccount) -> Option<String> {
     send.header.ext.get(PROXY_FIELD)?;
     let seal = compute(send, account);
     send.header.ext.set(PROXY_FIELD.into(), seal.into());
@@ -32,12 +32,12 @@ pub(crate) fn apply(send: &mut Command, account: &Account) -> Option<String> {
 pub(crate) fn verify(
     send: &mut Command,
     legacy_seal: Option<&str>,
-    account: Option<&Account>,
+    account: Option<&ProxyAccount>,
 ) -> Option<Signer> {
-    let is_valid = |seal: &[u8], account: &Account| match contains(send, PREFIX) {
+    let is_valid = |seal: &[u8], account: &ProxyAccount| match contains(send, SEAL_PREFIX) {
         true => compute(send, account).as_bytes().ct_eq(seal).into(),
         false => {
-            legacy_seal.is_some_and(|seal| account.secret.load().has_signed(send, seal.as_bytes()))
+            legacy_seal.is_some_and(|seal| account.secret.load().verify(send, seal.as_bytes()))
         }
     };
     let signer = match send.header.ext.get(PROXY_FIELD) {
@@ -45,11 +45,11 @@ pub(crate) fn verify(
         None if send.header.ext.get(VERBATIM_FIELD).is_some() => Some(Signer::SenderVerbatim),
         None => return Some(Signer::Sender),
     };
-    remove(&mut send.header, &RESERVED_FIELDS);
+    remove_fields(&mut send.header, &RESERVED_FIELDS);
     signer
 }
 
-fn compute(send: &Command, account: &Account) -> String {
+fn compute(send: &Command, account: &ProxyAccount) -> String {
     // An export file holds text, and JSON editors may reorder fields.
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned().into();
     let fields = send.header.ext.iter().filter(|(name, _)| *name != PROXY_FIELD);
@@ -58,7 +58,7 @@ fn compute(send: &Command, account: &Account) -> String {
     let ext = fields.into_iter().collect();
     let header = Header { code: send.header.code, ext, ..Default::default() };
     let content = [stored::encode(&header), send.body.clone()].concat();
-    format!("{PREFIX}{}", account.secret.load().derived_mac(PREFIX, &content))
+    format!("{SEAL_PREFIX}{}", account.secret.load().derived_mac(SEAL_PREFIX, &content))
 }
 
 fn contains(send: &Command, text: &str) -> bool {

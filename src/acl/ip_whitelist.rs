@@ -20,57 +20,57 @@ const AMBIGUOUS: &str = "matches only what all broker versions match, because th
 
 /// Addresses that need no signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Addresses {
+pub(super) enum IpWhitelist {
     /// Matches no address.
-    Nobody,
-    Everybody,
-    These(Vec<IpAddr>),
+    Empty,
+    Any,
+    Exact(Vec<IpAddr>),
     /// The allowed range of each IPv4 octet or IPv6 group.
-    Within(Vec<RangeInclusive<u16>>),
+    Ranges(Vec<RangeInclusive<u16>>),
 }
 
-impl Addresses {
+impl IpWhitelist {
     /// Parses `text` into the addresses that every broker version matches, with a warning if the
     /// text suggests otherwise. Returns `None` if it resembles no supported format.
     pub(super) fn parse(text: &str) -> Option<(Self, Warning)> {
         let items = |list: &str, prefix: &str| {
             let items = list.split(',').filter(|item| !item.is_empty());
-            exact(&items.map(|item| format!("{prefix}{item}")).collect::<Vec<_>>())
+            parse_exact(&items.map(|item| format!("{prefix}{item}")).collect::<Vec<_>>())
         };
         match text {
-            _ if text.trim().is_empty() => Some((Self::Nobody, None)),
-            "*" | "*.*.*.*" | "*:*:*:*:*:*:*:*" => Some((Self::Everybody, None)),
-            _ if text.trim() == "*" => Some((Self::Nobody, Some(BAD_ADDRESS))),
+            _ if text.trim().is_empty() => Some((Self::Empty, None)),
+            "*" | "*.*.*.*" | "*:*:*:*:*:*:*:*" => Some((Self::Any, None)),
+            _ if text.trim() == "*" => Some((Self::Empty, Some(BAD_ADDRESS))),
             _ if text.contains('{') => {
                 let (prefix, list) = text.trim_end().strip_suffix('}')?.split_once('{')?;
                 let is_last_part = prefix.ends_with(['.', ':'])
                     && !list.contains(['.', ':'])
                     && text.ends_with('}');
                 let parsed = items(list, prefix)?;
-                Some(if is_last_part { parsed } else { (Self::Nobody, Some(BAD_PATTERN)) })
+                Some(if is_last_part { parsed } else { (Self::Empty, Some(BAD_PATTERN)) })
             }
             _ if text.contains(',') || !text.contains(['*', '-']) => items(text, ""),
             _ => {
                 let pattern = if text.contains(':') {
                     let is_part =
-                        |part: &str| part.is_empty() || range(part, 16, u16::MAX).is_some();
+                        |part: &str| part.is_empty() || parse_range(part, 16, u16::MAX).is_some();
                     text.split(':').all(is_part).then(|| ipv6_pattern(text))?
                 } else {
-                    let ranges = text.split('.').map(|part| range(part, 10, 255));
+                    let ranges = text.split('.').map(|part| parse_range(part, 10, 255));
                     ipv4_pattern(text, ranges.collect::<Option<Vec<_>>>()?.try_into().ok()?)
                 };
-                Some(pattern.unwrap_or((Self::Nobody, Some(BAD_PATTERN))))
+                Some(pattern.unwrap_or((Self::Empty, Some(BAD_PATTERN))))
             }
         }
     }
 
-    pub(super) fn has(&self, address: IpAddr) -> bool {
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         match self {
-            Self::Nobody => false,
-            Self::Everybody => true,
-            Self::These(these) => these.contains(&address),
-            Self::Within(ranges) => {
+            Self::Empty => false,
+            Self::Any => true,
+            Self::Exact(addresses) => addresses.contains(&address),
+            Self::Ranges(ranges) => {
                 let parts = parts(address);
                 parts.len() == ranges.len()
                     && ranges.iter().zip(&parts).all(|(range, part)| range.contains(part))
@@ -91,7 +91,7 @@ pub(super) fn java_trim(text: &str) -> &str {
     text.trim_matches(|c| c <= ' ')
 }
 
-fn exact(items: &[String]) -> Option<(Addresses, Warning)> {
+fn parse_exact(items: &[String]) -> Option<(IpWhitelist, Warning)> {
     let mut addresses = Vec::new();
     for item in items {
         let is_ipv6 = item.contains(':');
@@ -102,18 +102,18 @@ fn exact(items: &[String]) -> Option<(Addresses, Warning)> {
         }
     }
     if addresses.len() < items.len() {
-        return Some((Addresses::Nobody, Some(BAD_ADDRESS)));
+        return Some((IpWhitelist::Empty, Some(BAD_ADDRESS)));
     }
-    Some((Addresses::These(addresses), None))
+    Some((IpWhitelist::Exact(addresses), None))
 }
 
 /// A number, `FROM-TO` or `*`.
-fn range(part: &str, radix: u32, largest: u16) -> Option<RangeInclusive<u16>> {
+fn parse_range(part: &str, radix: u32, max: u16) -> Option<RangeInclusive<u16>> {
     let number = |digits: &str| {
-        u16::from_str_radix(digits.trim(), radix).ok().filter(|number| *number <= largest)
+        u16::from_str_radix(digits.trim(), radix).ok().filter(|number| *number <= max)
     };
     match part.split_once('-') {
-        _ if part.trim() == "*" => Some(0..=largest),
+        _ if part.trim() == "*" => Some(0..=max),
         Some((from, to)) => Some(number(from)?..=number(to)?).filter(|range| !range.is_empty()),
         None => number(part).map(|only| only..=only),
     }
@@ -124,7 +124,10 @@ fn is_wildcard(part: &str, range: &RangeInclusive<u16>) -> bool {
     part.contains(['*', '-']) && !java_trim(part).contains(char::is_whitespace) && *range.end() > 0
 }
 
-fn ipv4_pattern(text: &str, mut ranges: [RangeInclusive<u16>; 4]) -> Option<(Addresses, Warning)> {
+fn ipv4_pattern(
+    text: &str,
+    mut ranges: [RangeInclusive<u16>; 4],
+) -> Option<(IpWhitelist, Warning)> {
     let mut parts = text.split('.').zip(&ranges).enumerate();
     let (at, (part, range)) =
         parts.find(|(_, (part, range))| java_trim(part) != range.start().to_string())?;
@@ -134,17 +137,17 @@ fn ipv4_pattern(text: &str, mut ranges: [RangeInclusive<u16>; 4]) -> Option<(Add
     let tail = ranges.get_mut(at + 1..)?;
     let warning = tail.iter().any(|range| *range != (0..=255)).then_some(IGNORED_TAIL);
     tail.fill(0..=255);
-    Some((Addresses::Within(ranges.to_vec()), warning))
+    Some((IpWhitelist::Ranges(ranges.to_vec()), warning))
 }
 
 /// `PREFIX:*`, `PREFIX:FROM-TO` or `PREFIX:FROM-TO:*`.
-fn ipv6_pattern(text: &str) -> Option<(Addresses, Warning)> {
+fn ipv6_pattern(text: &str) -> Option<(IpWhitelist, Warning)> {
     let (text, width) = match text.strip_suffix(":*") {
         Some(rest) if rest.contains('-') => (rest, 6),
         _ => (text, 7),
     };
     let (prefix, part) = text.rsplit_once(':')?;
-    let range = range(part, 16, u16::MAX)
+    let range = parse_range(part, 16, u16::MAX)
         .filter(|range| is_wildcard(part, range) && (part.ends_with('*') || part.contains('-')))?;
     let shortened = prefix.strip_suffix(':').filter(|prefix| !prefix.contains("::"));
     let groups = ipv6_groups(shortened.unwrap_or(prefix), width)?;
@@ -152,7 +155,7 @@ fn ipv6_pattern(text: &str) -> Option<(Addresses, Warning)> {
     // In `fd00::1-9` the range is the second group for 4.8, and the third, after a 0, for 4.9.
     if shortened.is_some() {
         if !range.contains(&0) {
-            return Some((Addresses::Nobody, Some(AMBIGUOUS)));
+            return Some((IpWhitelist::Empty, Some(AMBIGUOUS)));
         }
         ranges.push(0..=0);
     }
@@ -161,7 +164,7 @@ fn ipv6_pattern(text: &str) -> Option<(Addresses, Warning)> {
         return None;
     }
     ranges.resize(8, 0..=u16::MAX);
-    Some((Addresses::Within(ranges), shortened.map(|_| AMBIGUOUS)))
+    Some((IpWhitelist::Ranges(ranges), shortened.map(|_| AMBIGUOUS)))
 }
 
 /// The groups of `text`, with `::` expanded to make `width` of them.
@@ -206,16 +209,16 @@ mod tests {
             ("1:2:3:4:5:6:*:*", None, "1:2:3:4:5:6:7:8", BAD_PATTERN),
             ("::*", None, "::1", BAD_PATTERN),
         ] {
-            let (list, warning) = Addresses::parse(text).unwrap_or_else(|| panic!("{text}"));
-            let has = |address: &str| list.has(address.parse().unwrap());
+            let (list, warning) = IpWhitelist::parse(text).unwrap_or_else(|| panic!("{text}"));
+            let has = |address: &str| list.contains(address.parse().unwrap());
             assert!(matched.is_none_or(has) && !has(unmatched), "{text}");
             assert_eq!(warning, Some(expected), "{text}");
         }
     }
 
     #[test]
-    fn every_form_of_a_white_list_is_understood() {
-        for (text, on_it, others) in [
+    fn parses_every_whitelist_format() {
+        for (text, listed, others) in [
             ("10.0.0.1", &["10.0.0.1", "::ffff:10.0.0.1"][..], &["10.0.0.2"][..]),
             ("10.0.0.1,10.0.0.9", &["10.0.0.9"], &["10.0.0.2"]),
             ("10.0.0.{1,9}", &["10.0.0.1", "10.0.0.9"], &["10.0.0.19"]),
@@ -234,15 +237,15 @@ mod tests {
             ("FD00:5:*", &["fd00:5:1::1"], &["fd00::5:1"]),
             ("fd00::{1,a}", &["fd00::a"], &["fd00::2"]),
         ] {
-            let (list, warning) = Addresses::parse(text).unwrap_or_else(|| panic!("{text}"));
+            let (list, warning) = IpWhitelist::parse(text).unwrap_or_else(|| panic!("{text}"));
             assert_eq!(warning, None, "{text}");
-            let has = |address: &&str| list.has(address.parse().unwrap());
-            assert!(on_it.iter().all(has), "{text}");
+            let has = |address: &&str| list.contains(address.parse().unwrap());
+            assert!(listed.iter().all(has), "{text}");
             assert!(!others.iter().any(has), "{text}");
         }
         for text in ["10.0.0", "10.0.0.256", "10.0.0.{1", "10.0.0.9-1", "x", "10.0.*", "10.0.0.1-"]
         {
-            assert_eq!(Addresses::parse(text), None, "{text}");
+            assert_eq!(IpWhitelist::parse(text), None, "{text}");
         }
     }
 }

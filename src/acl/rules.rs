@@ -16,8 +16,8 @@ use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use self::account_entry::{Action, Definition, RETRY_PREFIX, white_list};
-use super::ip_whitelist::Addresses;
+use self::account_entry::{AccountDefinition, AclAction, RETRY_PREFIX, parse_whitelist};
+use super::ip_whitelist::IpWhitelist;
 use super::signature::ACCESS_KEY;
 use super::yaml::{Node, Value, decode, parse};
 use crate::config::Invalid;
@@ -26,20 +26,20 @@ use crate::remoting::command::Command;
 use crate::remoting::send::{SIGNATURE, Send, SendField};
 
 /// Enough for 10,000 accounts.
-const MOST: u64 = 8 << 20;
+const MAX_ACL_FILE_BYTES: u64 = 8 << 20;
 /// Limits the warnings logged each time a file is read.
 const MAX_WARNINGS: usize = 20;
 
 /// The combined contents of all ACL files.
 #[derive(Debug, Default)]
-pub(super) struct Rules {
-    everywhere: Vec<Addresses>,
-    accounts: HashMap<String, Account>,
+pub(super) struct AclRules {
+    global_whitelist: Vec<IpWhitelist>,
+    accounts: HashMap<String, AclAccount>,
 }
 
 /// How a sender was authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum AuthMethod {
     /// By a whitelisted address. Its signature, if any, is not verified.
     Address,
     Signature,
@@ -49,15 +49,15 @@ pub(crate) enum By {
 /// use any: the last of a file up to 4.9.2; after that the first at startup, the last after a
 /// reload, and across files the one that its file system lists first.
 #[derive(Debug)]
-pub(super) struct Account {
+pub(super) struct AclAccount {
     /// Never empty.
-    definitions: Vec<Definition>,
+    definitions: Vec<AccountDefinition>,
     /// File and line of the first one.
     location: String,
 }
 
 /// Lists the ACL files in a broker's `conf` directory.
-pub(super) fn files(conf: &Path) -> Vec<PathBuf> {
+pub(super) fn list_files(conf: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![conf.join("acl")];
     let mut visited = HashSet::new();
@@ -70,7 +70,7 @@ pub(super) fn files(conf: &Path) -> Vec<PathBuf> {
         let mut paths: Vec<PathBuf> = match paths {
             Ok(paths) => paths,
             Err(err) => {
-                // It may hold a stricter definition. Listing it makes `Rules::read` fail on it.
+                // It may hold a stricter definition. Listing it makes `AclRules::read` fail on it.
                 let is_absent =
                     matches!(err.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
                 found.extend((!is_absent).then_some(folder));
@@ -97,16 +97,21 @@ pub(super) fn files(conf: &Path) -> Vec<PathBuf> {
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if fs::File::open(path)?.take(MOST).read_to_end(&mut bytes)? as u64 == MOST {
-        return Err(io::Error::other(format!("file must be smaller than {} KiB", MOST >> 10)));
+    if fs::File::open(path)?.take(MAX_ACL_FILE_BYTES).read_to_end(&mut bytes)? as u64
+        == MAX_ACL_FILE_BYTES
+    {
+        return Err(io::Error::other(format!(
+            "file must be smaller than {} KiB",
+            MAX_ACL_FILE_BYTES >> 10
+        )));
     }
     Ok(bytes)
 }
 
-impl Rules {
+impl AclRules {
     pub(super) fn read(conf: &Path) -> Result<Self, Invalid> {
         let mut rules = Self::default();
-        let files = files(conf);
+        let files = list_files(conf);
         for path in &files {
             let file = path.display();
             let warnings = read_file(path)
@@ -127,7 +132,7 @@ impl Rules {
                  which ignore them"
             );
         }
-        if rules.accounts.is_empty() && rules.everywhere.is_empty() {
+        if rules.accounts.is_empty() && rules.global_whitelist.is_empty() {
             let why = "no rules found in plain_acl.yml or acl/*.yml; set --acl-dir to a broker's conf \
                  directory";
             return Err(Invalid(format!("{}: {why}", conf.display())));
@@ -139,19 +144,19 @@ impl Rules {
     /// number.
     fn add(&mut self, file: &Path, text: &str) -> Result<Vec<String>, String> {
         let mut warnings = Vec::new();
-        let Some(all) = parse(text)?.filter(|all| !all.is_nothing()) else { return Ok(warnings) };
-        if !matches!(all.value, Value::Table(_)) {
-            let line = all.line;
+        let Some(root) = parse(text)?.filter(|root| !root.is_null()) else { return Ok(warnings) };
+        if !matches!(root.value, Value::Mapping(_)) {
+            let line = root.line;
             return Err(format!("line {line}: expected accounts: or globalWhiteRemoteAddresses:"));
         }
-        let list = |name| all.get(name).map_or(Ok(&[][..]), Node::list);
+        let list = |name| root.get(name).map_or(Ok(&[][..]), Node::list);
         for node in list("globalWhiteRemoteAddresses")? {
-            self.everywhere.push(white_list(node, &mut warnings)?);
+            self.global_whitelist.push(parse_whitelist(node, &mut warnings)?);
         }
         for node in list("accounts")? {
-            let definition = Definition::read(node, &mut warnings)?;
+            let definition = AccountDefinition::read(node, &mut warnings)?;
             let (key, line) = (&definition.access_key, node.line);
-            let account = self.accounts.entry(key.clone()).or_insert_with(|| Account {
+            let account = self.accounts.entry(key.clone()).or_insert_with(|| AclAccount {
                 definitions: Vec::new(),
                 location: format!("{} line {line}", file.display()),
             });
@@ -170,23 +175,29 @@ impl Rules {
 
     /// Authorizes a request; a denial is worded like a broker's. A query needs SUB on its topic,
     /// and every other request needs PUB.
-    pub(super) fn judge(&self, send: &Command, from: IpAddr) -> Result<By, String> {
-        let Some(account) = self.identify(send, from)? else { return Ok(By::Address) };
+    pub(super) fn authorize(
+        &self,
+        request: &Command,
+        client_ip: IpAddr,
+    ) -> Result<AuthMethod, String> {
+        let Some(account) = self.identify(request, client_ip)? else {
+            return Ok(AuthMethod::Address);
+        };
         // Requests other than sends can also have a topic.
-        let named = || send.header.ext.get("topic").map_or(&[][..], |topic| topic);
-        let topic = Send::of(&send.header).map_or_else(named, |view| view.topic());
+        let ext_topic = || request.header.ext.get("topic").map_or(&[][..], |topic| topic);
+        let topic = Send::of(&request.header).map_or_else(ext_topic, |view| view.topic());
         let topic = String::from_utf8_lossy(topic);
-        let code = send.header.code;
-        let action = if code == QUERY_MESSAGE { Action::Subscribe } else { Action::Publish };
+        let code = request.header.code;
+        let action = if code == QUERY_MESSAGE { AclAction::Subscribe } else { AclAction::Publish };
         // For a send to a retry topic, brokers from 4.9.4 on check SUB on the sender's group.
         let allows_group = || {
-            send.header.ext.get(SendField::ProducerGroup.key(code)).is_none_or(|group| {
+            request.header.ext.get(SendField::ProducerGroup.key(code)).is_none_or(|group| {
                 let group = format!("{RETRY_PREFIX}{}", String::from_utf8_lossy(group));
-                account.allows(Action::Subscribe, &group)
+                account.allows(AclAction::Subscribe, &group)
             })
         };
         if account.allows(action, &topic) && (!topic.starts_with(RETRY_PREFIX) || allows_group()) {
-            Ok(By::Signature)
+            Ok(AuthMethod::Signature)
         } else {
             Err(format!("No default permission for {topic}"))
         }
@@ -196,7 +207,9 @@ impl Rules {
     /// `None` if the access key is not listed.
     pub(super) fn may_publish(&self, access_key: &str, topic: &[u8]) -> Option<bool> {
         Some(
-            self.accounts.get(access_key)?.allows(Action::Publish, &String::from_utf8_lossy(topic)),
+            self.accounts
+                .get(access_key)?
+                .allows(AclAction::Publish, &String::from_utf8_lossy(topic)),
         )
     }
 
@@ -205,28 +218,27 @@ impl Rules {
     pub(super) fn identify(
         &self,
         request: &Command,
-        from: IpAddr,
-    ) -> Result<Option<&Account>, String> {
-        if self.everywhere.iter().any(|addresses| addresses.has(from)) {
+        client_ip: IpAddr,
+    ) -> Result<Option<&AclAccount>, String> {
+        if self.global_whitelist.iter().any(|addresses| addresses.contains(client_ip)) {
             return Ok(None);
         }
         let ext = |name| request.header.ext.get(name).map(|value| String::from_utf8_lossy(value));
         let key = ext(ACCESS_KEY).ok_or("No accessKey is configured")?;
         let account = self.accounts.get(&*key).ok_or_else(|| format!("No acl config for {key}"))?;
-        if account.definitions.iter().all(|it| it.white_list.has(from)) {
+        if account.definitions.iter().all(|it| it.whitelist.contains(client_ip)) {
             return Ok(None);
         }
         let signature = ext(SIGNATURE).unwrap_or_default();
-        if !account.definitions.iter().all(|it| it.secret.has_signed(request, signature.as_bytes()))
-        {
+        if !account.definitions.iter().all(|it| it.secret.verify(request, signature.as_bytes())) {
             return Err(format!("Check signature failed for accessKey={key}"));
         }
         Ok(Some(account))
     }
 }
 
-impl Account {
-    fn allows(&self, action: Action, resource: &str) -> bool {
+impl AclAccount {
+    fn allows(&self, action: AclAction, resource: &str) -> bool {
         self.definitions.iter().all(|definition| definition.allows(action, resource))
     }
 }

@@ -14,9 +14,9 @@ use crate::remoting::header::{ExtFields, Header};
 use crate::remoting::send::SIGNATURE;
 
 pub(crate) const ACCESS_KEY: &str = "AccessKey";
-const BY_WHOM: [&str; 4] = [SIGNATURE, ACCESS_KEY, "SecurityToken", "OnsChannel"];
+const CREDENTIAL_FIELDS: [&str; 4] = [SIGNATURE, ACCESS_KEY, "SecurityToken", "OnsChannel"];
 /// Fields that a signature does not cover. Brokers exclude `_UNIQUE_KEY_QUERY` since 4.7.
-const UNCOVERED: [&str; 2] = [SIGNATURE, "_UNIQUE_KEY_QUERY"];
+const UNSIGNED_FIELDS: [&str; 2] = [SIGNATURE, "_UNIQUE_KEY_QUERY"];
 
 /// An account's secret key. It is never printed, not even by `Debug`.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl Secret {
     }
 
     /// Checks `signature` against the request, comparing in constant time.
-    pub(super) fn has_signed(&self, request: &Command, signature: &[u8]) -> bool {
+    pub(super) fn verify(&self, request: &Command, signature: &[u8]) -> bool {
         self.signature(request).as_bytes().ct_eq(signature).into()
     }
 
@@ -60,7 +60,7 @@ impl Secret {
 
 /// The bytes that a signature covers.
 pub(super) fn signed_content(request: &Command) -> Vec<u8> {
-    let covered = |key: &&Bytes| !UNCOVERED.iter().any(|name| *key == name);
+    let covered = |key: &&Bytes| !UNSIGNED_FIELDS.iter().any(|name| *key == name);
     let mut fields: Vec<_> = request.header.ext.iter().filter(|(key, _)| covered(key)).collect();
     fields.sort_unstable_by_key(|(key, _)| *key);
     let mut content = Vec::with_capacity(1_024 + request.body.len());
@@ -74,14 +74,14 @@ pub(super) fn signed_content(request: &Command) -> Vec<u8> {
 
 /// Removes the signature and the fields that identify the signer.
 pub(crate) fn remove_credentials(header: &mut Header) {
-    remove(header, &BY_WHOM);
+    remove_fields(header, &CREDENTIAL_FIELDS);
 }
 
-pub(super) fn remove(header: &mut Header, names: &[&str]) {
+pub(super) fn remove_fields(header: &mut Header, names: &[&str]) {
     if names.iter().all(|name| header.ext.get(name).is_none()) {
         return;
     }
     let ext = std::mem::take(&mut header.ext);
-    let left = ext.iter().filter(|(key, _)| !names.iter().any(|name| *key == name));
-    header.ext = left.map(|(key, value)| (key.clone(), value.clone())).collect::<ExtFields>();
+    let kept = ext.iter().filter(|(key, _)| !names.iter().any(|name| *key == name));
+    header.ext = kept.map(|(key, value)| (key.clone(), value.clone())).collect::<ExtFields>();
 }

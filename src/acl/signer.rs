@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::Grant;
-use super::signature::remove;
+use super::signature::remove_fields;
 use crate::remoting::header::Header;
 use crate::remoting::stored::{self, StoredError};
 
@@ -34,7 +34,7 @@ impl Signer {
             return stored::encode(header);
         }
         let mut header = header.clone();
-        remove(&mut header, &RESERVED_FIELDS);
+        remove_fields(&mut header, &RESERVED_FIELDS);
         match self {
             Self::Sender => {}
             Self::SenderVerbatim => header.ext.set(VERBATIM_FIELD.into(), "true".into()),
@@ -51,7 +51,7 @@ impl Signer {
             [false, true] => Self::SenderVerbatim,
             [false, false] => return Ok((header, Self::Sender)),
         };
-        remove(&mut header, &RESERVED_FIELDS);
+        remove_fields(&mut header, &RESERVED_FIELDS);
         Ok((header, signer))
     }
 

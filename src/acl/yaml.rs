@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use saphyr_parser::{Event, Parser, ScalarStyle};
 
 /// Nesting limit for lists and mappings. ACL files need four levels.
-const DEPTH: usize = 16;
+const MAX_DEPTH: usize = 16;
 /// Limits the memory that anchors and aliases expand to.
 const MAX_COPIED_BYTES: usize = 64 << 20;
 
@@ -24,18 +24,18 @@ pub(super) enum Value {
     },
     List(Vec<Node>),
     /// Entries in file order. For duplicate keys, brokers use the last one.
-    Table(Vec<(String, Node)>),
+    Mapping(Vec<(String, Node)>),
 }
 
 impl Node {
     /// Looks up a key in a mapping.
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
-        let Value::Table(members) = &self.value else { return None };
-        members.iter().rev().find(|(known, _)| known == name).map(|(_, node)| node)
+        let Value::Mapping(members) = &self.value else { return None };
+        members.iter().rev().find(|(key, _)| key == name).map(|(_, node)| node)
     }
 
     /// Whether the value is empty or `null`.
-    pub(super) fn is_nothing(&self) -> bool {
+    pub(super) fn is_null(&self) -> bool {
         matches!(&self.value, Value::Text { text, is_quoted: false }
             if ["", "~", "null", "Null", "NULL"].contains(&text.as_str()))
     }
@@ -50,7 +50,7 @@ impl Node {
 
     pub(super) fn text(&self) -> Result<&str, String> {
         match &self.value {
-            _ if self.is_nothing() => Ok(""),
+            _ if self.is_null() => Ok(""),
             Value::Text { text, .. } => Ok(text),
             _ => Err(format!("line {}: expected a single value", self.line)),
         }
@@ -67,12 +67,12 @@ impl Node {
 
     /// Approximate bytes in memory; `None` if it is nested deeper than `depth`.
     fn size(&self, depth: usize) -> Option<usize> {
-        let of = |child: &Self| child.size(depth.checked_sub(1)?);
+        let child_size = |child: &Self| child.size(depth.checked_sub(1)?);
         let contents = match &self.value {
             Value::Text { text, .. } => Some(text.len()),
-            Value::List(items) => items.iter().map(of).sum(),
-            Value::Table(members) => {
-                members.iter().map(|(name, it)| Some(name.len() + of(it)?)).sum()
+            Value::List(items) => items.iter().map(child_size).sum(),
+            Value::Mapping(members) => {
+                members.iter().map(|(name, it)| Some(name.len() + child_size(it)?)).sum()
             }
         };
         Some(size_of::<Self>() + contents?)
@@ -124,13 +124,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
 }
 
 /// The number of the first line that is indented with a tab.
-fn tab(text: &str) -> Option<usize> {
-    let is = |line: &str| line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty();
-    text.lines().position(is).map(|at| at + 1)
+fn first_tab_line(text: &str) -> Option<usize> {
+    let has_tab_indent =
+        |line: &str| line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty();
+    text.lines().position(has_tab_indent).map(|at| at + 1)
 }
 
 /// A list or mapping whose end has not been read yet.
-struct Open {
+struct OpenCollection {
     node: Node,
     anchor: usize,
     /// The key whose value comes next.
@@ -139,7 +140,7 @@ struct Open {
     merged: Vec<Vec<(String, Node)>>,
 }
 
-impl Open {
+impl OpenCollection {
     fn add(&mut self, child: Node) -> Result<(), &'static str> {
         match (&mut self.node.value, self.key.take().map(|key| key.value)) {
             (Value::List(items), _) => items.push(child),
@@ -147,13 +148,15 @@ impl Open {
             (_, Some(Value::Text { text, is_quoted: false })) if text == "<<" => {
                 let tables = if let Value::List(items) = child.value { items } else { vec![child] };
                 for table in tables {
-                    let Value::Table(members) = table.value else {
+                    let Value::Mapping(members) = table.value else {
                         return Err("<< needs a mapping or a list of mappings");
                     };
                     self.merged.push(members);
                 }
             }
-            (Value::Table(members), Some(Value::Text { text, .. })) => members.push((text, child)),
+            (Value::Mapping(members), Some(Value::Text { text, .. })) => {
+                members.push((text, child))
+            }
             _ => return Err("expected a field name"),
         }
         Ok(())
@@ -162,7 +165,7 @@ impl Open {
     fn close(mut self) -> (Node, usize) {
         // The last duplicate wins, so explicit entries override merged ones, and earlier merges
         // override later ones.
-        if let Value::Table(members) = &mut self.node.value {
+        if let Value::Mapping(members) = &mut self.node.value {
             members.splice(..0, self.merged.into_iter().rev().flatten());
         }
         (self.node, self.anchor)
@@ -179,10 +182,10 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
     if let Some(at) = text.lines().position(|line| line.contains('\0')) {
         return Err(format!("line {}: unexpected NUL byte; save the file as UTF-8", at + 1));
     }
-    let (mut open, mut document) = (Vec::<Open>::new(), None);
+    let (mut open, mut document) = (Vec::<OpenCollection>::new(), None);
     let (mut anchors, mut budget) = (HashMap::new(), MAX_COPIED_BYTES);
     for event in Parser::new_from_str(&text) {
-        let (event, span) = event.map_err(|err| match tab(&text) {
+        let (event, span) = event.map_err(|err| match first_tab_line(&text) {
             Some(line) => {
                 format!("line {line}: YAML does not allow tabs for indentation; use spaces")
             }
@@ -191,8 +194,9 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
         let line = span.start.line();
         let at = |why: &str| format!("line {line}: {why}");
         let mut copy = |node: &Node| {
-            let left = node.size(DEPTH).and_then(|size| budget.checked_sub(size));
-            budget = left.ok_or_else(|| at("aliases (*name) expand too far; write them out"))?;
+            let remaining = node.size(MAX_DEPTH).and_then(|size| budget.checked_sub(size));
+            budget =
+                remaining.ok_or_else(|| at("aliases (*name) expand too far; write them out"))?;
             Ok::<_, String>(node.clone())
         };
         let (done, anchor) = match event {
@@ -203,14 +207,14 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
                 let is_quoted = tag.map_or(style != ScalarStyle::Plain, |tag| tag.suffix == "str");
                 (Node { line, value: Value::Text { text: text.into_owned(), is_quoted } }, anchor)
             }
-            Event::SequenceStart(..) | Event::MappingStart(..) if open.len() == DEPTH => {
+            Event::SequenceStart(..) | Event::MappingStart(..) if open.len() == MAX_DEPTH => {
                 return Err(at("lists or mappings are nested too deeply"));
             }
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
                 let is_list = matches!(event, Event::SequenceStart(..));
                 let value =
-                    if is_list { Value::List(Vec::new()) } else { Value::Table(Vec::new()) };
-                open.push(Open {
+                    if is_list { Value::List(Vec::new()) } else { Value::Mapping(Vec::new()) };
+                open.push(OpenCollection {
                     node: Node { line, value },
                     anchor,
                     key: None,

@@ -15,77 +15,77 @@ use crate::clock::Clock;
 use crate::config::times::stamp;
 
 /// The size at which the log is rotated. One rotated file is kept.
-const FILE: u64 = 8 << 20;
+const MAX_FILE_BYTES: u64 = 8 << 20;
 /// Entries are dropped while more than this is waiting to be written.
-const WAITING: usize = 1 << 20;
+const MAX_BUFFER_BYTES: usize = 1 << 20;
 /// How long an entry is buffered, so that later entries can share its write.
-const GATHER: Duration = Duration::from_millis(50);
+const FLUSH_DELAY: Duration = Duration::from_millis(50);
 /// How much of the end of each file a query reads.
-const TAIL: u64 = 256 << 10;
+const TAIL_BYTES: u64 = 256 << 10;
 
 /// A cloneable handle to the audit log.
 #[derive(Clone)]
-pub(crate) struct Audit {
-    files: Arc<Files>,
+pub(crate) struct AuditLogger {
+    files: Arc<AuditFiles>,
     clock: Arc<dyn Clock>,
 }
 
-struct Files {
+struct AuditFiles {
     /// The current file. The lock serializes all reads and writes.
     path: Mutex<PathBuf>,
     /// Complete lines that have not been written yet.
-    waiting: Mutex<Vec<u8>>,
+    buffer: Mutex<Vec<u8>>,
 }
 
-impl std::fmt::Debug for Audit {
+impl std::fmt::Debug for AuditLogger {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Audit").field("path", &self.files.path).finish_non_exhaustive()
+        f.debug_struct("AuditLogger").field("path", &self.files.path).finish_non_exhaustive()
     }
 }
 
-impl Audit {
+impl AuditLogger {
     pub(crate) fn in_dir(data_dir: &Path, clock: Arc<dyn Clock>) -> Self {
         let path = Mutex::new(data_dir.join("audit.jsonl"));
-        Self { files: Arc::new(Files { path, waiting: Mutex::default() }), clock }
+        Self { files: Arc::new(AuditFiles { path, buffer: Mutex::default() }), clock }
     }
 
     /// Buffers an entry and schedules a flush. The entry also goes to the process log, which has
     /// the only copy if the write fails.
-    pub(crate) fn note(&self, mut entry: Entry) {
+    pub(crate) fn record(&self, mut entry: Entry) {
         entry.at = stamp(self.clock.wall_ms());
         let Entry { who, request, body, status, forwarded, .. } = &entry;
         // Fields are escaped, so a request cannot inject log lines.
         tracing::info!(principal = who, request, body, status, forwarded, "admin request");
-        let mut waiting = lock(&self.files.waiting);
-        if waiting.len() > WAITING {
+        let mut buffer = lock(&self.files.buffer);
+        if buffer.len() > MAX_BUFFER_BYTES {
             tracing::error!(
                 "dropped an entry of audit.jsonl because writes are stalled; check the disk"
             );
             return;
         }
-        let is_first = waiting.is_empty();
+        let is_first = buffer.is_empty();
         // Serializing an entry cannot fail.
-        waiting.extend(serde_json::to_vec(&entry).unwrap_or_default());
-        waiting.push(b'\n');
+        buffer.extend(serde_json::to_vec(&entry).unwrap_or_default());
+        buffer.push(b'\n');
         if is_first {
             let files = Arc::clone(&self.files);
             tokio::spawn(async move {
-                sleep(GATHER).await;
+                sleep(FLUSH_DELAY).await;
                 tokio::task::spawn_blocking(move || files.write(&lock(&files.path)));
             });
         }
     }
 
     /// Returns the most recent entries, newest first.
-    pub(crate) async fn last(&self, count: usize) -> io::Result<Vec<Entry>> {
+    pub(crate) async fn recent(&self, count: usize) -> io::Result<Vec<Entry>> {
         let files = Arc::clone(&self.files);
         let read = move || {
             let path = lock(&files.path);
             files.write(&path);
-            let mut text = tail(&older(&path))?;
+            let mut text = read_tail(&rotated_path(&path))?;
             // A line truncated by a crash must not run into the next line.
             text.push(b'\n');
-            text.extend(tail(&path)?);
+            text.extend(read_tail(&path)?);
             let lines = text.split(|byte| *byte == b'\n').rev();
             Ok(lines.filter_map(|line| serde_json::from_slice(line).ok()).take(count).collect())
         };
@@ -93,27 +93,27 @@ impl Audit {
     }
 }
 
-impl Drop for Files {
+impl Drop for AuditFiles {
     /// A scheduled flush may never run when the process exits.
     fn drop(&mut self) {
         self.write(&lock(&self.path));
     }
 }
 
-impl Files {
+impl AuditFiles {
     fn write(&self, path: &Path) {
-        let lines = std::mem::take(&mut *lock(&self.waiting));
+        let lines = std::mem::take(&mut *lock(&self.buffer));
         if let Err(err) = append(path, &lines) {
             tracing::error!(%err, "cannot write the audit log audit.jsonl");
         }
     }
 }
 
-fn lock<T>(inside: &Mutex<T>) -> MutexGuard<'_, T> {
-    inside.lock()
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock()
 }
 
-fn older(path: &Path) -> PathBuf {
+fn rotated_path(path: &Path) -> PathBuf {
     path.with_extension("1.jsonl")
 }
 
@@ -123,8 +123,8 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     }
     let open = || OpenOptions::new().append(true).create(true).mode(0o600).open(path);
     let mut file = open()?;
-    if file.metadata()?.len() + lines.len() as u64 > FILE {
-        std::fs::copy(path, older(path))?;
+    if file.metadata()?.len() + lines.len() as u64 > MAX_FILE_BYTES {
+        std::fs::copy(path, rotated_path(path))?;
         file.set_len(0)?;
         file = open()?;
     }
@@ -132,15 +132,15 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
 }
 
 /// Reads the end of a file. The first line may be incomplete.
-fn tail(path: &Path) -> io::Result<Vec<u8>> {
+fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         file => file?,
     };
-    let start = file.metadata()?.len().saturating_sub(TAIL);
+    let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
     file.seek(SeekFrom::Start(start))?;
     let mut text = Vec::new();
-    file.take(TAIL).read_to_end(&mut text)?;
+    file.take(TAIL_BYTES).read_to_end(&mut text)?;
     Ok(text)
 }
 
@@ -161,12 +161,12 @@ mod tests {
     }
 
     #[test]
-    fn the_last_one_before_the_end_is_written() {
+    fn flushes_buffered_entries_on_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
-            let audit = Audit::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
-            audit.note(entry(7));
+            let audit = AuditLogger::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
+            audit.record(entry(7));
         });
         drop(runtime);
         let text = std::fs::read_to_string(dir.path().join("audit.jsonl")).unwrap();
@@ -174,26 +174,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_ones_are_told_latest_first_through_a_change_of_files() {
+    async fn returns_newest_entries_first_across_rotation() {
         let dir = tempfile::tempdir().unwrap();
-        let audit = Audit::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
-        assert_eq!(audit.last(5).await.unwrap(), []);
+        let audit = AuditLogger::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
+        assert_eq!(audit.recent(5).await.unwrap(), []);
         let file = dir.path().join("audit.jsonl");
         for number in 0..4 {
             if number == 2 {
-                assert_eq!(audit.last(2).await.unwrap(), [entry(1), entry(0)]);
+                assert_eq!(audit.recent(2).await.unwrap(), [entry(1), entry(0)]);
                 // Fill the file, so that the next write rotates it.
-                let full = [std::fs::read(&file).unwrap(), vec![b'\n'; FILE as usize]].concat();
+                let full =
+                    [std::fs::read(&file).unwrap(), vec![b'\n'; MAX_FILE_BYTES as usize]].concat();
                 std::fs::write(
                     &file,
-                    full[..FILE as usize].iter().rev().copied().collect::<Vec<_>>(),
+                    full[..MAX_FILE_BYTES as usize].iter().rev().copied().collect::<Vec<_>>(),
                 )
                 .unwrap();
             }
-            audit.note(entry(number));
+            audit.record(entry(number));
         }
-        assert_eq!(audit.last(2).await.unwrap(), [entry(3), entry(2)]);
+        assert_eq!(audit.recent(2).await.unwrap(), [entry(3), entry(2)]);
         assert!(std::fs::metadata(&file).unwrap().len() < 1_000);
-        assert!(std::fs::metadata(older(&file)).unwrap().len() == FILE);
+        assert!(std::fs::metadata(rotated_path(&file)).unwrap().len() == MAX_FILE_BYTES);
     }
 }

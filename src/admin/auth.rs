@@ -19,13 +19,13 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::time::timeout;
 
-use super::audit_log::Audit;
-use super::tokens::{May, Tokens};
+use super::audit_log::AuditLogger;
+use super::tokens::{Permission, Tokens};
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::api::status::AuditEntry;
 
-const BODY_WITHIN: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BodyLimits {
@@ -43,21 +43,23 @@ impl BodyLimits {
 
 /// Decides which requests are allowed.
 #[derive(Debug, Clone)]
-pub(crate) struct Access {
+pub(crate) struct AccessPolicy {
     loopback: bool,
     tokens: Option<Arc<Tokens>>,
 }
 
-impl Access {
+impl AccessPolicy {
     pub(crate) fn new(admin: SocketAddr, tokens: Option<Arc<Tokens>>) -> Self {
         Self { loopback: admin.ip().is_loopback(), tokens }
     }
 
     /// Returns the principal's name if the request has the required permission.
-    fn check(&self, wants: May, headers: &HeaderMap) -> Result<Arc<str>, Problem> {
+    fn check(&self, required: Permission, headers: &HeaderMap) -> Result<Arc<str>, Problem> {
         match &self.tokens {
-            Some(tokens) => with_token(tokens, headers, wants),
-            None if self.loopback => no_web_page(headers, wants).map(|()| "loopback".into()),
+            Some(tokens) => check_token(tokens, headers, required),
+            None if self.loopback => {
+                check_host_and_origin(headers, required).map(|()| "loopback".into())
+            }
             None => {
                 let why = "the admin API requires authentication unless --admin is a loopback address; \
                      start the proxy with --admin-token-file";
@@ -69,16 +71,16 @@ impl Access {
 
 /// The state of the authorization middleware.
 #[derive(Debug, Clone)]
-pub(crate) struct Gate {
-    pub(crate) access: Access,
-    pub(crate) audit: Audit,
+pub(crate) struct AuthState {
+    pub(crate) access: AccessPolicy,
+    pub(crate) audit: AuditLogger,
 }
 
 /// The authenticated caller: the name of a token, or `loopback`.
 #[derive(Debug, Clone)]
-pub(crate) struct Who(pub(super) Arc<str>);
+pub(crate) struct Principal(pub(super) Arc<str>);
 
-impl<S: Sync> FromRequestParts<S> for Who {
+impl<S: Sync> FromRequestParts<S> for Principal {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
@@ -87,37 +89,37 @@ impl<S: Sync> FromRequestParts<S> for Who {
 }
 
 /// Middleware that authorizes a request and records it in the audit log unless it is read-only.
-pub(super) async fn guard(
-    State((gate, limits)): State<(Gate, BodyLimits)>,
+pub(super) async fn authorize(
+    State((auth, limits)): State<(AuthState, BodyLimits)>,
     request: Request,
     next: Next,
 ) -> Response {
-    let wants = May::of(request.method());
-    let who = match gate.access.check(wants, request.headers()) {
-        Ok(who) => who,
+    let required = Permission::of(request.method());
+    let principal = match auth.access.check(required, request.headers()) {
+        Ok(principal) => principal,
         Err(problem) => return problem.into_response(),
     };
     let (mut parts, body) = request.into_parts();
-    parts.extensions.insert(Who(Arc::clone(&who)));
-    if wants == May::Read {
+    parts.extensions.insert(Principal(Arc::clone(&principal)));
+    if required == Permission::Read {
         return next.run(Request::from_parts(parts, body)).await;
     }
-    let (most, noted) = (limits.max_bytes, limits.audited_bytes);
+    let (max_bytes, audited) = (limits.max_bytes, limits.audited_bytes);
     let forwarded = parts.headers.contains_key(header::PEER);
-    let Ok(Ok(body)) = timeout(BODY_WITHIN, to_bytes(body, most)).await else {
+    let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(body, max_bytes)).await else {
         let why = format!(
-            "exceeds {most} bytes, is truncated, or was not received within {BODY_WITHIN:?}"
+            "exceeds {max_bytes} bytes, is truncated, or was not received within {BODY_TIMEOUT:?}"
         );
         return Problem::of("the body", why).into_response();
     };
     let request = format!("{} {}", parts.method, parts.uri);
-    let noted = String::from_utf8_lossy(&body[..body.len().min(noted)]).into_owned();
+    let audited = String::from_utf8_lossy(&body[..body.len().min(audited)]).into_owned();
     let response = next.run(Request::from_parts(parts, Body::from(body))).await;
-    let (who, status) = (who.to_string(), response.status().as_u16());
-    gate.audit.note(AuditEntry {
-        who,
+    let (principal, status) = (principal.to_string(), response.status().as_u16());
+    auth.audit.record(AuditEntry {
+        who: principal,
         request,
-        body: noted,
+        body: audited,
         status,
         forwarded,
         ..AuditEntry::default()
@@ -126,16 +128,20 @@ pub(super) async fn guard(
 }
 
 pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    text(headers, &AUTHORIZATION)?.strip_prefix("Bearer ")
+    header_str(headers, &AUTHORIZATION)?.strip_prefix("Bearer ")
 }
 
-fn with_token(tokens: &Tokens, headers: &HeaderMap, wants: May) -> Result<Arc<str>, Problem> {
+fn check_token(
+    tokens: &Tokens,
+    headers: &HeaderMap,
+    required: Permission,
+) -> Result<Arc<str>, Problem> {
     let given = bearer_token(headers);
-    match given.and_then(|given| tokens.whose(given.trim())) {
-        Some((who, may)) if may >= wants => Ok(who),
-        Some((who, _)) => {
+    match given.and_then(|given| tokens.authenticate(given.trim())) {
+        Some((principal, permission)) if permission >= required => Ok(principal),
+        Some((principal, _)) => {
             let why = format!(
-                "the token {who} is read-only; changes require a token with \"full\" permission"
+                "the token {principal} is read-only; changes require a token with \"full\" permission"
             );
             Err(Problem::new(StatusCode::FORBIDDEN, why))
         }
@@ -151,18 +157,18 @@ fn with_token(tokens: &Tokens, headers: &HeaderMap, wants: May) -> Result<Arc<st
     }
 }
 
-fn no_web_page(headers: &HeaderMap, wants: May) -> Result<(), Problem> {
-    let host = text(headers, &HOST).unwrap_or_default();
+fn check_host_and_origin(headers: &HeaderMap, required: Permission) -> Result<(), Problem> {
+    let host = header_str(headers, &HOST).unwrap_or_default();
     if !is_loopback(host) {
         let why = "Host: must be localhost, 127.0.0.1 or [::1], with any port";
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
-    let own = |origin: &str| {
+    let is_same_origin = |origin: &str| {
         ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host))
     };
-    if wants == May::Change
+    if required == Permission::Write
         && headers.contains_key(ORIGIN)
-        && !text(headers, &ORIGIN).is_some_and(own)
+        && !header_str(headers, &ORIGIN).is_some_and(is_same_origin)
     {
         let why = "Origin: cross-origin requests must not change state";
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
@@ -170,7 +176,7 @@ fn no_web_page(headers: &HeaderMap, wants: May) -> Result<(), Problem> {
     Ok(())
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+fn header_str<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
@@ -186,21 +192,24 @@ mod tests {
 
     use super::*;
 
-    fn status(access: &Access, method: &Method, headers: &[(HeaderName, &str)]) -> u16 {
+    fn status(access: &AccessPolicy, method: &Method, headers: &[(HeaderName, &str)]) -> u16 {
         let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap()));
-        match access.check(May::of(method), &headers.collect()) {
+        match access.check(Permission::of(method), &headers.collect()) {
             Ok(_) => 200,
             Err(problem) => problem.status().as_u16(),
         }
     }
 
     #[test]
-    fn on_loopback_no_web_page_can_do_anything() {
-        let access = Access::new("127.0.0.1:9878".parse().unwrap(), None);
+    fn loopback_rejects_foreign_host_and_origin() {
+        let access = AccessPolicy::new("127.0.0.1:9878".parse().unwrap(), None);
         for host in ["127.0.0.1:9878", "localhost:1234", "LOCALHOST", "[::1]:9878", "127.9.9.9"] {
             assert_eq!(status(&access, &Method::GET, &[(HOST, host)]), 200, "{host}");
-            let own = format!("http://{host}");
-            assert_eq!(status(&access, &Method::DELETE, &[(HOST, host), (ORIGIN, &own)]), 200);
+            let same_origin = format!("http://{host}");
+            assert_eq!(
+                status(&access, &Method::DELETE, &[(HOST, host), (ORIGIN, &same_origin)]),
+                200
+            );
         }
         for host in ["evil.example:9878", "localhost.evil.example", "127.0.0.1.evil.example", ""] {
             assert_eq!(status(&access, &Method::GET, &[(HOST, host)]), 403, "{host}");
@@ -218,12 +227,15 @@ mod tests {
     }
 
     #[test]
-    fn elsewhere_a_token_says_who_may_what() {
+    fn non_loopback_access_depends_on_token_permission() {
         let admin = "10.0.0.7:9878".parse().unwrap();
-        assert_eq!(status(&Access::new(admin, None), &Method::GET, &[(HOST, "localhost")]), 403);
+        assert_eq!(
+            status(&AccessPolicy::new(admin, None), &Method::GET, &[(HOST, "localhost")]),
+            403
+        );
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "a read 6f1c0a0e5d7b4f0f\nb full 9b2d4e8c7a615f30\n").unwrap();
-        let access = Access::new(admin, Some(Arc::new(Tokens::read(file.path()).unwrap())));
+        let access = AccessPolicy::new(admin, Some(Arc::new(Tokens::read(file.path()).unwrap())));
         for (token, reads, changes) in [
             ("Bearer 6f1c0a0e5d7b4f0f", 200, 403),
             ("Bearer 9b2d4e8c7a615f30", 200, 200),

@@ -8,7 +8,7 @@ use axum::routing::get;
 
 const PAGE: &str = include_str!("console/index.html");
 /// Path, content type and contents.
-const FILES: [(&str, &str, &str); 6] = [
+const ASSETS: [(&str, &str, &str); 6] = [
     ("/console/style.css", "text/css", include_str!("console/style.css")),
     ("/console/main.js", "text/javascript", include_str!("console/main.js")),
     ("/console/ask.js", "text/javascript", include_str!("console/ask.js")),
@@ -20,9 +20,9 @@ const FILES: [(&str, &str, &str); 6] = [
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-fn file(kind: &'static str, text: &'static str) -> Response {
+fn asset_response(content_type: &'static str, text: &'static str) -> Response {
     let headers = [
-        (CONTENT_TYPE, kind),
+        (CONTENT_TYPE, content_type),
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_FRAME_OPTIONS, "DENY"),
         (CACHE_CONTROL, "no-cache"),
@@ -32,12 +32,12 @@ fn file(kind: &'static str, text: &'static str) -> Response {
 
 /// The page at `/`, for browsers.
 pub(super) fn page() -> Response {
-    file("text/html; charset=utf-8", PAGE)
+    asset_response("text/html; charset=utf-8", PAGE)
 }
 
 /// The routes of the console's scripts and stylesheet.
 pub(super) fn router() -> Router {
-    FILES.into_iter().fold(Router::new(), |router, (path, kind, text)| {
-        router.route(path, get(move || async move { file(kind, text) }))
+    ASSETS.into_iter().fold(Router::new(), |router, (path, content_type, text)| {
+        router.route(path, get(move || async move { asset_response(content_type, text) }))
     })
 }

@@ -15,28 +15,28 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 
-use super::audit_log::Audit;
+use super::audit_log::AuditLogger;
 use super::status::StatusService;
 use crate::api::Merged;
 use crate::api::problem::Problem;
 use crate::peers::Peers;
 use crate::timers::TimerService;
-use crate::transfer::{Evacuation, Importer};
+use crate::transfer::{EvacuatorHandle, Importer};
 
-type Api = State<Arc<Services>>;
+type Api = State<Arc<AdminServices>>;
 type Reply<T> = Result<Json<Merged<T>>, Problem>;
 
-pub(crate) struct Services {
+pub(crate) struct AdminServices {
     pub(crate) timers: Arc<TimerService>,
     pub(crate) importer: Arc<Importer>,
-    pub(crate) evacuation: Evacuation,
+    pub(crate) evacuation: EvacuatorHandle,
     pub(crate) status: Arc<StatusService>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) audit: Audit,
+    pub(crate) audit: AuditLogger,
 }
 
-impl std::fmt::Debug for Services {
+impl std::fmt::Debug for AdminServices {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Services").finish_non_exhaustive()
+        f.debug_struct("AdminServices").finish_non_exhaustive()
     }
 }

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ready_is_when_all_latches_hold() {
+    fn ready_only_when_all_conditions_are_met() {
         let readiness = Readiness::new();
         let names = ["ports", "recovered", "nameServer", "storeHealthy", "ownCluster"];
         assert_eq!(readiness.missing(), names);

@@ -17,8 +17,8 @@ use utoipa::openapi::{
 };
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
-use super::auth::{BodyLimits, Gate, guard};
-use super::handlers::Services;
+use super::auth::{AuthState, BodyLimits, authorize};
+use super::handlers::AdminServices;
 use super::handlers::extract::PeerTimeout;
 use crate::api::Merged;
 use crate::api::problem::{PROBLEM_JSON, Problem};
@@ -31,9 +31,9 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(35);
 pub(super) struct Route {
     pub(super) path: &'static str,
     /// The method and the summary.
-    pub(super) about: String,
+    pub(super) description: String,
     method: HttpMethod,
-    handler: MethodRouter<Arc<Services>>,
+    handler: MethodRouter<Arc<AdminServices>>,
     peer_timeout: Duration,
     /// `None`: the route needs no authorization.
     limits: Option<BodyLimits>,
@@ -45,7 +45,7 @@ impl Route {
     pub(super) fn new<T: 'static>(
         method: HttpMethod,
         path: &'static str,
-        handler: impl Handler<T, Arc<Services>>,
+        handler: impl Handler<T, Arc<AdminServices>>,
         summary: &str,
     ) -> Self {
         let (filter, name) = match method {
@@ -69,7 +69,7 @@ impl Route {
         }
         let mut route = Self {
             path,
-            about: format!("{name}: {summary}"),
+            description: format!("{name}: {summary}"),
             method,
             handler: on(filter, handler),
             peer_timeout: SHORT_TIMEOUT,
@@ -162,11 +162,11 @@ impl Route {
     }
 
     /// Wraps the handler with authorization, audit logging and the route's limits.
-    pub(super) fn into_handler(self, gate: &Gate) -> MethodRouter<Arc<Services>> {
+    pub(super) fn into_handler(self, auth: &AuthState) -> MethodRouter<Arc<AdminServices>> {
         let Some(limits) = self.limits else { return self.handler };
-        let guard = from_fn_with_state((gate.clone(), limits), guard);
+        let auth_layer = from_fn_with_state((auth.clone(), limits), authorize);
         self.handler.route_layer((
-            guard,
+            auth_layer,
             Extension(PeerTimeout(self.peer_timeout)),
             DefaultBodyLimit::max(limits.max_bytes),
         ))

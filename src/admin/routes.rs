@@ -9,9 +9,9 @@ use axum::routing::any;
 use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
-use super::auth::{BodyLimits, Gate, guard};
+use super::auth::{AuthState, BodyLimits, authorize};
 use super::handlers::transfer::JSON_LINES;
-use super::handlers::{Services, changes, messages, overrides, peers, status, transfer};
+use super::handlers::{AdminServices, changes, messages, overrides, peers, status, transfer};
 use super::route::{Route, openapi};
 use crate::api::changes::{
     CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
@@ -31,7 +31,7 @@ use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportQuery,
     ResolveQuery,
 };
-use crate::dispatch::overrides::Steering;
+use crate::dispatch::overrides::Overrides;
 
 const TEXT: &str = "text/plain";
 
@@ -142,11 +142,11 @@ fn override_routes() -> Vec<Route> {
         Route::new(Delete, path::PAUSES, overrides::resume, "resume a topic")
             .query::<TopicQuery>()
             .returns_merged::<Resumed>(),
-        Route::new(Put, path::RATES, overrides::limit, "set a topic's rate limit")
+        Route::new(Put, path::RATES, overrides::set_limit, "set a topic's rate limit")
             .query::<TopicQuery>()
             .body::<RateRequest>()
             .returns_merged::<RateSet>(),
-        Route::new(Delete, path::RATES, overrides::unlimit, "remove a topic's rate limit")
+        Route::new(Delete, path::RATES, overrides::remove_limit, "remove a topic's rate limit")
             .query::<TopicQuery>()
             .returns_merged::<RateSet>(),
         Route::new(Put, path::REDIRECTS, overrides::redirect, "deliver to another broker")
@@ -158,15 +158,15 @@ fn override_routes() -> Vec<Route> {
         Route::new(Post, path::REDRIVE, overrides::redrive, "retry parked messages")
             .query::<OptionalTopicQuery>()
             .returns_merged::<Redriven>(),
-        Route::new(Get, path::OVERRIDES, overrides::all, "between proxies: versioned overrides")
-            .returns::<Steering>(),
+        Route::new(Get, path::OVERRIDES, overrides::list, "between proxies: versioned overrides")
+            .returns::<Overrides>(),
         Route::new(Put, path::OVERRIDES, overrides::merge, "between proxies: merge overrides")
-            .body::<Steering>()
-            .returns::<Steering>(),
+            .body::<Overrides>()
+            .returns::<Overrides>(),
     ]
 }
 
-pub(super) fn router(services: Arc<Services>, gate: &Gate) -> Router {
+pub(super) fn router(services: Arc<AdminServices>, auth: &AuthState) -> Router {
     let unknown = |uri: Uri| async move {
         Problem::new(
             StatusCode::NOT_FOUND,
@@ -182,9 +182,9 @@ pub(super) fn router(services: Arc<Services>, gate: &Gate) -> Router {
     let errors = Router::new()
         .route("/api/v1/timers/", any(|| async { Problem::of("id", "is empty") }))
         .route("/api/{*path}", any(unknown))
-        .route_layer(from_fn_with_state((gate.clone(), BodyLimits::DEFAULT), guard));
+        .route_layer(from_fn_with_state((auth.clone(), BodyLimits::DEFAULT), authorize));
     let routes = table()
         .into_iter()
-        .fold(Router::new(), |router, route| router.route(route.path, route.into_handler(gate)));
+        .fold(Router::new(), |router, route| router.route(route.path, route.into_handler(auth)));
     routes.method_not_allowed_fallback(wrong_method).merge(errors).with_state(services)
 }

@@ -112,8 +112,8 @@ fn quantile(buckets: &[Bucket], q: f64) -> Option<f64> {
     for bucket in buckets {
         let Some(high) = bucket.le_ms else { break };
         if bucket.count as f64 >= rank {
-            let within = (bucket.count - below).max(1) as f64;
-            return Some(low + (high - low) * (rank - below as f64) / within);
+            let in_bucket = (bucket.count - below).max(1) as f64;
+            return Some(low + (high - low) * (rank - below as f64) / in_bucket);
         }
         (low, below) = (high, bucket.count);
     }

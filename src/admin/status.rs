@@ -20,8 +20,8 @@ use crate::config::Settings;
 use crate::config::adoption::Mode;
 use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
-use crate::dispatch::override_store::Helm;
-use crate::intercept::observe_mode::Observed;
+use crate::dispatch::override_store::OverrideStore;
+use crate::intercept::observe_mode::ObservationRecorder;
 use crate::metrics::Metrics;
 use crate::remoting::command::Command;
 use crate::shutdown::{Stage, Stopping};
@@ -35,24 +35,24 @@ const TOPIC_LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Deliveries per second.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Rates {
+pub(crate) struct DeliveryRates {
     /// Averaged over the last minute.
     pub(crate) by_topic: BTreeMap<Bytes, f64>,
     /// The peak rate of all topics together since startup.
-    pub(crate) fastest: f64,
+    pub(crate) peak: f64,
 }
 
 pub(crate) struct StatusService {
     pub(crate) timers: Arc<TimerService>,
-    pub(crate) overrides: Arc<Helm>,
+    pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
-    pub(crate) rates: watch::Sender<Rates>,
+    pub(crate) rates: watch::Sender<DeliveryRates>,
     /// Brokers that refuse connections.
-    pub(crate) closed: watch::Receiver<BTreeSet<String>>,
+    pub(crate) closed_brokers: watch::Receiver<BTreeSet<String>>,
     pub(crate) readiness: Readiness,
     pub(crate) metrics: Metrics,
-    pub(crate) observed: Observed,
+    pub(crate) observed: ObservationRecorder,
     pub(crate) stopping: Stopping,
     pub(crate) settings: Settings,
 }
@@ -64,14 +64,14 @@ impl StatusService {
 
     pub(super) fn counts(&self) -> Result<Vec<TopicCount>, LookupError> {
         let now_ms = self.timers.now_ms();
-        Ok(self.timers.store.sums(|sums| sums.topics(now_ms))?)
+        Ok(self.timers.store.due_histogram(|sums| sums.topics(now_ms))?)
     }
 
     pub(super) fn topic_rows(&self, counts: &[TopicCount], overview: &Overview) -> Vec<Topic> {
         diagnosis::topics(
             counts,
             overview,
-            &self.overrides.steering(),
+            &self.overrides.current(),
             &self.rates.borrow(),
             self.timers.now_ms(),
         )
@@ -108,7 +108,7 @@ impl StatusService {
             brokers: diagnosis::brokers(
                 &self.cluster.masters(),
                 &overview,
-                &self.overrides.steering(),
+                &self.overrides.current(),
                 self.timers.now_ms(),
             ),
         })
@@ -118,14 +118,14 @@ impl StatusService {
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
         let (overview, masters) = (self.controls()?.overview().await, self.cluster.masters());
         let topics = self.topic_rows(&self.counts().unwrap_or_default(), &overview);
-        let mut closed = self.closed.borrow().clone();
+        let mut closed = self.closed_brokers.borrow().clone();
         // Ignore a broker that has left the cluster, unless no broker remains.
         closed.retain(|name| masters.is_empty() || masters.contains_key(name));
         let stopping = (self.stopping.stage() > Stage::Running).then(|| {
             "this proxy is shutting down and directs its clients to other proxies".to_owned()
         });
         let mut status = diagnosis::status(&topics, &overview, &masters, self.timers.now_ms());
-        if let Some(doubt) = &*self.timers.doubt.load() {
+        if let Some(doubt) = &*self.timers.in_doubt.load() {
             status.in_doubt = doubt.ids.len() as u64;
             let why = format!(
                 "in doubt: {} has not confirmed their transfer: {}",
@@ -136,7 +136,7 @@ impl StatusService {
         Ok(Status {
             pending: self.timers.store.pending(),
             damaged: self.metrics.store_damaged.get(),
-            refuses: self.timers.store.refusal().map(|cause| cause.to_string()),
+            refuses: self.timers.store.rejection().map(|cause| cause.to_string()),
             closed,
             missing: self.readiness.missing().into_iter().map(str::to_owned).collect(),
             warnings: warnings(&self.metrics, self.settings.adoption.mode)
@@ -158,14 +158,14 @@ impl StatusService {
     /// `None` unless the proxy runs with `--mode observe`.
     pub(super) fn observations(&self) -> Option<Observations> {
         let (all, others) =
-            (self.settings.adoption.mode == Mode::Observe).then(|| self.observed.all())?;
+            (self.settings.adoption.mode == Mode::Observe).then(|| self.observed.snapshot())?;
         let observed = all.into_iter().map(|(kind, seen)| Observation {
             client: kind.client,
             topic: kind.topic,
-            would: kind.would,
-            by: kind.by.to_owned(),
+            would: kind.action,
+            by: kind.reason.to_owned(),
             messages: seen.messages,
-            longest_delay: Millis(seen.longest_ms.into()).to_string(),
+            longest_delay: Millis(seen.max_delay_ms.into()).to_string(),
             last_ms: seen.last_ms,
             remark: seen.remark,
             proxy: None,

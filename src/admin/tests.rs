@@ -12,15 +12,15 @@ use crate::config::Settings;
 use crate::metrics::Why;
 use crate::shutdown::{Stop, stop};
 
-struct Admin {
+struct AdminFixture {
     address: std::net::SocketAddr,
     state: State,
     stuck_s: Arc<AtomicU64>,
     stop: Stop,
-    served: tokio::task::JoinHandle<()>,
+    server: tokio::task::JoinHandle<()>,
 }
 
-async fn admin() -> Admin {
+async fn admin() -> AdminFixture {
     let mut config = Settings::new("10.0.0.1:9876").unwrap().config;
     config.policy.max_delay_ms = 7_200_000;
     let (stop, stopping) = stop();
@@ -33,27 +33,27 @@ async fn admin() -> Admin {
         wheel_stuck_for: Arc::new(move || Duration::from_secs(heartbeat.load(Ordering::Relaxed))),
         stopping: stopping.clone(),
     };
-    let mut pages = Pages::from(state.clone());
-    pages.flags.push(("later", "on".to_owned()));
+    let mut options = ServerOptions::from(state.clone());
+    options.flags.push(("later", "on".to_owned()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    Admin {
+    AdminFixture {
         address: listener.local_addr().unwrap(),
-        served: tokio::spawn(serve(listener, pages, stopping)),
+        server: tokio::spawn(serve(listener, options, stopping)),
         state,
         stuck_s,
         stop,
     }
 }
 
-impl Admin {
+impl AdminFixture {
     /// Status and body.
     async fn get(&self, path: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].parse().unwrap(), body.to_owned())
     }
 
@@ -64,7 +64,7 @@ impl Admin {
 }
 
 #[tokio::test]
-async fn ready_names_what_is_missing() {
+async fn ready_lists_unmet_conditions() {
     let admin = admin().await;
     let readiness = &admin.state.readiness;
     readiness.set(Latch::Ports);
@@ -93,7 +93,7 @@ async fn live_fails_when_the_wheel_is_stuck() {
 }
 
 #[tokio::test]
-async fn stats_show_what_was_counted() {
+async fn stats_reflect_metrics() {
     let admin = admin().await;
     let metrics = &admin.state.metrics;
     metrics.store_pending.set(7);
@@ -152,7 +152,7 @@ async fn stats_show_what_was_counted() {
 }
 
 #[tokio::test]
-async fn the_metrics_page_has_every_family() {
+async fn metrics_endpoint_serves_openmetrics_text() {
     let admin = admin().await;
     let (status, page) = admin.get("/metrics").await;
     assert_eq!(status, 200);
@@ -161,12 +161,12 @@ async fn the_metrics_page_has_every_family() {
 }
 
 #[tokio::test]
-async fn serving_ends_with_the_last_stage() {
+async fn server_stops_at_last_shutdown_stage() {
     let admin = admin().await;
     admin.stop.enter(Stage::Draining);
     assert_eq!(admin.get("/metrics").await.0, 200, "metrics stay available while draining");
     let idle = TcpStream::connect(admin.address).await.unwrap();
     admin.stop.enter(Stage::Cut);
-    admin.served.await.unwrap();
+    admin.server.await.unwrap();
     drop(idle);
 }

@@ -12,35 +12,39 @@ use tokio::task::JoinSet;
 use crate::clock::{Clock, SystemClock};
 use crate::metrics::{Metrics, Why};
 use crate::net::accept::accept;
-use crate::net::stream::{Stream, Wire};
-use crate::net::tls::{Doorman, Unwelcome};
-use crate::util::log_limit::Quiet;
+use crate::net::stream::{MaybeTlsStream, Stream};
+use crate::net::tls::{AcceptError, ClientAcceptor};
+use crate::util::log_limit::LogLimiter;
 
 /// Includes connections that have sent nothing yet, which browsers open in advance.
-const COMING: usize = 1_000;
+const MAX_PENDING_HANDSHAKES: usize = 1_000;
 
 /// Yields each connection once its handshake has completed.
-pub(super) struct Doors {
+pub(super) struct AdminTlsListener {
     listener: TcpListener,
-    doorman: Arc<Doorman>,
-    coming: JoinSet<(Result<Wire, Unwelcome>, SocketAddr)>,
+    acceptor: Arc<ClientAcceptor>,
+    handshakes: JoinSet<(Result<MaybeTlsStream, AcceptError>, SocketAddr)>,
     metrics: Metrics,
-    log: Quiet,
+    log: LogLimiter,
     clock: SystemClock,
 }
 
-impl Doors {
-    pub(super) fn new(listener: TcpListener, doorman: Arc<Doorman>, metrics: Metrics) -> Self {
-        let (log, clock) = (Quiet::default(), SystemClock::new());
-        Self { listener, doorman, coming: JoinSet::new(), metrics, log, clock }
+impl AdminTlsListener {
+    pub(super) fn new(
+        listener: TcpListener,
+        acceptor: Arc<ClientAcceptor>,
+        metrics: Metrics,
+    ) -> Self {
+        let (log, clock) = (LogLimiter::default(), SystemClock::new());
+        Self { listener, acceptor, handshakes: JoinSet::new(), metrics, log, clock }
     }
 
-    fn welcome(&mut self, client: TcpStream, peer: SocketAddr) {
-        let doorman = Arc::clone(&self.doorman);
-        self.coming.spawn(async move { (doorman.welcome(client).await, peer) });
+    fn start_handshake(&mut self, client: TcpStream, peer: SocketAddr) {
+        let acceptor = Arc::clone(&self.acceptor);
+        self.handshakes.spawn(async move { (acceptor.accept(client).await, peer) });
     }
 
-    fn turn_away(&self, peer: SocketAddr, reason: &Unwelcome) {
+    fn record_rejection(&self, peer: SocketAddr, reason: &AcceptError) {
         let Some(kind) = reason.kind() else { return };
         self.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
         if let Some(suppressed) = self.log.may_log(kind, self.clock.monotonic()) {
@@ -49,7 +53,7 @@ impl Doors {
     }
 }
 
-impl Listener for Doors {
+impl Listener for AdminTlsListener {
     type Io = Stream;
     type Addr = SocketAddr;
 
@@ -57,13 +61,13 @@ impl Listener for Doors {
         let failed = |err| tracing::error!(%err, "cannot accept connections to the admin address");
         loop {
             tokio::select! {
-                Some(came) = self.coming.join_next() => match came {
+                Some(result) = self.handshakes.join_next() => match result {
                     Ok((Ok(client), peer)) => return (client.into_stream(), peer),
-                    Ok((Err(reason), peer)) => self.turn_away(peer, &reason),
+                    Ok((Err(reason), peer)) => self.record_rejection(peer, &reason),
                     Err(err) => tracing::error!(%err, "handshake task of an admin connection failed"),
                 },
-                (client, peer) = accept(&self.listener, failed), if self.coming.len() < COMING => {
-                    self.welcome(client, peer);
+                (client, peer) = accept(&self.listener, failed), if self.handshakes.len() < MAX_PENDING_HANDSHAKES => {
+                    self.start_handshake(client, peer);
                 }
             }
         }

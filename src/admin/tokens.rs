@@ -14,40 +14,40 @@ use axum::http::Method;
 use subtle::ConstantTimeEq;
 
 use crate::config::Invalid;
-use crate::util::reload::{self, Followed, read_text};
+use crate::util::reload::{self, Reloadable, read_text};
 
 /// Enough for about 1,000 tokens.
-const MOST: u64 = 128 << 10;
+const MAX_FILE_BYTES: u64 = 128 << 10;
 /// Shorter tokens could be guessed.
-const SHORTEST: usize = 16;
+const MIN_TOKEN_LEN: usize = 16;
 
 /// What a token allows. `Write` includes `Read`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum May {
+pub(super) enum Permission {
     Read,
-    Change,
+    Write,
 }
 
-impl May {
+impl Permission {
     pub(super) fn of(method: &Method) -> Self {
-        if matches!(*method, Method::GET | Method::HEAD) { Self::Read } else { Self::Change }
+        if matches!(*method, Method::GET | Method::HEAD) { Self::Read } else { Self::Write }
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Tokens {
-    known: Arc<Followed<Vec<Token>>>,
+    entries: Arc<Reloadable<Vec<Token>>>,
 }
 
 struct Token {
     name: Arc<str>,
-    may: May,
+    permission: Permission,
     secret: String,
 }
 
 impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {:?}", self.name, self.may)
+        write!(f, "{} {:?}", self.name, self.permission)
     }
 }
 
@@ -55,42 +55,42 @@ impl Tokens {
     pub(crate) fn read(file: &Path) -> Result<Self, Invalid> {
         let (paths, file) = (vec![file.to_owned()], file.to_owned());
         let load = move || read(&file).map(Arc::new);
-        let known = Followed::read("--admin-token-file", move || paths.clone(), load)?;
-        Ok(Self { known: Arc::new(known) })
+        let entries = Reloadable::read("--admin-token-file", move || paths.clone(), load)?;
+        Ok(Self { entries: Arc::new(entries) })
     }
 
     /// Returns the token's name and permission. Runs in constant time for a given secret length.
-    pub(super) fn whose(&self, secret: &str) -> Option<(Arc<str>, May)> {
+    pub(super) fn authenticate(&self, secret: &str) -> Option<(Arc<str>, Permission)> {
         let mut found = None;
         // No early exit: the timing must not reveal which token matched.
-        for token in self.known.load().iter() {
+        for token in self.entries.load().iter() {
             if token.secret.as_bytes().ct_eq(secret.as_bytes()).into() {
-                found = Some((Arc::clone(&token.name), token.may));
+                found = Some((Arc::clone(&token.name), token.permission));
             }
         }
         found
     }
 
     /// A token with full permission, for requests to peers that use the same token file.
-    pub(crate) fn own(&self) -> Option<String> {
-        let tokens = self.known.load();
-        let may = tokens.iter().find(|token| token.may == May::Change);
-        may.map(|token| token.secret.clone())
+    pub(crate) fn peer_token(&self) -> Option<String> {
+        let tokens = self.entries.load();
+        let full = tokens.iter().find(|token| token.permission == Permission::Write);
+        full.map(|token| token.secret.clone())
     }
 
     /// Reloads the file when it changes. While it is invalid, the previous tokens stay in effect.
-    pub(crate) async fn follow(&self) {
+    pub(crate) async fn watch(&self) {
         loop {
-            reload::pause().await;
-            let known = Arc::clone(&self.known);
+            reload::wait_for_next_poll().await;
+            let entries = Arc::clone(&self.entries);
             // Fails only while the runtime shuts down.
-            drop(tokio::task::spawn_blocking(move || known.look()).await);
+            drop(tokio::task::spawn_blocking(move || entries.reload_if_changed()).await);
         }
     }
 }
 
 fn read(file: &Path) -> Result<Vec<Token>, Invalid> {
-    let text = read_text(file, MOST)?;
+    let text = read_text(file, MAX_FILE_BYTES)?;
     parse(&text).map_err(|why| Invalid(format!("{}: {why}", file.display())))
 }
 
@@ -98,22 +98,24 @@ fn parse(text: &str) -> Result<Vec<Token>, Invalid> {
     let mut tokens: Vec<Token> = Vec::new();
     for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         // Errors do not quote the line, because it may contain a secret.
-        let wrong = |why: &str| Invalid(format!("line {}: {why}", number + 1));
-        let words: Vec<_> = line.split_whitespace().collect();
-        let (name, may, secret) = match *words.as_slice() {
+        let line_error = |why: &str| Invalid(format!("line {}: {why}", number + 1));
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let (name, permission, secret) = match *fields.as_slice() {
             [] => continue,
             [first, ..] if first.starts_with('#') => continue,
-            [name, "read", secret] => (name, May::Read, secret),
-            [name, "full", secret] => (name, May::Change, secret),
-            _ => return Err(wrong("expected NAME read TOKEN or NAME full TOKEN")),
+            [name, "read", secret] => (name, Permission::Read, secret),
+            [name, "full", secret] => (name, Permission::Write, secret),
+            _ => return Err(line_error("expected NAME read TOKEN or NAME full TOKEN")),
         };
-        if secret.len() < SHORTEST {
-            return Err(wrong(&format!("the token has fewer than {SHORTEST} characters")));
+        if secret.len() < MIN_TOKEN_LEN {
+            return Err(line_error(&format!(
+                "the token has fewer than {MIN_TOKEN_LEN} characters"
+            )));
         }
-        if tokens.iter().any(|known| known.secret == secret) {
-            return Err(wrong("duplicate token"));
+        if tokens.iter().any(|other| other.secret == secret) {
+            return Err(line_error("duplicate token"));
         }
-        tokens.push(Token { name: name.into(), may, secret: secret.to_owned() });
+        tokens.push(Token { name: name.into(), permission, secret: secret.to_owned() });
     }
     if tokens.is_empty() { Err(Invalid("the file has no tokens".to_owned())) } else { Ok(tokens) }
 }
@@ -123,22 +125,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_as_people_save_it() {
+    fn accepts_bom_comments_and_crlf() {
         let text = "\u{feff}# ours\r\n\r\ndashboard read 6f1c0a0e5d7b4f0f\r\n\tpayments  full 9b2d4e8c7a615f30 ";
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
         let tokens = Tokens::read(file.path()).unwrap();
-        let whose = |secret| tokens.whose(secret).map(|(name, may)| (name.to_string(), may));
-        assert_eq!(whose("6f1c0a0e5d7b4f0f"), Some(("dashboard".to_owned(), May::Read)));
-        assert_eq!(whose("9b2d4e8c7a615f30"), Some(("payments".to_owned(), May::Change)));
+        let authenticate = |secret| {
+            tokens.authenticate(secret).map(|(name, permission)| (name.to_string(), permission))
+        };
+        assert_eq!(
+            authenticate("6f1c0a0e5d7b4f0f"),
+            Some(("dashboard".to_owned(), Permission::Read))
+        );
+        assert_eq!(
+            authenticate("9b2d4e8c7a615f30"),
+            Some(("payments".to_owned(), Permission::Write))
+        );
         for wrong in ["", "6f1c0a0e5d7b4f0", "6f1c0a0e5d7b4f0f0", "6F1C0A0E5D7B4F0F"] {
-            assert_eq!(whose(wrong), None, "{wrong}");
+            assert_eq!(authenticate(wrong), None, "{wrong}");
         }
         assert!(!format!("{tokens:?}").contains("6f1c"), "{tokens:?}");
     }
 
     #[test]
-    fn a_faulty_line_is_named_and_not_repeated() {
+    fn errors_name_the_line_without_quoting_it() {
         for (text, why) in [
             ("", "the file has no tokens"),
             ("# a full 9b2d4e8c7a615f30", "the file has no tokens"),
@@ -164,7 +174,7 @@ mod tests {
         write(new);
         // Paused time does not advance while the blocking reload runs.
         let one_poll = std::time::Duration::from_secs(6);
-        tokio::time::timeout(one_poll, tokens.follow()).await.unwrap_err();
-        assert!(tokens.whose(old).is_none() && tokens.whose(new).is_some());
+        tokio::time::timeout(one_poll, tokens.watch()).await.unwrap_err();
+        assert!(tokens.authenticate(old).is_none() && tokens.authenticate(new).is_some());
     }
 }

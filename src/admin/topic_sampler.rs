@@ -12,62 +12,62 @@ use crate::api::status::Topic;
 use crate::dispatch::admin_handle::Overview;
 use crate::metrics::OfTopic;
 
-const EVERY: Duration = Duration::from_secs(5);
-const MINUTE: usize = 12;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+const SAMPLES_PER_MINUTE: usize = 12;
 /// Limits label cardinality. Topics are chosen by lateness, then by size.
-const TOPICS: usize = 100;
+const MAX_TOPICS: usize = 100;
 
 pub(crate) struct TopicSampler(pub(crate) Arc<StatusService>);
 
 impl TopicSampler {
     pub(crate) async fn run(self) {
-        let mut past: VecDeque<(Instant, BTreeMap<Bytes, u64>)> = VecDeque::new();
-        let mut shown = BTreeSet::new();
-        let mut tick = interval(EVERY);
+        let mut samples: VecDeque<(Instant, BTreeMap<Bytes, u64>)> = VecDeque::new();
+        let mut published = BTreeSet::new();
+        let mut tick = interval(SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
             let Ok(controls) = self.0.controls() else { continue };
             let overview = controls.overview().await;
             let now = Instant::now();
-            let fastest = past.back().map_or(0.0, |(at, before)| {
+            let current_rate = samples.back().map_or(0.0, |(at, before)| {
                 total(&rates(before, &overview.delivered, now.duration_since(*at)))
             });
-            past.push_back((now, overview.delivered.clone()));
-            if past.len() > MINUTE + 1 {
-                past.pop_front();
+            samples.push_back((now, overview.delivered.clone()));
+            if samples.len() > SAMPLES_PER_MINUTE + 1 {
+                samples.pop_front();
             }
-            if let Some((at, first)) = past.front() {
+            if let Some((at, first)) = samples.front() {
                 let by_topic = rates(first, &overview.delivered, now.duration_since(*at));
                 self.0.rates.send_modify(|rates| {
                     rates.by_topic = by_topic;
-                    rates.fastest = rates.fastest.max(fastest);
+                    rates.peak = rates.peak.max(current_rate);
                 });
             }
-            self.show(&overview, &mut shown);
+            self.publish_gauges(&overview, &mut published);
         }
     }
 
     /// Updates the gauges of the top topics and removes the series of all others.
-    fn show(&self, overview: &Overview, shown: &mut BTreeSet<OfTopic>) {
+    fn publish_gauges(&self, overview: &Overview, published: &mut BTreeSet<OfTopic>) {
         let now_ms = self.0.timers.now_ms();
         let Ok(counts) = self.0.counts() else { return };
         let all = self.0.topic_rows(&counts, overview);
         let mut labels = BTreeSet::new();
-        for state in all.iter().take(TOPICS) {
-            let of = OfTopic { topic: state.topic.clone() };
-            self.set(&of, state, now_ms);
-            labels.insert(of);
+        for state in all.iter().take(MAX_TOPICS) {
+            let label = OfTopic { topic: state.topic.clone() };
+            self.set(&label, state, now_ms);
+            labels.insert(label);
         }
-        for gone in shown.difference(&labels) {
+        for stale in published.difference(&labels) {
             self.0.metrics.topics.all().into_iter().for_each(|family| {
-                family.remove(gone);
+                family.remove(stale);
             });
         }
-        *shown = labels;
+        *published = labels;
     }
 
-    fn set(&self, of: &OfTopic, state: &Topic, now_ms: i64) {
+    fn set(&self, label: &OfTopic, state: &Topic, now_ms: i64) {
         let metrics = &self.0.metrics;
         let late_ms = state.oldest_ms.map_or(0, |oldest| now_ms.saturating_sub(oldest).max(0));
         let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
@@ -78,7 +78,7 @@ impl TopicSampler {
             count(state.parked),
             i64::from(state.paused.is_some()),
         ]) {
-            family.get_or_create(of).set(value);
+            family.get_or_create(label).set(value);
         }
     }
 }
@@ -86,15 +86,15 @@ impl TopicSampler {
 fn rates(
     before: &BTreeMap<Bytes, u64>,
     now: &BTreeMap<Bytes, u64>,
-    within: Duration,
+    elapsed: Duration,
 ) -> BTreeMap<Bytes, f64> {
-    let seconds = within.as_secs_f64();
+    let seconds = elapsed.as_secs_f64();
     if seconds <= 0.0 {
         return BTreeMap::new();
     }
     let rate = |(topic, count): (&Bytes, &u64)| {
-        let more = count.saturating_sub(before.get(topic).copied().unwrap_or_default());
-        (more > 0).then(|| (topic.clone(), more as f64 / seconds))
+        let delta = count.saturating_sub(before.get(topic).copied().unwrap_or_default());
+        (delta > 0).then(|| (topic.clone(), delta as f64 / seconds))
     };
     now.iter().filter_map(rate).collect()
 }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_of_what_has_come_since() {
+    fn rate_counts_deliveries_since_previous_sample() {
         let topic = |name: &'static str| Bytes::from_static(name.as_bytes());
         let before = BTreeMap::from([(topic("a"), 10), (topic("b"), 5)]);
         let now = BTreeMap::from([(topic("a"), 30), (topic("b"), 5), (topic("c"), 5)]);

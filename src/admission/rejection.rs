@@ -2,7 +2,7 @@
 
 use crate::metrics::why;
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_BUSY, SYSTEM_ERROR};
-use crate::upstream::broker_config::WHITE_LISTED;
+use crate::upstream::broker_config::WHITE_LIST_WARNING;
 use crate::upstream::signature_probe::ProbeError;
 
 /// The error response to a request that has had no effect.
@@ -48,7 +48,7 @@ impl Rejection {
     pub(super) fn from_probe(err: ProbeError, broker: &str) -> Self {
         match err {
             ProbeError::Denied { code, remark } => Self::new(code, why::SIGNATURE, remark),
-            ProbeError::WhiteListed => Self::acl_setup(broker, WHITE_LISTED),
+            ProbeError::WhiteListed => Self::acl_setup(broker, WHITE_LIST_WARNING),
             ProbeError::Unknown => Self::acl_unknown(broker),
         }
     }

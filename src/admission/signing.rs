@@ -2,13 +2,13 @@
 //! broker would accept none (policy P19). Does no I/O.
 
 use super::Rejection;
-use crate::acl::{Authorized, By, Signer};
+use crate::acl::{AuthMethod, Authorized, Signer};
 use crate::intercept::signature_status::SignatureStatus;
 use crate::upstream::broker_config::{
-    ACCOUNT_REFUSED, AccountStatus, BrokerConfig, Signatures, WHITE_LISTED,
+    ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig, WHITE_LIST_WARNING,
 };
 
-const NO_PUB: &str = "the proxy has to sign this message, and its account (--access-key) has no PUB \
+const NO_PUB_REMARK: &str = "the proxy has to sign this message, and its account (--access-key) has no PUB \
                       permission on the topic: grant it in the broker's ACL file";
 
 /// Everything that the choice depends on.
@@ -29,20 +29,22 @@ impl SigningFacts<'_> {
         let authorized = self.rules.as_ref().and_then(|rules| rules.as_ref().ok().copied());
         let proxy = authorized.and_then(|it| it.grant).map(Signer::Proxy);
         let unsupported = |problem: &str| Rejection::acl_setup(self.broker, problem);
-        let unsigned_remark = match (&self.config.signatures, self.rules) {
+        let unsigned_remark = match (&self.config.acl, self.rules) {
             // The account is used anyway, in case ACL is enabled before the due time.
-            (Signatures::Unchecked, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
+            (BrokerAclMode::Disabled, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
             (_, Some(Err(remark))) => return Err(Rejection::denied(remark)),
-            (Signatures::WhiteListed, _) if self.probes => return Err(unsupported(WHITE_LISTED)),
-            (Signatures::WhiteListed, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
-            (Signatures::Checked(remark), _) => remark,
+            (BrokerAclMode::WhiteListed, _) if self.probes => {
+                return Err(unsupported(WHITE_LIST_WARNING));
+            }
+            (BrokerAclMode::WhiteListed, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
+            (BrokerAclMode::Enforced(remark), _) => remark,
         };
         // The signature of a whitelisted client is unverified, and the broker sees only the proxy.
-        let is_by_address = authorized.is_some_and(|it| it.by == By::Address);
+        let is_by_address = authorized.is_some_and(|it| it.method == AuthMethod::Address);
         let signature = if is_by_address { SignatureStatus::Missing } else { self.signature };
         let sender = match signature {
             SignatureStatus::Valid => Ok(Signer::Sender),
-            _ if signature.is_valid_on_4() && self.config.is_4() => Ok(Signer::SenderVerbatim),
+            _ if signature.is_valid_on_v4() && self.config.is_v4() => Ok(Signer::SenderVerbatim),
             SignatureStatus::Missing => Err(None),
             SignatureStatus::Invalidated(cause) => Err(Some(cause)),
         };
@@ -59,11 +61,11 @@ impl SigningFacts<'_> {
         match self.config.account {
             // The half message is already acknowledged, so hold it until the account is fixed.
             _ if self.is_commit => Ok(proxy),
-            _ if self.account_lacks_topic => sender.map_err(|_| unsupported(NO_PUB)),
+            _ if self.account_lacks_topic => sender.map_err(|_| unsupported(NO_PUB_REMARK)),
             AccountStatus::Accepted => Ok(proxy),
             // Delivery falls back to the sender's signature.
             _ if sender.is_ok() => Ok(proxy),
-            AccountStatus::Rejected => Err(unsupported(ACCOUNT_REFUSED)),
+            AccountStatus::Rejected => Err(unsupported(ACCOUNT_REJECTED_WARNING)),
             AccountStatus::Unknown | AccountStatus::NotNeeded => {
                 Err(Rejection::acl_unknown(self.broker))
             }
@@ -81,7 +83,7 @@ mod tests {
         use AccountStatus::{Accepted, Rejected, Unknown};
         use SignatureStatus::{Invalidated, Missing, Valid};
         let grant = Grant::for_operator();
-        let allowed = |by| Some(Ok(Authorized { by, grant: Some(grant) }));
+        let allowed = |by| Some(Ok(Authorized { method: by, grant: Some(grant) }));
         let (relative, level) = (Invalidated("TIMER_DELAY_MS"), Invalidated("DELAY"));
         let proxy = Ok(Signer::Proxy(grant));
         let cases = [
@@ -90,20 +92,21 @@ mod tests {
             (None, level, Accepted, false, Err(13)),
             (None, Missing, Accepted, false, Err(1)),
             (Some(Err(String::new())), Valid, Accepted, false, Err(1)),
-            (allowed(By::Signature), relative, Accepted, false, proxy),
-            (allowed(By::Signature), relative, Accepted, true, Ok(Signer::SenderVerbatim)),
-            (allowed(By::Signature), level, Accepted, true, Err(13)),
-            (allowed(By::Signature), Valid, Rejected, false, proxy),
-            (allowed(By::Signature), level, Rejected, false, Err(13)),
-            (allowed(By::Signature), level, Unknown, false, Err(2)),
-            (allowed(By::Address), Missing, Accepted, false, proxy),
-            (allowed(By::Address), Valid, Rejected, false, Err(13)),
+            (allowed(AuthMethod::Signature), relative, Accepted, false, proxy),
+            (allowed(AuthMethod::Signature), relative, Accepted, true, Ok(Signer::SenderVerbatim)),
+            (allowed(AuthMethod::Signature), level, Accepted, true, Err(13)),
+            (allowed(AuthMethod::Signature), Valid, Rejected, false, proxy),
+            (allowed(AuthMethod::Signature), level, Rejected, false, Err(13)),
+            (allowed(AuthMethod::Signature), level, Unknown, false, Err(2)),
+            (allowed(AuthMethod::Address), Missing, Accepted, false, proxy),
+            (allowed(AuthMethod::Address), Valid, Rejected, false, Err(13)),
         ];
         for (row, (rules, signature, account, account_lacks_topic, expected)) in
             cases.into_iter().enumerate()
         {
-            let signatures = Signatures::Checked(String::new());
-            let config = &BrokerConfig { signatures, account, release: 407, ..Default::default() };
+            let signatures = BrokerAclMode::Enforced(String::new());
+            let config =
+                &BrokerConfig { acl: signatures, account, version: 407, ..Default::default() };
             let facts = SigningFacts {
                 broker: "a",
                 config,

@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_known_outcome_of_a_message_stands() {
+    fn worst_known_outcome_takes_precedence() {
         let forgotten = MessageResult { forgotten: true, ..result("a", MaybeDelivered) };
         for (other, expected) in [
             (result("a", Undecided), Undecided),
@@ -497,8 +497,8 @@ mod tests {
         let mut bulk =
             BulkResults::decode(b"never a\nunknown b\nmany c\nnovel d\nnever e\n").unwrap();
         bulk.merge(BulkResults::decode(b"[{}, {}, {}, {}]").unwrap());
-        let words: Vec<_> = bulk.0.iter().map(NameResult::as_str).collect();
-        assert_eq!(words, ["never", "unknown", "many", "undecided", "undecided"]);
+        let outcomes: Vec<_> = bulk.0.iter().map(NameResult::as_str).collect();
+        assert_eq!(outcomes, ["never", "unknown", "many", "undecided", "undecided"]);
         let late = Recalled::decode(br#"{"outcome": "late", "why": "x"}"#).unwrap();
         assert_eq!(late.results.worst().unwrap().outcome, MaybeDelivered);
         let newer =

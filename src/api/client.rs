@@ -19,8 +19,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::header;
 use super::problem::Problem;
-use crate::net::stream::Wire;
-use crate::net::tls::Upstream;
+use crate::net::stream::MaybeTlsStream;
+use crate::net::tls::UpstreamConnector;
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
@@ -114,14 +114,14 @@ pub(crate) enum ClientError {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Client {
+pub(crate) struct AdminClient {
     pub(crate) address: SocketAddr,
     /// The `HOST:PORT` that the server's certificate is verified against.
     pub(crate) name: String,
-    pub(crate) tls: Option<Arc<Upstream>>,
+    pub(crate) tls: Option<Arc<UpstreamConnector>>,
 }
 
-impl Client {
+impl AdminClient {
     pub(crate) async fn send(
         &self,
         request: &Request,
@@ -129,8 +129,8 @@ impl Client {
     ) -> Result<Response, ClientError> {
         let deadline = Instant::now() + timeout;
         let timed_out = |_| anyhow!("timed out after {timeout:?}");
-        let wire = timeout_at(deadline, self.connect()).await.map_err(timed_out).flatten();
-        let exchange = self.exchange(wire.map_err(ClientError::NoEffect)?, request);
+        let stream = timeout_at(deadline, self.connect()).await.map_err(timed_out).flatten();
+        let exchange = self.exchange(stream.map_err(ClientError::NoEffect)?, request);
         timeout_at(deadline, exchange)
             .await
             .map_err(timed_out)
@@ -138,15 +138,19 @@ impl Client {
             .map_err(ClientError::NoResponse)
     }
 
-    async fn connect(&self) -> anyhow::Result<Wire> {
+    async fn connect(&self) -> anyhow::Result<MaybeTlsStream> {
         let socket = TcpStream::connect(self.address).await?;
         Ok(match &self.tls {
-            Some(tls) => tls.secure(&self.name, socket).await?,
-            None => Wire::from(socket),
+            Some(tls) => tls.handshake(&self.name, socket).await?,
+            None => MaybeTlsStream::from(socket),
         })
     }
 
-    async fn exchange(&self, wire: Wire, request: &Request) -> anyhow::Result<Response> {
+    async fn exchange(
+        &self,
+        stream: MaybeTlsStream,
+        request: &Request,
+    ) -> anyhow::Result<Response> {
         let mut builder = hyper::Request::builder()
             .method(&request.method)
             .uri(&request.target)
@@ -155,7 +159,7 @@ impl Client {
             builder = builder.header(*name, value);
         }
         let request = builder.body(Full::new(request.body.clone()))?;
-        let (mut sender, connection) = handshake(TokioIo::new(wire.into_stream())).await?;
+        let (mut sender, connection) = handshake(TokioIo::new(stream.into_stream())).await?;
         // If the connection fails, so does the request.
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let (parts, body) = sender.send_request(request).await?.into_parts();

@@ -227,8 +227,8 @@ mod tests {
 
     #[test]
     fn a_merged_page_has_the_first_messages_of_all_proxies() {
-        let page = |places: [&str; 2]| Messages {
-            messages: places
+        let page = |cursors: [&str; 2]| Messages {
+            messages: cursors
                 .map(|it| Message { place: Some(it.into()), ..Message::default() })
                 .into(),
             ..Messages::default()

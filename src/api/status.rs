@@ -285,7 +285,7 @@ pub(crate) struct Observations {
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Would {
+pub(crate) enum ObservedAction {
     /// Rewrite a half message, and hold it when it is committed.
     Change,
     #[default]
@@ -293,7 +293,7 @@ pub(crate) enum Would {
     Refuse,
 }
 
-impl Would {
+impl ObservedAction {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Change => "change",
@@ -309,7 +309,7 @@ pub(crate) struct Observation {
     pub(crate) client: String,
     pub(crate) topic: String,
     /// What `--mode hold` would do.
-    pub(crate) would: Would,
+    pub(crate) would: ObservedAction,
     /// The delay property, or the kind of rejection.
     pub(crate) by: String,
     pub(crate) messages: u64,

@@ -82,9 +82,9 @@ pub(crate) struct ImportResult {
 impl ImportResult {
     pub(crate) fn parse_all(body: &[u8]) -> Vec<Self> {
         let parse = |line: &str| {
-            let mut words = line.splitn(3, ' ');
-            let (word, id) = (words.next(), words.next().unwrap_or_default().to_owned());
-            let outcome = match (word, words.next().map(str::to_owned)) {
+            let mut fields = line.splitn(3, ' ');
+            let (word, id) = (fields.next(), fields.next().unwrap_or_default().to_owned());
+            let outcome = match (word, fields.next().map(str::to_owned)) {
                 (Some("held"), Some(id)) => ImportOutcome::Held(id),
                 (Some("known"), id) => ImportOutcome::Known(id),
                 (Some("refused"), cause) => ImportOutcome::Refused(cause.unwrap_or_default()),

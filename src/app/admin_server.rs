@@ -7,11 +7,11 @@ use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::{App, Common};
+use super::{App, AppContext};
 use crate::admin;
-use crate::admin::audit_log::Audit;
-use crate::admin::auth::{Access, Gate};
-use crate::admin::handlers::Services;
+use crate::admin::audit_log::AuditLogger;
+use crate::admin::auth::{AccessPolicy, AuthState};
+use crate::admin::handlers::AdminServices;
 use crate::admin::status::StatusService;
 use crate::admin::topic_sampler::TopicSampler;
 use crate::config::adoption::Mode;
@@ -21,80 +21,87 @@ use crate::transfer::{Evacuator, Importer};
 impl App {
     fn spawn_services(
         &mut self,
-        common: &Common,
+        context: &AppContext,
         evacuator: Evacuator,
         guard: &StartupGuard,
-    ) -> Services {
-        let (settings, shared) = (&common.settings, &common.services);
+    ) -> AdminServices {
+        let (settings, shared) = (&context.settings, &context.services);
         let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
-            cluster: common.cluster.clone(),
-            nameservers: common.nameservers.clone(),
+            cluster: context.cluster.clone(),
+            nameservers: context.nameservers.clone(),
             rates: watch::Sender::default(),
-            closed: self.sessions.closed(),
+            closed_brokers: self.sessions.closed_brokers(),
             readiness: self.readiness.clone(),
-            metrics: common.metrics.clone(),
-            observed: common.observed.clone(),
-            stopping: common.stopping.clone(),
+            metrics: context.metrics.clone(),
+            observed: context.observed.clone(),
+            stopping: context.stopping.clone(),
             settings: settings.clone(),
         });
         self.tasks.spawn(TopicSampler(Arc::clone(&status)).run().map(Ok));
-        let (files, observes) =
+        let (files, is_observe_mode) =
             (Arc::clone(&shared.handoff_files), settings.adoption.mode == Mode::Observe);
-        let importer =
-            Arc::new(Importer::new(Arc::clone(&timers), files, common.cluster.clone(), observes));
+        let importer = Arc::new(Importer::new(
+            Arc::clone(&timers),
+            files,
+            context.cluster.clone(),
+            is_observe_mode,
+        ));
         self.tasks.spawn(Arc::clone(&importer).recover().map(Ok));
         let (evacuation, task) = evacuator.start(guard.clone());
         self.tasks.spawn(task.map(Ok));
-        self.at_last.evacuation = Some(evacuation.clone());
+        self.final_steps.evacuation = Some(evacuation.clone());
         if peers.is_enabled() {
             self.tasks.spawn(
                 Arc::clone(&peers)
                     .synchronize(Arc::clone(&shared.overrides), guard.clone())
                     .map(Ok),
             );
-            self.at_last.peers = Some(Arc::clone(&peers));
+            self.final_steps.peers = Some(Arc::clone(&peers));
         }
-        let audit = Audit::in_dir(&settings.config.data_dir, Arc::clone(&common.clock));
-        Services { timers, importer, evacuation, status, peers, audit }
+        let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
+        AdminServices { timers, importer, evacuation, status, peers, audit }
     }
 
     /// The returned gate opens when deliveries may start.
     pub(super) fn spawn_admin(
         &mut self,
         listener: TcpListener,
-        common: &Common,
+        context: &AppContext,
         evacuator: Evacuator,
     ) -> StartupGate {
-        let tokens = common.access.tokens.clone();
-        let (settings, clock, guard) = (&common.settings, &common.clock, StartupGuard::default());
-        let services = self.spawn_services(common, evacuator, &guard);
+        let tokens = context.credentials.tokens.clone();
+        let (settings, clock, guard) = (&context.settings, &context.clock, StartupGuard::default());
+        let services = self.spawn_services(context, evacuator, &guard);
         let (due, wall) = (self.store.clone(), Arc::clone(clock));
-        let mut pages = admin::Pages::from(admin::State {
-            metrics: common.metrics.clone(),
+        let mut admin_state = admin::ServerOptions::from(admin::State {
+            metrics: context.metrics.clone(),
             readiness: self.readiness.clone(),
             config: Arc::new(settings.config.clone()),
             wheel_stuck_for: Arc::new(move || {
-                let late = due.next_due().map_or(0, |due| wall.wall_ms().saturating_sub(due));
-                Duration::from_millis(late.max(0).cast_unsigned())
+                let lateness_ms =
+                    due.next_due().map_or(0, |due| wall.wall_ms().saturating_sub(due));
+                Duration::from_millis(lateness_ms.max(0).cast_unsigned())
             }),
-            stopping: common.stopping.clone(),
+            stopping: context.stopping.clone(),
         });
-        pages.flags = settings.flags();
-        pages.doorman = common.access.tls.admin.clone();
-        let gate =
-            Gate { access: Access::new(self.admin, tokens.clone()), audit: services.audit.clone() };
-        pages.api = Some((Arc::new(services), gate));
-        let stopping = common.stopping.clone();
+        admin_state.flags = settings.flags();
+        admin_state.tls_acceptor = context.credentials.tls.admin.clone();
+        let gate = AuthState {
+            access: AccessPolicy::new(self.admin, tokens.clone()),
+            audit: services.audit.clone(),
+        };
+        admin_state.api = Some((Arc::new(services), gate));
+        let stopping = context.stopping.clone();
         self.tasks.spawn(async move {
-            admin::serve(listener, pages, stopping).await;
+            admin::serve(listener, admin_state, stopping).await;
             Ok(())
         });
         if let Some(tokens) = tokens {
             self.tasks.spawn(async move {
-                tokens.follow().await;
+                tokens.watch().await;
                 Ok(())
             });
         }

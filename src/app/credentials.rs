@@ -4,25 +4,25 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-use super::{App, Common};
+use super::{App, AppContext};
 use crate::acl::Acl;
 use crate::admin::tokens::Tokens;
 use crate::config::Settings;
 use crate::net::tls::Tls;
 use crate::session;
-use crate::upstream::broker_metadata::Brokers;
+use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::config_poller::PollSettings;
-use crate::upstream::connect_options::Line;
+use crate::upstream::connect_options::ConnectOptions;
 
 /// Credentials for inbound and outbound connections. Clones share the same state.
 #[derive(Clone)]
-pub(super) struct Access {
+pub(super) struct AppCredentials {
     pub(super) tokens: Option<Arc<Tokens>>,
     pub(super) tls: Tls,
     pub(super) acl: Acl,
 }
 
-impl Access {
+impl AppCredentials {
     pub(super) fn read(settings: &Settings) -> anyhow::Result<Self> {
         let tokens = settings.admin_token_file.as_deref().map(Tokens::read).transpose();
         Ok(Self {
@@ -33,26 +33,26 @@ impl Access {
     }
 
     /// Has no account, because name servers do not check ACL.
-    pub(super) fn to_name_servers(&self) -> Line {
-        Line { tls: self.tls.upstream.clone(), account: None }
+    pub(super) fn namesrv_options(&self) -> ConnectOptions {
+        ConnectOptions { tls: self.tls.upstream.clone(), account: None }
     }
 
-    pub(super) fn to_brokers(&self) -> Line {
-        Line { account: self.acl.own.clone(), ..self.to_name_servers() }
+    pub(super) fn broker_options(&self) -> ConnectOptions {
+        ConnectOptions { account: self.acl.account.clone(), ..self.namesrv_options() }
     }
 }
 
-impl Common {
-    pub(super) fn broker_states(&self) -> Arc<Brokers> {
+impl AppContext {
+    pub(super) fn broker_states(&self) -> Arc<BrokerRegistry> {
         let (nameservers, cluster) = (self.nameservers.clone(), self.cluster.clone());
         let data_dir = &self.settings.config.data_dir;
-        Arc::new(Brokers::new(nameservers, cluster, self.brokers.clone(), data_dir))
+        Arc::new(BrokerRegistry::new(nameservers, cluster, self.broker_pool.clone(), data_dir))
     }
 
-    pub(super) fn for_sessions(&self) -> session::More {
-        session::More {
-            tls: self.access.tls.clone(),
-            acl: self.access.acl.clone(),
+    pub(super) fn session_extras(&self) -> session::SessionExtras {
+        session::SessionExtras {
+            tls: self.credentials.tls.clone(),
+            acl: self.credentials.acl.clone(),
             adoption: self.settings.adoption.clone(),
             observed: self.observed.clone(),
         }
@@ -61,11 +61,11 @@ impl Common {
 
 impl App {
     /// Keeps certificates, ACL files and the brokers' configurations up to date.
-    pub(super) fn follow(&mut self, common: &Common, brokers: Arc<Brokers>) {
-        let access = &common.access;
-        self.tasks.spawn(access.tls.clone().follow(self.metrics.clone()));
-        self.tasks.spawn(access.acl.clone().follow());
-        let levels = common.settings.config.policy.delay_levels_ms[..].into();
-        self.tasks.spawn(brokers.poll(PollSettings { acl: access.acl.clone(), levels }));
+    pub(super) fn spawn_reloaders(&mut self, context: &AppContext, brokers: Arc<BrokerRegistry>) {
+        let credentials = &context.credentials;
+        self.tasks.spawn(credentials.tls.clone().watch_files(self.metrics.clone()));
+        self.tasks.spawn(credentials.acl.clone().watch_files());
+        let levels = context.settings.config.policy.delay_levels_ms[..].into();
+        self.tasks.spawn(brokers.poll(PollSettings { acl: credentials.acl.clone(), levels }));
     }
 }

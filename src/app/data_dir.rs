@@ -8,21 +8,21 @@ use std::path::Path;
 use anyhow::anyhow;
 use rustix::process::geteuid;
 
-use crate::disk::filesystem_type::Kind;
+use crate::disk::filesystem_type::FilesystemType;
 use crate::store::OpenError;
 
 /// Logs the absolute path, and warns if the file system is not persistent.
-pub(super) fn tell(dir: &Path, is_new: bool) {
-    let whole = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+pub(super) fn log_location(dir: &Path, is_new: bool) {
+    let absolute = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let state = if is_new { "new" } else { "existing" };
-    let dir = whole.display();
+    let dir = absolute.display();
     tracing::info!(%dir, state, "data directory");
-    match Kind::of(&whole) {
-        Ok(Kind::Memory) => tracing::warn!(
+    match FilesystemType::of(&absolute) {
+        Ok(FilesystemType::Memory) => tracing::warn!(
             "--data-dir {dir} is in memory, so held messages are lost when the machine stops; use \
              a directory on a disk"
         ),
-        Ok(Kind::Overlay) => tracing::warn!(
+        Ok(FilesystemType::Overlay) => tracing::warn!(
             "--data-dir {dir} is on the container's own file system, so held messages are lost \
              when the container is removed; mount a volume"
         ),
@@ -31,7 +31,7 @@ pub(super) fn tell(dir: &Path, is_new: bool) {
 }
 
 /// Adds the owner and a remedy to a permission error on a path that belongs to another user.
-pub(super) fn explained(err: OpenError, dir: &Path) -> anyhow::Error {
+pub(super) fn explain_open_error(err: OpenError, dir: &Path) -> anyhow::Error {
     let denied = match &err {
         OpenError::Io { source, path, .. } if source.kind() == ErrorKind::PermissionDenied => {
             Some(path.clone())
@@ -39,11 +39,11 @@ pub(super) fn explained(err: OpenError, dir: &Path) -> anyhow::Error {
         _ => None,
     };
     let user = geteuid().as_raw();
-    let others = denied.iter().flat_map(|path| path.ancestors()).find_map(|path| {
+    let nearest_existing = denied.iter().flat_map(|path| path.ancestors()).find_map(|path| {
         let owner = metadata(path).ok()?.uid();
         Some((path, owner))
     });
-    let Some((there, owner)) = others.filter(|(_, owner)| *owner != user) else {
+    let Some((owned_path, owner)) = nearest_existing.filter(|(_, owner)| *owner != user) else {
         return err.into();
     };
     let remedy = match dir.exists() {
@@ -53,7 +53,7 @@ pub(super) fn explained(err: OpenError, dir: &Path) -> anyhow::Error {
     let why = format!(
         "{} belongs to user {owner}, but this process runs as user {user}; run `{remedy}`, or \
          start the proxy as user {owner}",
-        there.display()
+        owned_path.display()
     );
     anyhow!(err).context(why)
 }

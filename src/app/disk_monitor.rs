@@ -7,32 +7,33 @@ use crate::admin::readiness::{Latch, Readiness};
 use crate::clock::Clock;
 use crate::store::Store;
 
-const LOOK_FOR_ROOM: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Tracks whether the disk has enough free space to hold new messages.
-pub(super) struct Room {
+pub(super) struct DiskMonitor {
     store: Store,
     clock: Arc<dyn Clock>,
-    low: bool,
+    is_low: bool,
 }
 
-impl Room {
+impl DiskMonitor {
     pub(super) fn new(store: Store, clock: Arc<dyn Clock>) -> Self {
-        Self { store, clock, low: false }
+        Self { store, clock, is_low: false }
     }
 
     /// Checks the free space, updates readiness and logs any change.
-    pub(super) async fn look(&mut self, readiness: &Readiness) {
+    pub(super) async fn check(&mut self, readiness: &Readiness) {
         let (store, now) = (self.store.clone(), self.clock.monotonic());
         // The check can block on the disk. It is skipped if the runtime is shutting down.
-        let low = tokio::task::spawn_blocking(move || store.no_space(now)).await.ok().flatten();
+        let low =
+            tokio::task::spawn_blocking(move || store.check_free_space(now)).await.ok().flatten();
         match &low {
-            Some(reason) if !self.low => tracing::error!(%reason, "rejecting delayed sends"),
-            None if self.low => tracing::info!("disk space recovered; accepting delayed sends"),
+            Some(reason) if !self.is_low => tracing::error!(%reason, "rejecting delayed sends"),
+            None if self.is_low => tracing::info!("disk space recovered; accepting delayed sends"),
             _ => {}
         }
-        self.low = low.is_some();
-        match self.low {
+        self.is_low = low.is_some();
+        match self.is_low {
             true => readiness.clear(Latch::StoreHealthy),
             false => readiness.set(Latch::StoreHealthy),
         }
@@ -40,8 +41,8 @@ impl Room {
 
     pub(super) async fn watch(&mut self, readiness: &Readiness) {
         loop {
-            tokio::time::sleep(LOOK_FOR_ROOM).await;
-            self.look(readiness).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.check(readiness).await;
         }
     }
 }

@@ -13,17 +13,17 @@ pub(super) fn ready(app: &App) -> anyhow::Result<()> {
     writeln!(out, "ready namesrv={} admin={}", app.namesrv, app.admin)
         .and_then(|()| out.flush())
         .context("cannot write the ready line to stdout")?;
-    say(NotifyState::Ready);
+    notify_systemd(NotifyState::Ready);
     Ok(())
 }
 
 /// Reports that a graceful shutdown has begun.
 pub(super) fn stopping() {
-    say(NotifyState::Stopping);
+    notify_systemd(NotifyState::Stopping);
 }
 
 /// Does nothing if the process was not started by systemd.
-fn say(state: NotifyState<'_>) {
+fn notify_systemd(state: NotifyState<'_>) {
     if let Err(err) = notify(&[state]) {
         tracing::warn!(%err, "cannot notify systemd");
     }

@@ -4,50 +4,50 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-use super::credentials::Access;
+use super::credentials::AppCredentials;
 use crate::clock::Clock;
 use crate::config::Settings;
-use crate::dispatch::override_store::Helm;
+use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::store::Store;
 use crate::timers::{TimerService, TimerSettings};
-use crate::transfer::{Evacuator, Files};
+use crate::transfer::{Evacuator, HandoffFiles};
 
-pub(super) struct Services {
+pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,
-    pub(super) overrides: Arc<Helm>,
+    pub(super) overrides: Arc<OverrideStore>,
     pub(super) peers: Arc<Peers>,
-    pub(super) handoff_files: Arc<Files>,
+    pub(super) handoff_files: Arc<HandoffFiles>,
 }
 
-impl Services {
+impl SharedServices {
     pub(super) fn open(
         settings: &Settings,
         store: &Store,
-        access: &Access,
+        credentials: &AppCredentials,
         clock: &Arc<dyn Clock>,
         metrics: &Metrics,
     ) -> anyhow::Result<(Self, Evacuator)> {
         let data_dir = &settings.config.data_dir;
-        let overrides = Arc::new(Helm::read(data_dir, Arc::clone(clock)).context(
+        let overrides = Arc::new(OverrideStore::load(data_dir, Arc::clone(clock)).context(
             "cannot load the overrides; restore the file, or delete it to drop all pauses, rate \
              limits and redirects",
         )?);
         let timer_settings = TimerSettings {
             history: settings.config.history,
             backup_dir: data_dir.join("cancelled"),
-            account: access.acl.own.clone(),
-            paused_at_start: overrides.steering().stopped_ms,
+            account: credentials.acl.account.clone(),
+            paused_at_start: overrides.current().stopped_ms,
         };
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
-        let tokens = access.tokens.clone();
-        let token = Box::new(move || tokens.as_ref()?.own());
+        let tokens = credentials.tokens.clone();
+        let token = Box::new(move || tokens.as_ref()?.peer_token());
         let peers = Arc::new(
             Peers::new(
                 settings.peers.clone(),
-                (data_dir, store.number()),
-                access.tls.peers.clone(),
+                (data_dir, store.store_id()),
+                credentials.tls.peers.clone(),
                 token,
             )
             .context(
@@ -55,7 +55,7 @@ impl Services {
                  are running",
             )?,
         );
-        let handoff_files = Arc::new(Files::open(data_dir, Arc::clone(&timers)));
+        let handoff_files = Arc::new(HandoffFiles::open(data_dir, Arc::clone(&timers)));
         let evacuator = Evacuator::open(
             Arc::clone(&timers),
             Arc::clone(&handoff_files),

@@ -8,15 +8,15 @@ use super::App;
 use crate::admin::readiness::Latch;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
-use crate::transfer::Evacuation;
+use crate::transfer::EvacuatorHandle;
 
 /// Shutdown steps that run after the last client session has closed.
 #[derive(Default)]
-pub(super) struct AtLast {
+pub(super) struct FinalSteps {
     /// Stops the delivery of due messages.
     pub(super) dispatch: Option<Stop>,
     /// Hands off the messages that were accepted after an evacuation.
-    pub(super) evacuation: Option<Evacuation>,
+    pub(super) evacuation: Option<EvacuatorHandle>,
     pub(super) peers: Option<Arc<Peers>>,
 }
 
@@ -36,7 +36,9 @@ impl App {
         self.store.close().await;
         self.tasks.shutdown().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
-        if let Some(peers) = self.at_last.peers.filter(|_| is_intact && self.store.pending() == 0) {
+        if let Some(peers) =
+            self.final_steps.peers.filter(|_| is_intact && self.store.pending() == 0)
+        {
             peers.leave().await;
         }
     }
@@ -45,15 +47,15 @@ impl App {
     async fn drain(&mut self) {
         self.sessions.ended().await;
         if let Some(evacuation) =
-            self.at_last.evacuation.take().filter(|_| self.readiness.has(Latch::Recovered))
+            self.final_steps.evacuation.take().filter(|_| self.readiness.has(Latch::Recovered))
         {
             evacuation.finish(self.grace / 2).await;
         }
-        if let Some(dispatch) = &self.at_last.dispatch {
+        if let Some(dispatch) = &self.final_steps.dispatch {
             dispatch.enter(Stage::Draining);
         }
-        while let Some(ended) = self.drained.join_next().await {
-            if let Err(failure) = ended.map_err(anyhow::Error::new).flatten() {
+        while let Some(result) = self.drain_tasks.join_next().await {
+            if let Err(failure) = result.map_err(anyhow::Error::new).flatten() {
                 tracing::error!("a task failed during shutdown: {failure:#}");
             }
         }

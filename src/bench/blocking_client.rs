@@ -14,75 +14,80 @@ use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::route::broker_addresses;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-const READ: usize = 64 << 10;
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// The client or server side of a connection.
-pub(super) struct Wire {
+pub(super) struct BlockingConn {
     socket: TcpStream,
     /// The TLS stream on top of `socket`, if TLS is used.
-    cipher: Option<StreamOwned<ClientConnection, TcpStream>>,
+    tls_stream: Option<StreamOwned<ClientConnection, TcpStream>>,
     buffer: BytesMut,
-    read: Vec<u8>,
+    read_buffer: Vec<u8>,
 }
 
-impl Wire {
+impl BlockingConn {
     pub(super) fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let socket =
             TcpStream::connect(address).with_context(|| format!("cannot connect to {address}"))?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        Self::over(socket)
+        socket.set_read_timeout(Some(READ_TIMEOUT))?;
+        Self::from_socket(socket)
     }
 
     /// Connects with TLS, without verifying the server certificate.
-    pub(super) fn open_encrypted(address: SocketAddr) -> anyhow::Result<Self> {
-        let mut wire = Self::open(address)?;
-        let cipher = tls::to_anybody(address.ip())?;
-        wire.cipher = Some(StreamOwned::new(cipher, wire.socket.try_clone()?));
-        Ok(wire)
+    pub(super) fn open_tls(address: SocketAddr) -> anyhow::Result<Self> {
+        let mut conn = Self::open(address)?;
+        let tls_conn = tls::unverified_connection(address.ip())?;
+        conn.tls_stream = Some(StreamOwned::new(tls_conn, conn.socket.try_clone()?));
+        Ok(conn)
     }
 
-    pub(super) fn over(socket: TcpStream) -> anyhow::Result<Self> {
+    pub(super) fn from_socket(socket: TcpStream) -> anyhow::Result<Self> {
         socket.set_nodelay(true)?;
-        Ok(Self { socket, cipher: None, buffer: BytesMut::new(), read: vec![0; READ] })
+        Ok(Self {
+            socket,
+            tls_stream: None,
+            buffer: BytesMut::new(),
+            read_buffer: vec![0; READ_BUFFER_BYTES],
+        })
     }
 
     /// Clones the socket for a reader thread. Not for TLS connections.
-    pub(super) fn reader(&self) -> anyhow::Result<Self> {
-        Self::over(self.socket.try_clone()?)
+    pub(super) fn clone_reader(&self) -> anyhow::Result<Self> {
+        Self::from_socket(self.socket.try_clone()?)
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        let written = match &mut self.cipher {
-            Some(cipher) => cipher.write_all(bytes),
+        let written = match &mut self.tls_stream {
+            Some(tls_conn) => tls_conn.write_all(bytes),
             None => self.socket.write_all(bytes),
         };
         written.context("cannot write to the connection")
     }
 
-    /// Blocks until more bytes are buffered for [`Self::frame`]. Returns `false` at end of stream.
+    /// Blocks until more bytes are buffered for [`Self::next_frame`]. Returns `false` at end of stream.
     pub(super) fn fill(&mut self) -> anyhow::Result<bool> {
-        let n = match &mut self.cipher {
-            Some(cipher) => cipher.read(&mut self.read)?,
-            None => self.socket.read(&mut self.read)?,
+        let n = match &mut self.tls_stream {
+            Some(tls_conn) => tls_conn.read(&mut self.read_buffer)?,
+            None => self.socket.read(&mut self.read_buffer)?,
         };
-        self.buffer.extend_from_slice(self.read.get(..n).unwrap_or_default());
+        self.buffer.extend_from_slice(self.read_buffer.get(..n).unwrap_or_default());
         Ok(n > 0)
     }
 
     /// Takes the next complete frame from the buffer.
-    pub(super) fn frame(&mut self) -> anyhow::Result<Option<Frame>> {
+    pub(super) fn next_frame(&mut self) -> anyhow::Result<Option<Frame>> {
         Ok(Frame::take(&mut self.buffer)?)
     }
 
     /// Shuts down both directions; readers see end of stream.
-    pub(super) fn shut(&self) {
+    pub(super) fn shutdown(&self) {
         // An error means that the connection is already closed.
         self.socket.shutdown(std::net::Shutdown::Both).unwrap_or_default();
     }
 
     /// Sends a request and returns its response, whatever the response code. Does not pipeline.
-    pub(super) fn ask(&mut self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
+    pub(super) fn request(&mut self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
         self.call(&Command::request(code, ext, Bytes::new()))
     }
 
@@ -90,7 +95,7 @@ impl Wire {
     pub(super) fn call(&mut self, request: &Command) -> anyhow::Result<Command> {
         self.write(&request.encode())?;
         loop {
-            if let Some(frame) = self.frame()? {
+            if let Some(frame) = self.next_frame()? {
                 return Ok(Command::decode(&frame)?);
             }
             if !self.fill()? {
@@ -101,21 +106,29 @@ impl Wire {
     }
 
     /// Like [`Self::request`], but a nonzero response code is an error.
-    pub(super) fn demand(&mut self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
-        let answer = self.ask(code, ext)?;
-        if answer.header.code != 0 {
-            let remark = answer.header.remark.unwrap_or_default();
+    pub(super) fn request_ok(
+        &mut self,
+        code: i32,
+        ext: &[(&str, &str)],
+    ) -> anyhow::Result<Command> {
+        let response = self.request(code, ext)?;
+        if response.header.code != 0 {
+            let remark = response.header.remark.unwrap_or_default();
             let remark = String::from_utf8_lossy(&remark);
-            bail!("request code {code} failed with response code {}: {remark}", answer.header.code);
+            bail!(
+                "request code {code} failed with response code {}: {remark}",
+                response.header.code
+            );
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
 /// Returns the address of the first master broker registered with a name server.
-pub(super) fn master(namesrv: SocketAddr) -> anyhow::Result<SocketAddr> {
-    let answer = Wire::open(namesrv)?.demand(request::GET_BROKER_CLUSTER_INFO, &[])?;
-    let brokers = broker_addresses(&answer.body)?;
+pub(super) fn find_master(namesrv: SocketAddr) -> anyhow::Result<SocketAddr> {
+    let response =
+        BlockingConn::open(namesrv)?.request_ok(request::GET_BROKER_CLUSTER_INFO, &[])?;
+    let brokers = broker_addresses(&response.body)?;
     let master = brokers.into_iter().find(|(broker, _)| broker.id == 0);
     let (_, address) =
         master.with_context(|| format!("name server {namesrv} lists no master broker"))?;

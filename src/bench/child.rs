@@ -17,7 +17,7 @@ use crate::clock::{Alarm, Clock, EpochMs, SystemClock};
 use crate::config::tls::Identity;
 use crate::config::{Config, Settings};
 use crate::net::stream::Stream;
-use crate::net::tls::Doorman;
+use crate::net::tls::ClientAcceptor;
 
 /// What the child process runs.
 #[derive(Debug)]
@@ -31,33 +31,39 @@ pub enum Role {
 /// Runs until the process is killed or its parent exits.
 pub async fn run(role: Role) -> anyhow::Result<()> {
     match role {
-        Role::Proxy(config, ahead) => proxy(*config, ahead).await,
-        Role::Copy(to) => copy(to, None).await,
+        Role::Proxy(config, clock_offset) => run_proxy(*config, clock_offset).await,
+        Role::Copy(to) => run_copy_relay(to, None).await,
     }
 }
 
 /// Runs [`Role::Proxy`].
-pub(crate) async fn proxy(settings: impl Into<Settings>, ahead: Duration) -> anyhow::Result<()> {
+pub(crate) async fn run_proxy(
+    settings: impl Into<Settings>,
+    clock_offset: Duration,
+) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    app::run(settings, Arc::new(Ahead::by(ahead))).await
+    app::run(settings, Arc::new(OffsetClock::new(clock_offset))).await
 }
 
 /// Runs [`Role::Copy`]. Terminates TLS if `identity` is given.
-pub(crate) async fn copy(to: SocketAddr, identity: Option<Identity>) -> anyhow::Result<()> {
+pub(crate) async fn run_copy_relay(
+    to: SocketAddr,
+    identity: Option<Identity>,
+) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let listener =
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot bind a loopback port")?;
-    let doorman = identity.map(Doorman::to_encrypted).transpose()?;
+    let acceptor = identity.map(ClientAcceptor::tls_only).transpose()?;
     say!("ready {}", listener.local_addr()?);
     loop {
         let (client, _) = listener.accept().await?;
         let mut broker = TcpStream::connect(to).await?;
         client.set_nodelay(true)?;
         broker.set_nodelay(true)?;
-        let doorman = doorman.clone();
+        let acceptor = acceptor.clone();
         tokio::spawn(async move {
-            let mut client = match doorman {
-                Some(doorman) => doorman.welcome(client).await?.into_stream(),
+            let mut client = match acceptor {
+                Some(acceptor) => acceptor.accept(client).await?.into_stream(),
                 None => Stream::Left(client),
             };
             copy_bidirectional(&mut client, &mut broker).await?;
@@ -67,23 +73,23 @@ pub(crate) async fn copy(to: SocketAddr, identity: Option<Identity>) -> anyhow::
 }
 
 /// The system clock with a fixed offset added to the wall time.
-struct Ahead {
-    by_ms: i64,
+struct OffsetClock {
+    offset_ms: i64,
     clock: SystemClock,
 }
 
-impl Ahead {
-    fn by(ahead: Duration) -> Self {
+impl OffsetClock {
+    fn new(clock_offset: Duration) -> Self {
         Self {
-            by_ms: i64::try_from(ahead.as_millis()).unwrap_or(i64::MAX),
+            offset_ms: i64::try_from(clock_offset.as_millis()).unwrap_or(i64::MAX),
             clock: SystemClock::new(),
         }
     }
 }
 
-impl Clock for Ahead {
+impl Clock for OffsetClock {
     fn wall_ms(&self) -> EpochMs {
-        self.clock.wall_ms().saturating_add(self.by_ms)
+        self.clock.wall_ms().saturating_add(self.offset_ms)
     }
 
     fn monotonic(&self) -> Duration {
@@ -91,18 +97,18 @@ impl Clock for Ahead {
     }
 
     fn alarm(&self) -> std::io::Result<Arc<dyn Alarm>> {
-        Ok(Arc::new(AlarmAhead { by_ms: self.by_ms, alarm: self.clock.alarm()? }))
+        Ok(Arc::new(OffsetAlarm { offset_ms: self.offset_ms, alarm: self.clock.alarm()? }))
     }
 }
 
-struct AlarmAhead {
-    by_ms: i64,
+struct OffsetAlarm {
+    offset_ms: i64,
     alarm: Arc<dyn Alarm>,
 }
 
-impl Alarm for AlarmAhead {
+impl Alarm for OffsetAlarm {
     fn wait(&self, until: Option<EpochMs>) {
-        self.alarm.wait(until.map(|until| until.saturating_sub(self.by_ms)));
+        self.alarm.wait(until.map(|until| until.saturating_sub(self.offset_ms)));
     }
 
     fn ring(&self) {

@@ -9,28 +9,28 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::cleanup::Scratch;
-use super::cluster::{self, Topic};
-use super::ledger::Ledger;
-use super::load_generator::Load;
+use super::cleanup::BenchResources;
+use super::cluster::{self, TempTopic};
+use super::ledger::TimingLedger;
+use super::load_generator::Workload;
 use super::options::{Options, Target};
-use super::process::{Proxy, cpu_us, memory_mib};
+use super::process::{ProxyProcess, cpu_us, memory_mib};
 use super::report::Sample;
-use super::stub_broker::Stub;
+use super::stub_broker::StubBroker;
 use crate::clock::{Clock, SystemClock};
 
 /// The proxy's name in reports.
 pub(super) const PROXY: &str = "proxy";
 
 /// State shared by all scenarios.
-pub(super) struct Bench {
+pub(super) struct BenchContext {
     pub(super) options: Options,
-    pub(super) scratch: Arc<Scratch>,
-    pub(super) stub: Stub,
+    pub(super) scratch: Arc<BenchResources>,
+    pub(super) stub: StubBroker,
     /// The path of the current executable.
     pub(super) binary: PathBuf,
     /// The topics created so far, each with the name of its target.
-    pub(super) topics: Mutex<Vec<(String, Topic)>>,
+    pub(super) topics: Mutex<Vec<(String, TempTopic)>>,
 }
 
 /// A system under test that accepts delayed sends.
@@ -43,22 +43,22 @@ pub(super) enum Subject {
 }
 
 /// The environment of one slice.
-pub(super) struct Stage {
-    pub(super) ledger: Arc<Ledger>,
+pub(super) struct Testbed {
+    pub(super) ledger: Arc<TimingLedger>,
     pub(super) broker: SocketAddr,
     /// The process whose CPU time and memory are measured.
     process: Option<u32>,
-    behind: Behind,
-    cpu_us: Option<f64>,
+    sink: ArrivalSink,
+    start_cpu_us: Option<f64>,
 }
 
-enum Behind {
+enum ArrivalSink {
     /// A proxy in front of the stub broker, which records arrivals itself.
-    Stub(#[expect(dead_code, reason = "keeps the proxy running until dropped")] Proxy),
-    Cluster(Topic),
+    Stub(#[expect(dead_code, reason = "keeps the proxy running until dropped")] ProxyProcess),
+    Cluster(TempTopic),
 }
 
-impl Bench {
+impl BenchContext {
     /// The proxy binaries to measure. `--against` comes first, because the first is the baseline.
     pub(super) fn builds(&self) -> Vec<(String, PathBuf)> {
         let other =
@@ -74,39 +74,40 @@ impl Bench {
         targets.chain(builds).collect()
     }
 
-    /// Starts a proxy in front of the stub broker, with its clock set `ahead`.
-    pub(super) fn start(
+    /// Starts a proxy in front of the stub broker, with its clock set `clock_offset`.
+    pub(super) fn start_proxy(
         &self,
         binary: &Path,
         data: &Path,
-        ahead: Duration,
-    ) -> anyhow::Result<Proxy> {
-        Proxy::start(&self.scratch, binary, data, self.stub.address, ahead, &[])
+        clock_offset: Duration,
+    ) -> anyhow::Result<ProxyProcess> {
+        ProxyProcess::start(&self.scratch, binary, data, self.stub.address, clock_offset, &[])
     }
 
     /// Sets up an empty proxy or a new topic, with a ledger for `messages` messages.
-    pub(super) fn stage(&self, subject: &Subject, messages: usize) -> anyhow::Result<Stage> {
+    pub(super) fn testbed(&self, subject: &Subject, messages: usize) -> anyhow::Result<Testbed> {
         match subject {
             Subject::Build(binary) => {
-                let proxy = self.start(binary, &self.scratch.dir("data")?, Duration::ZERO)?;
-                Ok(self.before_stub(proxy, Arc::new(Ledger::new(messages))))
+                let proxy =
+                    self.start_proxy(binary, &self.scratch.fresh_dir("data")?, Duration::ZERO)?;
+                Ok(self.stub_testbed(proxy, Arc::new(TimingLedger::new(messages))))
             }
             Subject::Target(target) => {
-                let topic = self.topic(target)?;
-                Ok(Stage {
-                    ledger: Arc::new(Ledger::new(messages)),
+                let topic = self.create_topic(target)?;
+                Ok(Testbed {
+                    ledger: Arc::new(TimingLedger::new(messages)),
                     broker: topic.broker,
                     process: target.process,
-                    behind: Behind::Cluster(topic),
-                    cpu_us: None,
+                    sink: ArrivalSink::Cluster(topic),
+                    start_cpu_us: None,
                 })
             }
         }
     }
 
     /// Creates a topic that is deleted at the end of the benchmark.
-    pub(super) fn topic(&self, target: &Target) -> anyhow::Result<Topic> {
-        let topic = Topic::create(target, topic_name())?;
+    pub(super) fn create_topic(&self, target: &Target) -> anyhow::Result<TempTopic> {
+        let topic = TempTopic::create(target, topic_name())?;
         let mut topics = self.topics.lock();
         topics.push((target.name.clone(), topic.clone()));
         Ok(topic)
@@ -116,13 +117,13 @@ impl Bench {
     pub(super) fn delete_topics(&self) {
         let topics = std::mem::take(&mut *self.topics.lock());
         for target in &self.options.targets {
-            let made = topics.iter().filter(|(name, _)| *name == target.name);
-            let made: Vec<_> = made.map(|(_, topic)| topic.clone()).collect();
-            if made.is_empty() {
+            let created = topics.iter().filter(|(name, _)| *name == target.name);
+            let created: Vec<_> = created.map(|(_, topic)| topic.clone()).collect();
+            if created.is_empty() {
                 continue;
             }
-            let deleted =
-                Topic::create(target, topic_name()).and_then(|last| cluster::delete(&made, &last));
+            let deleted = TempTopic::create(target, topic_name())
+                .and_then(|last| cluster::delete(&created, &last));
             if let Err(error) = deleted {
                 note!(
                     "cannot delete the topics rocketmq-timer-proxy-bench-* on {}: {error:#}",
@@ -133,14 +134,14 @@ impl Bench {
     }
 
     /// Sets up a testbed around a proxy that is already running.
-    pub(super) fn before_stub(&self, proxy: Proxy, ledger: Arc<Ledger>) -> Stage {
-        self.stub.note_in(&ledger);
-        Stage {
+    pub(super) fn stub_testbed(&self, proxy: ProxyProcess, ledger: Arc<TimingLedger>) -> Testbed {
+        self.stub.set_ledger(&ledger);
+        Testbed {
             ledger,
             broker: proxy.broker,
             process: Some(proxy.process.id),
-            behind: Behind::Stub(proxy),
-            cpu_us: None,
+            sink: ArrivalSink::Stub(proxy),
+            start_cpu_us: None,
         }
     }
 }
@@ -152,61 +153,62 @@ fn topic_name() -> String {
     format!("rocketmq-timer-proxy-bench-{started}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-impl Stage {
+impl Testbed {
     /// A workload of delayed messages for this testbed.
-    pub(super) fn load(&self, body: usize) -> Load<'_> {
-        let topic = match &self.behind {
-            Behind::Stub(_) => "bench",
-            Behind::Cluster(topic) => &topic.name,
+    pub(super) fn workload(&self, body: usize) -> Workload<'_> {
+        let topic = match &self.sink {
+            ArrivalSink::Stub(_) => "bench",
+            ArrivalSink::Cluster(topic) => &topic.name,
         };
         let (broker, ledger) = (self.broker, &self.ledger);
-        Load {
+        Workload {
             broker,
             topic,
-            body,
+            body_size: body,
             delayed: true,
             encrypted: false,
-            ahead: Duration::ZERO,
-            first: 0,
+            clock_offset: Duration::ZERO,
+            first_number: 0,
             ledger,
         }
     }
 
-    pub(super) fn begin(&mut self) {
-        self.cpu_us = self.process.and_then(cpu_us);
+    pub(super) fn start_cpu_timer(&mut self) {
+        self.start_cpu_us = self.process.and_then(cpu_us);
     }
 
     /// Adds the CPU time per message since [`Self::start_cpu_timer`] to `sample`.
-    pub(super) fn cpu(&self, sample: Sample, messages: usize) -> Sample {
-        let used = self.process.and_then(cpu_us).zip(self.cpu_us).map(|(now, then)| now - then);
-        sample.known("cpu_us_per_message", used.map(|used| used / messages.max(1) as f64))
+    pub(super) fn add_cpu_time(&self, sample: Sample, messages: usize) -> Sample {
+        let used =
+            self.process.and_then(cpu_us).zip(self.start_cpu_us).map(|(now, then)| now - then);
+        sample.measured_opt("cpu_us_per_message", used.map(|used| used / messages.max(1) as f64))
     }
 
     /// Waits until all accepted messages have arrived, or none has arrived for `idle_timeout`.
     /// Returns the peak memory during the wait, in MiB.
-    pub(super) fn await_arrivals(&self, silence: Duration) -> anyhow::Result<Option<f64>> {
+    pub(super) fn await_arrivals(&self, idle_timeout: Duration) -> anyhow::Result<Option<f64>> {
         let clock = SystemClock::new();
-        let mut most: Option<f64> = None;
-        let (mut arrived, mut last) = (0, Duration::ZERO);
-        let is_missing_some = |arrived| {
+        let mut peak_mib: Option<f64> = None;
+        let (mut arrived, mut last_arrival) = (0, Duration::ZERO);
+        let has_missing = |arrived| {
             arrived < self.ledger.accepted_count()
-                || matches!(self.behind, Behind::Stub(_)) && self.ledger.missing_count() > 0
+                || matches!(self.sink, ArrivalSink::Stub(_)) && self.ledger.missing_count() > 0
         };
-        while is_missing_some(arrived) && clock.monotonic() < last + silence {
+        while has_missing(arrived) && clock.monotonic() < last_arrival + idle_timeout {
             let memory = self.process.and_then(memory_mib);
-            most = most.into_iter().chain(memory).reduce(f64::max);
-            let (now, pause) = match &self.behind {
-                Behind::Stub(_) => (self.ledger.arrived_count(), Duration::from_millis(20)),
-                Behind::Cluster(topic) => (topic.stored()?, Duration::from_millis(200)),
+            peak_mib = peak_mib.into_iter().chain(memory).reduce(f64::max);
+            let (now, pause) = match &self.sink {
+                ArrivalSink::Stub(_) => (self.ledger.arrived_count(), Duration::from_millis(20)),
+                ArrivalSink::Cluster(topic) => (topic.message_count()?, Duration::from_millis(200)),
             };
             if now > arrived {
-                (arrived, last) = (now, clock.monotonic());
+                (arrived, last_arrival) = (now, clock.monotonic());
             }
             thread::sleep(pause);
         }
-        if let Behind::Cluster(topic) = &self.behind {
-            topic.read(&self.ledger)?;
+        if let ArrivalSink::Cluster(topic) = &self.sink {
+            topic.read_arrivals(&self.ledger)?;
         }
-        Ok(most)
+        Ok(peak_mib)
     }
 }

@@ -6,38 +6,38 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use super::report::Sample;
 use crate::clock::{EpochMs, SystemClock};
 
-const MS: i64 = 1_000_000;
+const NANOS_PER_MS: i64 = 1_000_000;
 
 /// The sender, the response readers and the arrival recorder each write their own columns. Message
 /// numbers that are out of range are ignored.
 #[derive(Debug)]
-pub(super) struct Ledger {
-    rows: Vec<Row>,
+pub(super) struct TimingLedger {
+    rows: Vec<MessageTimes>,
     accepted: AtomicUsize,
-    refused: AtomicUsize,
+    rejected: AtomicUsize,
     arrived: AtomicUsize,
-    twice: AtomicUsize,
+    duplicates: AtomicUsize,
     clock: SystemClock,
 }
 
 #[derive(Debug, Default)]
-struct Row {
+struct MessageTimes {
     due_ms: AtomicI64,
     sent: AtomicI64,
     /// Negated if the send was rejected.
-    answered: AtomicI64,
+    responded: AtomicI64,
     arrived: AtomicI64,
 }
 
-impl Ledger {
+impl TimingLedger {
     /// Creates a ledger for the message numbers `0..messages`.
     pub(super) fn new(messages: usize) -> Self {
         Self {
-            rows: (0..messages).map(|_| Row::default()).collect(),
+            rows: (0..messages).map(|_| MessageTimes::default()).collect(),
             accepted: AtomicUsize::new(0),
-            refused: AtomicUsize::new(0),
+            rejected: AtomicUsize::new(0),
             arrived: AtomicUsize::new(0),
-            twice: AtomicUsize::new(0),
+            duplicates: AtomicUsize::new(0),
             clock: SystemClock::new(),
         }
     }
@@ -51,26 +51,26 @@ impl Ledger {
         self.rows.len()
     }
 
-    pub(super) fn sent(&self, id: usize, due_ms: EpochMs, now: i64) {
+    pub(super) fn record_send(&self, id: usize, due_ms: EpochMs, now: i64) {
         if let Some(row) = self.rows.get(id) {
             row.due_ms.store(due_ms, Ordering::Relaxed);
             row.sent.store(now, Ordering::Release);
         }
     }
 
-    pub(super) fn answered(&self, id: usize, code: i32, now: i64) {
+    pub(super) fn record_response(&self, id: usize, code: i32, now: i64) {
         let Some(row) = self.rows.get(id) else { return };
-        let (count, at) = if code == 0 { (&self.accepted, now) } else { (&self.refused, -now) };
-        row.answered.store(at, Ordering::Relaxed);
+        let (count, at) = if code == 0 { (&self.accepted, now) } else { (&self.rejected, -now) };
+        row.responded.store(at, Ordering::Relaxed);
         count.fetch_add(1, Ordering::Release);
     }
 
-    pub(super) fn arrived(&self, id: usize, at: i64) {
+    pub(super) fn record_arrival(&self, id: usize, at: i64) {
         let Some(row) = self.rows.get(id) else { return };
         if row.arrived.swap(at, Ordering::Relaxed) == 0 {
             self.arrived.fetch_add(1, Ordering::Release);
         } else {
-            self.twice.fetch_add(1, Ordering::Relaxed);
+            self.duplicates.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -80,8 +80,8 @@ impl Ledger {
     }
 
     /// The number of responses with a nonzero code.
-    pub(super) fn refused_count(&self) -> usize {
-        self.refused.load(Ordering::Acquire)
+    pub(super) fn rejected_count(&self) -> usize {
+        self.rejected.load(Ordering::Acquire)
     }
 
     /// The number of distinct messages that arrived.
@@ -93,69 +93,71 @@ impl Ledger {
     /// send that was not confirmed in time may still arrive.
     pub(super) fn missing_count(&self) -> usize {
         let missing = self.rows.iter().filter(|row| {
-            row.answered.load(Ordering::Acquire) > 0 && row.arrived.load(Ordering::Acquire) == 0
+            row.responded.load(Ordering::Acquire) > 0 && row.arrived.load(Ordering::Acquire) == 0
         });
         missing.count()
     }
 
     /// The latency of each accepted send, from its write to its response.
-    pub(super) fn answer_times(&self) -> Times {
+    pub(super) fn response_times(&self) -> SortedTimes {
         let always = 0..i64::MAX;
-        self.answer_times_in(std::slice::from_ref(&always))
+        self.response_times_in(std::slice::from_ref(&always))
     }
 
     /// Like [`Self::response_times`], for sends written during any of `periods`.
-    pub(super) fn answer_times_in(&self, times: &[Range<i64>]) -> Times {
+    pub(super) fn response_times_in(&self, periods: &[Range<i64>]) -> SortedTimes {
         let accepted = self.rows.iter().filter_map(|row| {
             let (sent, at) =
-                (row.sent.load(Ordering::Acquire), row.answered.load(Ordering::Acquire));
-            (at > 0 && times.iter().any(|time| time.contains(&sent))).then(|| at - sent)
+                (row.sent.load(Ordering::Acquire), row.responded.load(Ordering::Acquire));
+            (at > 0 && periods.iter().any(|period| period.contains(&sent))).then(|| at - sent)
         });
-        Times::of(accepted)
+        SortedTimes::new(accepted)
     }
 
     /// The arrival times.
-    pub(super) fn arrivals(&self) -> Times {
+    pub(super) fn arrivals(&self) -> SortedTimes {
         let arrived = self.rows.iter().map(|row| row.arrived.load(Ordering::Acquire));
-        Times::of(arrived.filter(|at| *at != 0))
+        SortedTimes::new(arrived.filter(|at| *at != 0))
     }
 
     /// Adds lateness percentiles and the counts of early, missing, duplicate and rejected messages.
-    pub(super) fn lateness(&self, sample: Sample) -> Sample {
-        let late = Times::of(self.rows.iter().filter_map(|row| {
+    pub(super) fn add_lateness(&self, sample: Sample) -> Sample {
+        let late = SortedTimes::new(self.rows.iter().filter_map(|row| {
             let arrived = row.arrived.load(Ordering::Acquire);
-            (arrived != 0).then(|| arrived - row.due_ms.load(Ordering::Relaxed) * MS)
+            (arrived != 0).then(|| arrived - row.due_ms.load(Ordering::Relaxed) * NANOS_PER_MS)
         }));
         sample
-            .measured("late_p50_ms", late.ms(0.5))
-            .measured("late_p99_ms", late.ms(0.99))
-            .measured("late_most_ms", late.ms(1.0))
+            .measured("late_p50_ms", late.quantile_ms(0.5))
+            .measured("late_p99_ms", late.quantile_ms(0.99))
+            .measured("late_most_ms", late.quantile_ms(1.0))
             .counted("messages", self.accepted_count())
             .counted("early", late.0.iter().filter(|late| **late < 0).count())
             .counted("missing", self.missing_count())
-            .counted("twice", self.twice.load(Ordering::Relaxed))
-            .counted("refused", self.refused_count())
+            .counted("twice", self.duplicates.load(Ordering::Relaxed))
+            .counted("refused", self.rejected_count())
     }
 }
 
 /// Timestamps or durations in nanoseconds, in ascending order.
 #[derive(Debug)]
-pub(super) struct Times(Vec<i64>);
+pub(super) struct SortedTimes(Vec<i64>);
 
-impl Times {
-    pub(super) fn of(times: impl Iterator<Item = i64>) -> Self {
+impl SortedTimes {
+    pub(super) fn new(times: impl Iterator<Item = i64>) -> Self {
         let mut times: Vec<i64> = times.collect();
         times.sort_unstable();
         Self(times)
     }
 
     /// The quantile `q` in milliseconds, or NaN if there are no values.
-    pub(super) fn ms(&self, q: f64) -> f64 {
+    pub(super) fn quantile_ms(&self, q: f64) -> f64 {
         let last = self.0.len().saturating_sub(1) as f64;
-        self.0.get((last * q).round() as usize).map_or(f64::NAN, |ns| *ns as f64 / MS as f64)
+        self.0
+            .get((last * q).round() as usize)
+            .map_or(f64::NAN, |ns| *ns as f64 / NANOS_PER_MS as f64)
     }
 
-    pub(super) fn ends(&self) -> Option<(i64, i64)> {
+    pub(super) fn min_max(&self) -> Option<(i64, i64)> {
         Some((*self.0.first()?, *self.0.last()?))
     }
 }
@@ -165,24 +167,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn early_missing_and_doubled_messages_are_counted() {
-        let ledger = Ledger::new(5);
+    fn counts_early_missing_and_duplicate_messages() {
+        let ledger = TimingLedger::new(5);
         for id in 0..5 {
-            ledger.sent(id, 10, MS);
-            ledger.answered(id, if id == 4 { 2 } else { 0 }, 3 * MS);
+            ledger.record_send(id, 10, NANOS_PER_MS);
+            ledger.record_response(id, if id == 4 { 2 } else { 0 }, 3 * NANOS_PER_MS);
         }
-        ledger.arrived(0, 10 * MS);
-        ledger.arrived(1, 10 * MS - 1);
-        ledger.arrived(2, 12 * MS);
-        ledger.arrived(2, 13 * MS);
-        ledger.arrived(5, 13 * MS);
+        ledger.record_arrival(0, 10 * NANOS_PER_MS);
+        ledger.record_arrival(1, 10 * NANOS_PER_MS - 1);
+        ledger.record_arrival(2, 12 * NANOS_PER_MS);
+        ledger.record_arrival(2, 13 * NANOS_PER_MS);
+        ledger.record_arrival(5, 13 * NANOS_PER_MS);
         let case = super::super::report::Case {
             name: String::new(),
-            subjects: vec![("proxy".to_owned(), vec![ledger.lateness(Sample::default())])],
+            subjects: vec![("proxy".to_owned(), vec![ledger.add_lateness(Sample::default())])],
         };
         let counts = ["messages", "early", "missing", "twice", "refused"];
         assert_eq!(counts.map(|name| case.count("proxy", name)), [4, 1, 1, 1, 1]);
-        assert_eq!(ledger.answer_times().ms(1.0), 2.0);
-        assert_eq!(ledger.arrivals().ends(), Some((10 * MS - 1, 13 * MS)));
+        assert_eq!(ledger.response_times().quantile_ms(1.0), 2.0);
+        assert_eq!(ledger.arrivals().min_max(), Some((10 * NANOS_PER_MS - 1, 13 * NANOS_PER_MS)));
     }
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 
-use super::blocking_client::Wire;
-use super::ledger::Ledger;
+use super::blocking_client::BlockingConn;
+use super::ledger::TimingLedger;
 use super::options::Shape;
 use crate::clock::{Clock, EpochMs, SystemClock};
-use crate::disk::side_by_side;
+use crate::disk::run_parallel;
 use crate::remoting::code::request;
 use crate::remoting::command::Command;
 
@@ -21,84 +21,88 @@ use crate::remoting::command::Command;
 pub(super) const QUEUES: usize = 8;
 /// Gives every opaque exactly ten digits, so that it can be overwritten in place.
 const FIRST_OPAQUE: usize = 1_000_000_000;
-const DUE: &str = "1000000000000";
-const NUMBER: &str = "0000000000";
+const DUE_PLACEHOLDER: &str = "1000000000000";
+const NUMBER_PLACEHOLDER: &str = "0000000000";
 
 /// The destination and the format of the generated messages.
-pub(super) struct Load<'a> {
+pub(super) struct Workload<'a> {
     pub(super) broker: SocketAddr,
     pub(super) topic: &'a str,
     /// Body size in bytes.
-    pub(super) body: usize,
+    pub(super) body_size: usize,
     /// Whether the messages have a delay property.
     pub(super) delayed: bool,
     /// Whether [`Self::run_closed_loop`] uses TLS.
     pub(super) encrypted: bool,
     /// How far the proxy's clock is set ahead of the system clock.
-    pub(super) ahead: Duration,
+    pub(super) clock_offset: Duration,
     /// The number in the first message's unique key.
-    pub(super) first: usize,
-    pub(super) ledger: &'a Ledger,
+    pub(super) first_number: usize,
+    pub(super) ledger: &'a TimingLedger,
 }
 
-impl Load<'_> {
+impl Workload<'_> {
     /// Keeps `shape` sends in flight until `due` returns `None` or the ledger is full, then waits
     /// for the remaining responses. `due` maps a message number to its due time.
-    pub(super) fn closed(
+    pub(super) fn run_closed_loop(
         &self,
         shape: Shape,
         due: impl Fn(usize) -> Option<EpochMs> + Sync,
     ) -> anyhow::Result<()> {
-        let open = if self.encrypted { Wire::open_encrypted } else { Wire::open };
-        let wires: Vec<_> =
+        let open = if self.encrypted { BlockingConn::open_tls } else { BlockingConn::open };
+        let conns: Vec<_> =
             (0..shape.connections).map(|_| open(self.broker)).collect::<Result<_, _>>()?;
         let due = &due;
-        let loops = wires.into_iter().enumerate();
-        side_by_side(loops.map(|(first, wire)| move || self.one(wire, first, shape, due))).map(drop)
+        let loops = conns.into_iter().enumerate();
+        run_parallel(
+            loops.map(|(first, conn)| move || self.run_connection(conn, first, shape, due)),
+        )
+        .map(drop)
     }
 
     /// Sends the messages `first`, `first + shape.connections`, and so on, over one connection.
-    fn one(
+    fn run_connection(
         &self,
-        mut wire: Wire,
+        mut conn: BlockingConn,
         first: usize,
         shape: Shape,
         due: &impl Fn(usize) -> Option<EpochMs>,
     ) -> anyhow::Result<()> {
-        let mut sends = Sends::new(self)?;
-        let (mut id, mut under_way) = (first, 0);
+        let mut template = SendTemplate::new(self)?;
+        let (mut id, mut in_flight) = (first, 0);
         let mut batch = Vec::new();
         loop {
             batch.clear();
-            while under_way < shape.window
+            while in_flight < shape.window
                 && id < self.ledger.len()
                 && let Some(due) = due(id)
             {
-                self.ledger.sent(id, due, self.ledger.now());
-                batch.extend_from_slice(sends.make(id, due));
+                self.ledger.record_send(id, due, self.ledger.now());
+                batch.extend_from_slice(template.render(id, due));
                 id += shape.connections;
-                under_way += 1;
+                in_flight += 1;
             }
-            if under_way == 0 {
+            if in_flight == 0 {
                 return Ok(());
             }
-            wire.write(&batch)?;
-            under_way -= self.answers(&mut wire)?.context("the broker closed a connection")?;
+            conn.write(&batch)?;
+            in_flight -=
+                self.read_responses(&mut conn)?.context("the broker closed a connection")?;
         }
     }
 
     /// Reads once, records the responses and returns their count, or `None` at end of stream.
-    fn answers(&self, wire: &mut Wire) -> anyhow::Result<Option<usize>> {
-        if !wire.fill().context("no response from the broker")? {
+    fn read_responses(&self, conn: &mut BlockingConn) -> anyhow::Result<Option<usize>> {
+        if !conn.fill().context("no response from the broker")? {
             return Ok(None);
         }
         let now = self.ledger.now();
         let mut count = 0;
-        while let Some(frame) = wire.frame()? {
-            let code = integer(frame.header(), b"\"code\":").unwrap_or(-1);
+        while let Some(frame) = conn.next_frame()? {
+            let code = json_integer(frame.header(), b"\"code\":").unwrap_or(-1);
             let opaque =
-                integer(frame.header(), b"\"opaque\":").context("a response has no opaque")?;
-            self.ledger.answered(
+                json_integer(frame.header(), b"\"opaque\":").context("a response has no opaque")?;
+            self.ledger.record_response(
                 opaque.saturating_sub(FIRST_OPAQUE as i64) as usize,
                 code as i32,
                 now,
@@ -110,24 +114,25 @@ impl Load<'_> {
 
     /// Sends all messages of the ledger at `rate` per second, each due after `delay` ms. Returns
     /// how late each send was, in nanoseconds, which is the machine's thread wakeup latency.
-    pub(super) fn even(
+    pub(super) fn run_fixed_rate(
         &self,
         connections: usize,
         rate: usize,
         mut delay: impl FnMut() -> EpochMs,
     ) -> anyhow::Result<Vec<i64>> {
-        let mut wires: Vec<_> =
-            (0..connections).map(|_| Wire::open(self.broker)).collect::<Result<_, _>>()?;
-        let readers: Vec<_> = wires.iter().map(Wire::reader).collect::<Result<_, _>>()?;
-        let ended = AtomicBool::new(false);
+        let mut conns: Vec<_> =
+            (0..connections).map(|_| BlockingConn::open(self.broker)).collect::<Result<_, _>>()?;
+        let readers: Vec<_> =
+            conns.iter().map(BlockingConn::clone_reader).collect::<Result<_, _>>()?;
+        let stopped = AtomicBool::new(false);
         thread::scope(|scope| {
-            let readers = readers.into_iter().map(|mut wire| {
-                let ended = &ended;
+            let readers = readers.into_iter().map(|mut conn| {
+                let stopped = &stopped;
                 scope.spawn(move || {
                     loop {
-                        match self.answers(&mut wire) {
+                        match self.read_responses(&mut conn) {
                             Ok(Some(_)) => {}
-                            _ if ended.load(Ordering::Acquire) => return Ok(()),
+                            _ if stopped.load(Ordering::Acquire) => return Ok(()),
                             Ok(None) => bail!("the broker closed a connection"),
                             Err(error) => return Err(error),
                         }
@@ -135,81 +140,81 @@ impl Load<'_> {
                 })
             });
             let readers: Vec<_> = readers.collect();
-            let sent = self.paced(&mut wires, rate, &mut delay);
-            self.await_answers();
-            ended.store(true, Ordering::Release);
-            wires.iter().for_each(Wire::shut);
-            readers.into_iter().try_for_each(joined)?;
+            let sent = self.send_at_rate(&mut conns, rate, &mut delay);
+            self.await_responses();
+            stopped.store(true, Ordering::Release);
+            conns.iter().for_each(BlockingConn::shutdown);
+            readers.into_iter().try_for_each(join_thread)?;
             sent
         })
     }
 
-    fn paced(
+    fn send_at_rate(
         &self,
-        wires: &mut [Wire],
+        conns: &mut [BlockingConn],
         rate: usize,
         delay: &mut impl FnMut() -> EpochMs,
     ) -> anyhow::Result<Vec<i64>> {
-        let mut sends = Sends::new(self)?;
+        let mut template = SendTemplate::new(self)?;
         let clock = SystemClock::new();
-        let mut woken_late = Vec::with_capacity(self.ledger.len());
-        let connections = wires.len();
+        let mut wakeup_latencies = Vec::with_capacity(self.ledger.len());
+        let connections = conns.len();
         for id in 0..self.ledger.len() {
             let at = Duration::from_secs_f64(id as f64 / rate as f64);
             thread::sleep(at.saturating_sub(clock.monotonic()));
-            woken_late.push(clock.monotonic().saturating_sub(at).as_nanos() as i64);
+            wakeup_latencies.push(clock.monotonic().saturating_sub(at).as_nanos() as i64);
             let due = clock.wall_ms() + delay();
-            self.ledger.sent(id, due, self.ledger.now());
-            if let Some(wire) = wires.get_mut(id % connections) {
-                wire.write(sends.make(id, due))?;
+            self.ledger.record_send(id, due, self.ledger.now());
+            if let Some(conn) = conns.get_mut(id % connections) {
+                conn.write(template.render(id, due))?;
             }
         }
-        Ok(woken_late)
+        Ok(wakeup_latencies)
     }
 
     /// Waits up to 5 s for the remaining responses.
-    fn await_answers(&self) {
+    fn await_responses(&self) {
         let clock = SystemClock::new();
-        let answered = || self.ledger.accepted_count() + self.ledger.refused_count();
-        while answered() < self.ledger.len() && clock.monotonic() < Duration::from_secs(5) {
+        let responses = || self.ledger.accepted_count() + self.ledger.rejected_count();
+        while responses() < self.ledger.len() && clock.monotonic() < Duration::from_secs(5) {
             thread::sleep(Duration::from_millis(5));
         }
     }
 }
 
-fn joined(thread: thread::ScopedJoinHandle<'_, anyhow::Result<()>>) -> anyhow::Result<()> {
+fn join_thread(thread: thread::ScopedJoinHandle<'_, anyhow::Result<()>>) -> anyhow::Result<()> {
     thread.join().map_err(|_| anyhow!("a load generator thread panicked"))?
 }
 
 /// Parses the unsigned integer after `key` in a JSON header that has no whitespace.
-pub(super) fn integer(header: &[u8], key: &[u8]) -> Option<i64> {
+pub(super) fn json_integer(header: &[u8], key: &[u8]) -> Option<i64> {
     let at = memchr::memmem::find(header, key)? + key.len();
     let digits = header.get(at..)?.iter().take_while(|byte| byte.is_ascii_digit());
     Some(digits.fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
 }
 
 /// An encoded send request, and the offsets of the fields that are overwritten per message.
-struct Sends {
+struct SendTemplate {
     frame: Vec<u8>,
-    opaque: usize,
-    number: usize,
-    queue: usize,
+    opaque_at: usize,
+    number_at: usize,
+    queue_at: usize,
     /// `None` for messages without a delay.
-    due: Option<usize>,
-    body: usize,
-    ahead_ms: i64,
-    first: usize,
+    due_at: Option<usize>,
+    body_at: usize,
+    clock_offset_ms: i64,
+    first_number: usize,
 }
 
-impl Sends {
-    fn new(load: &Load<'_>) -> anyhow::Result<Self> {
+impl SendTemplate {
+    fn new(load: &Workload<'_>) -> anyhow::Result<Self> {
         let mut properties = format!(
-            "KEYS\u{1}order-4711 user-17\u{2}UNIQ_KEY\u{1}7F0000010A2B63947C6B1A{NUMBER}\u{2}\
+            "KEYS\u{1}order-4711 user-17\u{2}UNIQ_KEY\u{1}7F0000010A2B63947C6B1A{NUMBER_PLACEHOLDER}\u{2}\
              WAIT\u{1}true\u{2}TAGS\u{1}created"
         );
         if load.delayed {
             // Supported by this proxy and by brokers since 5.0.
-            properties.push_str(&format!("\u{2}TIMER_DELIVER_MS\u{1}{DUE}"));
+            properties.push_str(&format!("\u{2}TIMER_DELIVER_MS\u{1}{DUE_PLACEHOLDER}"));
         }
         let queues = QUEUES.to_string();
         let ext = [
@@ -229,39 +234,45 @@ impl Sends {
         let mut command = Command::request(
             request::SEND_MESSAGE_V2,
             &ext,
-            Bytes::from(vec![b'x'; load.body.max(8)]),
+            Bytes::from(vec![b'x'; load.body_size.max(8)]),
         );
         command.header.opaque = FIRST_OPAQUE as i32;
         let frame = command.encode().to_vec();
         let find = |needle: &str| memchr::memmem::find(&frame, needle.as_bytes());
-        let behind = |needle: &str| find(needle).map(|at| at + needle.len());
-        let place = "the send template lacks a placeholder";
+        let offset_after = |needle: &str| find(needle).map(|at| at + needle.len());
+        let missing = "the send template lacks a placeholder";
         Ok(Self {
-            opaque: behind("\"opaque\":").context(place)?,
-            number: find(NUMBER).context(place)?,
-            queue: behind("\"e\":\"").context(place)?,
-            due: find(DUE),
-            body: frame.len() - command.body.len(),
-            ahead_ms: load.ahead.as_millis() as i64,
-            first: load.first,
+            opaque_at: offset_after("\"opaque\":").context(missing)?,
+            number_at: find(NUMBER_PLACEHOLDER).context(missing)?,
+            queue_at: offset_after("\"e\":\"").context(missing)?,
+            due_at: find(DUE_PLACEHOLDER),
+            body_at: frame.len() - command.body.len(),
+            clock_offset_ms: load.clock_offset.as_millis() as i64,
+            first_number: load.first_number,
             frame,
         })
     }
 
     /// Returns the frame for message `id`. The id is also written to the start of the body.
-    fn make(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
-        put(&mut self.frame[self.opaque..][..10], FIRST_OPAQUE + id);
-        put(&mut self.frame[self.number..][..NUMBER.len()], self.first + id);
-        put(&mut self.frame[self.queue..][..1], id % QUEUES);
-        if let Some(due) = self.due {
-            put(&mut self.frame[due..][..DUE.len()], (due_ms + self.ahead_ms) as usize);
+    fn render(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
+        write_digits(&mut self.frame[self.opaque_at..][..10], FIRST_OPAQUE + id);
+        write_digits(
+            &mut self.frame[self.number_at..][..NUMBER_PLACEHOLDER.len()],
+            self.first_number + id,
+        );
+        write_digits(&mut self.frame[self.queue_at..][..1], id % QUEUES);
+        if let Some(due) = self.due_at {
+            write_digits(
+                &mut self.frame[due..][..DUE_PLACEHOLDER.len()],
+                (due_ms + self.clock_offset_ms) as usize,
+            );
         }
-        self.frame[self.body..][..8].copy_from_slice(&(id as u64).to_be_bytes());
+        self.frame[self.body_at..][..8].copy_from_slice(&(id as u64).to_be_bytes());
         &self.frame
     }
 }
 
-fn put(digits: &mut [u8], mut number: usize) {
+fn write_digits(digits: &mut [u8], mut number: usize) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;
@@ -269,7 +280,7 @@ fn put(digits: &mut [u8], mut number: usize) {
 }
 
 /// Reads the message number that [`SendTemplate::render`] wrote to a body.
-pub(super) fn number_in(body: &[u8]) -> Option<usize> {
+pub(super) fn message_number(body: &[u8]) -> Option<usize> {
     body.first_chunk().and_then(|id| usize::try_from(u64::from_be_bytes(*id)).ok())
 }
 
@@ -281,19 +292,19 @@ mod tests {
     use crate::remoting::frame::Frame;
 
     #[test]
-    fn a_send_says_its_number_its_queue_and_its_time() {
-        let load = Load {
+    fn render_sets_number_queue_and_due_time() {
+        let load = Workload {
             broker: SocketAddr::from(([127, 0, 0, 1], 1)),
             topic: "t",
-            body: 100,
+            body_size: 100,
             delayed: true,
             encrypted: false,
-            ahead: Duration::from_millis(5),
-            first: 1_000_000,
-            ledger: &Ledger::new(0),
+            clock_offset: Duration::from_millis(5),
+            first_number: 1_000_000,
+            ledger: &TimingLedger::new(0),
         };
-        let mut sends = Sends::new(&load).unwrap();
-        let mut bytes = BytesMut::from(sends.make(4_711, 1_700_000_000_000));
+        let mut template = SendTemplate::new(&load).unwrap();
+        let mut bytes = BytesMut::from(template.render(4_711, 1_700_000_000_000));
         let frame = Frame::take(&mut bytes).unwrap().unwrap();
         let send = Command::decode(&frame).unwrap();
         assert_eq!(send.header.opaque, 1_000_004_711);
@@ -301,7 +312,7 @@ mod tests {
         let properties = String::from_utf8(send.header.ext.get("i").unwrap().to_vec()).unwrap();
         assert!(properties.ends_with("TIMER_DELIVER_MS\u{1}1700000000005"), "{properties}");
         assert!(properties.contains("7C6B1A0001004711\u{2}"), "{properties}");
-        assert_eq!(number_in(&send.body), Some(4_711));
+        assert_eq!(message_number(&send.body), Some(4_711));
         assert_eq!(send.body.len(), 100);
     }
 }

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use crate::clock::{Clock, SystemClock};
 
 /// How long the background CPU load is sampled before the benchmark.
-const WATCHED: Duration = Duration::from_secs(1);
+const LOAD_SAMPLE_DURATION: Duration = Duration::from_secs(1);
 /// A higher fraction of background CPU load causes a warning.
-const QUIET: f64 = 0.1;
+const MAX_BACKGROUND_LOAD: f64 = 0.1;
 
 /// Returns the CPU model, core count, memory, kernel version and background load.
 pub(super) fn describe(data_dir: &Path) -> Value {
@@ -29,7 +29,7 @@ pub(super) fn describe(data_dir: &Path) -> Value {
         "cores": available_parallelism().map_or(0, usize::from),
         "memory_mib": kib >> 10,
         "kernel": kernel.trim(),
-        "busy_before": busy_share(),
+        "busy_before": sample_cpu_load(),
         "load_before": load.split(' ').next().and_then(|load| load.parse::<f64>().ok()),
         "data_dir": data_dir.display().to_string(),
         "at_ms": SystemClock::new().wall_ms(),
@@ -37,7 +37,7 @@ pub(super) fn describe(data_dir: &Path) -> Value {
 }
 
 /// Formats the result of [`describe`] as one line.
-pub(super) fn line(machine: &Value) -> String {
+pub(super) fn summary_line(machine: &Value) -> String {
     let [cpu, cores, kernel, busy] =
         ["cpu", "cores", "kernel", "busy_before"].map(|name| &machine[name]);
     let cpu = cpu.as_str().filter(|cpu| !cpu.is_empty()).unwrap_or("unknown processor");
@@ -47,20 +47,20 @@ pub(super) fn line(machine: &Value) -> String {
 }
 
 /// Returns a warning if the background load is high enough to distort the results.
-pub(super) fn busy(machine: &Value) -> Option<String> {
-    let busy = machine["busy_before"].as_f64().filter(|busy| *busy > QUIET)? * 100.0;
+pub(super) fn load_warning(machine: &Value) -> Option<String> {
+    let busy = machine["busy_before"].as_f64().filter(|busy| *busy > MAX_BACKGROUND_LOAD)? * 100.0;
     Some(format!(
         "the CPU was {busy:.0} % busy before the benchmark, so the results are unreliable"
     ))
 }
 
 /// Samples the fraction of CPU time that is not idle, including I/O wait and steal time.
-fn busy_share() -> Option<f64> {
-    let (idle, all) = cpu_times()?;
-    sleep(WATCHED);
-    let (idle_then, all_then) = cpu_times()?;
-    let passed = all_then.saturating_sub(all).max(1);
-    Some(1.0 - idle_then.saturating_sub(idle) as f64 / passed as f64)
+fn sample_cpu_load() -> Option<f64> {
+    let (idle, total) = cpu_times()?;
+    sleep(LOAD_SAMPLE_DURATION);
+    let (idle_after, total_after) = cpu_times()?;
+    let elapsed_ticks = total_after.saturating_sub(total).max(1);
+    Some(1.0 - idle_after.saturating_sub(idle) as f64 / elapsed_ticks as f64)
 }
 
 /// Returns the idle and total ticks of all cores.

@@ -43,24 +43,24 @@ pub struct Options {
 
 impl Options {
     /// An upper bound on the throughput of any subject.
-    const MOST: f64 = 1_000_000.0;
+    const MAX_MESSAGES_PER_SEC: f64 = 1_000_000.0;
 
     /// An upper bound on the messages sent in one slice.
-    pub(super) fn most(&self) -> usize {
-        (self.slice.as_secs_f64() * Self::MOST) as usize
+    pub(super) fn max_slice_messages(&self) -> usize {
+        (self.slice.as_secs_f64() * Self::MAX_MESSAGES_PER_SEC) as usize
     }
 
     /// The number of messages in one slice of `steady`.
-    pub(super) fn even(&self) -> usize {
+    pub(super) fn steady_messages(&self) -> usize {
         (self.slice.as_secs_f64() * self.rate as f64).max(1.0) as usize
     }
 
     /// Estimates the peak disk usage: preallocated segments, plus each message in both the timerlog
     /// and a slot file.
-    pub(super) fn room(&self) -> u64 {
+    pub(super) fn required_disk_bytes(&self) -> u64 {
         let messages = self.parts.iter().map(|part| match part {
-            Part::Disk | Part::Hold => self.most() / 6,
-            Part::Steady => self.even(),
+            Part::Disk | Part::Hold => self.max_slice_messages() / 6,
+            Part::Steady => self.steady_messages(),
             Part::Storm => self.messages,
             Part::Pending => self.pending + self.near,
             Part::Relay => 0,
@@ -104,17 +104,17 @@ impl Part {
 
     /// The name used on the command line and in reports.
     pub fn name(self) -> &'static str {
-        self.described().0
+        self.name_and_about().0
     }
 
     /// A one-line description.
     pub fn about(self) -> &'static str {
-        self.described().1
+        self.name_and_about().1
     }
 
-    fn described(self) -> (&'static str, &'static str) {
-        let own = Self::ALL.into_iter().find(|(_, _, part)| *part == self);
-        own.map_or_else(Default::default, |(name, about, _)| (name, about))
+    fn name_and_about(self) -> (&'static str, &'static str) {
+        let entry = Self::ALL.into_iter().find(|(_, _, part)| *part == self);
+        entry.map_or_else(Default::default, |(name, about, _)| (name, about))
     }
 }
 
@@ -138,11 +138,11 @@ impl FromStr for Shape {
 
     /// Parses `CONNECTIONSxWINDOW`, such as `4x64`.
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let number = |text: &str, most| text.parse().ok().filter(|n| (1..=most).contains(n));
-        let read = text.split_once('x').and_then(|(connections, window)| {
+        let number = |text: &str, max| text.parse().ok().filter(|n| (1..=max).contains(n));
+        let parsed = text.split_once('x').and_then(|(connections, window)| {
             Some(Self { connections: number(connections, 1_000)?, window: number(window, 10_000)? })
         });
-        read.ok_or_else(|| {
+        parsed.ok_or_else(|| {
             Invalid("expected CONNECTIONSxWINDOW, such as 4x64, up to 1000x10000".to_owned())
         })
     }
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_and_shapes_are_read() {
+    fn parses_targets_and_shapes() {
         let target = |text: &str| text.parse::<Target>().ok();
         let namesrv = "127.0.0.1:9876".parse().unwrap();
         let named = |name: &str, process| Some(Target { name: name.to_owned(), namesrv, process });

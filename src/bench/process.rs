@@ -12,29 +12,29 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use super::blocking_client;
-use super::cleanup::Scratch;
+use super::cleanup::BenchResources;
 use crate::clock::{Clock, SystemClock};
 
 /// The prefix of the environment variables that set `serve` flags.
-const PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
+const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
 /// A child process that is killed on drop.
-pub(super) struct Process {
+pub(super) struct ChildProcess {
     pub(super) id: u32,
-    scratch: Arc<Scratch>,
+    scratch: Arc<BenchResources>,
 }
 
-impl Process {
+impl ChildProcess {
     /// Runs `binary bench-child ARGS...` (see [`super::child`]) without the proxy's environment
     /// variables. Also returns its ready line, without the word `ready`.
     fn start(
-        scratch: &Arc<Scratch>,
+        scratch: &Arc<BenchResources>,
         binary: &Path,
         args: &[&str],
     ) -> anyhow::Result<(Self, String)> {
         let mut command = Command::new(binary);
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with(PREFIX) {
+            if name.to_string_lossy().starts_with(ENV_PREFIX) {
                 command.env_remove(name);
             }
         }
@@ -52,38 +52,40 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.scratch.kill(self.id);
     }
 }
 
 /// A running proxy.
-pub(super) struct Proxy {
-    pub(super) process: Process,
+pub(super) struct ProxyProcess {
+    pub(super) process: ChildProcess,
     /// The proxy's endpoint for the first master broker.
     pub(super) broker: SocketAddr,
     pub(super) admin: SocketAddr,
 }
 
-impl Proxy {
-    /// Starts a proxy with its clock set `ahead`, and waits until it accepts delayed messages.
+impl ProxyProcess {
+    /// Starts a proxy with its clock set `clock_offset`, and waits until it accepts delayed messages.
     pub(super) fn start(
-        scratch: &Arc<Scratch>,
+        scratch: &Arc<BenchResources>,
         binary: &Path,
         data: &Path,
         upstream: SocketAddr,
-        ahead: Duration,
-        more: &[&str],
+        clock_offset: Duration,
+        extra_args: &[&str],
     ) -> anyhow::Result<Self> {
-        let (ahead, upstream) = (format!("{}ms", ahead.as_millis()), upstream.to_string());
+        let (clock_offset, upstream) =
+            (format!("{}ms", clock_offset.as_millis()), upstream.to_string());
         let data = data.to_str().context("--data-dir is not valid UTF-8")?;
-        let args = ["proxy", "--clock-ahead", &ahead, "--namesrv", &upstream, "--data-dir", data];
+        let args =
+            ["proxy", "--clock-ahead", &clock_offset, "--namesrv", &upstream, "--data-dir", data];
         let ports = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--broker-ports", "0"];
         // Free space was already checked, and scrubbing would load files into the page cache.
-        let spared = ["--min-free", "0B", "--scrub-rate", "0B"];
-        let args = [&args[..], &ports, &spared, more].concat();
-        let (process, ready) = Process::start(scratch, binary, &args)?;
+        let disabled_checks = ["--min-free", "0B", "--scrub-rate", "0B"];
+        let args = [&args[..], &ports, &disabled_checks, extra_args].concat();
+        let (process, ready) = ChildProcess::start(scratch, binary, &args)?;
         let address = |name: &str| {
             let value = ready.split(' ').find_map(|word| word.strip_prefix(name));
             value
@@ -91,17 +93,17 @@ impl Proxy {
                 .with_context(|| format!("no {name} in {ready:?}"))
         };
         let (namesrv, admin) = (address("namesrv=")?, address("admin=")?);
-        Ok(Self { process, broker: blocking_client::master(namesrv)?, admin })
+        Ok(Self { process, broker: blocking_client::find_master(namesrv)?, admin })
     }
 
     /// Waits until at most `near` messages are in memory and the rest are in slot files.
-    pub(super) fn settled(&self, near: usize) -> anyhow::Result<()> {
-        let standstill = Duration::from_secs(60);
-        self.await_metric("store_near", standstill, |messages| messages <= near as f64)
+    pub(super) fn await_slot_files(&self, near: usize) -> anyhow::Result<()> {
+        let stall_timeout = Duration::from_secs(60);
+        self.await_metric("store_near", stall_timeout, |messages| messages <= near as f64)
     }
 
     /// Waits until the key index covers all slot files.
-    pub(super) fn indexed(&self) -> anyhow::Result<()> {
+    pub(super) fn await_key_index(&self) -> anyhow::Result<()> {
         self.await_metric("store_keys_ready", Duration::from_secs(300), |ready| ready == 1.0)
     }
 
@@ -109,7 +111,7 @@ impl Proxy {
     fn await_metric(
         &self,
         name: &str,
-        standstill: Duration,
+        stall_timeout: Duration,
         reached: impl Fn(f64) -> bool,
     ) -> anyhow::Result<()> {
         let clock = SystemClock::new();
@@ -122,8 +124,8 @@ impl Proxy {
             if now != last {
                 (last, since) = (now, clock.monotonic());
             }
-            if clock.monotonic() > since + standstill {
-                bail!("{name} is stuck at {now} after {standstill:?}; check for a full disk");
+            if clock.monotonic() > since + stall_timeout {
+                bail!("{name} is stuck at {now} after {stall_timeout:?}; check for a full disk");
             }
             thread::sleep(Duration::from_millis(20));
         }
@@ -133,9 +135,9 @@ impl Proxy {
     pub(super) fn metric(&self, name: &str) -> anyhow::Result<f64> {
         let mut socket = TcpStream::connect(self.admin)?;
         socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
-        let mut page = String::new();
-        socket.read_to_string(&mut page)?;
-        let value = page.lines().find_map(|line| {
+        let mut response = String::new();
+        socket.read_to_string(&mut response)?;
+        let value = response.lines().find_map(|line| {
             line.strip_prefix("rocketmq_timer_proxy_")?.strip_prefix(name)?.strip_prefix(' ')
         });
         value.and_then(|value| value.parse().ok()).with_context(|| format!("no metric {name}"))
@@ -144,15 +146,15 @@ impl Proxy {
 
 /// Starts a copy-only relay to `to`, the lower bound on any proxy's overhead. `identity` is empty,
 /// or the certificate and key paths for TLS.
-pub(super) fn copy(
-    scratch: &Arc<Scratch>,
+pub(super) fn start_copy_relay(
+    scratch: &Arc<BenchResources>,
     binary: &Path,
     to: SocketAddr,
     identity: &[&str],
-) -> anyhow::Result<(Process, SocketAddr)> {
+) -> anyhow::Result<(ChildProcess, SocketAddr)> {
     let to = to.to_string();
     let args = [&["copy", &to], identity].concat();
-    let (process, ready) = Process::start(scratch, binary, &args)?;
+    let (process, ready) = ChildProcess::start(scratch, binary, &args)?;
     Ok((process, ready.parse()?))
 }
 
@@ -169,15 +171,15 @@ pub(super) fn cpu_us(id: u32) -> Option<f64> {
 
 /// Anonymous memory, in MiB.
 pub(super) fn memory_mib(id: u32) -> Option<f64> {
-    Some(number_of(&format!("/proc/{id}/status"), "RssAnon:")? / 1024.0)
+    Some(read_proc_field(&format!("/proc/{id}/status"), "RssAnon:")? / 1024.0)
 }
 
 /// Total bytes written to storage.
-pub(super) fn written(id: u32) -> Option<f64> {
-    number_of(&format!("/proc/{id}/io"), "write_bytes:")
+pub(super) fn bytes_written(id: u32) -> Option<f64> {
+    read_proc_field(&format!("/proc/{id}/io"), "write_bytes:")
 }
 
-fn number_of(file: &str, name: &str) -> Option<f64> {
+fn read_proc_field(file: &str, name: &str) -> Option<f64> {
     let text = fs::read_to_string(file).ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()

@@ -8,10 +8,10 @@ use serde_json::{Map, Value as Json, json};
 
 /// The figures of one slice, in display order.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sample(Vec<(&'static str, Value)>);
+pub(super) struct Sample(Vec<(&'static str, FigureValue)>);
 
 #[derive(Debug, Clone, Copy)]
-enum Value {
+enum FigureValue {
     /// Reported as the median of all runs.
     Measured(f64),
     /// Reported as the sum of all runs.
@@ -22,13 +22,13 @@ impl Sample {
     /// Adds a measurement, unless it is not finite, which means that there was no data.
     pub(super) fn measured(mut self, name: &'static str, value: f64) -> Self {
         if value.is_finite() {
-            self.0.push((name, Value::Measured(value)));
+            self.0.push((name, FigureValue::Measured(value)));
         }
         self
     }
 
     /// Adds a measurement if it is available.
-    pub(super) fn known(self, name: &'static str, value: Option<f64>) -> Self {
+    pub(super) fn measured_opt(self, name: &'static str, value: Option<f64>) -> Self {
         match value {
             Some(value) => self.measured(name, value),
             None => self,
@@ -37,21 +37,21 @@ impl Sample {
 
     /// Adds a count.
     pub(super) fn counted(mut self, name: &'static str, value: usize) -> Self {
-        self.0.push((name, Value::Counted(value as u64)));
+        self.0.push((name, FigureValue::Counted(value as u64)));
         self
     }
 
     /// Returns a measurement by name.
     pub(super) fn get(&self, name: &str) -> Option<f64> {
-        self.0.iter().find_map(|(known, value)| match value {
-            Value::Measured(value) if *known == name => Some(*value),
+        self.0.iter().find_map(|(key, value)| match value {
+            FigureValue::Measured(value) if *key == name => Some(*value),
             _ => None,
         })
     }
 
     fn count(&self, name: &str) -> Option<u64> {
-        self.0.iter().find_map(|(known, value)| match value {
-            Value::Counted(value) if *known == name => Some(*value),
+        self.0.iter().find_map(|(key, value)| match value {
+            FigureValue::Counted(value) if *key == name => Some(*value),
             _ => None,
         })
     }
@@ -59,8 +59,10 @@ impl Sample {
     /// Formats the first measurement for a progress line.
     pub(super) fn headline(&self) -> String {
         let first = self.0.iter().find_map(|(name, value)| match value {
-            Value::Measured(value) => Some(format!("{} {}", number(*value), words(name))),
-            Value::Counted(_) => None,
+            FigureValue::Measured(value) => {
+                Some(format!("{} {}", format_number(*value), figure_label(name)))
+            }
+            FigureValue::Counted(_) => None,
         });
         first.unwrap_or_default()
     }
@@ -75,7 +77,7 @@ pub(super) struct Case {
 
 /// One figure of one subject, aggregated over all runs.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Cell {
+enum Aggregate {
     Measured {
         median: f64,
         low: f64,
@@ -89,7 +91,7 @@ enum Cell {
 impl Case {
     /// Sums one subject's count over all runs.
     pub(super) fn count(&self, subject: &str, name: &str) -> u64 {
-        let samples = self.subjects.iter().filter(|(known, _)| known == subject);
+        let samples = self.subjects.iter().filter(|(key, _)| key == subject);
         samples.flat_map(|(_, samples)| samples).filter_map(|sample| sample.count(name)).sum()
     }
 
@@ -99,8 +101,8 @@ impl Case {
         let samples = self.subjects.iter().flat_map(|(_, samples)| samples);
         for (name, value) in samples.flat_map(|sample| &sample.0) {
             let names = match value {
-                Value::Measured(_) => &mut measured,
-                Value::Counted(_) => &mut counted,
+                FigureValue::Measured(_) => &mut measured,
+                FigureValue::Counted(_) => &mut counted,
             };
             if !names.contains(name) {
                 names.push(*name);
@@ -110,15 +112,15 @@ impl Case {
         measured
     }
 
-    fn cell(&self, subject: usize, figure: &str) -> Option<Cell> {
+    fn aggregate(&self, subject: usize, figure: &str) -> Option<Aggregate> {
         let samples = &self.subjects.get(subject)?.1;
         let values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(figure)).collect();
         if values.is_empty() {
             let counts: Vec<u64> =
                 samples.iter().filter_map(|sample| sample.count(figure)).collect();
-            return (!counts.is_empty()).then(|| Cell::Counted(counts.iter().sum()));
+            return (!counts.is_empty()).then(|| Aggregate::Counted(counts.iter().sum()));
         }
-        let of_first = self.subjects.iter().take(subject).find_map(|(_, first)| {
+        let ratio_to_first = self.subjects.iter().take(subject).find_map(|(_, first)| {
             let pairs = first.iter().zip(samples);
             let ratios = pairs.filter_map(|(first, own)| {
                 let (first, own) = (first.get(figure)?, own.get(figure)?);
@@ -129,7 +131,7 @@ impl Case {
         });
         let low = values.iter().copied().fold(f64::INFINITY, f64::min);
         let high = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-        Some(Cell::Measured { median: median(values), low, high, ratio: of_first })
+        Some(Aggregate::Measured { median: median(values), low, high, ratio: ratio_to_first })
     }
 
     /// Formats a table with one row per figure and one column per subject.
@@ -137,9 +139,9 @@ impl Case {
         let mut lines = vec![vec![String::new()]];
         lines[0].extend(self.subjects.iter().map(|(name, _)| name.clone()));
         for figure in self.figures() {
-            let mut line = vec![format!("  {}", words(figure))];
-            let cells = (0..self.subjects.len()).map(|subject| self.cell(subject, figure));
-            line.extend(cells.map(|cell| cell.map_or_else(|| "-".to_owned(), text)));
+            let mut line = vec![format!("  {}", figure_label(figure))];
+            let cells = (0..self.subjects.len()).map(|subject| self.aggregate(subject, figure));
+            line.extend(cells.map(|cell| cell.map_or_else(|| "-".to_owned(), format_cell)));
             lines.push(line);
         }
         let columns = self.subjects.len() + 1;
@@ -164,11 +166,11 @@ impl Case {
         self.subjects.iter().enumerate().map(|(subject, (name, _))| {
             let mut figures = Map::new();
             for figure in self.figures() {
-                let value = match self.cell(subject, figure) {
-                    Some(Cell::Measured { median, low, high, ratio }) => {
+                let value = match self.aggregate(subject, figure) {
+                    Some(Aggregate::Measured { median, low, high, ratio }) => {
                         json!({"median": median, "low": low, "high": high, "ratio": ratio})
                     }
-                    Some(Cell::Counted(count)) => json!(count),
+                    Some(Aggregate::Counted(count)) => json!(count),
                     None => continue,
                 };
                 figures.insert(figure.to_owned(), value);
@@ -178,28 +180,29 @@ impl Case {
     }
 }
 
-fn text(cell: Cell) -> String {
+fn format_cell(cell: Aggregate) -> String {
     match cell {
-        Cell::Counted(count) => number(count as f64),
-        Cell::Measured { median, low, high, ratio } => {
-            let mut text = number(median);
+        Aggregate::Counted(count) => format_number(count as f64),
+        Aggregate::Measured { median, low, high, ratio } => {
+            let mut text = format_number(median);
             if low < high {
-                write!(text, " ({}..{})", number(low), number(high)).unwrap_or_default();
+                write!(text, " ({}..{})", format_number(low), format_number(high))
+                    .unwrap_or_default();
             }
             if let Some(ratio) = ratio {
-                write!(text, " = {} x", number(ratio)).unwrap_or_default();
+                write!(text, " = {} x", format_number(ratio)).unwrap_or_default();
             }
             text
         }
     }
 }
 
-fn words(name: &str) -> String {
+fn figure_label(name: &str) -> String {
     name.replace('_', " ")
 }
 
 /// Formats a number with about three significant digits and thousands separators.
-pub(super) fn number(value: f64) -> String {
+pub(super) fn format_number(value: f64) -> String {
     let decimals = match value.abs() {
         size if size >= 100.0 || size == 0.0 || size.fract() == 0.0 => 0,
         size if size >= 10.0 => 1,
@@ -220,8 +223,8 @@ pub(super) fn number(value: f64) -> String {
 }
 
 /// Formats an integer with thousands separators.
-pub(super) fn count(count: usize) -> String {
-    number(count as f64)
+pub(super) fn format_count(count: usize) -> String {
+    format_number(count as f64)
 }
 
 /// For an even number of values, returns the higher of the two middle ones.
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_has_medians_spreads_and_ratios_by_run() {
+    fn table_shows_medians_ranges_and_per_run_ratios() {
         insta::assert_snapshot!(case().table(), @r"
         4 x 64
                         bare                   proxy
@@ -273,14 +276,14 @@ mod tests {
     }
 
     #[test]
-    fn without_answers_there_is_no_time_of_them() {
+    fn omits_latency_when_there_are_no_responses() {
         let sample = Sample::default().measured("answer_p50_ms", f64::NAN).counted("refused", 0);
         let case = Case { name: String::new(), subjects: vec![("proxy".to_owned(), vec![sample])] };
         assert_eq!(case.figures(), ["refused"]);
     }
 
     #[test]
-    fn numbers_are_short() {
+    fn formats_numbers_with_three_significant_digits() {
         for (value, text) in [
             (0.0, "0"),
             (0.1234, "0.123"),
@@ -291,7 +294,7 @@ mod tests {
             (-1_234_567.8, "-1,234,568"),
             (-123.0, "-123"),
         ] {
-            assert_eq!(number(value), text);
+            assert_eq!(format_number(value), text);
         }
     }
 }

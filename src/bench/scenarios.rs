@@ -13,12 +13,12 @@ mod steady_load;
 mod tls;
 mod transactions;
 
-use super::environment::Bench;
+use super::environment::BenchContext;
 use super::options::Part;
 use super::report::{Case, Sample};
 
 /// Runs one scenario.
-pub(super) fn measure(part: Part, bench: &Bench) -> anyhow::Result<Vec<Case>> {
+pub(super) fn measure(part: Part, bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     match part {
         Part::Disk => disk::measure(bench),
         Part::Hold => hold::measure(bench),
@@ -41,13 +41,13 @@ fn alternate<S>(
     subjects: &[(String, S)],
     mut slice: impl FnMut(&S) -> anyhow::Result<Sample>,
 ) -> anyhow::Result<Case> {
-    let mut taken: Vec<_> = subjects.iter().map(|(name, _)| (name.clone(), Vec::new())).collect();
+    let mut samples: Vec<_> = subjects.iter().map(|(name, _)| (name.clone(), Vec::new())).collect();
     for run in 1..=runs {
-        for ((name, subject), (_, taken)) in subjects.iter().zip(&mut taken) {
+        for ((name, subject), (_, samples)) in subjects.iter().zip(&mut samples) {
             let sample = slice(subject)?;
             note!("{}, {case}, run {run} of {runs}: {name}: {}", part.name(), sample.headline());
-            taken.push(sample);
+            samples.push(sample);
         }
     }
-    Ok(Case { name: case, subjects: taken })
+    Ok(Case { name: case, subjects: samples })
 }

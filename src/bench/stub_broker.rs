@@ -10,95 +10,99 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use memchr::memmem::Finder;
 
-use super::blocking_client::Wire;
-use super::ledger::Ledger;
-use super::load_generator::{QUEUES, integer, number_in};
-use super::stub_transactions::Halves;
+use super::blocking_client::BlockingConn;
+use super::ledger::TimingLedger;
+use super::load_generator::{QUEUES, json_integer, message_number};
+use super::stub_transactions::HalfMessageStore;
 use crate::remoting::batch::Entries;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 
 /// Runs until the process exits.
-pub(super) struct Stub {
+pub(super) struct StubBroker {
     pub(super) address: SocketAddr,
-    ledger: Arc<ArcSwap<Ledger>>,
+    ledger: Arc<ArcSwap<TimingLedger>>,
 }
 
-impl Stub {
+impl StubBroker {
     pub(super) fn start() -> anyhow::Result<Self> {
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot bind a loopback port")?;
         let address = listener.local_addr()?;
-        let ledger = Arc::new(ArcSwap::from_pointee(Ledger::new(0)));
+        let ledger = Arc::new(ArcSwap::from_pointee(TimingLedger::new(0)));
         let current = Arc::clone(&ledger);
-        let halves = Arc::new(Halves::default());
+        let half_messages = Arc::new(HalfMessageStore::default());
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let (ledger, halves) = (Arc::clone(&current), Arc::clone(&halves));
+                let (ledger, half_messages) = (Arc::clone(&current), Arc::clone(&half_messages));
                 // On an error, the client sees the connection close.
-                thread::spawn(move || serve(socket, address, &ledger, &halves).unwrap_or_default());
+                thread::spawn(move || {
+                    serve(socket, address, &ledger, &half_messages).unwrap_or_default()
+                });
             }
         });
         Ok(Self { address, ledger })
     }
 
     /// Records all later arrivals in `ledger`.
-    pub(super) fn note_in(&self, ledger: &Arc<Ledger>) {
+    pub(super) fn set_ledger(&self, ledger: &Arc<TimingLedger>) {
         self.ledger.store(Arc::clone(ledger));
     }
 }
 
 fn serve(
     socket: TcpStream,
-    own: SocketAddr,
-    ledger: &ArcSwap<Ledger>,
-    halves: &Halves,
+    address: SocketAddr,
+    ledger: &ArcSwap<TimingLedger>,
+    half_messages: &HalfMessageStore,
 ) -> anyhow::Result<()> {
-    let mut wire = Wire::over(socket)?;
-    let is_half = Finder::new("TRAN_MSG");
-    let mut answers = Vec::new();
-    while wire.fill()? {
+    let mut conn = BlockingConn::from_socket(socket)?;
+    let half_finder = Finder::new("TRAN_MSG");
+    let mut responses = Vec::new();
+    while conn.fill()? {
         let ledger = ledger.load();
         let now = ledger.now();
-        answers.clear();
-        while let Some(frame) = wire.frame()? {
+        responses.clear();
+        while let Some(frame) = conn.next_frame()? {
             let header = frame.header();
-            let opaque = integer(header, b"\"opaque\":").unwrap_or_default();
-            match integer(header, b"\"code\":").map(|code| code as i32) {
+            let opaque = json_integer(header, b"\"opaque\":").unwrap_or_default();
+            match json_integer(header, b"\"code\":").map(|code| code as i32) {
                 Some(request::SEND_MESSAGE | request::SEND_MESSAGE_V2)
-                    if is_half.find(header).is_none() =>
+                    if half_finder.find(header).is_none() =>
                 {
-                    note(&ledger, &frame.body(), now);
-                    stored(opaque, 1, &mut answers);
+                    record_arrival(&ledger, &frame.body(), now);
+                    write_send_response(opaque, 1, &mut responses);
                 }
                 Some(request::SEND_BATCH_MESSAGE) => {
                     let mut messages = 0;
                     for entry in Entries::new(&frame.body()) {
-                        note(&ledger, entry?.body, now);
+                        record_arrival(&ledger, entry?.body, now);
                         messages += 1;
                     }
-                    stored(opaque, messages, &mut answers);
+                    write_send_response(opaque, messages, &mut responses);
                 }
                 _ => {
-                    let asked = Command::decode(&frame)?;
-                    let answer = halves.answer(&asked).map_or_else(|| answer(&asked, own), Ok)?;
-                    answers.extend_from_slice(&answer.encode());
+                    let command = Command::decode(&frame)?;
+                    let reply = half_messages
+                        .handle(&command)
+                        .map_or_else(|| handle_request(&command, address), Ok)?;
+                    responses.extend_from_slice(&reply.encode());
                 }
             }
         }
-        wire.write(&answers)?;
+        conn.write(&responses)?;
     }
     Ok(())
 }
 
-fn note(ledger: &Ledger, body: &[u8], now: i64) {
-    if let Some(id) = number_in(body) {
-        ledger.arrived(id, now);
+fn record_arrival(ledger: &TimingLedger, body: &[u8], now: i64) {
+    if let Some(id) = message_number(body) {
+        ledger.record_arrival(id, now);
     }
 }
 
 /// Appends a broker's success response to a send of `messages` messages.
-fn stored(opaque: i64, messages: usize, out: &mut Vec<u8>) {
+fn write_send_response(opaque: i64, messages: usize, out: &mut Vec<u8>) {
     let ids = vec!["7F000001000078BF000000000000ABCD"; messages].join(",");
     let header = format!(
         "{{\"code\":0,\"extFields\":{{\"queueId\":\"0\",\"TRACE_ON\":\"true\",\
@@ -112,14 +116,15 @@ fn stored(opaque: i64, messages: usize, out: &mut Vec<u8>) {
 }
 
 /// Responds to requests other than sends and transactions.
-fn answer(asked: &Command, own: SocketAddr) -> anyhow::Result<Command> {
-    if asked.header.code == request::GET_KVLIST_BY_NAMESPACE {
+fn handle_request(command: &Command, address: SocketAddr) -> anyhow::Result<Command> {
+    if command.header.code == request::GET_KVLIST_BY_NAMESPACE {
         // No topic has an order configuration.
-        return Ok(asked.reply(response::QUERY_NOT_FOUND, None));
+        return Ok(command.reply(response::QUERY_NOT_FOUND, None));
     }
-    let mut answer = asked.reply(response::SUCCESS, None);
-    let data = format!(r#"{{"brokerAddrs":{{0:"{own}"}},"brokerName":"stub","cluster":"stub"}}"#);
-    let body = match asked.header.code {
+    let mut reply = command.reply(response::SUCCESS, None);
+    let data =
+        format!(r#"{{"brokerAddrs":{{0:"{address}"}},"brokerName":"stub","cluster":"stub"}}"#);
+    let body = match command.header.code {
         request::GET_ROUTEINFO_BY_TOPIC => format!(
             r#"{{"brokerDatas":[{data}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"stub","perm":6,"readQueueNums":{QUEUES},"topicSysFlag":0,"writeQueueNums":{QUEUES}}}]}}"#
         ),
@@ -128,6 +133,6 @@ fn answer(asked: &Command, own: SocketAddr) -> anyhow::Result<Command> {
         ),
         _ => String::new(),
     };
-    answer.body = Bytes::from(body);
-    Ok(answer)
+    reply.body = Bytes::from(body);
+    Ok(reply)
 }

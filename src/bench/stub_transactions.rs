@@ -15,67 +15,70 @@ use crate::remoting::send::{Send, SendField};
 
 /// Half messages by commit log offset, kept until their transaction ends.
 #[derive(Debug, Default)]
-pub(super) struct Halves {
-    next: AtomicU64,
-    kept: Mutex<HashMap<u64, BrokerMessage>>,
+pub(super) struct HalfMessageStore {
+    next_offset: AtomicU64,
+    messages: Mutex<HashMap<u64, BrokerMessage>>,
 }
 
-impl Halves {
+impl HalfMessageStore {
     /// Handles a half message send, a lookup or a commit. Returns `None` for other requests.
-    pub(super) fn answer(&self, asked: &Command) -> Option<Command> {
-        let place = |key| std::str::from_utf8(asked.header.ext.get(key)?).ok()?.parse::<u64>().ok();
-        let mut kept = self.kept.lock();
-        let mut answer = asked.reply(response::SUCCESS, None);
-        match asked.header.code {
+    pub(super) fn handle(&self, command: &Command) -> Option<Command> {
+        let offset =
+            |key| std::str::from_utf8(command.header.ext.get(key)?).ok()?.parse::<u64>().ok();
+        let mut messages = self.messages.lock();
+        let mut reply = command.reply(response::SUCCESS, None);
+        match command.header.code {
             request::VIEW_MESSAGE_BY_ID => {
                 let mut body = Vec::new();
-                kept.get(&place("offset")?)?.write(&mut body)?;
-                answer.body = body.into();
+                messages.get(&offset("offset")?)?.write(&mut body)?;
+                reply.body = body.into();
             }
             request::END_TRANSACTION => {
-                kept.remove(&place("commitLogOffset")?);
+                messages.remove(&offset("commitLogOffset")?);
             }
             request::SEND_MESSAGE | request::SEND_MESSAGE_V2 => {
-                let place = self.next.fetch_add(1, Ordering::Relaxed);
-                kept.insert(place, half(asked, place)?);
-                let id = message_id::encode(Ipv4Addr::LOCALHOST.into(), 1, place);
+                let offset = self.next_offset.fetch_add(1, Ordering::Relaxed);
+                messages.insert(offset, half_message(command, offset)?);
+                let id = message_id::encode(Ipv4Addr::LOCALHOST.into(), 1, offset);
                 // Use the plain offset, so that the id is not mistaken for a held message's.
-                let id = [&id[..16], format!("{place:016X}").as_bytes()].concat();
+                let id = [&id[..16], format!("{offset:016X}").as_bytes()].concat();
                 let fields = [
                     ("msgId", id),
-                    ("queueOffset", place.to_string().into_bytes()),
+                    ("queueOffset", offset.to_string().into_bytes()),
                     ("queueId", b"0".to_vec()),
                 ];
                 for (key, value) in fields {
-                    answer.header.ext.set(key.into(), value.into());
+                    reply.header.ext.set(key.into(), value.into());
                 }
             }
             _ => return None,
         }
-        Some(answer)
+        Some(reply)
     }
 }
 
 /// Builds the half message as a stock broker stores it.
-fn half(send: &Command, place: u64) -> Option<BrokerMessage> {
+fn half_message(send: &Command, offset: u64) -> Option<BrokerMessage> {
     let view = Send::of(&send.header)?;
     let topic = std::str::from_utf8(view.topic()).ok()?;
-    let own = [(name::REAL_TOPIC, topic), (name::REAL_QID, "0")];
+    let real_destination = [(name::REAL_TOPIC, topic), (name::REAL_QID, "0")];
     let host = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let born = std::str::from_utf8(view.field(SendField::BornTimestamp)?).ok()?.parse().ok()?;
     Some(BrokerMessage {
         queue: 0,
         flag: 0,
-        queue_offset: place.cast_signed(),
-        log_offset: place.cast_signed(),
+        queue_offset: offset.cast_signed(),
+        log_offset: offset.cast_signed(),
         sys_flag: 0,
         born_ms: born,
-        born_at: host,
+        born_host: host,
         stored_ms: born,
-        stored_at: host,
-        reconsumed: 0,
+        store_host: host,
+        reconsume_times: 0,
         topic: "RMQ_SYS_TRANS_HALF_TOPIC".into(),
-        properties: Properties::new(view.properties().bytes()).with(&own).into(),
+        properties: Properties::new(view.properties().bytes())
+            .with_entries(&real_destination)
+            .into(),
         body: send.body.clone(),
     })
 }

@@ -4,24 +4,24 @@
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::report::number;
+use super::report::format_number;
 
 /// Selects a figure by scenario (empty for all), substring of the case name, subject and figure
 /// name. Counts are summed over all matches, and their subject matches as a prefix.
-type Of = [String; 4];
+type FigureSelector = [String; 4];
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Bar {
+struct Threshold {
     what: String,
-    of: Of,
+    of: FigureSelector,
     /// Use the ratio to the first subject instead of the median.
     #[serde(default)]
     ratio: bool,
     /// Divide by this figure.
-    over: Option<Of>,
+    over: Option<FigureSelector>,
     /// Subtract this figure.
-    beyond: Option<Of>,
+    beyond: Option<FigureSelector>,
     most: Option<f64>,
     least: Option<f64>,
     /// The bottleneck that limits the result.
@@ -29,59 +29,67 @@ struct Bar {
     why: Option<String>,
 }
 
-impl Bar {
-    fn seen(&self, parts: &Map<String, Value>) -> Option<f64> {
-        let seen = figure(parts, &self.of, if self.ratio { "ratio" } else { "median" })?;
-        let other = |of: &Option<Of>, none| match of {
-            Some(of) => figure(parts, of, "median"),
-            None => Some(none),
+impl Threshold {
+    fn measure(&self, parts: &Map<String, Value>) -> Option<f64> {
+        let measured_value =
+            find_figure(parts, &self.of, if self.ratio { "ratio" } else { "median" })?;
+        let other = |of: &Option<FigureSelector>, default| match of {
+            Some(of) => find_figure(parts, of, "median"),
+            None => Some(default),
         };
-        Some(seen / other(&self.over, 1.0)? - other(&self.beyond, 0.0)?)
+        Some(measured_value / other(&self.over, 1.0)? - other(&self.beyond, 0.0)?)
     }
 }
 
-fn figure(parts: &Map<String, Value>, of: &Of, which: &str) -> Option<f64> {
+fn find_figure(parts: &Map<String, Value>, of: &FigureSelector, statistic: &str) -> Option<f64> {
     let [part, case, subject, name] = of;
-    let parts = parts.iter().filter(|(known, _)| part.is_empty() || *known == part);
+    let parts = parts.iter().filter(|(scenario, _)| part.is_empty() || *scenario == part);
     let rows = parts.flat_map(|(_, rows)| rows.as_array().into_iter().flatten());
-    let is_of = |row: &&Value| row["case"].as_str().is_some_and(|it| it.contains(case.as_str()));
-    let rows: Vec<_> = rows.filter(is_of).collect();
+    let matches_case =
+        |row: &&Value| row["case"].as_str().is_some_and(|it| it.contains(case.as_str()));
+    let rows: Vec<_> = rows.filter(matches_case).collect();
     let measured = rows.iter().filter(|row| row["subject"] == subject.as_str());
-    measured.clone().find_map(|row| row["figures"][name][which].as_f64()).or_else(|| {
-        let fits = |row: &&&Value| {
+    measured.clone().find_map(|row| row["figures"][name][statistic].as_f64()).or_else(|| {
+        let matches_subject = |row: &&&Value| {
             row["subject"].as_str().is_some_and(|it| it.starts_with(subject.as_str()))
         };
-        let counts = rows.iter().filter(fits).filter_map(|row| row["figures"][name].as_f64());
+        let counts =
+            rows.iter().filter(matches_subject).filter_map(|row| row["figures"][name].as_f64());
         counts.reduce(|sum, count| sum + count)
     })
 }
 
 /// Returns a JSON verdict for each threshold whose figures were measured.
-pub(super) fn judged(parts: &Map<String, Value>) -> Vec<Value> {
+pub(super) fn evaluate(parts: &Map<String, Value>) -> Vec<Value> {
     // A test checks that the file parses.
-    let bars: Vec<Bar> = serde_json::from_str(include_str!("thresholds.json")).unwrap_or_default();
-    let judge = |bar: Bar| {
-        let seen = bar.seen(parts)?;
-        let (words, limit, met) = match (bar.most, bar.least) {
-            (Some(most), _) => ("at most", most, seen <= most),
-            (None, least) => ("at least", least?, seen >= least?),
+    let thresholds: Vec<Threshold> =
+        serde_json::from_str(include_str!("thresholds.json")).unwrap_or_default();
+    let check = |threshold: Threshold| {
+        let measured_value = threshold.measure(parts)?;
+        let (comparison, limit, met) = match (threshold.most, threshold.least) {
+            (Some(max), _) => ("at most", max, measured_value <= max),
+            (None, min) => ("at least", min?, measured_value >= min?),
         };
         Some(
-            json!({"what": bar.what, "bar": format!("{words} {}", number(limit)), "seen": seen, "met": met}),
+            json!({"what": threshold.what, "bar": format!("{comparison} {}", format_number(limit)), "seen": measured_value, "met": met}),
         )
     };
-    bars.into_iter().filter_map(judge).collect()
+    thresholds.into_iter().filter_map(check).collect()
 }
 
 /// Formats the verdicts of [`evaluate`] as a table.
-pub(super) fn table(bars: &[Value]) -> String {
-    let text = |bar: &Value, key: &str| bar[key].as_str().unwrap_or_default().to_owned();
-    let width = bars.iter().map(|bar| text(bar, "what").chars().count()).max().unwrap_or_default();
-    let lines = bars.iter().map(|bar| {
-        let (what, wanted) = (text(bar, "what"), text(bar, "bar"));
-        let seen = number(bar["seen"].as_f64().unwrap_or(f64::NAN));
-        let met = if bar["met"] == true { "met" } else { "MISSED" };
-        format!("  {what:<width$}   {wanted:<16}   {seen:>7}   {met}\n")
+pub(super) fn table(verdicts: &[Value]) -> String {
+    let text = |verdict: &Value, key: &str| verdict[key].as_str().unwrap_or_default().to_owned();
+    let width = verdicts
+        .iter()
+        .map(|verdict| text(verdict, "what").chars().count())
+        .max()
+        .unwrap_or_default();
+    let lines = verdicts.iter().map(|verdict| {
+        let (what, limit) = (text(verdict, "what"), text(verdict, "bar"));
+        let measured_value = format_number(verdict["seen"].as_f64().unwrap_or(f64::NAN));
+        let met = if verdict["met"] == true { "met" } else { "MISSED" };
+        format!("  {what:<width$}   {limit:<16}   {measured_value:>7}   {met}\n")
     });
     lines.collect()
 }
@@ -91,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn promises_are_judged_by_what_a_run_has() {
+    fn evaluates_only_thresholds_that_were_measured() {
         let row = |case: &str, subject: &str, figures: Value| json!({"case": case, "subject": subject, "figures": figures});
         let steady = |subject: &str, early: u64| {
             let late = json!({"median": 0.5, "ratio": null});
@@ -103,19 +111,19 @@ mod tests {
             )
         };
         let parts = json!({"steady": [steady("stock 5.3.3", 9), steady("proxy", 0), steady("proxy + 4.9.7", 1)]});
-        let bars = judged(parts.as_object().unwrap());
-        let early = &bars[0];
+        let verdicts = evaluate(parts.as_object().unwrap());
+        let early = &verdicts[0];
         assert_eq!((&early["seen"], &early["met"]), (&json!(1.0), &json!(false)), "{early}");
-        let late = bars
+        let late = verdicts
             .iter()
-            .find(|bar| bar["what"].as_str().unwrap().contains("beyond a bare sleep"))
+            .find(|verdict| verdict["what"].as_str().unwrap().contains("beyond a bare sleep"))
             .unwrap();
         assert_eq!((&late["seen"], &late["met"]), (&json!(0.25), &json!(true)), "{late}");
-        assert_eq!(bars.len(), 3, "{bars:?}");
-        insta::assert_snapshot!(table(&bars[..2]), @r"
+        assert_eq!(verdicts.len(), 3, "{verdicts:?}");
+        insta::assert_snapshot!(table(&verdicts[..2]), @r"
           early messages, all runs                         at most 0                1   MISSED
           p99 lateness at a stub beyond a bare sleep, ms   at most 1            0.250   met
         ");
-        assert_eq!(judged(&Map::new()), [] as [Value; 0]);
+        assert_eq!(evaluate(&Map::new()), [] as [Value; 0]);
     }
 }

@@ -9,7 +9,7 @@ use anyhow::Context;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
-use super::{Action, EXIT_USAGE, exit_code, read, stray_variables};
+use super::{Action, EXIT_USAGE, exit_code, parse_action, stray_variables};
 use crate::bench::child;
 use crate::cli::commands::{admin, audit, check, inspect, send, transfer};
 use crate::clock::SystemClock;
@@ -18,7 +18,7 @@ use crate::{app, bench};
 
 /// Runs the program with the process's arguments and environment. Installs the global logger.
 pub fn main() -> ExitCode {
-    let action = match read(std::env::args_os()) {
+    let action = match parse_action(std::env::args_os()) {
         Ok(action) => action,
         Err(error) => {
             // If the terminal is closed, the error cannot be reported anywhere.
@@ -29,38 +29,38 @@ pub fn main() -> ExitCode {
     // These commands print their own results, which logs would only repeat.
     let quiet = matches!(action, Action::Bench(_) | Action::Send(_) | Action::Check(_));
     let level = if quiet { LevelFilter::ERROR } else { LevelFilter::INFO };
-    if let Err(error) = start_log(level) {
+    if let Err(error) = init_logging(level) {
         note!("error: {error:#}");
         return ExitCode::from(EXIT_USAGE);
     }
-    let done = match action {
+    let result = match action {
         Action::Serve(settings) => {
-            log_effective(&settings);
+            log_effective_config(&settings);
             run(app::run(*settings, Arc::new(SystemClock::new())))
         }
         Action::Inspect(dir) => inspect::inspect(&dir),
         Action::Verify(dir) => inspect::verify(&dir),
-        Action::Ask(proxy, command) => run_to_code(admin::run(&proxy, &command)),
-        Action::Move(proxy, wanted) => run_to_code(transfer::run(&proxy, &wanted)),
-        Action::Send(errand) => run_to_code(send::send(&errand)),
-        Action::Audit(search) => run_to_code(audit::audit(&search)),
+        Action::Admin(proxy, command) => run_to_code(admin::run(&proxy, &command)),
+        Action::Transfer(proxy, request) => run_to_code(transfer::run(&proxy, &request)),
+        Action::Send(send_options) => run_to_code(send::send(&send_options)),
+        Action::Audit(audit_options) => run_to_code(audit::audit(&audit_options)),
         Action::Check(settings) => run_to_code(check::check(*settings)),
         Action::Bench(options) => bench::run(*options),
-        Action::BenchProxy(settings, ahead) => run(child::proxy(*settings, ahead)),
-        Action::BenchCopy(to, identity) => run(child::copy(to, identity)),
+        Action::BenchProxy(settings, ahead) => run(child::run_proxy(*settings, ahead)),
+        Action::BenchCopy(to, identity) => run(child::run_copy_relay(to, identity)),
     };
-    done.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         note!("error: {error:#}");
         ExitCode::FAILURE
     })
 }
 
 /// Runs a future on a multi-threaded runtime.
-fn run(served: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
-    run_to_code(async { served.await.map(|()| ExitCode::SUCCESS) })
+fn run(future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    run_to_code(async { future.await.map(|()| ExitCode::SUCCESS) })
 }
 
-fn run_to_code(served: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+fn run_to_code(future: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     // At least two workers, so that one slow task cannot stall relaying.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
     tokio::runtime::Builder::new_multi_thread()
@@ -69,10 +69,10 @@ fn run_to_code(served: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow
         .enable_all()
         .build()
         .context("cannot start the runtime")?
-        .block_on(served)
+        .block_on(future)
 }
 
-fn start_log(level: LevelFilter) -> anyhow::Result<()> {
+fn init_logging(level: LevelFilter) -> anyhow::Result<()> {
     let filter = EnvFilter::builder()
         .with_default_directive(level.into())
         .from_env()
@@ -87,7 +87,7 @@ fn start_log(level: LevelFilter) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn log_effective(settings: &Settings) {
+fn log_effective_config(settings: &Settings) {
     let flags: Vec<_> =
         settings.flags().into_iter().map(|(flag, value)| format!("--{flag}={value:?}")).collect();
     let version = env!("CARGO_PKG_VERSION");

@@ -4,30 +4,30 @@ use crate::bench::Part;
 /// Parses `serve` with a fixed `--namesrv` and these arguments.
 fn serve(args: &[&str]) -> Result<Settings, clap::Error> {
     let all = ["rocketmq-timer-proxy", "serve", "--namesrv", "10.0.0.1:9876"];
-    match read(all.iter().chain(args).map(OsString::from))? {
+    match parse_action(all.iter().chain(args).map(OsString::from))? {
         Action::Serve(settings) => Ok(*settings),
         other => panic!("{other:?}"),
     }
 }
 
-fn refusal(args: &[&str]) -> String {
+fn usage_error(args: &[&str]) -> String {
     let error = serve(args).unwrap_err();
     assert_eq!(exit_code(&error), EXIT_USAGE, "{args:?}");
     error.to_string()
 }
 
 #[test]
-fn clap_finds_no_fault_with_the_definition() {
+fn clap_definition_is_valid() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn defaults_are_those_of_the_types() {
+fn flag_defaults_match_settings_defaults() {
     assert_eq!(serve(&[]).unwrap(), Settings::new("10.0.0.1:9876").unwrap());
 }
 
 #[test]
-fn programs_of_their_own_are_told_the_same() {
+fn public_parse_returns_matching_task() {
     let command = |line: &str| parse(line.split(' ').map(OsString::from)).unwrap();
     let serve = "x serve --namesrv a:1 --grace 3s";
     assert!(matches!(command(serve), Task::Serve(config) if config.grace.as_secs() == 3));
@@ -101,7 +101,7 @@ fn every_flag_changes_the_configuration() {
 }
 
 #[test]
-fn maximum_delays_across_the_32_bit_borders() {
+fn parses_max_delay_across_32_bit_limits() {
     for (text, ms) in [
         ("1s", 1_000),
         ("3d", 259_200_000),
@@ -119,15 +119,15 @@ fn maximum_delays_across_the_32_bit_borders() {
         assert_eq!(config.policy.max_delay_ms, ms, "{text}");
     }
     for text in ["0", "0s", "999ms", "-1", "-1s", "36500d", "3660d1ms", "later", "5", ""] {
-        let said = refusal(&[&format!("--max-delay={text}")]);
+        let message = usage_error(&[&format!("--max-delay={text}")]);
         let named = format!("invalid value '{text}' for '--max-delay <DURATION>'");
         let named = if text.is_empty() { "'--max-delay <DURATION>'".to_owned() } else { named };
-        assert!(said.contains(&named), "{said}");
+        assert!(message.contains(&named), "{message}");
     }
 }
 
 #[test]
-fn what_a_flag_with_a_range_cannot_read_is_answered_with_the_range() {
+fn invalid_value_error_shows_valid_range() {
     let ranges = [
         ("--max-delay <DURATION>", "1s to 3660d"),
         ("--park-after <DURATION>", "1s to 30d"),
@@ -138,72 +138,81 @@ fn what_a_flag_with_a_range_cannot_read_is_answered_with_the_range() {
     for (shown, range) in ranges {
         let (flag, _) = shown.split_once(' ').unwrap();
         for value in ["-1s", "-1", "-1MiB", "1", "99999999999999999999d"] {
-            let said = refusal(&[flag, value]);
-            assert!(said.contains(&format!("invalid value '{value}' for '{shown}': ")), "{said}");
-            assert!(said.contains(&format!("; the valid range is {range}\n")), "{said}");
+            let message = usage_error(&[flag, value]);
+            assert!(
+                message.contains(&format!("invalid value '{value}' for '{shown}': ")),
+                "{message}"
+            );
+            assert!(message.contains(&format!("; the valid range is {range}\n")), "{message}");
         }
-        for forgotten in [&[flag, "--flush", "sync"][..], &[flag]] {
-            let said = refusal(forgotten);
-            assert!(said.contains(&format!("'{shown}' but none was supplied")), "{said}");
+        for without_value in [&[flag, "--flush", "sync"][..], &[flag]] {
+            let message = usage_error(without_value);
+            assert!(message.contains(&format!("'{shown}' but none was supplied")), "{message}");
         }
     }
 }
 
 #[test]
-fn what_flags_contradict_ends_with_the_usage_of_serve() {
+fn conflicting_flags_show_serve_usage() {
     for args in
         [&["--listen", "0.0.0.0:9877"][..], &["--listen", "127.0.0.1:1", "--admin", "127.0.0.1:1"]]
     {
-        let said = refusal(args);
-        assert!(said.contains("\nUsage: rocketmq-timer-proxy serve [OPTIONS] --namesrv"), "{said}");
+        let message = usage_error(args);
+        assert!(
+            message.contains("\nUsage: rocketmq-timer-proxy serve [OPTIONS] --namesrv"),
+            "{message}"
+        );
     }
 }
 
 #[test]
-fn a_flag_with_one_letter_changed_is_answered_with_the_right_one() {
+fn misspelled_flag_gets_a_suggestion() {
     for (flag, _) in serve(&[]).unwrap().flags() {
         let mut typo = format!("--{flag}");
         typo.insert(4, 'x');
-        let said = refusal(&[&typo, "1"]);
-        assert!(said.contains(&format!("--{flag}")), "{said}");
+        let message = usage_error(&[&typo, "1"]);
+        assert!(message.contains(&format!("--{flag}")), "{message}");
     }
-    assert!(refusal(&["--flush", "sink"]).contains("[possible values: sync, async]"));
+    assert!(usage_error(&["--flush", "sink"]).contains("[possible values: sync, async]"));
 }
 
 /// Clap does not enforce `requires` if the required argument conflicts with one that is present.
 #[test]
-fn cancelling_by_time_takes_nothing_that_is_for_a_key() {
-    let refused = |args: &str| {
+fn cancel_by_time_rejects_key_flags() {
+    let error_for = |args: &str| {
         let args = format!("x cancel --topic T {args}");
         Cli::try_parse_from(args.trim().split(' ')).err().map(|error| error.to_string())
     };
-    assert_eq!(refused("--from 1h --to 2h"), None);
-    assert_eq!(refused("key --tag t --expect 3"), None);
+    assert_eq!(error_for("--from 1h --to 2h"), None);
+    assert_eq!(error_for("key --tag t --expect 3"), None);
     for args in ["--to 2h --tag t", "--from 1h --expect 3", "key --from 1h", "key --confirm x"] {
-        assert!(refused(args).is_some_and(|why| why.contains("cannot be used with")), "{args}");
+        assert!(error_for(args).is_some_and(|why| why.contains("cannot be used with")), "{args}");
     }
-    assert!(refused("").is_some_and(|why| why.contains("--from <TIME>")));
+    assert!(error_for("").is_some_and(|why| why.contains("--from <TIME>")));
 }
 
 #[test]
-fn a_flag_given_twice_is_refused() {
-    let said = refusal(&["--max-delay", "1d", "--max-delay", "2d"]);
-    assert!(said.contains("'--max-delay <DURATION>' cannot be used multiple times"), "{said}");
+fn rejects_repeated_flag() {
+    let message = usage_error(&["--max-delay", "1d", "--max-delay", "2d"]);
+    assert!(
+        message.contains("'--max-delay <DURATION>' cannot be used multiple times"),
+        "{message}"
+    );
 }
 
 #[test]
 fn a_wildcard_needs_an_address_to_advertise() {
     for wildcard in ["0.0.0.0:9877", "[::]:9877"] {
-        let said = refusal(&["--listen", wildcard]);
-        assert!(said.contains("--advertise is required"), "{said}");
+        let message = usage_error(&["--listen", wildcard]);
+        assert!(message.contains("--advertise is required"), "{message}");
     }
     let settings = serve(&["--listen", "0.0.0.0:9877", "--advertise", "10.0.0.7"]).unwrap();
     assert_eq!(settings.config.advertise, "10.0.0.7");
-    assert!(refusal(&["--advertise", "0.0.0.0"]).contains("wildcard"));
+    assert!(usage_error(&["--advertise", "0.0.0.0"]).contains("wildcard"));
 }
 
 #[test]
-fn asking_for_help_is_no_mistake() {
+fn help_and_version_are_not_usage_errors() {
     for args in [&["x", "--help"][..], &["x", "--version"], &["x", "serve", "--help"]] {
         let error = parse(args.iter().map(OsString::from)).unwrap_err();
         assert_eq!(exit_code(&error), 0, "{args:?}");
@@ -215,7 +224,7 @@ fn asking_for_help_is_no_mistake() {
 }
 
 #[test]
-fn variables_that_set_nothing_are_found() {
+fn detects_unknown_environment_variables() {
     let names = [
         "PATH",
         "ROCKETMQ_TIMER_PROXY_MAX_DELAY",

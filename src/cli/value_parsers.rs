@@ -22,47 +22,47 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
 }
 
 /// Validates `HOST:PORT`, where the host is a name or an IP address.
-pub(super) fn place(text: &str) -> Result<String, Invalid> {
+pub(super) fn host_port(text: &str) -> Result<String, Invalid> {
     let why = "expected a host name or IP address and a port, such as 10.0.0.8:9878";
     if is_address(text) { Ok(text.to_owned()) } else { Err(Invalid(why.to_owned())) }
 }
 
 /// Parses a duration in `min..=max`.
 pub(super) fn duration_within(
-    (least, most): (&'static str, &'static str),
+    (min, max): (&'static str, &'static str),
 ) -> impl Fn(&str) -> Result<Duration, Invalid> + Clone {
     move |text| {
-        let duration = value_of(text, parse_duration, (least, most))?;
-        let allowed = parse_duration(least)?..=parse_duration(most)?;
+        let duration = parse_with_range_hint(text, parse_duration, (min, max))?;
+        let allowed = parse_duration(min)?..=parse_duration(max)?;
         if allowed.contains(&duration) {
             return Ok(duration);
         }
-        let read = Millis::from(duration);
-        Err(Invalid(format!("{read} is outside the range {least} to {most}")))
+        let value = Millis::from(duration);
+        Err(Invalid(format!("{value} is outside the range {min} to {max}")))
     }
 }
 
 /// Parses a size in `min..=max`.
 pub(super) fn size_within(
-    (least, most): (&'static str, &'static str),
+    (min, max): (&'static str, &'static str),
 ) -> impl Fn(&str) -> Result<u64, Invalid> + Clone {
     move |text| {
-        let size = value_of(text, parse_size, (least, most))?;
-        if (parse_size(least)?..=parse_size(most)?).contains(&size) {
+        let size = parse_with_range_hint(text, parse_size, (min, max))?;
+        if (parse_size(min)?..=parse_size(max)?).contains(&size) {
             return Ok(size);
         }
-        Err(Invalid(format!("{} is outside the range {least} to {most}", Bytes(size))))
+        Err(Invalid(format!("{} is outside the range {min} to {max}", Bytes(size))))
     }
 }
 
 /// Parses a value, adding the valid range to any syntax error.
-fn value_of<T>(
+fn parse_with_range_hint<T>(
     text: &str,
     parse: impl Fn(&str) -> Result<T, Invalid>,
-    (least, most): (&str, &str),
+    (min, max): (&str, &str),
 ) -> Result<T, Invalid> {
     parse(text)
-        .map_err(|Invalid(said)| Invalid(format!("{said}; the valid range is {least} to {most}")))
+        .map_err(|Invalid(cause)| Invalid(format!("{cause}; the valid range is {min} to {max}")))
 }
 
 /// Validates a time but returns the text, so that a duration is relative to when it is used.
@@ -95,14 +95,14 @@ pub(super) fn rate(text: &str) -> Result<Rate, Invalid> {
 
 /// Parses one of a fixed set of values. Clap lists them in the help and suggests the closest one.
 pub(super) fn one_of<T, const N: usize>(
-    words: [(&'static str, T); N],
+    choices: [(&'static str, T); N],
 ) -> impl TypedValueParser<Value = T>
 where
     T: Copy + Send + Sync + 'static,
 {
-    PossibleValuesParser::new(words.map(|(word, _)| word)).try_map(move |given| {
-        let known = words.iter().find(|(word, _)| *word == given);
-        known.map(|(_, meaning)| *meaning).ok_or_else(|| Invalid(format!("unknown value: {given}")))
+    PossibleValuesParser::new(choices.map(|(name, _)| name)).try_map(move |given| {
+        let known = choices.iter().find(|(name, _)| *name == given);
+        known.map(|(_, value)| *value).ok_or_else(|| Invalid(format!("unknown value: {given}")))
     })
 }
 

@@ -74,20 +74,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn topics_are_left_alone_by_either_list() {
-        let of = |topics: &str, skipped: &str| Adoption {
+    fn either_list_can_exclude_a_topic() {
+        let rollout = |topics: &str, skipped: &str| Adoption {
             topics: topics.parse().unwrap(),
             skipped: skipped.parse().unwrap(),
             ..Adoption::default()
         };
         assert!(Adoption::default().concerns(b"any") && Adoption::default().check().is_ok());
-        let some = of("orders-*,pay", "orders-old");
-        for (topic, concerns) in
+        let some = rollout("orders-*,pay", "orders-old");
+        for (topic, in_scope) in
             [("orders-1", true), ("pay", true), ("orders-old", false), ("mail", false)]
         {
-            assert_eq!(some.concerns(topic.as_bytes()), concerns, "{topic}");
+            assert_eq!(some.concerns(topic.as_bytes()), in_scope, "{topic}");
         }
-        let none = of("", "").check().unwrap_err().to_string();
+        let none = rollout("", "").check().unwrap_err().to_string();
         assert!(none.contains("--mode observe"), "{none}");
     }
 }

@@ -9,7 +9,7 @@ use super::Invalid;
 /// A broker's VIP channel port is its port minus this offset (`MixAll.brokerVIPChannel`).
 pub const VIP: u16 = 2;
 
-const ALLOWED: &str = "expected comma-separated entries NAME:ID=PORT with ID 0 for the master and a PORT from 3 to \
+const EXPECTED_SYNTAX: &str = "expected comma-separated entries NAME:ID=PORT with ID 0 for the master and a PORT from 3 to \
      65535 (a broker uses PORT and PORT-2), such as broker-a:0=20011,broker-a:1=20015";
 
 /// Pinned ports by broker name and id. No two of them overlap.
@@ -28,11 +28,11 @@ impl BrokerMap {
     }
 
     /// The entry that uses `port`, formatted as `NAME:ID=PORT`.
-    pub(super) fn taking(&self, port: u16) -> Option<String> {
+    pub(super) fn entry_using(&self, port: u16) -> Option<String> {
         let mut pins = self.0.iter();
         let (broker, pinned) =
             pins.find(|(_, pinned)| **pinned == port || **pinned - VIP == port)?;
-        Some(entry(broker, *pinned))
+        Some(format_entry(broker, *pinned))
     }
 }
 
@@ -41,7 +41,7 @@ fn overlap(one: u16, other: u16) -> bool {
     matches!(one.abs_diff(other), 0 | VIP)
 }
 
-fn entry((name, id): &(String, i64), port: u16) -> String {
+fn format_entry((name, id): &(String, i64), port: u16) -> String {
     format!("{name}:{id}={port}")
 }
 
@@ -57,16 +57,16 @@ impl FromStr for BrokerMap {
         // Accept a trailing separator, as in name server lists.
         let entries = text.strip_suffix(',').unwrap_or(text).split(',');
         for (i, text) in entries.enumerate() {
-            let refuse = |why: &str| Invalid(format!("entry {} ({text:?}) {why}", i + 1));
-            let (broker, port) =
-                parsed(text).ok_or_else(|| refuse(&format!("is invalid: {ALLOWED}")))?;
+            let invalid = |why: &str| Invalid(format!("entry {} ({text:?}) {why}", i + 1));
+            let (broker, port) = parse_entry(text)
+                .ok_or_else(|| invalid(&format!("is invalid: {EXPECTED_SYNTAX}")))?;
             if map.contains_key(&broker) {
-                return Err(refuse("repeats a broker; list each broker only once"));
+                return Err(invalid("repeats a broker; list each broker only once"));
             }
             let other = map.iter().find(|(_, other)| overlap(**other, port));
             if let Some((other, at)) = other {
-                let other = entry(other, *at);
-                return Err(refuse(&format!(
+                let other = format_entry(other, *at);
+                return Err(invalid(&format!(
                     "overlaps {other}: a broker uses PORT and PORT-2, so ports must not be equal \
                      or differ by 2"
                 )));
@@ -77,20 +77,21 @@ impl FromStr for BrokerMap {
     }
 }
 
-fn parsed(text: &str) -> Option<((String, i64), u16)> {
+fn parse_entry(text: &str) -> Option<((String, i64), u16)> {
     let (broker, port) = text.rsplit_once('=')?;
     let (name, id) = broker.rsplit_once(':')?;
     let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
     // These characters in a name indicate a malformed entry.
-    let odd = name.is_empty() || name.contains(['=', ';', ' ']);
-    let id = id.parse().ok().filter(|_| digits(id) && !odd)?;
+    let bad_name = name.is_empty() || name.contains(['=', ';', ' ']);
+    let id = id.parse().ok().filter(|_| digits(id) && !bad_name)?;
     let port = port.parse().ok().filter(|at| digits(port) && *at > VIP)?;
     Some(((name.to_owned(), id), port))
 }
 
 impl fmt::Display for BrokerMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let entries: Vec<_> = self.0.iter().map(|(broker, port)| entry(broker, *port)).collect();
+        let entries: Vec<_> =
+            self.0.iter().map(|(broker, port)| format_entry(broker, *port)).collect();
         f.write_str(&entries.join(","))
     }
 }

@@ -8,35 +8,35 @@ use super::topics::{Pattern, join, split};
 use super::units::{Millis, parse_duration};
 
 /// The minimum and maximum failover delay.
-const RANGE: (&str, &str) = ("1s", "30d");
+const DELAY_RANGE: (&str, &str) = ("1s", "30d");
 
 /// `off`, a duration, or a list of `PATTERN=VALUE` with a bare value for all other topics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FailoverAfter {
-    rules: Vec<Rule>,
-    others: Option<After>,
+    rules: Vec<FailoverRule>,
+    fallback: Option<FailoverDelay>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Rule {
+struct FailoverRule {
     topics: Pattern,
-    after: After,
+    after: FailoverDelay,
 }
 
 /// `None` disables failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct After(Option<Duration>);
+struct FailoverDelay(Option<Duration>);
 
 impl FailoverAfter {
     /// Uses one delay for all topics, without checking its range.
     pub fn all(after: Duration) -> Self {
-        Self { rules: Vec::new(), others: Some(After(Some(after))) }
+        Self { rules: Vec::new(), fallback: Some(FailoverDelay(Some(after))) }
     }
 
     /// The delay for `topic`; the first matching pattern applies. `None` if failover is disabled.
     pub fn of(&self, topic: &[u8]) -> Option<Duration> {
         let rule = self.rules.iter().find(|rule| rule.topics.matches(topic));
-        rule.map(|rule| rule.after).or(self.others)?.0
+        rule.map(|rule| rule.after).or(self.fallback)?.0
     }
 }
 
@@ -44,45 +44,45 @@ impl std::str::FromStr for FailoverAfter {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let mut read = Self::default();
+        let mut parsed = Self::default();
         for entry in split(text)? {
             match entry.split_once('=') {
                 Some((topics, after)) => {
                     let topics = Pattern::new(topics)?;
-                    read.rules.push(Rule { topics, after: after.parse()? });
+                    parsed.rules.push(FailoverRule { topics, after: after.parse()? });
                 }
-                None if read.others.is_some() => {
+                None if parsed.fallback.is_some() => {
                     return Err(Invalid(format!(
                         "{entry:?} is a second value without a pattern; only one is allowed"
                     )));
                 }
-                None => read.others = Some(entry.parse()?),
+                None => parsed.fallback = Some(entry.parse()?),
             }
         }
-        Ok(read)
+        Ok(parsed)
     }
 }
 
-impl std::str::FromStr for After {
+impl std::str::FromStr for FailoverDelay {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let (least, most) = RANGE;
+        let (min, max) = DELAY_RANGE;
         if text == "off" {
             return Ok(Self(None));
         }
-        let allowed = parse_duration(least)?..=parse_duration(most)?;
+        let allowed = parse_duration(min)?..=parse_duration(max)?;
         match parse_duration(text) {
             Ok(after) if allowed.contains(&after) => Ok(Self(Some(after))),
             _ => Err(Invalid(format!(
-                "{text:?} is not off or a duration from {least} to {most}; for per-topic values, \
+                "{text:?} is not off or a duration from {min} to {max}; for per-topic values, \
                  list PATTERN=DURATION or PATTERN=off entries and one default, as in pay-*=off,1m"
             ))),
         }
     }
 }
 
-impl fmt::Display for After {
+impl fmt::Display for FailoverDelay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(after) => Millis::from(after).fmt(f),
@@ -91,7 +91,7 @@ impl fmt::Display for After {
     }
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for FailoverRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.topics, self.after)
     }
@@ -100,9 +100,9 @@ impl fmt::Display for Rule {
 impl fmt::Display for FailoverAfter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         join(&self.rules, f)?;
-        match (self.others, self.rules.is_empty()) {
-            (Some(others), true) => others.fmt(f),
-            (Some(others), false) => write!(f, ",{others}"),
+        match (self.fallback, self.rules.is_empty()) {
+            (Some(fallback), true) => fallback.fmt(f),
+            (Some(fallback), false) => write!(f, ",{fallback}"),
             (None, true) => f.write_str("off"),
             (None, false) => Ok(()),
         }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_pattern_that_matches_counts() {
+    fn first_matching_pattern_applies() {
         const S: Duration = Duration::from_secs(1);
         for (text, topic, after) in [
             ("off", "a", None),
@@ -128,20 +128,20 @@ mod tests {
             ("pay-1=5s", "other", None),
             ("INST%*=2s,off", "INST%pay", Some(2 * S)),
         ] {
-            let read: FailoverAfter = text.parse().unwrap();
-            assert_eq!(read.of(topic.as_bytes()), after, "{text} {topic}");
-            let printed: FailoverAfter = read.to_string().parse().unwrap();
-            assert_eq!(printed, read, "{text}");
+            let parsed: FailoverAfter = text.parse().unwrap();
+            assert_eq!(parsed.of(topic.as_bytes()), after, "{text} {topic}");
+            let printed: FailoverAfter = parsed.to_string().parse().unwrap();
+            assert_eq!(printed, parsed, "{text}");
         }
-        let read: FailoverAfter = "pay-*=off,90s".parse().unwrap();
-        assert_eq!(read.to_string(), "pay-*=off,1m30s");
+        let parsed: FailoverAfter = "pay-*=off,90s".parse().unwrap();
+        assert_eq!(parsed.to_string(), "pay-*=off,1m30s");
         assert_eq!(FailoverAfter::default().to_string(), "off");
         assert_eq!(FailoverAfter::default().of(b"a"), None);
     }
 
     #[test]
-    fn senseless_values_are_refused_with_what_is_allowed() {
-        for (text, named) in [
+    fn rejects_invalid_values_with_a_hint() {
+        for (text, expected) in [
             ("", "\"\" is not off or a duration from 1s to 30d"),
             ("on", "\"on\" is not off"),
             ("0s", "\"0s\" is not off"),
@@ -154,8 +154,8 @@ mod tests {
             ("a b=1s", "\"a b\" is not a valid topic pattern"),
             ("1s,2s", "\"2s\" is a second value"),
         ] {
-            let refusal = text.parse::<FailoverAfter>().unwrap_err().to_string();
-            assert!(refusal.starts_with(named), "{text:?}: {refusal}");
+            let error = text.parse::<FailoverAfter>().unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{text:?}: {error}");
         }
     }
 }

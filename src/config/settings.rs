@@ -56,8 +56,8 @@ impl TryFrom<Settings> for Config {
 
     /// Fails if the conversion would lose a setting that differs from its default.
     fn try_from(settings: Settings) -> Result<Self, Invalid> {
-        let kept = Settings::from(settings.config.clone()).flags();
-        match settings.flags().into_iter().find(|flag| !kept.contains(flag)) {
+        let preserved = Settings::from(settings.config.clone()).flags();
+        match settings.flags().into_iter().find(|flag| !preserved.contains(flag)) {
             Some((flag, _)) => Err(Invalid(format!("this program does not support --{flag}"))),
             None => Ok(settings.config),
         }

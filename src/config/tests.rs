@@ -4,7 +4,7 @@ fn config() -> Config {
     Settings::new("10.0.0.1:9876").unwrap().config
 }
 
-fn refusal(change: impl FnOnce(&mut Config)) -> String {
+fn check_error(change: impl FnOnce(&mut Config)) -> String {
     let mut config = config();
     change(&mut config);
     config.check().unwrap_err().to_string()
@@ -40,15 +40,15 @@ fn level_tables_are_read_as_the_broker_reads_them() {
         ("", "the table is empty"),
         ("  ", "the table is empty"),
     ] {
-        let refusal = parse_delay_levels(text).unwrap_err().to_string();
-        assert!(refusal.starts_with(position), "{text:?}: {refusal}");
+        let error = parse_delay_levels(text).unwrap_err().to_string();
+        assert!(error.starts_with(position), "{text:?}: {error}");
     }
     let long = parse_delay_levels(&"1s ".repeat(300)).unwrap_err();
     assert_eq!(long.to_string(), "300 levels exceed the maximum of 256");
 }
 
 #[test]
-fn broker_ports_hold_at_least_one_pair() {
+fn broker_port_range_must_fit_one_pair() {
     assert_eq!("0".parse(), Ok(BrokerPorts::Any));
     assert_eq!("20000-20002".parse(), Ok(BrokerPorts::Range(20_000, 20_002)));
     for text in [
@@ -98,7 +98,7 @@ fn name_servers_are_addresses_with_ports() {
 }
 
 #[test]
-fn what_is_advertised_can_be_reached() {
+fn advertised_host_must_be_connectable() {
     for text in ["10.0.0.7", "::1", "proxy-0.mq.svc"] {
         assert_eq!(parse_advertise(text).unwrap(), text);
     }
@@ -119,23 +119,23 @@ fn what_is_advertised_can_be_reached() {
 }
 
 #[test]
-fn contradictions_are_refused_with_both_sides_named() {
-    let said = refusal(|c| {
+fn conflict_errors_name_both_settings() {
+    let error = check_error(|c| {
         c.policy.delay_levels_ms = vec![1_000, 90 * 60_000];
         c.policy.max_delay_ms = 3_600_000;
     });
-    assert!(said.contains("--delay-levels is 1h30m, which exceeds --max-delay 1h"), "{said}");
-    let said = refusal(|c| c.listen.set_port(20_999));
+    assert!(error.contains("--delay-levels is 1h30m, which exceeds --max-delay 1h"), "{error}");
+    let error = check_error(|c| c.listen.set_port(20_999));
     assert!(
-        said.contains("--listen 127.0.0.1:20999 is within --broker-ports 20000-20999"),
-        "{said}"
+        error.contains("--listen 127.0.0.1:20999 is within --broker-ports 20000-20999"),
+        "{error}"
     );
-    let said = refusal(|c| c.admin.set_port(20_000));
-    assert!(said.contains("--admin 127.0.0.1:20000 is within"), "{said}");
-    let said = refusal(|c| c.admin.set_port(9877));
-    assert!(said.contains("the same port"), "{said}");
-    let said = refusal(|c| c.namesrv.push("127.0.0.1:9877".to_owned()));
-    assert!(said.contains("this proxy's own address"), "{said}");
+    let error = check_error(|c| c.admin.set_port(20_000));
+    assert!(error.contains("--admin 127.0.0.1:20000 is within"), "{error}");
+    let error = check_error(|c| c.admin.set_port(9877));
+    assert!(error.contains("the same port"), "{error}");
+    let error = check_error(|c| c.namesrv.push("127.0.0.1:9877".to_owned()));
+    assert!(error.contains("this proxy's own address"), "{error}");
 
     let mut stock = config();
     stock.policy.max_delay_ms = 1_000;
@@ -145,7 +145,7 @@ fn contradictions_are_refused_with_both_sides_named() {
 }
 
 #[test]
-fn a_broker_map_is_read_and_shown() {
+fn parses_and_displays_broker_map() {
     let map: BrokerMap = "broker-b:1=3,broker-a:0=65535,a:b:0=20011,".parse().unwrap();
     assert_eq!(map.port("broker-a", 0), Some(65_535));
     assert_eq!(map.port("broker-b", 1), Some(3));
@@ -161,7 +161,7 @@ fn a_broker_map_is_read_and_shown() {
 }
 
 #[test]
-fn a_broker_map_that_clashes_is_refused_with_the_entry_and_what_is_allowed() {
+fn rejects_invalid_or_overlapping_broker_map_entries() {
     for bad in [
         "a",
         "a:0",
@@ -183,44 +183,45 @@ fn a_broker_map_that_clashes_is_refused_with_the_entry_and_what_is_allowed() {
         "a:0=5;b:0=9",
         "a:9223372036854775808=5",
     ] {
-        let said = bad.parse::<BrokerMap>().unwrap_err().to_string();
-        assert!(said.contains("NAME:ID=PORT with ID 0 for the master and a PORT from 3 to 65535"));
+        let error = bad.parse::<BrokerMap>().unwrap_err().to_string();
+        assert!(error.contains("NAME:ID=PORT with ID 0 for the master and a PORT from 3 to 65535"));
     }
-    let said = |text: &str| text.parse::<BrokerMap>().unwrap_err().to_string();
-    assert!(said("a:0=x").starts_with(r#"entry 1 ("a:0=x") is invalid: "#));
-    let twice = said("a:0=20011,b:0=20015,a:0=20020");
+    let error = |text: &str| text.parse::<BrokerMap>().unwrap_err().to_string();
+    assert!(error("a:0=x").starts_with(r#"entry 1 ("a:0=x") is invalid: "#));
+    let twice = error("a:0=20011,b:0=20015,a:0=20020");
     assert!(twice.starts_with(r#"entry 3 ("a:0=20020") repeats a broker"#));
     for (port, clash) in [(20_011, true), (20_013, true), (20_009, true), (20_012, false)] {
         let text = format!("a:0=20011,b:0={port}");
-        let refused = text.parse::<BrokerMap>().map_err(|err| err.to_string());
-        let words = format!(r#"entry 2 ("b:0={port}") overlaps a:0=20011: a broker uses PORT and"#);
-        assert_eq!(refused.is_err(), clash, "{port}");
-        assert!(refused.err().is_none_or(|said| said.starts_with(&words)));
+        let result = text.parse::<BrokerMap>().map_err(|err| err.to_string());
+        let expected =
+            format!(r#"entry 2 ("b:0={port}") overlaps a:0=20011: a broker uses PORT and"#);
+        assert_eq!(result.is_err(), clash, "{port}");
+        assert!(result.err().is_none_or(|error| error.starts_with(&expected)));
     }
 }
 
 #[test]
-fn pinned_ports_keep_clear_of_the_proxys_own() {
+fn pinned_ports_must_not_conflict_with_listeners() {
     let pin = |text: &str| text.parse::<BrokerMap>().unwrap();
     for (flag, port) in [("--listen 127.0.0.1:9877", 9_877), ("--admin 127.0.0.1:9878", 9_878)] {
         for at in [port, port + 2] {
-            let said = refusal(|c| c.broker_map = pin(&format!("a:0={at}")));
-            let words = format!("--broker-map a:0={at} conflicts with {flag} (a broker uses");
-            assert!(said.starts_with(&words), "{said}");
+            let error = check_error(|c| c.broker_map = pin(&format!("a:0={at}")));
+            let expected = format!("--broker-map a:0={at} conflicts with {flag} (a broker uses");
+            assert!(error.starts_with(&expected), "{error}");
         }
     }
-    let mut fine = config();
-    fine.broker_map = pin("a:0=9881,b:0=20001,c:0=65535");
-    assert_eq!(fine.check(), Ok(()), "pinned ports may be inside or outside --broker-ports");
-    fine.broker_map = pin("a:0=9878");
-    fine.admin = "127.0.0.2:9878".parse().unwrap();
-    assert_eq!(fine.check(), Ok(()), "different IPs may use the same port");
-    fine.listen = "0.0.0.0:9877".parse().unwrap();
-    assert!(fine.check().is_err(), "a wildcard address conflicts with every IP");
+    let mut valid = config();
+    valid.broker_map = pin("a:0=9881,b:0=20001,c:0=65535");
+    assert_eq!(valid.check(), Ok(()), "pinned ports may be inside or outside --broker-ports");
+    valid.broker_map = pin("a:0=9878");
+    valid.admin = "127.0.0.2:9878".parse().unwrap();
+    assert_eq!(valid.check(), Ok(()), "different IPs may use the same port");
+    valid.listen = "0.0.0.0:9877".parse().unwrap();
+    assert!(valid.check().is_err(), "a wildcard address conflicts with every IP");
 }
 
 #[test]
-fn effective_values_can_be_typed_again() {
+fn flags_use_command_line_syntax() {
     let mut config = config();
     config.policy.delay_levels_ms = vec![90_000, 86_400_000, 0, 7_200_000];
     let flags = config.flags();

@@ -9,7 +9,7 @@ use super::units::parse_duration;
 use crate::clock::EpochMs;
 
 /// Unix seconds for the years 2001 to 2286. As milliseconds, these values would be in early 1970.
-const SECONDS: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
+const UNIX_SECONDS_RANGE: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
 
 /// Formats a time as RFC 3339 in UTC, or as milliseconds if it is out of range.
 pub fn utc(at_ms: EpochMs) -> String {
@@ -43,10 +43,10 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
     }
     if text != "0" && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return match text.parse() {
-            Ok(at_ms) if SECONDS.contains(&at_ms) => Err(Invalid(format!(
+            Ok(at_ms) if UNIX_SECONDS_RANGE.contains(&at_ms) => Err(Invalid(format!(
                 "{text} seems to be in seconds; use milliseconds since 1970: {text}000"
             ))),
-            Ok(at_ms) if (1..SECONDS.start).contains(&at_ms) => {
+            Ok(at_ms) if (1..UNIX_SECONDS_RANGE.start).contains(&at_ms) => {
                 Err(Invalid(format!("{text} has no unit; for seconds from now, write {text}s")))
             }
             Ok(at_ms) => Ok(at_ms),
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_as_people_write_them() {
+    fn parses_dates_timestamps_and_durations() {
         let now = 1_000;
         for (text, at_ms) in [
             ("2026-12-20T03:30:00+08:00", 1_797_708_600_000),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_zone_or_another_unit_is_refused() {
+    fn rejects_invalid_times_and_wrong_units() {
         for text in [
             "",
             "2026-02-30T03:30Z",
@@ -140,12 +140,12 @@ mod tests {
             "99999999999999999999",
             "5e3",
         ] {
-            let said = parse_time(text, 0).unwrap_err().0;
-            assert!(said.contains("2026-12-20T03:30:00+08:00"), "{text}: {said}");
+            let error = parse_time(text, 0).unwrap_err().0;
+            assert!(error.contains("2026-12-20T03:30:00+08:00"), "{text}: {error}");
         }
         assert!(parse_time("30", 0).unwrap_err().0.contains("30s"));
-        let said = parse_time("1797708600", 0).unwrap_err().0;
-        assert!(said.ends_with("1797708600000"), "{said}");
+        let error = parse_time("1797708600", 0).unwrap_err().0;
+        assert!(error.ends_with("1797708600000"), "{error}");
     }
 
     #[test]
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_zone_is_named() {
+    fn reports_missing_time_zone() {
         for text in ["2027-01-05", "2027-01-05 10:00", "2027-01-05T10:00", "2027-01-05T10:00:00.5"]
         {
             let err = parse_time(text, 0).unwrap_err().0;

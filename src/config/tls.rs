@@ -43,7 +43,7 @@ impl Identity {
         [self.cert.clone(), self.key.clone()].into_iter()
     }
 
-    pub(crate) fn is_no_pair(&self, err: impl fmt::Display) -> Invalid {
+    pub(crate) fn key_mismatch_error(&self, err: impl fmt::Display) -> Invalid {
         let (cert, key) = (self.cert.display(), self.key.display());
         Invalid(format!(
             "the private key {key} does not match the first certificate in {cert}, which must be \
@@ -79,43 +79,43 @@ pub struct TlsSettings {
 impl TlsSettings {
     /// Rejects incomplete or conflicting settings.
     pub fn check(&self) -> Result<(), Invalid> {
-        let wrong = |why: &str| Err(Invalid(why.to_owned()));
-        let is_shown = [self.clients, self.admin].iter().any(|mode| *mode != ClientTls::Off);
+        let invalid = |why: &str| Err(Invalid(why.to_owned()));
+        let uses_cert = [self.clients, self.admin].iter().any(|mode| *mode != ClientTls::Off);
         match (self.clients, &self.own) {
-            (_, Some(_)) if !is_shown => wrong(
+            (_, Some(_)) if !uses_cert => invalid(
                 "--tls-cert has no effect unless --tls or --admin-tls is permissive or required",
             ),
-            (_, None) if is_shown => wrong(
+            (_, None) if uses_cert => invalid(
                 "--tls and --admin-tls need --tls-cert and --tls-key (PEM files); to create a \
                  test certificate: openssl req -x509 -newkey rsa:2048 -nodes -days 365 -subj \
                  /CN=localhost -addext basicConstraints=critical,CA:FALSE -addext \
                  subjectAltName=DNS:localhost,IP:127.0.0.1 -keyout key.pem -out cert.pem",
             ),
             (ClientTls::Off, _) if self.client_ca.is_some() => {
-                wrong("--tls-client-ca needs --tls required")
+                invalid("--tls-client-ca needs --tls required")
             }
             (ClientTls::Permissive, _) if self.client_ca.is_some() => {
-                wrong("--tls-client-ca needs --tls required: plaintext clients would bypass it")
+                invalid("--tls-client-ca needs --tls required: plaintext clients would bypass it")
             }
             _ => self.check_upstream(),
         }
     }
 
     fn check_upstream(&self) -> Result<(), Invalid> {
-        let wrong = |why: &str| Err(Invalid(why.to_owned()));
+        let invalid = |why: &str| Err(Invalid(why.to_owned()));
         match (self.brokers, &self.broker_ca) {
-            (BrokerTls::On, None) => wrong(
+            (BrokerTls::On, None) => invalid(
                 "--upstream-tls on needs --upstream-tls-ca, the CA of the brokers and name \
                  servers; if they have no configured certificate, use --upstream-tls unverified",
             ),
             (BrokerTls::Off | BrokerTls::Unverified, Some(_)) => {
-                wrong("--upstream-tls-ca needs --upstream-tls on: no other mode verifies servers")
+                invalid("--upstream-tls-ca needs --upstream-tls on: no other mode verifies servers")
             }
             (BrokerTls::Off, None) if self.to_brokers.is_some() => {
-                wrong("--upstream-tls-cert needs --upstream-tls on or unverified")
+                invalid("--upstream-tls-cert needs --upstream-tls on or unverified")
             }
             (BrokerTls::Off | BrokerTls::Unverified, None) if self.broker_name.is_some() => {
-                wrong("--upstream-tls-name needs --upstream-tls on")
+                invalid("--upstream-tls-name needs --upstream-tls on")
             }
             _ => Ok(()),
         }

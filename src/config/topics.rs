@@ -8,9 +8,9 @@ use wildmatch::WildMatch;
 use super::Invalid;
 
 /// A longer list is probably a mistake.
-const MOST: usize = 256;
+const MAX_ENTRIES: usize = 256;
 /// The longest topic name that a broker accepts.
-const LONGEST: usize = 255;
+const MAX_TOPIC_LEN: usize = 255;
 
 /// A topic name with optional wildcards.
 #[derive(Debug, Clone)]
@@ -22,10 +22,10 @@ pub struct Pattern {
 impl Pattern {
     /// Parses a pattern, which may contain only topic name characters and wildcards.
     pub fn new(text: &str) -> Result<Self, Invalid> {
-        let of_topics = |b: u8| b.is_ascii_alphanumeric() || b"%|-_*?".contains(&b);
-        if text.is_empty() || text.len() > LONGEST || !text.bytes().all(of_topics) {
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"%|-_*?".contains(&b);
+        if text.is_empty() || text.len() > MAX_TOPIC_LEN || !text.bytes().all(is_allowed) {
             return Err(Invalid(format!(
-                "{text:?} is not a valid topic pattern; use 1 to {LONGEST} letters, digits or the \
+                "{text:?} is not a valid topic pattern; use 1 to {MAX_TOPIC_LEN} letters, digits or the \
                  characters % | - _, with * for any text and ? for one character, as in orders-*"
             )));
         }
@@ -84,8 +84,8 @@ impl fmt::Display for TopicPatterns {
 pub(super) fn split(text: &str) -> Result<Vec<&str>, Invalid> {
     let entries: Vec<_> = text.split(',').collect();
     match entries.len() {
-        count if count > MOST => {
-            Err(Invalid(format!("{count} entries exceed the maximum of {MOST}")))
+        count if count > MAX_ENTRIES => {
+            Err(Invalid(format!("{count} entries exceed the maximum of {MAX_ENTRIES}")))
         }
         _ => Ok(entries),
     }
@@ -123,18 +123,18 @@ mod tests {
             ("", "", false),
             ("", "a", false),
         ] {
-            let read: TopicPatterns = patterns.parse().unwrap();
-            assert_eq!(read.matches(topic.as_bytes()), matches, "{patterns} {topic}");
-            assert_eq!(read.to_string(), patterns);
+            let parsed: TopicPatterns = patterns.parse().unwrap();
+            assert_eq!(parsed.matches(topic.as_bytes()), matches, "{patterns} {topic}");
+            assert_eq!(parsed.to_string(), patterns);
         }
         let any: TopicPatterns = "T?".parse().unwrap();
         assert!(any.matches(b"T\xFF"), "invalid UTF-8 must also match");
     }
 
     #[test]
-    fn what_no_topic_can_be_is_refused() {
+    fn rejects_invalid_patterns() {
         let long = "t".repeat(256);
-        for (text, named) in [
+        for (text, expected) in [
             (",", "\"\""),
             ("a,", "\"\""),
             ("a, b", "\" b\""),
@@ -144,11 +144,11 @@ mod tests {
             ("é", "\"é\""),
             (&long, "tttt"),
         ] {
-            let refusal = text.parse::<TopicPatterns>().unwrap_err().to_string();
-            assert!(refusal.contains(named) && refusal.contains("orders-*"), "{refusal}");
+            let error = text.parse::<TopicPatterns>().unwrap_err().to_string();
+            assert!(error.contains(expected) && error.contains("orders-*"), "{error}");
         }
         let many = vec!["t"; 257].join(",");
-        let refusal = many.parse::<TopicPatterns>().unwrap_err().to_string();
-        assert_eq!(refusal, "257 entries exceed the maximum of 256");
+        let error = many.parse::<TopicPatterns>().unwrap_err().to_string();
+        assert_eq!(error, "257 entries exceed the maximum of 256");
     }
 }

@@ -149,11 +149,11 @@ pub struct Bytes(pub u64);
 
 impl fmt::Display for Bytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fitting = SIZE_UNITS
+        let exact = SIZE_UNITS
             .into_iter()
             .filter(|(_, bytes)| self.0 != 0 && self.0.is_multiple_of(*bytes))
             .min_by_key(|(_, bytes)| self.0 / bytes);
-        let (unit, bytes) = fitting.unwrap_or(("B", 1));
+        let (unit, bytes) = exact.unwrap_or(("B", 1));
         write!(f, "{}{unit}", self.0 / bytes)
     }
 }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_and_printed_alike() {
+    fn durations_round_trip() {
         for (text, ms) in [
             ("500ms", 500),
             ("1s", 1_000),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn senseless_durations_are_refused() {
+    fn rejects_invalid_durations() {
         for text in [
             "",
             " ",
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_and_printed_alike() {
+    fn sizes_round_trip() {
         for (text, bytes) in [
             ("1B", 1),
             ("64KiB", 65_536),

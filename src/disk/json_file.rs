@@ -14,7 +14,7 @@ use super::Disk;
 
 const FORMAT: u32 = 1;
 /// The largest file is the route cache: 16 MiB, in the worst case with every byte escaped.
-const LONGEST: u64 = 160 << 20;
+const MAX_FILE_BYTES: u64 = 160 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct OnDisk<T> {
@@ -31,7 +31,7 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
 
 /// Reads state that cannot be rebuilt. Returns `None` if the file does not exist.
 pub(crate) fn try_read<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>> {
-    let why = match read_bounded(file) {
+    let reason = match read_bounded(file) {
         Ok(text) => match serde_json::from_slice::<OnDisk<T>>(&text) {
             Ok(OnDisk { format: FORMAT, table }) => return Ok(Some(table)),
             Ok(OnDisk { format, .. }) => format!("unknown format {format}"),
@@ -40,12 +40,12 @@ pub(crate) fn try_read<T: DeserializeOwned>(file: &Path) -> io::Result<Option<T>
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(err) => err.to_string(),
     };
-    Err(io::Error::other(format!("{}: {why}", file.display())))
+    Err(io::Error::other(format!("{}: {reason}", file.display())))
 }
 
 fn read_bounded(file: &Path) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    File::open(file)?.take(LONGEST).read_to_end(&mut text)?;
+    File::open(file)?.take(MAX_FILE_BYTES).read_to_end(&mut text)?;
     Ok(text)
 }
 
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_table_comes_back_and_nonsense_is_none() {
+    async fn round_trips_and_ignores_invalid_files() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ports.json");
         assert_eq!(read::<Ports>(&file), None);

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-use super::lane::{Parked, Underway};
-use super::overrides::Steering;
+use super::lane::{DeliveryStatus, Parked};
+use super::overrides::Overrides;
 use crate::clock::EpochMs;
 use crate::store::{Due, LaneKey, Lsn};
 
@@ -27,10 +27,10 @@ pub struct ParkedMessage {
 
 /// A broker's rejection of a message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Refusal {
-    pub(crate) words: String,
+pub(crate) struct BrokerRejection {
+    pub(crate) remark: String,
     /// The name of the rejecting broker, if it is not the message's home broker.
-    pub(crate) by: Option<String>,
+    pub(crate) rejected_by: Option<String>,
 }
 
 /// The undelivered due messages of one topic and broker.
@@ -44,19 +44,19 @@ pub(crate) struct Backlog {
     /// Number of rejected messages, including parked ones.
     pub(crate) refused: u64,
     /// The most recent rejection.
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) last_rejection: Option<BrokerRejection>,
     /// The broker has no write permission, and failover is not possible.
     pub(crate) unwritable: bool,
     /// The broker that receives the messages instead of their home broker.
-    pub(crate) away: Option<String>,
+    pub(crate) failover_to: Option<String>,
 }
 
 /// An ongoing failure that blocks deliveries to a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Trouble {
-    pub(crate) lasts: Duration,
+pub(crate) struct BrokerOutage {
+    pub(crate) duration: Duration,
     /// The last attempt's error, including the broker's remark if it responded.
-    pub(crate) words: String,
+    pub(crate) error: String,
 }
 
 /// A snapshot of the dispatcher's state.
@@ -65,71 +65,80 @@ pub(crate) struct Overview {
     /// Keyed by topic and home broker.
     pub(crate) backlogs: BTreeMap<(Bytes, String), Backlog>,
     /// Every broker that has had due messages, by name.
-    pub(crate) brokers: BTreeMap<String, Option<Trouble>>,
+    pub(crate) brokers: BTreeMap<String, Option<BrokerOutage>>,
     /// Deliveries since startup, by topic. Only a limited number of topics is tracked.
     pub(crate) delivered: BTreeMap<Bytes, u64>,
 }
 
 /// A cloneable handle that sends admin commands to a running dispatcher.
 #[derive(Debug, Clone)]
-pub struct Controls(mpsc::Sender<Ask>);
+pub struct Controls(mpsc::Sender<DispatchCommand>);
 
 /// Creates a handle and the receiver for its commands.
-pub(super) fn controls() -> (Controls, mpsc::Receiver<Ask>) {
-    let (asks, incoming) = mpsc::channel(8);
-    (Controls(asks), incoming)
+pub(super) fn admin_channel() -> (Controls, mpsc::Receiver<DispatchCommand>) {
+    let (commands, incoming) = mpsc::channel(8);
+    (Controls(commands), incoming)
 }
 
 impl Controls {
     /// Returns all parked messages, or none if the dispatcher has stopped.
     pub async fn parked(&self) -> Vec<ParkedMessage> {
-        self.ask(Ask::Parked).await.unwrap_or_default()
+        self.request(DispatchCommand::Parked).await.unwrap_or_default()
     }
 
     /// Retries all parked messages and returns their number.
     pub async fn redrive(&self) -> usize {
-        self.redrive_some(None).await
+        self.redrive_topic(None).await
     }
 
     /// Like [`Controls::redrive`], optionally limited to one topic.
-    pub(crate) async fn redrive_some(&self, topic: Option<Bytes>) -> usize {
-        self.ask(|reply| Ask::Redrive(topic, reply)).await.unwrap_or_default()
+    pub(crate) async fn redrive_topic(&self, topic: Option<Bytes>) -> usize {
+        self.request(|reply| DispatchCommand::Redrive(topic, reply)).await.unwrap_or_default()
     }
 
     pub(crate) async fn overview(&self) -> Overview {
-        self.ask(Ask::Overview).await.unwrap_or_default()
+        self.request(DispatchCommand::Overview).await.unwrap_or_default()
     }
 
     /// Returns the status of these messages, omitting those that the dispatcher does not own.
-    pub(crate) async fn underway(&self, messages: Vec<Lsn>) -> BTreeMap<Lsn, Underway> {
-        self.ask(|reply| Ask::Underway(messages, reply)).await.unwrap_or_default()
+    pub(crate) async fn delivery_statuses(
+        &self,
+        messages: Vec<Lsn>,
+    ) -> BTreeMap<Lsn, DeliveryStatus> {
+        self.request(|reply| DispatchCommand::DeliveryStatuses(messages, reply))
+            .await
+            .unwrap_or_default()
     }
 
     /// Returns the messages whose delivery attempt has not finished.
     pub(crate) async fn in_flight(&self) -> Vec<Due> {
-        self.ask(Ask::InFlight).await.unwrap_or_default()
+        self.request(DispatchCommand::InFlight).await.unwrap_or_default()
     }
 
     /// Replaces the active overrides.
-    pub(crate) async fn steer(&self, steering: Steering) {
+    pub(crate) async fn set_overrides(&self, overrides: Overrides) {
         // A stopped dispatcher needs no overrides.
-        let _heeded: Option<()> = self.ask(|reply| Ask::Steer(steering, reply)).await;
+        let _applied: Option<()> =
+            self.request(|reply| DispatchCommand::SetOverrides(overrides, reply)).await;
     }
 
-    async fn ask<T>(&self, ask: impl FnOnce(oneshot::Sender<T>) -> Ask) -> Option<T> {
-        let (reply, answer) = oneshot::channel();
-        self.0.send(ask(reply)).await.ok()?;
-        answer.await.ok()
+    async fn request<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<T>) -> DispatchCommand,
+    ) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        self.0.send(command(reply)).await.ok()?;
+        response.await.ok()
     }
 }
 
 /// An admin command and its reply channel.
 #[derive(Debug)]
-pub(super) enum Ask {
+pub(super) enum DispatchCommand {
     Parked(oneshot::Sender<Vec<ParkedMessage>>),
     Redrive(Option<Bytes>, oneshot::Sender<usize>),
     Overview(oneshot::Sender<Overview>),
-    Underway(Vec<Lsn>, oneshot::Sender<BTreeMap<Lsn, Underway>>),
+    DeliveryStatuses(Vec<Lsn>, oneshot::Sender<BTreeMap<Lsn, DeliveryStatus>>),
     InFlight(oneshot::Sender<Vec<Due>>),
-    Steer(Steering, oneshot::Sender<()>),
+    SetOverrides(Overrides, oneshot::Sender<()>),
 }

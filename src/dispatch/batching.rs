@@ -12,9 +12,9 @@ use std::ops::RangeFrom;
 
 use bytes::Bytes;
 
-use super::batch_support::Taker;
+use super::batch_support::BatchTarget;
 use super::forward;
-use super::send_attempt::Job;
+use super::send_attempt::SendJob;
 use crate::acl::Grant;
 use crate::remoting::batch::put_entry;
 use crate::remoting::code::request::SEND_BATCH_MESSAGE;
@@ -24,104 +24,109 @@ use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
 use crate::remoting::send::{HELD_UNTIL_DUE, Send, SendField};
 
 /// Since 4.6.0, brokers add `CLUSTER` to single messages, but not always to batch entries.
-const GIVE_CLUSTER: RangeFrom<i32> = 333..;
+const VERSIONS_ADDING_CLUSTER: RangeFrom<i32> = 333..;
 /// Since 4.9.1, brokers remove `WAIT` from single messages, but not from batch entries.
-const TAKE_WAIT: RangeFrom<i32> = 395..;
+const VERSIONS_REMOVING_WAIT: RangeFrom<i32> = 395..;
 /// Larger properties require a plain send. Brokers append properties to batch entries without
 /// checking that the length still fits in 16 bits.
-const LONG: usize = 16 * 1024;
+const MAX_PROPERTIES_BYTES: usize = 16 * 1024;
 /// The transaction bits of sysFlag.
-const TRANSACTION: i32 = 4 | 8;
+const TRANSACTION_FLAGS: i32 = 4 | 8;
 /// Properties that brokers honor only in plain sends.
-const HEEDED_ALONE: [&str; 2] = [name::TRAN_MSG, name::INNER_MULTI_DISPATCH];
+const PLAIN_ONLY_PROPERTIES: [&str; 2] = [name::TRAN_MSG, name::INNER_MULTI_DISPATCH];
 /// Header fields that may differ between the messages of a batch.
-const OWN: [SendField; 3] = [SendField::BornTimestamp, SendField::Flag, SendField::Properties];
+const PER_ENTRY_FIELDS: [SendField; 3] =
+    [SendField::BornTimestamp, SendField::Flag, SendField::Properties];
 
 /// The messages that share one request.
 #[derive(Debug)]
-pub(super) struct Parcel {
-    pub(super) jobs: Vec<Job>,
+pub(super) struct SendGroup {
+    pub(super) jobs: Vec<SendJob>,
     /// The single send request of each message, still including `DELAY`.
     sends: Vec<Command>,
     /// One per message in a batch; empty for a plain send.
-    own: Vec<Own>,
+    entries: Vec<EntryFields>,
     /// Whether this plain send replaces a rejected batch.
-    pub(super) was_refused: bool,
+    pub(super) is_batch_fallback: bool,
 }
 
 /// The per-message fields of a batch entry.
 #[derive(Debug, Clone, Copy)]
-struct Own {
+struct EntryFields {
     born_ms: i64,
     flag: i32,
     /// Whether the batch may contain other messages.
-    shares: bool,
+    can_share: bool,
 }
 
 /// Groups adjacent compatible messages, preserving their order. `target` is `None` if the broker
 /// does not support batches.
-pub(super) fn pack(messages: Vec<(Job, Command)>, taker: Option<&Taker>) -> VecDeque<Parcel> {
-    let mut parcels: VecDeque<Parcel> = VecDeque::new();
+pub(super) fn pack(
+    messages: Vec<(SendJob, Command)>,
+    target: Option<&BatchTarget>,
+) -> VecDeque<SendGroup> {
+    let mut groups: VecDeque<SendGroup> = VecDeque::new();
     for (job, send) in messages {
-        let own = taker.and_then(|_| own(&send.header));
-        let last = parcels
+        let entry = target.and_then(|_| entry_fields(&send.header));
+        let last = groups
             .back_mut()
-            .filter(|last| last.grant() == job.credentials.grant && last.has_room_for(&send, own));
+            .filter(|last| last.grant() == job.credentials.grant && last.can_add(&send, entry));
         if let Some(last) = last {
             last.jobs.push(job);
             last.sends.push(send);
-            last.own.extend(own);
+            last.entries.extend(entry);
         } else {
-            let own = own.into_iter().collect();
-            parcels.push_back(Parcel {
+            let entry = entry.into_iter().collect();
+            groups.push_back(SendGroup {
                 jobs: vec![job],
                 sends: vec![send],
-                own,
-                was_refused: false,
+                entries: entry,
+                is_batch_fallback: false,
             });
         }
     }
-    parcels
+    groups
 }
 
 /// Reads the batch entry fields. Returns `None` if the message requires a plain send.
-fn own(header: &Header) -> Option<Own> {
+fn entry_fields(header: &Header) -> Option<EntryFields> {
     let send = Send::of(header)?;
     let number = |field| std::str::from_utf8(send.field(field)?).ok()?.parse::<i64>().ok();
-    let known = SendField::ALL.iter().filter(|field| send.field(**field).is_some()).count();
+    let known_fields = SendField::ALL.iter().filter(|field| send.field(**field).is_some()).count();
     let flags = i32::try_from(number(SendField::SysFlag)?).ok()?;
     let properties = send.field(SendField::Properties).map_or(&[][..], |text| text);
-    let plain = send.is_batch()
-        || flags & TRANSACTION != 0
+    let needs_plain = send.is_batch()
+        || flags & TRANSACTION_FLAGS != 0
         // %RETRY% and %DLQ% topics, in case such a message is ever held.
         || send.topic().starts_with(b"%")
         // An unknown field, such as a signature, which batching could invalidate.
-        || known < send.ext().len()
-        || properties.len() > LONG
-        || HEEDED_ALONE.iter().any(|name| Properties::new(properties).get(name).is_some());
-    let own = Own {
+        || known_fields < send.ext().len()
+        || properties.len() > MAX_PROPERTIES_BYTES
+        || PLAIN_ONLY_PROPERTIES.iter().any(|name| Properties::new(properties).get(name).is_some());
+    let entry = EntryFields {
         born_ms: number(SendField::BornTimestamp)?,
         flag: i32::try_from(number(SendField::Flag)?).ok()?,
         // A message that was received from a batch and sent again keeps its existing timestamp.
-        shares: Properties::new(properties).get(name::BORN_TIMESTAMP).is_none(),
+        can_share: Properties::new(properties).get(name::BORN_TIMESTAMP).is_none(),
     };
-    (!plain).then_some(own)
+    (!needs_plain).then_some(entry)
 }
 
 /// Whether two sends agree on all fields that a batch shares.
-fn alike(a: &Header, b: &Header) -> bool {
-    let is_own = |key: &Bytes| OWN.iter().any(|field| key == field.key(a.code));
+fn shared_fields_match(a: &Header, b: &Header) -> bool {
+    let is_per_entry = |key: &Bytes| PER_ENTRY_FIELDS.iter().any(|field| key == field.key(a.code));
     let same = |((key, value), (other_key, other_value)): ((&Bytes, &Bytes), (&Bytes, &Bytes))| {
-        key == other_key && (value == other_value || is_own(key))
+        key == other_key && (value == other_value || is_per_entry(key))
     };
     a.code == b.code && a.ext.len() == b.ext.len() && a.ext.iter().zip(b.ext.iter()).all(same)
 }
 
-impl Parcel {
-    fn has_room_for(&self, send: &Command, own: Option<Own>) -> bool {
-        let both_share = own.into_iter().chain(self.own.first().copied()).filter(|own| own.shares);
+impl SendGroup {
+    fn can_add(&self, send: &Command, entry: Option<EntryFields>) -> bool {
+        let both_share =
+            entry.into_iter().chain(self.entries.first().copied()).filter(|entry| entry.can_share);
         let first = self.sends.first().filter(|_| both_share.count() == 2);
-        first.is_some_and(|first| alike(&first.header, &send.header))
+        first.is_some_and(|first| shared_fields_match(&first.header, &send.header))
     }
 
     /// Permission to sign the request. Either every message in it has one, or none does.
@@ -134,57 +139,59 @@ impl Parcel {
         let [job] = &mut self.jobs[..] else { return false };
         let Some(original) = job.credentials.fallback.take() else { return false };
         job.credentials.grant = None;
-        (self.sends, self.own, self.was_refused) = (vec![*original], Vec::new(), false);
+        (self.sends, self.entries, self.is_batch_fallback) = (vec![*original], Vec::new(), false);
         true
     }
 
     /// Whether the request could contain more than one message.
-    pub(super) fn shares(&self) -> bool {
-        self.own.iter().any(|own| own.shares)
+    pub(super) fn can_share(&self) -> bool {
+        self.entries.iter().any(|entry| entry.can_share)
     }
 
     /// Whether this is a batch request, possibly with a single message.
     pub(super) fn is_batch(&self) -> bool {
-        !self.own.is_empty()
+        !self.entries.is_empty()
     }
 
     /// Splits a rejected batch into single-message batches. A single-message batch becomes a plain
     /// send.
-    pub(super) fn apart(self) -> impl Iterator<Item = Self> {
+    pub(super) fn split_rejected(self) -> impl Iterator<Item = Self> {
         let several = self.jobs.len() > 1;
         self.split(several)
     }
 
     /// Splits the group into plain sends, for a broker without batch support.
-    pub(super) fn plain(self) -> impl Iterator<Item = Self> {
+    pub(super) fn into_plain(self) -> impl Iterator<Item = Self> {
         self.split(false)
     }
 
     fn split(self, into_batches: bool) -> impl Iterator<Item = Self> {
-        let own = self.own.into_iter().map(move |own| into_batches.then_some(own));
+        let entries = self.entries.into_iter().map(move |entries| into_batches.then_some(entries));
         let messages = self.jobs.into_iter().zip(self.sends);
-        messages.zip(own.chain(std::iter::repeat(None))).map(move |((job, send), own)| Self {
-            jobs: vec![job],
-            sends: vec![send],
-            own: own.into_iter().collect(),
-            was_refused: !into_batches,
+        messages.zip(entries.chain(std::iter::repeat(None))).map(move |((job, send), entries)| {
+            Self {
+                jobs: vec![job],
+                sends: vec![send],
+                entries: entries.into_iter().collect(),
+                is_batch_fallback: !into_batches,
+            }
         })
     }
 
     /// Builds the request. Returns `None` if a message cannot be encoded as a batch entry.
-    pub(super) fn request(&self, taker: Option<&Taker>) -> Option<Command> {
-        match taker.filter(|_| self.is_batch()) {
-            Some(taker) => self.batch(taker),
+    pub(super) fn request(&self, target: Option<&BatchTarget>) -> Option<Command> {
+        match target.filter(|_| self.is_batch()) {
+            Some(target) => self.batch(target),
             None => {
-                let due_ms = self.jobs.first()?.tried.due.due_ms;
-                self.sends.first().cloned().map(|send| forward::plain(send, due_ms))
+                let due_ms = self.jobs.first()?.attempt.due.due_ms;
+                self.sends.first().cloned().map(|send| forward::into_plain(send, due_ms))
             }
         }
     }
 
-    fn batch(&self, taker: &Taker) -> Option<Command> {
+    fn batch(&self, target: &BatchTarget) -> Option<Command> {
         let first = &self.sends.first()?.header;
-        let oldest = self.own.iter().map(|own| own.born_ms).min()?;
+        let oldest = self.entries.iter().map(|entry| entry.born_ms).min()?;
         let mut ext = ExtFields::default();
         for field in SendField::ALL {
             let value = match field {
@@ -199,10 +206,15 @@ impl Parcel {
             }
         }
         ext.set(Bytes::from_static(HELD_UNTIL_DUE.as_bytes()), Bytes::from_static(b"true"));
-        let mut body = Vec::with_capacity(self.jobs.iter().map(Job::bytes).sum());
-        for (send, own) in self.sends.iter().zip(&self.own) {
-            let born_ms = (self.own.len() > 1).then_some(own.born_ms);
-            put_entry(&mut body, own.flag, &send.body, &properties(&send.header, born_ms, taker))?;
+        let mut body = Vec::with_capacity(self.jobs.iter().map(SendJob::bytes).sum());
+        for (send, entry) in self.sends.iter().zip(&self.entries) {
+            let born_ms = (self.entries.len() > 1).then_some(entry.born_ms);
+            put_entry(
+                &mut body,
+                entry.flag,
+                &send.body,
+                &properties(&send.header, born_ms, target),
+            )?;
         }
         let header = Header { code: SEND_BATCH_MESSAGE, ext, ..first.clone() };
         Some(Command { header, body: body.into(), ..*self.sends.first()? })
@@ -212,10 +224,11 @@ impl Parcel {
 /// Builds the properties of a batch entry. Applies the changes that the broker would make to a
 /// single message, and adds the entry's own born timestamp if given. The result ends with a
 /// separator, because brokers before 4.9.3 append properties without one.
-fn properties(header: &Header, born_ms: Option<i64>, taker: &Taker) -> Vec<u8> {
+fn properties(header: &Header, born_ms: Option<i64>, target: &BatchTarget) -> Vec<u8> {
     let sent = header.ext.get(SendField::Properties.key(header.code)).map_or(&[][..], |text| text);
-    let taken = if TAKE_WAIT.contains(&taker.release) { &[name::WAIT][..] } else { &[] };
-    let mut out = Properties::new(sent).without(taken);
+    let removed =
+        if VERSIONS_REMOVING_WAIT.contains(&target.version) { &[name::WAIT][..] } else { &[] };
+    let mut out = Properties::new(sent).without(removed);
     if out.last().is_some_and(|last| *last != PROPERTY_END) {
         out.push(PROPERTY_END);
     }
@@ -225,8 +238,8 @@ fn properties(header: &Header, born_ms: Option<i64>, taker: &Taker) -> Vec<u8> {
     if let Some(born_ms) = born_ms {
         add(name::BORN_TIMESTAMP, &born_ms.to_string());
     }
-    if GIVE_CLUSTER.contains(&taker.release) {
-        add(name::CLUSTER, &taker.cluster);
+    if VERSIONS_ADDING_CLUSTER.contains(&target.version) {
+        add(name::CLUSTER, &target.cluster);
     }
     out
 }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Each broker may use this much even beyond the budget, to keep its connection busy.
-const FLOOR: usize = 1 << 20;
+const MIN_SHARE_BYTES: usize = 1 << 20;
 
 /// The budget of all brokers; clones share it.
 #[derive(Debug, Clone)]
-pub(super) struct Bodies(Arc<Inner>);
+pub(super) struct BodyBudget(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -21,47 +21,49 @@ struct Inner {
     active: AtomicUsize,
 }
 
-impl Bodies {
+impl BodyBudget {
     pub(super) fn new(limit: usize) -> Self {
         Self(Arc::new(Inner { limit, used: AtomicUsize::new(0), active: AtomicUsize::new(0) }))
     }
 
     /// Creates an empty share for a broker.
-    pub(super) fn share(&self) -> Share {
-        Share { bodies: self.clone(), used: 0 }
+    pub(super) fn share(&self) -> BudgetShare {
+        BudgetShare { budget: self.clone(), used: 0 }
     }
 }
 
 /// One broker's part of the budget.
 #[derive(Debug)]
-pub(super) struct Share {
-    bodies: Bodies,
+pub(super) struct BudgetShare {
+    budget: BodyBudget,
     used: usize,
 }
 
-impl Share {
+impl BudgetShare {
     /// Reserves `bytes` if they fit. A broker without a reservation always gets one message, so
     /// after a failure its own responses free the capacity and it cannot wait forever.
-    pub(super) fn take(&mut self, bytes: usize) -> bool {
-        let shared = &self.bodies.0;
-        let mine = self.used.saturating_add(bytes);
+    pub(super) fn try_reserve(&mut self, bytes: usize) -> bool {
+        let shared = &self.budget.0;
+        let new_used = self.used.saturating_add(bytes);
         // Leave one share free for the next broker.
-        let fair = shared.limit / (shared.active.load(Ordering::Relaxed) + 1);
-        let all = shared.used.load(Ordering::Relaxed).saturating_add(bytes);
-        let fits = self.used == 0 || mine <= FLOOR || (mine <= fair && all <= shared.limit);
+        let fair_share = shared.limit / (shared.active.load(Ordering::Relaxed) + 1);
+        let total = shared.used.load(Ordering::Relaxed).saturating_add(bytes);
+        let fits = self.used == 0
+            || new_used <= MIN_SHARE_BYTES
+            || (new_used <= fair_share && total <= shared.limit);
         if fits {
             if self.used == 0 && bytes > 0 {
                 shared.active.fetch_add(1, Ordering::Relaxed);
             }
             shared.used.fetch_add(bytes, Ordering::Relaxed);
-            self.used = mine;
+            self.used = new_used;
         }
         fits
     }
 
-    pub(super) fn give_back(&mut self, bytes: usize) {
+    pub(super) fn release(&mut self, bytes: usize) {
         let bytes = bytes.min(self.used);
-        let shared = &self.bodies.0;
+        let shared = &self.budget.0;
         shared.used.fetch_sub(bytes, Ordering::Relaxed);
         self.used -= bytes;
         if self.used == 0 && bytes > 0 {
@@ -70,9 +72,9 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for BudgetShare {
     fn drop(&mut self) {
-        self.give_back(self.used);
+        self.release(self.used);
     }
 }
 
@@ -81,30 +83,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_that_holds_all_it_may_leaves_enough_for_the_next() {
+    fn full_share_leaves_capacity_for_next_broker() {
         const MIB: usize = 1 << 20;
-        let bodies = Bodies::new(12 * MIB);
-        let (mut a, mut b, mut c) = (bodies.share(), bodies.share(), bodies.share());
-        let taken = |share: &mut Share| (0..100).take_while(|_| share.take(MIB)).count();
-        assert_eq!(taken(&mut a), 6);
-        assert_eq!(taken(&mut b), 4);
+        let budget = BodyBudget::new(12 * MIB);
+        let (mut a, mut b, mut c) = (budget.share(), budget.share(), budget.share());
+        let reserved =
+            |share: &mut BudgetShare| (0..100).take_while(|_| share.try_reserve(MIB)).count();
+        assert_eq!(reserved(&mut a), 6);
+        assert_eq!(reserved(&mut b), 4);
         // The budget is nearly exhausted, but the third broker can still make progress.
-        assert_eq!(taken(&mut c), 2);
-        let mut d = bodies.share();
-        assert_eq!(taken(&mut d), 1);
-        a.give_back(6 * MIB);
-        assert!(c.take(MIB));
+        assert_eq!(reserved(&mut c), 2);
+        let mut d = budget.share();
+        assert_eq!(reserved(&mut d), 1);
+        a.release(6 * MIB);
+        assert!(c.try_reserve(MIB));
         drop((a, b, c, d));
-        assert_eq!(bodies.0.used.load(Ordering::Relaxed), 0);
-        assert_eq!(bodies.0.active.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.0.used.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.0.active.load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn a_message_over_the_budget_goes_alone() {
-        let mut share = Bodies::new(1_000).share();
-        assert!(share.take(FLOOR * 4));
-        assert!(!share.take(1));
-        share.give_back(FLOOR * 4);
-        assert!(share.take(1));
+    fn oversized_message_is_admitted_alone() {
+        let mut share = BodyBudget::new(1_000).share();
+        assert!(share.try_reserve(MIN_SHARE_BYTES * 4));
+        assert!(!share.try_reserve(1));
+        share.release(MIN_SHARE_BYTES * 4);
+        assert!(share.try_reserve(1));
     }
 }

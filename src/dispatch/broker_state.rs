@@ -7,153 +7,154 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::admin_handle;
-use super::flow_control::Flow;
-use super::send_attempt::Job;
+use super::flow_control::FlowControl;
+use super::send_attempt::SendJob;
 use crate::store::{LaneId, LaneKey};
 
 /// Minimum interval between failure warnings for a flapping broker.
-const QUIET: Duration = Duration::from_secs(10);
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of closed lanes whose failure time is remembered.
-const REMEMBERED: usize = 4_096;
+const MAX_FAILING_LANES: usize = 4_096;
 
-pub(super) struct Broker {
+pub(super) struct DispatchBroker {
     pub(super) name: String,
     /// The master's address when the cluster last changed.
     pub(super) master: Option<String>,
-    jobs: UnboundedSender<Vec<Job>>,
+    jobs: UnboundedSender<Vec<SendJob>>,
     /// Number of jobs owned by the broker's worker.
-    pub(super) under_way: usize,
+    pub(super) in_flight: usize,
     /// Lanes that may be able to send, in round-robin order.
     pub(super) ready: VecDeque<LaneId>,
     /// Lanes that are backing off after a failure at this broker.
-    pub(super) pausing: Pausing,
-    pub(super) flow: Flow,
+    pub(super) backing_off: BackoffQueue,
+    pub(super) flow: FlowControl,
     /// Whether a health probe is running.
     pub(super) probing: bool,
     /// The delay before the last health probe.
-    pub(super) probe_wait: Option<Duration>,
+    pub(super) probe_delay: Option<Duration>,
     /// Lanes that closed while failed over, with the time of their first failure at this broker.
     pub(super) failing: HashMap<Arc<LaneKey>, Duration>,
-    trouble: Option<Trouble>,
-    logged: Option<Duration>,
+    outage: Option<Outage>,
+    last_logged: Option<Duration>,
 }
 
 /// Lanes in order of failure, without duplicates. Some may have recovered since.
 #[derive(Debug, Default)]
-pub(super) struct Pausing {
+pub(super) struct BackoffQueue {
     order: VecDeque<LaneId>,
-    known: HashSet<LaneId>,
+    members: HashSet<LaneId>,
 }
 
-impl Pausing {
+impl BackoffQueue {
     pub(super) fn push(&mut self, lane: LaneId) {
-        if self.known.insert(lane) {
+        if self.members.insert(lane) {
             self.order.push_back(lane);
         }
     }
 
     pub(super) fn pop(&mut self) -> Option<LaneId> {
         let lane = self.order.pop_front()?;
-        self.known.remove(&lane);
+        self.members.remove(&lane);
         Some(lane)
     }
 }
 
-struct Trouble {
+struct Outage {
     since: Duration,
     /// The last attempt's error.
-    words: String,
-    tries: u64,
+    error: String,
+    attempts: u64,
     /// The broker did not respond at all, as opposed to reporting that it is busy.
-    gone: bool,
+    unreachable: bool,
     logged: bool,
 }
 
-impl Broker {
-    pub(super) fn new(name: String, jobs: UnboundedSender<Vec<Job>>) -> Self {
+impl DispatchBroker {
+    pub(super) fn new(name: String, jobs: UnboundedSender<Vec<SendJob>>) -> Self {
         Self {
             name,
             master: None,
             jobs,
-            under_way: 0,
+            in_flight: 0,
             ready: VecDeque::new(),
-            pausing: Pausing::default(),
-            flow: Flow::default(),
+            backing_off: BackoffQueue::default(),
+            flow: FlowControl::default(),
             probing: false,
-            probe_wait: None,
+            probe_delay: None,
             failing: HashMap::new(),
-            trouble: None,
-            logged: None,
+            outage: None,
+            last_logged: None,
         }
     }
 
     /// Submits a lane's jobs as one unit. If the worker saw only part of a round, it would send the
     /// rest concurrently.
-    pub(super) fn start(&mut self, jobs: Vec<Job>) {
+    pub(super) fn start(&mut self, jobs: Vec<SendJob>) {
         if jobs.is_empty() {
             return;
         }
-        self.under_way += jobs.len();
-        jobs.iter().filter(|job| job.is_counted).for_each(|_| self.flow.started());
+        self.in_flight += jobs.len();
+        jobs.iter().filter(|job| job.is_counted).for_each(|_| self.flow.on_start());
         // The worker only exits early on an error, which also stops the dispatcher.
         drop(self.jobs.send(jobs));
     }
 
     /// Remembers when a closing lane began to fail, so that it need not wait for the failover delay
     /// again if it reopens.
-    pub(super) fn remember(&mut self, lane: &Arc<LaneKey>, since: Duration) {
-        if self.failing.len() < REMEMBERED {
+    pub(super) fn remember_failure(&mut self, lane: &Arc<LaneKey>, since: Duration) {
+        if self.failing.len() < MAX_FAILING_LANES {
             self.failing.insert(Arc::clone(lane), since);
         }
     }
 
     /// Records a failure that the message did not cause. Logs the first failure of an outage.
-    pub(super) fn failed(&mut self, gone: bool, words: &str, now: Duration) {
-        let trouble = self.trouble.get_or_insert(Trouble {
+    pub(super) fn on_failure(&mut self, unreachable: bool, error: &str, now: Duration) {
+        let outage = self.outage.get_or_insert(Outage {
             since: now,
-            words: String::new(),
-            tries: 0,
-            gone: false,
+            error: String::new(),
+            attempts: 0,
+            unreachable: false,
             logged: false,
         });
-        trouble.tries += 1;
-        words.clone_into(&mut trouble.words);
-        trouble.gone |= gone;
-        let quiet = self.logged.is_some_and(|last| now.saturating_sub(last) < QUIET);
-        if !trouble.logged && !quiet {
-            trouble.logged = true;
-            self.logged = Some(now);
+        outage.attempts += 1;
+        error.clone_into(&mut outage.error);
+        outage.unreachable |= unreachable;
+        let suppressed =
+            self.last_logged.is_some_and(|last| now.saturating_sub(last) < WARN_INTERVAL);
+        if !outage.logged && !suppressed {
+            outage.logged = true;
+            self.last_logged = Some(now);
             tracing::warn!(
                 broker = self.name,
-                reason = words,
+                reason = error,
                 "cannot deliver messages to the broker; retrying until it recovers"
             );
         }
     }
 
     /// Returns the ongoing failure, if any.
-    pub(super) fn trouble(&self, now: Duration) -> Option<admin_handle::Trouble> {
-        let trouble = self.trouble.as_ref()?;
-        let lasts = now.saturating_sub(trouble.since);
-        Some(admin_handle::Trouble { lasts, words: trouble.words.clone() })
+    pub(super) fn outage(&self, now: Duration) -> Option<admin_handle::BrokerOutage> {
+        let outage = self.outage.as_ref()?;
+        let duration = now.saturating_sub(outage.since);
+        Some(admin_handle::BrokerOutage { duration, error: outage.error.clone() })
     }
 
     /// Records a response. Returns true if the broker was unreachable before, in which case its
     /// lanes can end their backoff early.
-    pub(super) fn answered(&mut self, now: Duration) -> bool {
-        let Some(trouble) = self.trouble.take() else {
+    pub(super) fn on_response(&mut self, now: Duration) -> bool {
+        let Some(outage) = self.outage.take() else {
             return false;
         };
-        if trouble.logged {
+        if outage.logged {
             tracing::info!(
                 broker = self.name,
-                after = ?now.saturating_sub(trouble.since),
-                failed_attempts = trouble.tries,
+                after = ?now.saturating_sub(outage.since),
+                failed_attempts = outage.attempts,
                 "broker recovered; deliveries resumed"
             );
         }
-        trouble.gone
+        outage.unreachable
     }
 }
 
@@ -162,36 +163,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lanes_are_hurried_once_after_a_broker_was_gone() {
+    fn recovery_of_unreachable_broker_is_reported_once() {
         const S: Duration = Duration::from_secs(1);
         let (jobs, _) = tokio::sync::mpsc::unbounded_channel();
-        let mut broker = Broker::new("a".to_owned(), jobs);
-        assert!(!broker.answered(S));
-        broker.failed(false, "busy", S);
-        assert!(!broker.answered(2 * S));
-        broker.failed(false, "busy", 3 * S);
-        broker.failed(true, "refused", 3 * S);
-        broker.failed(false, "busy", 4 * S);
-        assert!(broker.answered(5 * S));
-        assert!(!broker.answered(5 * S));
+        let mut broker = DispatchBroker::new("a".to_owned(), jobs);
+        assert!(!broker.on_response(S));
+        broker.on_failure(false, "busy", S);
+        assert!(!broker.on_response(2 * S));
+        broker.on_failure(false, "busy", 3 * S);
+        broker.on_failure(true, "refused", 3 * S);
+        broker.on_failure(false, "busy", 4 * S);
+        assert!(broker.on_response(5 * S));
+        assert!(!broker.on_response(5 * S));
     }
 
     #[test]
-    fn trouble_that_comes_and_goes_is_logged_now_and_then() {
+    fn flapping_broker_warnings_are_rate_limited() {
         let (jobs, _) = tokio::sync::mpsc::unbounded_channel();
-        let mut broker = Broker::new("a".to_owned(), jobs);
+        let mut broker = DispatchBroker::new("a".to_owned(), jobs);
         let mut lines = Vec::new();
         for second in 0..25 {
-            broker.failed(true, "reset", Duration::from_secs(second));
-            let logged = broker.trouble.as_ref().is_some_and(|trouble| trouble.logged);
+            broker.on_failure(true, "reset", Duration::from_secs(second));
+            let logged = broker.outage.as_ref().is_some_and(|outage| outage.logged);
             lines.extend(logged.then_some(second));
-            broker.answered(Duration::from_secs(second));
+            broker.on_response(Duration::from_secs(second));
         }
         assert_eq!(lines, [0, 10, 20]);
         // A lasting outage is logged even if it began while warnings were suppressed.
         for second in 25..40 {
-            broker.failed(true, "refused", Duration::from_secs(second));
+            broker.on_failure(true, "refused", Duration::from_secs(second));
         }
-        assert_eq!(broker.logged, Some(Duration::from_secs(30)));
+        assert_eq!(broker.last_logged, Some(Duration::from_secs(30)));
     }
 }

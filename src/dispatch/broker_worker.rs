@@ -16,13 +16,13 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::batch_support::{Acquaintance, Taker};
-use super::body_budget::Share;
-use super::event::{DispatchError, Event};
-use super::isolated_send::{Alone, Tried, greet};
-use super::master_watch::Master;
-use super::send_attempt::{Fate, Job, heeds_release, member};
-use super::send_round::{Carried, Turn};
+use super::batch_support::{BatchSupport, BatchTarget};
+use super::body_budget::BudgetShare;
+use super::event::{DispatchError, DispatchEvent};
+use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
+use super::master_watch::MasterWatch;
+use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
+use super::send_round::{RequestResult, SendRound};
 use super::source::Source;
 use crate::clock::Clock;
 use crate::metrics::ByWhy;
@@ -34,12 +34,12 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
 
 /// Messages per disk read. Kept small because the first message waits for the whole read.
-const READ: usize = 64;
+const READ_CHUNK_MESSAGES: usize = 64;
 /// How often the master is looked up again while attempts are in flight and none completes. A
 /// frozen leader causes no error before the request timeout, and may be replaced much sooner.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) struct Courier<S> {
+pub(super) struct BrokerWorker<S> {
     pub(super) broker: String,
     pub(super) index: usize,
     pub(super) source: S,
@@ -47,51 +47,51 @@ pub(super) struct Courier<S> {
     pub(super) pool: Pool,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) retries: ByWhy,
-    pub(super) share: Share,
-    pub(super) acquaintance: Acquaintance,
+    pub(super) budget: BudgetShare,
+    pub(super) batch_support: BatchSupport,
     pub(super) stopping: Stopping,
-    pub(super) events: UnboundedSender<Event>,
+    pub(super) events: UnboundedSender<DispatchEvent>,
 }
 
 type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-type Load = Task<Result<Loaded, Fate>>;
+type LoadTask = Task<Result<LoadedJobs, SendOutcome>>;
 
 /// Jobs that have not been read from disk yet.
 #[derive(Default)]
-struct Waiting {
-    pipelined: VecDeque<Job>,
+struct JobQueues {
+    pipelined: VecDeque<SendJob>,
     /// Sent one at a time on dedicated connections, without blocking the pipeline.
-    suspects: VecDeque<Job>,
+    suspects: VecDeque<SendJob>,
 }
 
-impl Waiting {
-    fn extend(&mut self, started: Vec<Job>) {
+impl JobQueues {
+    fn extend(&mut self, started: Vec<SendJob>) {
         for job in started {
-            let queue = if job.alone { &mut self.suspects } else { &mut self.pipelined };
+            let queue = if job.isolated { &mut self.suspects } else { &mut self.pipelined };
             queue.push_back(job);
         }
     }
 }
 
-struct Loaded {
+struct LoadedJobs {
     client: Client,
     held: Vec<(Due, Result<Held, ReadError>)>,
 }
 
-impl<S: Source> Courier<S> {
+impl<S: Source> BrokerWorker<S> {
     /// Runs until the dispatcher drops the sender of `jobs`.
     pub(super) async fn run(
         mut self,
-        mut jobs: UnboundedReceiver<Vec<Job>>,
+        mut jobs: UnboundedReceiver<Vec<SendJob>>,
     ) -> Result<(), DispatchError> {
         let mut stopping = self.stopping.clone();
-        let mut waiting = Waiting::default();
+        let mut waiting = JobQueues::default();
         let mut loading = Vec::new();
-        let mut load: Option<Load> = None;
-        let mut alone: Option<Task<Result<Tried, DispatchError>>> = None;
+        let mut load: Option<LoadTask> = None;
+        let mut isolated: Option<Task<Result<IsolatedResult, DispatchError>>> = None;
         // `FuturesUnordered` wakes its task needlessly after polling all of its futures. A future
         // that stays pending prevents this.
-        let mut under_way = FuturesUnordered::from_iter([Either::Left(pending())]);
+        let mut requests = FuturesUnordered::from_iter([Either::Left(pending())]);
         let mut stall_check = interval(STALL_CHECK_INTERVAL);
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut progressed = true;
@@ -100,10 +100,10 @@ impl<S: Source> Courier<S> {
                 loading = self.next_jobs(&mut waiting.pipelined);
                 load = (!loading.is_empty()).then(|| self.load(&loading));
             }
-            if alone.is_none() {
-                alone = self.next_alone(&mut waiting.suspects);
+            if isolated.is_none() {
+                isolated = self.next_isolated(&mut waiting.suspects);
             }
-            let in_flight = load.is_some() || alone.is_some() || under_way.len() > 1;
+            let in_flight = load.is_some() || isolated.is_some() || requests.len() > 1;
             tokio::select! {
                 _ = stall_check.tick(), if in_flight => {
                     if !std::mem::take(&mut progressed) {
@@ -114,34 +114,34 @@ impl<S: Source> Courier<S> {
                     Some(started) => waiting.extend(started),
                     None => return Ok(()),
                 },
-                loaded = ready(&mut load), if load.is_some() => {
+                loaded = await_task(&mut load), if load.is_some() => {
                     load = None;
-                    if let Err(fate) = &loaded {
+                    if let Err(outcome) = &loaded {
                         // Fail the queued jobs too, so that they cannot overtake these.
-                        self.tell_all(&mut waiting.pipelined, fate);
+                        self.notify_all(&mut waiting.pipelined, outcome);
                     }
-                    let turns = self.turns(std::mem::take(&mut loading), loaded)?;
-                    let begun = turns.into_iter().map(|turn| Either::Right(self.carry(turn)));
-                    under_way.extend(begun);
+                    let rounds = self.build_rounds(std::mem::take(&mut loading), loaded)?;
+                    let sending = rounds.into_iter().map(|round| Either::Right(self.send_next(round)));
+                    requests.extend(sending);
                 }
-                Some(carried) = under_way.next() => {
+                Some(result) = requests.next() => {
                     progressed = true;
-                    let rest = self.carried(carried);
-                    under_way.extend(rest.map(|turn| Either::Right(self.carry(turn))));
+                    let rest = self.on_request_done(result);
+                    requests.extend(rest.map(|round| Either::Right(self.send_next(round))));
                 }
-                tried = ready(&mut alone), if alone.is_some() => {
-                    alone = None;
-                    let Tried { job, fate, refuses } = tried?;
-                    self.learn(refuses);
-                    if let Fate::Unreachable { .. } = &fate {
-                        self.tell_all(&mut waiting.suspects, &fate);
+                isolated_result = await_task(&mut isolated), if isolated.is_some() => {
+                    isolated = None;
+                    let IsolatedResult { job, outcome, batch_rejected_by: rejected_by } = isolated_result?;
+                    self.record_batch_rejection(rejected_by);
+                    if let SendOutcome::Unreachable { .. } = &outcome {
+                        self.notify_all(&mut waiting.suspects, &outcome);
                     }
-                    self.report(job, fate);
+                    self.report(job, outcome);
                 }
                 () = stopping.reached(Stage::Draining), if load.is_some() => {
                     load = None;
                     for job in std::mem::take(&mut loading) {
-                        self.report(job, Fate::NotStarted);
+                        self.report(job, SendOutcome::NotStarted);
                     }
                 }
             }
@@ -152,89 +152,89 @@ impl<S: Source> Courier<S> {
     }
 
     /// Dequeues the next jobs to read, within the memory budget.
-    fn next_jobs(&mut self, queued: &mut VecDeque<Job>) -> Vec<Job> {
+    fn next_jobs(&mut self, queued: &mut VecDeque<SendJob>) -> Vec<SendJob> {
         if self.stopping.stage() >= Stage::Draining {
-            self.tell_all(queued, &Fate::NotStarted);
+            self.notify_all(queued, &SendOutcome::NotStarted);
         }
-        let mut jobs: Vec<Job> = Vec::new();
-        let same_turn = |jobs: &[Job], queued: &VecDeque<Job>| {
-            jobs.last().zip(queued.front()).is_some_and(same_turn)
+        let mut jobs: Vec<SendJob> = Vec::new();
+        let same_round = |jobs: &[SendJob], queued: &VecDeque<SendJob>| {
+            jobs.last().zip(queued.front()).is_some_and(same_round)
         };
-        while (jobs.len() < READ || same_turn(&jobs, queued))
+        while (jobs.len() < READ_CHUNK_MESSAGES || same_round(&jobs, queued))
             && let Some(job) = self.next_within_budget(queued)
         {
             jobs.push(job);
         }
         // If the budget split a round, return the remainder so that it is not sent concurrently.
-        while same_turn(&jobs, queued)
+        while same_round(&jobs, queued)
             && let Some(job) = queued.pop_front()
         {
-            self.tell(job, Fate::NotStarted);
+            self.notify(job, SendOutcome::NotStarted);
         }
         jobs
     }
 
     /// Prepares the isolated send of the next suspect.
-    fn next_alone(
+    fn next_isolated(
         &mut self,
-        suspects: &mut VecDeque<Job>,
-    ) -> Option<Task<Result<Tried, DispatchError>>> {
+        suspects: &mut VecDeque<SendJob>,
+    ) -> Option<Task<Result<IsolatedResult, DispatchError>>> {
         if self.stopping.stage() >= Stage::Draining {
-            self.tell_all(suspects, &Fate::NotStarted);
+            self.notify_all(suspects, &SendOutcome::NotStarted);
         }
         let job = self.next_within_budget(suspects)?;
-        let alone = Alone {
+        let isolated = IsolatedSend {
             source: self.source.clone(),
             pool: self.pool.clone(),
-            master: Master::lookup(&self.cluster, &self.broker),
-            taker: self.acquaintance.last(self.clock.monotonic()),
+            master: MasterWatch::lookup(&self.cluster, &self.broker),
+            batch_target: self.batch_support.current(self.clock.monotonic()),
             clock: Arc::clone(&self.clock),
             retries: self.retries.clone(),
             stopping: self.stopping.clone(),
         };
-        Some(Box::pin(alone.run(job)))
+        Some(Box::pin(isolated.run(job)))
     }
 
     /// Dequeues the first job if its memory can be reserved.
-    fn next_within_budget(&mut self, queued: &mut VecDeque<Job>) -> Option<Job> {
+    fn next_within_budget(&mut self, queued: &mut VecDeque<SendJob>) -> Option<SendJob> {
         let bytes = queued.front()?.bytes();
-        if self.share.take(bytes) { queued.pop_front() } else { None }
+        if self.budget.try_reserve(bytes) { queued.pop_front() } else { None }
     }
 
     /// Connects to the current master, and reads the bodies only if that succeeds.
-    fn load(&self, jobs: &[Job]) -> Load {
-        let dues = jobs.iter().map(|job| job.tried.due).collect();
+    fn load(&self, jobs: &[SendJob]) -> LoadTask {
+        let dues = jobs.iter().map(|job| job.attempt.due).collect();
         let (source, pool) = (self.source.clone(), self.pool.clone());
-        let master = Master::lookup(&self.cluster, &self.broker);
-        let release_matters = self.acquaintance.is_wanted();
+        let master = MasterWatch::lookup(&self.cluster, &self.broker);
+        let needs_version = self.batch_support.is_enabled();
         Box::pin(async move {
             let master = master?;
             let client = master.prepare(pool.client(&master.address)).await?;
-            if release_matters && client.release().is_none() {
-                master.prepare(greet(&client)).await?;
+            if needs_version && client.release().is_none() {
+                master.prepare(ping(&client)).await?;
             }
             let held = source.read(dues).await;
-            if client.release().is_none() && held.iter().any(|(_, held)| heeds_release(held)) {
-                master.prepare(greet(&client)).await?;
+            if client.release().is_none() && held.iter().any(|(_, held)| depends_on_version(held)) {
+                master.prepare(ping(&client)).await?;
             }
             if master.is_replaced() {
                 return Err(master.replaced_outcome());
             }
-            Ok(Loaded { client, held })
+            Ok(LoadedJobs { client, held })
         })
     }
 
     /// Groups loaded messages into rounds. Jobs that cannot be sent are reported immediately.
-    fn turns(
+    fn build_rounds(
         &mut self,
-        jobs: Vec<Job>,
-        loaded: Result<Loaded, Fate>,
-    ) -> Result<Vec<Turn>, DispatchError> {
-        let Loaded { client, held } = match loaded {
+        jobs: Vec<SendJob>,
+        loaded: Result<LoadedJobs, SendOutcome>,
+    ) -> Result<Vec<SendRound>, DispatchError> {
+        let LoadedJobs { client, held } = match loaded {
             Ok(loaded) => loaded,
-            Err(fate) => {
+            Err(outcome) => {
                 for job in jobs {
-                    self.report(job, fate.clone());
+                    self.report(job, outcome.clone());
                 }
                 return Ok(Vec::new());
             }
@@ -242,88 +242,89 @@ impl<S: Source> Courier<S> {
         if held.len() != jobs.len() {
             return Err(DispatchError::StoreGone);
         }
-        let mut turns: Vec<Vec<(Job, Command)>> = Vec::with_capacity(jobs.len());
+        let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
-            debug_assert_eq!(job.tried.due, due, "read results must be in request order");
-            let send = match member(&held, &mut job, client.release()) {
+            debug_assert_eq!(job.attempt.due, due, "read results must be in request order");
+            let send = match prepare_send(&held, &mut job, client.release()) {
                 Ok(send) => send,
-                Err(fate) => {
-                    self.report(job, fate);
+                Err(outcome) => {
+                    self.report(job, outcome);
                     continue;
                 }
             };
-            let last = turns
+            let last = rounds
                 .last_mut()
-                .filter(|turn| turn.last().is_some_and(|(last, _)| same_turn((last, &job))));
+                .filter(|round| round.last().is_some_and(|(last, _)| same_round((last, &job))));
             match last {
-                Some(turn) => turn.push((job, send)),
-                None => turns.push(vec![(job, send)]),
+                Some(round) => round.push((job, send)),
+                None => rounds.push(vec![(job, send)]),
             }
         }
-        let taker = self.taker(&client);
-        let turn = |messages| Turn::new(messages, client.clone(), taker.clone());
-        Ok(turns.into_iter().map(turn).collect())
+        let target = self.batch_target(&client);
+        let round = |messages| SendRound::new(messages, client.clone(), target.clone());
+        Ok(rounds.into_iter().map(round).collect())
     }
 
     /// Describes the connected broker, if it supports batches.
-    fn taker(&mut self, client: &Client) -> Option<Arc<Taker>> {
+    fn batch_target(&mut self, client: &Client) -> Option<Arc<BatchTarget>> {
         let (cluster, address) = (&self.cluster, self.cluster.master(&self.broker)?);
         let name = || Some(cluster.broker_at(&address)?.cluster);
-        self.acquaintance.taker(client.release(), name, self.clock.monotonic())
+        self.batch_support.update(client.release(), name, self.clock.monotonic())
     }
 
-    fn learn(&mut self, refuses: Option<Arc<Taker>>) {
-        if let Some(taker) = refuses {
-            self.acquaintance.refused_a_batch(&taker, self.clock.monotonic());
+    fn record_batch_rejection(&mut self, rejected_by: Option<Arc<BatchTarget>>) {
+        if let Some(target) = rejected_by {
+            self.batch_support.on_batch_rejected(&target, self.clock.monotonic());
         }
     }
 
     /// Sends the next request of a round.
-    fn carry(&self, turn: Turn) -> impl Future<Output = Carried> + use<S> {
-        turn.carry(Arc::clone(&self.clock), self.retries.clone())
+    fn send_next(&self, round: SendRound) -> impl Future<Output = RequestResult> + use<S> {
+        round.send_next(Arc::clone(&self.clock), self.retries.clone())
     }
 
     /// Reports the finished jobs. Returns the round if it has more to send.
-    fn carried(&mut self, carried: Carried) -> Option<Turn> {
-        let Carried { jobs, fate, rest, refuses, takes } = carried;
-        self.learn(refuses);
-        if takes {
-            self.acquaintance.took_a_batch();
+    fn on_request_done(&mut self, result: RequestResult) -> Option<SendRound> {
+        let RequestResult { jobs, outcome, rest, batch_rejected_by: rejected_by, batch_accepted } =
+            result;
+        self.record_batch_rejection(rejected_by);
+        if batch_accepted {
+            self.batch_support.on_batch_accepted();
         }
-        let goes_on = fate.lets_others_go() && self.stopping.stage() < Stage::Draining;
-        jobs.into_iter().for_each(|job| self.report(job, fate.clone()));
-        if goes_on {
-            return (!rest.is_over()).then_some(rest);
+        let can_continue = outcome.lane_can_continue() && self.stopping.stage() < Stage::Draining;
+        jobs.into_iter().for_each(|job| self.report(job, outcome.clone()));
+        if can_continue {
+            return (!rest.is_done()).then_some(rest);
         }
-        rest.into_jobs().for_each(|job| self.report(job, Fate::NotStarted));
+        rest.into_jobs().for_each(|job| self.report(job, SendOutcome::NotStarted));
         None
     }
 
     /// Releases the job's reserved memory and reports its outcome.
-    fn report(&mut self, job: Job, fate: Fate) {
-        self.share.give_back(job.bytes());
-        self.tell(job, fate);
+    fn report(&mut self, job: SendJob, outcome: SendOutcome) {
+        self.budget.release(job.bytes());
+        self.notify(job, outcome);
     }
 
-    fn tell_all(&self, jobs: &mut VecDeque<Job>, fate: &Fate) {
+    fn notify_all(&self, jobs: &mut VecDeque<SendJob>, outcome: &SendOutcome) {
         for job in jobs.drain(..) {
-            self.tell(job, fate.clone());
+            self.notify(job, outcome.clone());
         }
     }
 
-    fn tell(&self, job: Job, fate: Fate) {
+    fn notify(&self, job: SendJob, outcome: SendOutcome) {
         let broker = self.index;
         // The dispatcher is only dropped at shutdown.
-        drop(self.events.send(Event::Tried { broker, job, fate }));
+        drop(self.events.send(DispatchEvent::AttemptDone { broker, job, outcome }));
     }
 }
 
 /// Whether two adjacent jobs were started together.
-fn same_turn((next, last): (&Job, &Job)) -> bool {
-    next.tried.together && last.tried.together && next.tried.due.lane == last.tried.due.lane
+fn same_round((next, last): (&SendJob, &SendJob)) -> bool {
+    next.attempt.together && last.attempt.together && next.attempt.due.lane == last.attempt.due.lane
 }
 
-async fn ready<T>(task: &mut Option<Task<T>>) -> T {
+async fn await_task<T>(task: &mut Option<Task<T>>) -> T {
     match task {
         Some(task) => task.await,
         None => pending().await,

@@ -39,8 +39,8 @@ pub enum Judgement {
 
 /// Classifies the outcome of a plain send.
 pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
-    let answer = match outcome {
-        Ok(answer) => answer,
+    let response = match outcome {
+        Ok(response) => response,
         Err(err) => {
             return Judgement::RetryLane {
                 why: match err {
@@ -53,9 +53,9 @@ pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
             };
         }
     };
-    let code = answer.header.code;
+    let code = response.header.code;
     let remark = || {
-        let remark = answer.header.remark.as_deref().unwrap_or_default();
+        let remark = response.header.remark.as_deref().unwrap_or_default();
         String::from_utf8_lossy(remark).into_owned()
     };
     let retry =
@@ -67,8 +67,8 @@ pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
         response::FLUSH_SLAVE_TIMEOUT => Judgement::Stored { lesser: Some("12") },
         response::SYSTEM_BUSY => retry("busy", true),
         response::SERVICE_NOT_AVAILABLE => retry("unavailable", false),
-        response::SYSTEM_ERROR if says_not_now(&remark()) => retry("busy", true),
-        response::SYSTEM_ERROR if says_illegal_queue(&remark()) => Judgement::OtherQueue,
+        response::SYSTEM_ERROR if is_transient_remark(&remark()) => retry("busy", true),
+        response::SYSTEM_ERROR if is_illegal_queue_remark(&remark()) => Judgement::OtherQueue,
         response::SYSTEM_ERROR
         | response::MESSAGE_ILLEGAL
         | response::NO_PERMISSION
@@ -95,29 +95,31 @@ pub fn judge_batch(outcome: &Result<Command, UpstreamError>) -> Judgement {
 /// occur in a plain send. Any other rejection may be caused by batching.
 pub(super) fn judge_batch_of_one(outcome: &Result<Command, UpstreamError>) -> Judgement {
     match judge(outcome) {
-        judged @ Judgement::RetrySlowly {
+        judgement @ Judgement::RetrySlowly {
             code:
                 response::NO_PERMISSION
                 | response::TOPIC_NOT_EXIST
                 | response::SUBSCRIPTION_GROUP_NOT_EXIST,
             ..
-        } => judged,
+        } => judgement,
         _ => judge_batch(outcome),
     }
 }
 
 /// Whether the broker may have stored the message without confirming it. A DLedger leader already
 /// has the message in its log when it times out waiting for a quorum or loses leadership.
-pub(super) fn leaves_open(outcome: &Result<Command, UpstreamError>) -> bool {
-    let answer = match outcome {
-        Ok(answer) => answer,
+pub(super) fn is_maybe_stored(outcome: &Result<Command, UpstreamError>) -> bool {
+    let response = match outcome {
+        Ok(response) => response,
         Err(err) => return !matches!(err, UpstreamError::Connect { .. }),
     };
-    let remark = answer.header.remark.as_deref().unwrap_or_default();
+    let remark = response.header.remark.as_deref().unwrap_or_default();
     // Since 5.3.1, `[PC_SYNCHRONIZED]` comes with code 2.
-    matches!(answer.header.code, response::SYSTEM_ERROR | response::SYSTEM_BUSY)
+    matches!(response.header.code, response::SYSTEM_ERROR | response::SYSTEM_BUSY)
         && (remark == b"UNKNOWN_ERROR"
-            || [PC_SYNCHRONIZED, IN_SYNC].iter().any(|open| remark.starts_with(open.as_bytes())))
+            || [PC_SYNCHRONIZED, IN_SYNC]
+                .iter()
+                .any(|prefix| remark.starts_with(prefix.as_bytes())))
 }
 
 const PC_SYNCHRONIZED: &str = "[PC_SYNCHRONIZED]";
@@ -125,8 +127,8 @@ const IN_SYNC: &str = "in-sync replicas not enough";
 
 /// Whether the remark of a code 1 response reports a transient error. Only the prefix is checked,
 /// because the rest can contain arbitrary topic and group names.
-fn says_not_now(remark: &str) -> bool {
-    const NOT_NOW: [&str; 9] = [
+fn is_transient_remark(remark: &str) -> bool {
+    const TRANSIENT_PREFIXES: [&str; 9] = [
         PC_SYNCHRONIZED,
         IN_SYNC,
         "create mapped file failed, ",
@@ -139,15 +141,15 @@ fn says_not_now(remark: &str) -> bool {
         "[TIMEOUT_CLEAN_QUEUE]",
         "[PCBUSY_CLEAN_QUEUE]",
     ];
-    NOT_NOW.iter().any(|words| remark.starts_with(words))
+    TRANSIENT_PREFIXES.iter().any(|prefix| remark.starts_with(prefix))
 }
 
 /// Matches `request queueId[9] is illegal, TopicConfig [...]`. 4.0.0 spells it "illagal".
-fn says_illegal_queue(remark: &str) -> bool {
-    let behind = remark.strip_prefix("request queueId[").and_then(|rest| rest.split_once(']'));
-    behind.is_some_and(|(queue, rest)| {
+fn is_illegal_queue_remark(remark: &str) -> bool {
+    let parts = remark.strip_prefix("request queueId[").and_then(|rest| rest.split_once(']'));
+    parts.is_some_and(|(queue, rest)| {
         queue.parse::<i32>().is_ok()
-            && [" is illegal", " is illagal"].iter().any(|words| rest.starts_with(words))
+            && [" is illegal", " is illagal"].iter().any(|suffix| rest.starts_with(suffix))
     })
 }
 
@@ -161,7 +163,7 @@ mod tests {
     use crate::remoting::frame::SerializeType;
     use crate::remoting::header::Header;
 
-    fn answer(code: i32, remark: &str) -> Result<Command, UpstreamError> {
+    fn reply(code: i32, remark: &str) -> Result<Command, UpstreamError> {
         Ok(Command {
             serialize: SerializeType::Json,
             header: Header {
@@ -177,66 +179,66 @@ mod tests {
         Judgement::Stored { lesser }
     }
 
-    fn lane(why: &'static str, busy: bool, words: &str) -> Judgement {
+    fn retry_lane(why: &'static str, busy: bool, words: &str) -> Judgement {
         Judgement::RetryLane { why, busy, words: words.to_owned() }
     }
 
-    fn slowly(code: i32, words: &str) -> Judgement {
+    fn retry_slowly(code: i32, words: &str) -> Judgement {
         Judgement::RetrySlowly { code, words: words.to_owned() }
     }
 
     #[test]
-    fn every_code_of_the_table() {
+    fn classifies_every_response_code() {
         let table = [
             (0, "", stored(None)),
             (10, "", stored(Some("10"))),
             (11, "", stored(Some("11"))),
             (12, "", stored(Some("12"))),
-            (2, "[OVERLOAD]x", lane("busy", true, "code 2: [OVERLOAD]x")),
-            (2, "", lane("busy", true, "code 2: ")),
-            (14, "full", lane("unavailable", false, "code 14: full")),
-            (215, "", lane("code", false, "code 215: ")),
-            (3, "", lane("code", false, "code 3: ")),
-            (-1, "", lane("code", false, "code -1: ")),
-            (i32::MAX, "", lane("code", false, "code 2147483647: ")),
-            (13, "too long", slowly(13, "too long")),
-            (16, "", slowly(16, "")),
-            (17, "not exist", slowly(17, "not exist")),
-            (26, "", slowly(26, "")),
-            (1, "", slowly(1, "")),
-            (1, "AclException: no", slowly(1, "AclException: no")),
+            (2, "[OVERLOAD]x", retry_lane("busy", true, "code 2: [OVERLOAD]x")),
+            (2, "", retry_lane("busy", true, "code 2: ")),
+            (14, "full", retry_lane("unavailable", false, "code 14: full")),
+            (215, "", retry_lane("code", false, "code 215: ")),
+            (3, "", retry_lane("code", false, "code 3: ")),
+            (-1, "", retry_lane("code", false, "code -1: ")),
+            (i32::MAX, "", retry_lane("code", false, "code 2147483647: ")),
+            (13, "too long", retry_slowly(13, "too long")),
+            (16, "", retry_slowly(16, "")),
+            (17, "not exist", retry_slowly(17, "not exist")),
+            (26, "", retry_slowly(26, "")),
+            (1, "", retry_slowly(1, "")),
+            (1, "AclException: no", retry_slowly(1, "AclException: no")),
         ];
         for (code, remark, expected) in table {
-            assert_eq!(judge(&answer(code, remark)), expected, "{code} {remark}");
+            assert_eq!(judge(&reply(code, remark)), expected, "{code} {remark}");
         }
     }
 
     #[test]
-    fn a_batch_that_is_refused_blames_no_message() {
+    fn rejected_batch_is_split_without_blaming_a_message() {
         for (code, remark) in [(1, ""), (3, ""), (13, "too long"), (16, ""), (17, ""), (215, "")] {
-            assert_eq!(judge_batch(&answer(code, remark)), Judgement::Apart, "{code} {remark}");
+            assert_eq!(judge_batch(&reply(code, remark)), Judgement::Apart, "{code} {remark}");
         }
         for (code, remark) in
             [(0, ""), (10, ""), (2, ""), (14, ""), (1, "request queueId[9] is illegal")]
         {
-            let outcome = answer(code, remark);
+            let outcome = reply(code, remark);
             assert_eq!(judge_batch(&outcome), judge(&outcome), "{code} {remark}");
             assert_eq!(judge_batch_of_one(&outcome), judge(&outcome), "{code} {remark}");
         }
     }
 
     #[test]
-    fn a_message_that_was_alone_in_its_batch_is_blamed_for_its_topic() {
+    fn topic_error_in_batch_of_one_rejects_the_message() {
         for code in [16, 17, 26] {
-            assert_eq!(judge_batch_of_one(&answer(code, "no")), slowly(code, "no"));
+            assert_eq!(judge_batch_of_one(&reply(code, "no")), retry_slowly(code, "no"));
         }
         for code in [1, 3, 13, 215] {
-            assert_eq!(judge_batch_of_one(&answer(code, "no")), Judgement::Apart, "{code}");
+            assert_eq!(judge_batch_of_one(&reply(code, "no")), Judgement::Apart, "{code}");
         }
     }
 
     #[test]
-    fn code_1_is_read_by_its_words() {
+    fn code_1_is_classified_by_remark() {
         let busy = [
             "[PC_SYNCHRONIZED]broker busy, start flow control for a while",
             "create mapped file failed, server is busy or broken.",
@@ -248,20 +250,20 @@ mod tests {
         ];
         for remark in busy {
             let words = format!("code 1: {remark}");
-            assert_eq!(judge(&answer(1, remark)), lane("busy", true, &words));
+            assert_eq!(judge(&reply(1, remark)), retry_lane("busy", true, &words));
         }
         let illegal = "request queueId[9] is illegal, TopicConfig [topicName=T, readQueueNums=4]";
-        assert_eq!(judge(&answer(1, illegal)), Judgement::OtherQueue);
-        assert_eq!(judge(&answer(13, illegal)), slowly(13, illegal));
+        assert_eq!(judge(&reply(1, illegal)), Judgement::OtherQueue);
+        assert_eq!(judge(&reply(13, illegal)), retry_slowly(13, illegal));
         let old = "request queueId[9] is illagal, TopicConfig [topicName=T] Producer: 10.0.0.1:5";
-        assert_eq!(judge(&answer(1, old)), Judgement::OtherQueue);
+        assert_eq!(judge(&reply(1, old)), Judgement::OtherQueue);
     }
 
     #[test]
-    fn what_a_remark_quotes_says_nothing() {
+    fn names_quoted_in_remark_are_ignored() {
         for name in ["busy-t", "[OVERLOAD]", "broker unable to service", "[PC_SYNCHRONIZED]"] {
             let shrunk = format!("request queueId[9] is illegal, TopicConfig [topicName={name}]");
-            assert_eq!(judge(&answer(1, &shrunk)), Judgement::OtherQueue);
+            assert_eq!(judge(&reply(1, &shrunk)), Judgement::OtherQueue);
             for remark in [
                 format!("The specified topic[{name}] contains illegal characters"),
                 format!("topic[{name}] not exist"),
@@ -269,16 +271,16 @@ mod tests {
                     "org.apache.rocketmq.acl.common.AclException: {name} queueId[1] is illegal"
                 ),
             ] {
-                assert_eq!(judge(&answer(1, &remark)), slowly(1, &remark));
-                assert!(!leaves_open(&answer(1, &remark)), "{remark}");
+                assert_eq!(judge(&reply(1, &remark)), retry_slowly(1, &remark));
+                assert!(!is_maybe_stored(&reply(1, &remark)), "{remark}");
             }
         }
     }
 
     #[test]
-    fn a_broker_may_have_what_it_does_not_confirm() {
+    fn detects_possibly_stored_messages() {
         let busy = "[PC_SYNCHRONIZED]broker busy, start flow control for a while";
-        for (code, remark, open) in [
+        for (code, remark, maybe_stored) in [
             (1, busy, true),
             (2, busy, true),
             (1, "in-sync replicas not enough", true),
@@ -290,12 +292,12 @@ mod tests {
             (13, "the message is illegal", false),
             (0, "", false),
         ] {
-            assert_eq!(leaves_open(&answer(code, remark)), open, "{code} {remark}");
+            assert_eq!(is_maybe_stored(&reply(code, remark)), maybe_stored, "{code} {remark}");
         }
     }
 
     #[test]
-    fn no_answer_is_never_the_messages_fault() {
+    fn transport_errors_retry_the_lane() {
         let address = || "10.0.0.1:10911".to_owned();
         let connect = UpstreamError::Connect { address: address(), why: "refused".to_owned() };
         let closed = UpstreamError::Closed { address: address(), why: "reset".to_owned() };
@@ -303,8 +305,8 @@ mod tests {
         for (err, why) in [(connect, "connect"), (closed, "closed"), (timeout, "timeout")] {
             let words = err.to_string();
             let outcome = Err(err);
-            assert_eq!(judge(&outcome), lane(why, false, &words));
-            assert_eq!(leaves_open(&outcome), why != "connect");
+            assert_eq!(judge(&outcome), retry_lane(why, false, &words));
+            assert_eq!(is_maybe_stored(&outcome), why != "connect");
         }
     }
 }

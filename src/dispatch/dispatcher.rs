@@ -23,43 +23,43 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::admin_commands::Delivered;
-use self::lane_state::{Queue, Slot};
-use self::route_lookup::Routes;
-use super::admin_handle::{Ask, controls};
+use self::admin_commands::DeliveryCounts;
+use self::lane_state::{LaneState, QueueChoice};
+use self::route_lookup::RouteCache;
 pub use super::admin_handle::{Controls, ParkedMessage};
-use super::batch_support::Acquaintance;
-use super::body_budget::Bodies;
-use super::broker_state::Broker;
-use super::broker_worker::Courier;
+use super::admin_handle::{DispatchCommand, admin_channel};
+use super::batch_support::BatchSupport;
+use super::body_budget::BodyBudget;
+use super::broker_state::DispatchBroker;
+use super::broker_worker::BrokerWorker;
 pub use super::event::DispatchError;
-use super::event::Event;
-use super::lane::{Lane, Pace};
-use super::overrides::{Gate, Gates};
-use super::poison_suspects::Suspects;
-use super::send_attempt::Job;
+use super::event::DispatchEvent;
+use super::lane::{Lane, LaneConfig};
+use super::overrides::{DeliveryGates, Gate};
+use super::poison_suspects::PoisonSuspects;
+use super::send_attempt::SendJob;
 use super::source::Source;
-use super::unconfirmed_sends::Unanswered;
+use super::unconfirmed_sends::UnconfirmedSends;
 use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
-use crate::store::{Due, LaneId, Lsn, Notice, Stops, Withdrawal};
+use crate::store::{Due, LaneId, Lsn, Notice, OrderGate, Withdrawal};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
-use crate::util::log_limit::Quiet;
+use crate::util::log_limit::LogLimiter;
 
 /// Memory budget for the bodies of in-flight messages.
-const BODIES: usize = 64 << 20;
+const BODY_BUDGET_BYTES: usize = 64 << 20;
 /// Maximum number of messages owned by one broker worker.
 const BROKER_WINDOW: usize = 1_024;
 /// Unbatched messages that a lane may start before it yields to the broker's next lane.
-const TURN: usize = 16;
+const MAX_SINGLES_PER_TURN: usize = 16;
 /// How long parked messages wait for an automatic retry.
 const REDRIVE_AFTER: Duration = Duration::from_secs(3600);
 /// How long a graceful shutdown waits for outstanding responses.
-const DRAIN: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The dispatcher's dependencies and settings.
 pub struct Parts<S> {
@@ -80,7 +80,7 @@ pub struct Parts<S> {
     /// The shutdown signal.
     pub stopping: Stopping,
     /// Lane window and retry settings.
-    pub pace: Pace,
+    pub pace: LaneConfig,
     /// Failover settings.
     pub failover: Failover,
 }
@@ -104,78 +104,78 @@ impl Failover {
 /// Schedules the delivery of due messages across all lanes and brokers.
 pub struct Dispatcher<S> {
     parts: Parts<S>,
-    asks: mpsc::Receiver<Ask>,
-    lanes: HashMap<LaneId, Slot>,
-    brokers: Vec<Broker>,
+    commands: mpsc::Receiver<DispatchCommand>,
+    lanes: HashMap<LaneId, LaneState>,
+    brokers: Vec<DispatchBroker>,
     by_name: HashMap<String, usize>,
     /// Scheduled lane wakeups, in monotonic time.
-    wakes: BTreeSet<(Duration, LaneId)>,
-    events: UnboundedReceiver<Event>,
-    events_in: UnboundedSender<Event>,
+    wakeups: BTreeSet<(Duration, LaneId)>,
+    events: UnboundedReceiver<DispatchEvent>,
+    events_tx: UnboundedSender<DispatchEvent>,
     tasks: JoinSet<Result<(), DispatchError>>,
-    bodies: Bodies,
-    suspects: Suspects,
-    unanswered: Unanswered,
+    body_budget: BodyBudget,
+    suspects: PoisonSuspects,
+    unconfirmed: UnconfirmedSends,
     /// Messages owned by broker workers.
-    under_way: HashMap<Lsn, Due>,
+    in_flight: HashMap<Lsn, Due>,
     /// Withdrawals that wait for an in-flight attempt to finish.
-    wanted: HashMap<Lsn, Withdrawal>,
-    routes: Routes,
+    deferred_withdrawals: HashMap<Lsn, Withdrawal>,
+    routes: RouteCache,
     /// Brokers to dispatch to because their lanes changed without a worker event.
-    changed: BTreeSet<usize>,
+    changed_brokers: BTreeSet<usize>,
     /// Brokers that failed to respond while lanes were waiting for capacity.
-    mute: BTreeSet<usize>,
-    stops: Stops,
+    unresponsive: BTreeSet<usize>,
+    stops: OrderGate,
     /// Lanes that wait for the store to load earlier messages from disk.
-    stopped: BTreeSet<LaneId>,
-    gates: Gates,
-    delivered: Delivered,
+    blocked_lanes: BTreeSet<LaneId>,
+    gates: DeliveryGates,
+    delivered: DeliveryCounts,
     /// Topic and broker pairs with messages parked after a topic-level rejection.
-    shut: HashSet<(Bytes, usize)>,
+    rejected_topics: HashSet<(Bytes, usize)>,
     /// When the fast polling of name servers for new masters ends.
-    looks_until: Duration,
+    fast_poll_until: Duration,
     /// Round-robin offset for `dispatch_all`.
     first_broker: usize,
     /// The next automatic retry of parked messages, in monotonic time.
     redrive_at: Option<Duration>,
-    log: Quiet,
-    jitter: StdRng,
+    log: LogLimiter,
+    rng: StdRng,
     draining: bool,
 }
 
 impl<S: Source> Dispatcher<S> {
     /// Creates the dispatcher and its admin handle. [`Dispatcher::run`] starts deliveries.
     pub fn new(parts: Parts<S>) -> (Self, Controls) {
-        let (events_in, events) = mpsc::unbounded_channel();
-        let (controls, asks) = controls();
+        let (events_tx, events) = mpsc::unbounded_channel();
+        let (controls, commands) = admin_channel();
         let dispatcher = Self {
-            routes: Routes::new(parts.failover.refresh),
+            routes: RouteCache::new(parts.failover.refresh),
             parts,
-            asks,
+            commands,
             lanes: HashMap::new(),
             brokers: Vec::new(),
             by_name: HashMap::new(),
-            wakes: BTreeSet::new(),
+            wakeups: BTreeSet::new(),
             events,
-            events_in,
+            events_tx,
             tasks: JoinSet::new(),
-            bodies: Bodies::new(BODIES),
-            suspects: Suspects::default(),
-            unanswered: Unanswered::default(),
-            under_way: HashMap::new(),
-            wanted: HashMap::new(),
-            changed: BTreeSet::new(),
-            mute: BTreeSet::new(),
-            stops: Stops::default(),
-            stopped: BTreeSet::new(),
-            gates: Gates::default(),
-            delivered: Delivered::default(),
-            shut: HashSet::new(),
-            looks_until: Duration::ZERO,
+            body_budget: BodyBudget::new(BODY_BUDGET_BYTES),
+            suspects: PoisonSuspects::default(),
+            unconfirmed: UnconfirmedSends::default(),
+            in_flight: HashMap::new(),
+            deferred_withdrawals: HashMap::new(),
+            changed_brokers: BTreeSet::new(),
+            unresponsive: BTreeSet::new(),
+            stops: OrderGate::default(),
+            blocked_lanes: BTreeSet::new(),
+            gates: DeliveryGates::default(),
+            delivered: DeliveryCounts::default(),
+            rejected_topics: HashSet::new(),
+            fast_poll_until: Duration::ZERO,
             first_broker: 0,
             redrive_at: None,
-            log: Quiet::default(),
-            jitter: StdRng::from_os_rng(),
+            log: LogLimiter::default(),
+            rng: StdRng::from_os_rng(),
             draining: false,
         };
         (dispatcher, controls)
@@ -184,33 +184,33 @@ impl<S: Source> Dispatcher<S> {
     /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
     /// any dispatch task is returned as an error.
     pub async fn run(self) -> Result<(), DispatchError> {
-        match AbortOnDropHandle::new(tokio::spawn(self.work())).await {
+        match AbortOnDropHandle::new(tokio::spawn(self.event_loop())).await {
             Ok(outcome) => outcome,
-            Err(err) => Err(panicked(err)),
+            Err(err) => Err(panic_error(err)),
         }
     }
 
-    async fn work(mut self) -> Result<(), DispatchError> {
+    async fn event_loop(mut self) -> Result<(), DispatchError> {
         let mut stopping = self.parts.stopping.clone();
         let mut cluster = self.parts.cluster.watch();
-        let mut cluster_lives = true;
+        let mut cluster_open = true;
         loop {
-            let next = self.wakes.first().map(|(at, _)| *at);
+            let next = self.wakeups.first().map(|(at, _)| *at);
             let next = next.into_iter().chain(self.redrive_at).min();
-            let left = next.map(|at| at.saturating_sub(self.parts.clock.monotonic()));
+            let remaining = next.map(|at| at.saturating_sub(self.parts.clock.monotonic()));
             tokio::select! {
                 notice = self.parts.due.recv() => match notice {
-                    Some(notice) => self.told(notice),
+                    Some(notice) => self.on_notice(notice),
                     None if stopping.stage() >= Stage::Draining => break,
                     None => return Err(DispatchError::StoreGone),
                 },
-                Some(event) = self.events.recv() => self.reported(event),
-                () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => self.woken(),
-                Some(ended) = self.tasks.join_next() => ended.map_err(panicked)??,
-                Some(ask) = self.asks.recv() => self.asked(ask),
-                changed = cluster.changed(), if cluster_lives => {
-                    cluster_lives = changed.is_ok();
-                    self.cluster_changed();
+                Some(event) = self.events.recv() => self.on_event(event),
+                () = tokio::time::sleep(remaining.unwrap_or_default()), if remaining.is_some() => self.on_wakeup(),
+                Some(ended) = self.tasks.join_next() => ended.map_err(panic_error)??,
+                Some(command) = self.commands.recv() => self.on_command(command),
+                changed = cluster.changed(), if cluster_open => {
+                    cluster_open = changed.is_ok();
+                    self.on_cluster_change();
                 }
                 () = stopping.reached(Stage::Draining) => break,
             }
@@ -221,12 +221,13 @@ impl<S: Source> Dispatcher<S> {
     /// Stops starting deliveries and handles the outstanding responses.
     async fn drain(mut self) -> Result<(), DispatchError> {
         self.draining = true;
-        let under_way = |brokers: &[Broker]| brokers.iter().map(|b| b.under_way).sum::<usize>();
-        let end = self.parts.clock.monotonic() + DRAIN;
-        while under_way(&self.brokers) > 0 {
-            let left = end.saturating_sub(self.parts.clock.monotonic());
-            let Ok(event) = tokio::time::timeout(left, self.events.recv()).await else {
-                let unanswered = under_way(&self.brokers);
+        let in_flight =
+            |brokers: &[DispatchBroker]| brokers.iter().map(|b| b.in_flight).sum::<usize>();
+        let deadline = self.parts.clock.monotonic() + DRAIN_TIMEOUT;
+        while in_flight(&self.brokers) > 0 {
+            let remaining = deadline.saturating_sub(self.parts.clock.monotonic());
+            let Ok(event) = tokio::time::timeout(remaining, self.events.recv()).await else {
+                let unanswered = in_flight(&self.brokers);
                 tracing::warn!(
                     unanswered,
                     "stopped with unconfirmed sends; a restart retries them"
@@ -234,7 +235,7 @@ impl<S: Source> Dispatcher<S> {
                 break;
             };
             if let Some(event) = event {
-                self.reported(event);
+                self.on_event(event);
             }
         }
         Ok(())
@@ -242,69 +243,69 @@ impl<S: Source> Dispatcher<S> {
 
     // === Notices from the store ===
 
-    fn told(&mut self, notice: Notice) {
+    fn on_notice(&mut self, notice: Notice) {
         match notice {
-            Notice::Due(batch) => return self.fell_due(batch),
+            Notice::Due(batch) => return self.on_due(batch),
             Notice::Horizon(horizon) => self.stops.set_horizon(horizon),
             Notice::Stop(lane, from) => self.stops.set(lane, from),
             Notice::Shed(shed) => return self.shed(shed),
-            Notice::Withdraw(wanted) => return self.withdraw(wanted),
+            Notice::Withdraw(withdrawal) => return self.withdraw(withdrawal),
         }
-        for id in std::mem::take(&mut self.stopped) {
-            self.list(id);
+        for id in std::mem::take(&mut self.blocked_lanes) {
+            self.mark_ready(id);
         }
-        self.pump_all();
+        self.dispatch_all();
     }
 
-    fn fell_due(&mut self, batch: Vec<Due>) {
+    fn on_due(&mut self, batch: Vec<Due>) {
         let now = self.parts.clock.monotonic();
         for due in batch {
             self.parts.metrics.dispatch_overdue.inc();
-            if self.lanes.contains_key(&due.lane) || self.open(due.lane) {
+            if self.lanes.contains_key(&due.lane) || self.open_lane(due.lane) {
                 let mut stale = false;
-                if let Some(slot) = self.lanes.get_mut(&due.lane) {
-                    slot.lane.push(due);
-                    stale = slot.course.fresh_until <= now;
+                if let Some(state) = self.lanes.get_mut(&due.lane) {
+                    state.lane.push(due);
+                    stale = state.routing.fresh_until <= now;
                 }
-                self.list(due.lane);
-                self.settle(due.lane);
+                self.mark_ready(due.lane);
+                self.update_lane(due.lane);
                 if stale {
-                    self.steer(due.lane);
+                    self.reroute(due.lane);
                 }
             }
         }
         self.parts.source.heard();
-        self.pump_all();
+        self.dispatch_all();
     }
 
-    fn open(&mut self, id: LaneId) -> bool {
+    fn open_lane(&mut self, id: LaneId) -> bool {
         let Some(key) = self.parts.source.lane(id) else {
             tracing::error!(lane = id.0, "cannot deliver a due message: unknown lane");
             return false;
         };
         let broker = self.index_of(&key.broker);
-        let course = self.first_course(&key, broker);
-        self.routes.enter(&key.topic, id);
-        let slot = Slot {
+        let routing = self.initial_routing(&key, broker);
+        self.routes.add_lane(&key.topic, id);
+        let state = LaneState {
             lane: Lane::new(&self.parts.pace, key.ordered),
             key,
             broker,
-            listed: false,
+            is_ready: false,
             wake: None,
-            queue: Queue::AsAsked,
-            course,
-            refusing: None,
+            queue: QueueChoice::Original,
+            routing,
+            rejections: None,
             leaving: false,
         };
-        self.lanes.insert(id, slot);
+        self.lanes.insert(id, state);
         true
     }
 
     /// Spawns a broker's worker. Workers are never removed; the cluster size bounds their number.
-    fn meet(&mut self, name: &str) -> usize {
+    fn add_broker(&mut self, name: &str) -> usize {
         let index = self.brokers.len();
         let (jobs, incoming) = mpsc::unbounded_channel();
-        let courier = Courier {
+        let worker = BrokerWorker {
             broker: name.to_owned(),
             index,
             source: self.parts.source.clone(),
@@ -312,13 +313,13 @@ impl<S: Source> Dispatcher<S> {
             pool: self.parts.pool.clone(),
             clock: Arc::clone(&self.parts.clock),
             retries: self.parts.metrics.dispatch_retries.clone(),
-            share: self.bodies.share(),
-            acquaintance: Acquaintance::new(self.parts.pace.batches_after.is_some()),
+            budget: self.body_budget.share(),
+            batch_support: BatchSupport::new(self.parts.pace.batches_after.is_some()),
             stopping: self.parts.stopping.clone(),
-            events: self.events_in.clone(),
+            events: self.events_tx.clone(),
         };
-        self.tasks.spawn(courier.run(incoming));
-        let mut broker = Broker::new(name.to_owned(), jobs);
+        self.tasks.spawn(worker.run(incoming));
+        let mut broker = DispatchBroker::new(name.to_owned(), jobs);
         broker.master = self.parts.cluster.master(name);
         self.brokers.push(broker);
         self.by_name.insert(name.to_owned(), index);
@@ -328,31 +329,31 @@ impl<S: Source> Dispatcher<S> {
     // === Scheduling ===
 
     /// Adds a lane to its broker's ready queue.
-    fn list(&mut self, id: LaneId) {
-        let Some(slot) = self.lanes.get_mut(&id) else { return };
-        if slot.wake.is_none() {
+    fn mark_ready(&mut self, id: LaneId) {
+        let Some(state) = self.lanes.get_mut(&id) else { return };
+        if state.wake.is_none() {
             // Routing must be rechecked even while the lane waits for capacity.
-            slot.wake_at(&mut self.wakes, id, slot.course.look);
+            state.wake_at(&mut self.wakeups, id, state.routing.recheck_at);
         }
-        if !slot.listed
-            && let Some(broker) = self.brokers.get_mut(slot.broker)
+        if !state.is_ready
+            && let Some(broker) = self.brokers.get_mut(state.broker)
         {
-            slot.listed = true;
+            state.is_ready = true;
             broker.ready.push_back(id);
         }
     }
 
-    fn pump_all(&mut self) {
+    fn dispatch_all(&mut self) {
         // Rotate, or the first broker would use up a topic's whole rate limit.
         self.first_broker = self.first_broker.wrapping_add(1);
         let count = self.brokers.len();
         for broker in 0..count {
-            self.pump(self.first_broker.wrapping_add(broker) % count);
+            self.dispatch(self.first_broker.wrapping_add(broker) % count);
         }
     }
 
     /// Starts as many deliveries as the broker's lanes and window allow.
-    fn pump(&mut self, index: usize) {
+    fn dispatch(&mut self, index: usize) {
         if self.draining {
             return;
         }
@@ -361,116 +362,118 @@ impl<S: Source> Dispatcher<S> {
         };
         let clock = &self.parts.clock;
         let (now, wall) = (clock.monotonic(), clock.wall_ms());
-        let before = broker.under_way;
-        while broker.under_way < BROKER_WINDOW
-            && (broker.ready.is_empty() || broker.flow.has_room())
+        let before = broker.in_flight;
+        while broker.in_flight < BROKER_WINDOW
+            && (broker.ready.is_empty() || broker.flow.has_capacity())
             && let Some(id) = broker.ready.pop_front()
         {
-            let Some(slot) = self.lanes.get_mut(&id) else {
+            let Some(state) = self.lanes.get_mut(&id) else {
                 continue;
             };
-            if slot.broker != index {
+            if state.broker != index {
                 // The lane was rerouted and is queued at its new broker.
                 continue;
             }
-            slot.listed = false;
-            let Ok(queue) = slot.queue() else {
-                slot.wake_at(&mut self.wakes, id, slot.course.look);
+            state.is_ready = false;
+            let Ok(queue) = state.queue() else {
+                state.wake_at(&mut self.wakeups, id, state.routing.recheck_at);
                 continue;
             };
-            let most = match self.gates.look(&slot.key.topic, now, wall) {
+            let limit = match self.gates.check(&state.key.topic, now, wall) {
                 Gate::Open => usize::MAX,
-                Gate::Few(count) => count,
-                Gate::Shut(wait) => {
+                Gate::Limited(count) => count,
+                Gate::Closed(wait) => {
                     // Jitter gives each lane a fair chance to go first.
-                    let turn = Duration::from_nanos(self.jitter.random_range(0..10_000));
-                    slot.wake_at(&mut self.wakes, id, Some(now + wait + turn));
+                    let jitter = Duration::from_nanos(self.rng.random_range(0..10_000));
+                    state.wake_at(&mut self.wakeups, id, Some(now + wait + jitter));
                     continue;
                 }
             };
-            if slot.lane.stop_at(self.stops.of(&slot.key)) {
-                self.stopped.insert(id);
+            if state.lane.stop_at(self.stops.of(&state.key)) {
+                self.blocked_lanes.insert(id);
             }
-            if slot.lane.is_under_way() && broker.flow.is_behind() {
+            if state.lane.has_in_flight() && broker.flow.is_congested() {
                 // The next result marks the lane ready again.
-                slot.wake_at(&mut self.wakes, id, slot.course.look);
+                state.wake_at(&mut self.wakeups, id, state.routing.recheck_at);
                 continue;
             }
-            let room = TURN.min(BROKER_WINDOW - broker.under_way).min(broker.flow.room());
-            let (tries, may_have_more) = slot.start(room, most, &self.suspects, now, wall);
-            self.gates.passed(&slot.key.topic, tries.len());
-            let last = tries.last().map(|tried| tried.due.lsn);
-            let jobs = tries.into_iter().map(|tried| {
-                let alone = self.suspects.include(tried.due.lsn);
-                self.under_way.insert(tried.due.lsn, tried.due);
+            let slots = MAX_SINGLES_PER_TURN
+                .min(BROKER_WINDOW - broker.in_flight)
+                .min(broker.flow.free_slots());
+            let (attempts, may_have_more) = state.start(slots, limit, &self.suspects, now, wall);
+            self.gates.consume(&state.key.topic, attempts.len());
+            let last = attempts.last().map(|attempt| attempt.due.lsn);
+            let jobs = attempts.into_iter().map(|attempt| {
+                let isolated = self.suspects.contains(attempt.due.lsn);
+                self.in_flight.insert(attempt.due.lsn, attempt.due);
                 // A round counts as one request until its last message finishes. Suspects do not
                 // count, because they use a separate connection.
-                let is_counted = !alone && (!tried.together || last == Some(tried.due.lsn));
-                Job::new(tried, queue, alone, is_counted)
+                let is_counted = !isolated && (!attempt.together || last == Some(attempt.due.lsn));
+                SendJob::new(attempt, queue, isolated, is_counted)
             });
             broker.start(jobs.collect());
             if may_have_more {
-                slot.listed = true;
+                state.is_ready = true;
                 broker.ready.push_back(id);
                 continue;
             }
-            let wake = slot.lane.wake(now, wall);
-            let wake = wake.into_iter().chain(slot.course.look).min();
-            slot.wake_at(&mut self.wakes, id, wake);
+            let wake = state.lane.wake(now, wall);
+            let wake = wake.into_iter().chain(state.routing.recheck_at).min();
+            state.wake_at(&mut self.wakeups, id, wake);
         }
         if broker.ready.is_empty() {
-            broker.flow.rests();
+            broker.flow.on_idle();
         }
-        let started = i64::try_from(broker.under_way - before).unwrap_or(0);
+        let started = i64::try_from(broker.in_flight - before).unwrap_or(0);
         self.parts.metrics.dispatch_in_flight.inc_by(started);
     }
 
-    fn woken(&mut self) {
+    fn on_wakeup(&mut self) {
         let now = self.parts.clock.monotonic();
         if self.redrive_at.take_if(|at| *at <= now).is_some() {
             let messages = self.redrive(None);
             tracing::info!(messages, "hourly retry of parked messages started");
         }
-        while let Some((at, id)) = self.wakes.first().copied()
+        while let Some((at, id)) = self.wakeups.first().copied()
             && at <= now
         {
-            self.wakes.pop_first();
-            let mut look = None;
-            if let Some(slot) = self.lanes.get_mut(&id) {
-                slot.wake = None;
-                look = slot.course.look;
+            self.wakeups.pop_first();
+            let mut recheck_at = None;
+            if let Some(state) = self.lanes.get_mut(&id) {
+                state.wake = None;
+                recheck_at = state.routing.recheck_at;
             }
-            if look.is_some_and(|at| at <= now) {
-                self.steer(id);
+            if recheck_at.is_some_and(|at| at <= now) {
+                self.reroute(id);
             }
-            self.list(id);
+            self.mark_ready(id);
         }
-        self.pump_all();
+        self.dispatch_all();
     }
 
     // === Lane cleanup ===
 
     /// Tells the source whether a changed lane is delivering, and closes the lane if it is empty.
-    fn settle(&mut self, id: LaneId) {
-        let Some(slot) = self.lanes.get_mut(&id) else { return };
-        let leaving = slot.lane.is_leaving();
-        if std::mem::replace(&mut slot.leaving, leaving) != leaving {
+    fn update_lane(&mut self, id: LaneId) {
+        let Some(state) = self.lanes.get_mut(&id) else { return };
+        let leaving = state.lane.is_delivering();
+        if std::mem::replace(&mut state.leaving, leaving) != leaving {
             self.parts.source.leaving(id, leaving);
         }
-        if slot.lane.is_empty() {
-            self.close(id);
+        if state.lane.is_empty() {
+            self.close_lane(id);
         }
     }
 
-    fn close(&mut self, id: LaneId) {
-        if let Some(mut slot) = self.lanes.remove(&id) {
-            slot.wake_at(&mut self.wakes, id, None);
-            self.forget(id, &slot);
+    fn close_lane(&mut self, id: LaneId) {
+        if let Some(mut state) = self.lanes.remove(&id) {
+            state.wake_at(&mut self.wakeups, id, None);
+            self.on_lane_closed(id, &state);
         }
     }
 }
 
-fn panicked(err: JoinError) -> DispatchError {
+fn panic_error(err: JoinError) -> DispatchError {
     DispatchError::Panicked(match err.try_into_panic() {
         Ok(panic) => panic
             .downcast_ref::<&str>()

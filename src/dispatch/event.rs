@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::failover::Route;
-use super::send_attempt::{Fate, Job};
+use super::send_attempt::{SendJob, SendOutcome};
 
 /// A fatal error. The process must exit, because it can no longer deliver messages.
 #[derive(Debug, thiserror::Error)]
@@ -19,9 +19,9 @@ pub enum DispatchError {
 /// A result from one of the dispatcher's tasks.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all events use the large variant")]
-pub(super) enum Event {
+pub(super) enum DispatchEvent {
     /// A delivery attempt finished.
-    Tried { broker: usize, job: Job, fate: Fate },
+    AttemptDone { broker: usize, job: SendJob, outcome: SendOutcome },
     /// A route lookup finished.
     Route { topic: Bytes, route: Result<Route, String> },
     /// A health probe finished.

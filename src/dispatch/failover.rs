@@ -34,24 +34,24 @@ impl Route {
     }
 
     /// Whether the topic has queues on this broker.
-    pub(super) fn names(&self, broker: &str) -> bool {
+    pub(super) fn has_broker(&self, broker: &str) -> bool {
         self.queues_of(broker).is_some()
     }
 
     /// Whether the topic has no queues on this broker but is writable on others.
-    pub(super) fn is_elsewhere_than(&self, broker: &str) -> bool {
-        !self.names(broker) && self.takers().next().is_some()
+    pub(super) fn has_moved_from(&self, broker: &str) -> bool {
+        !self.has_broker(broker) && self.writable_queues().next().is_some()
     }
 
     /// Whether the route lists the broker as not writable. False for an unlisted broker.
-    fn forbids(&self, broker: &str) -> bool {
-        self.queues_of(broker).is_some_and(|queues| !queues.takes_messages())
+    fn is_unwritable(&self, broker: &str) -> bool {
+        self.queues_of(broker).is_some_and(|queues| !queues.is_writable())
     }
 
     /// The queues of the writable brokers that have a master.
-    fn takers(&self) -> impl Iterator<Item = &QueueData> {
+    fn writable_queues(&self) -> impl Iterator<Item = &QueueData> {
         let has_master = |queues: &&QueueData| self.masters.contains(&queues.broker);
-        self.queues.iter().filter(|queues| queues.takes_messages()).filter(has_master)
+        self.queues.iter().filter(|queues| queues.is_writable()).filter(has_master)
     }
 }
 
@@ -95,13 +95,13 @@ pub enum Choice {
 /// Chooses a lane's broker. Only unordered lanes of topics with failover enabled can fail over.
 /// They do so when the home broker has been failing long enough or is not writable.
 pub fn choose(case: &Case<'_>) -> Choice {
-    let forbidden = case.route.is_some_and(|route| route.forbids(case.home));
+    let unwritable = case.route.is_some_and(|route| route.is_unwritable(case.home));
     let allowed = case.after.filter(|_| !case.ordered);
     let other =
-        allowed.filter(|after| forbidden || case.failing.is_some_and(|failing| failing >= *after));
-    match other.and_then(|_| another(case)) {
+        allowed.filter(|after| unwritable || case.failing.is_some_and(|failing| failing >= *after));
+    match other.and_then(|_| choose_target(case)) {
         Some(other) => other,
-        None if forbidden => Choice::Nobody,
+        None if unwritable => Choice::Nobody,
         None => Choice::Home,
     }
 }
@@ -110,15 +110,15 @@ pub fn choose(case: &Case<'_>) -> Choice {
 /// immediately, even with failover disabled: the home broker can never accept the messages, and
 /// consumers follow the route. An ordered lane also switches, to a single queue. The caller keeps
 /// it there despite failures, because changing queues would reorder messages.
-pub(super) fn choose_heir(case: &Case<'_>) -> Choice {
-    another(case).unwrap_or(Choice::Home)
+pub(super) fn choose_after_move(case: &Case<'_>) -> Choice {
+    choose_target(case).unwrap_or(Choice::Home)
 }
 
 /// Applies an operator's redirect, unless the target is not writable. The target need not be in the
 /// route: a broker's topics disappear with it, and the target may create them automatically.
 pub(super) fn redirect(case: &Case<'_>, to: &str) -> Option<Choice> {
     let queues = case.route.and_then(|route| route.queues_of(to));
-    if queues.is_some_and(|queues| !queues.takes_messages()) {
+    if queues.is_some_and(|queues| !queues.is_writable()) {
         return None;
     }
     let count = queues.map(|queues| queues.write_queues).filter(|_| case.queue >= 0);
@@ -128,16 +128,16 @@ pub(super) fn redirect(case: &Case<'_>, to: &str) -> Option<Choice> {
 
 /// Keeps the current target, or picks the next in rotation. Lanes of different queues start at
 /// different brokers, and all messages of a lane go to one queue.
-fn another(case: &Case<'_>) -> Option<Choice> {
-    let takers = case.route?.takers().filter(|queues| queues.broker != case.home);
-    let mut takers: Vec<_> = takers.collect();
-    takers.sort_unstable_by(|a, b| a.broker.cmp(&b.broker));
-    let current = takers.iter().position(|queues| Some(queues.broker.as_str()) == case.current);
-    let turn = u64::from(case.queue.unsigned_abs()) + u64::from(case.round);
-    let turn = usize::try_from(turn % u64::try_from(takers.len()).ok()?.max(1)).ok()?;
-    let taker = takers.get(current.unwrap_or(turn))?;
-    let queue = (case.queue >= 0).then(|| case.queue.rem_euclid(taker.write_queues));
-    Some(Choice::Other { broker: taker.broker.clone(), queue })
+fn choose_target(case: &Case<'_>) -> Option<Choice> {
+    let candidates = case.route?.writable_queues().filter(|queues| queues.broker != case.home);
+    let mut candidates: Vec<_> = candidates.collect();
+    candidates.sort_unstable_by(|a, b| a.broker.cmp(&b.broker));
+    let current = candidates.iter().position(|queues| Some(queues.broker.as_str()) == case.current);
+    let rotation = u64::from(case.queue.unsigned_abs()) + u64::from(case.round);
+    let rotation = usize::try_from(rotation % u64::try_from(candidates.len()).ok()?.max(1)).ok()?;
+    let target = candidates.get(current.unwrap_or(rotation))?;
+    let queue = (case.queue >= 0).then(|| case.queue.rem_euclid(target.write_queues));
+    Some(Choice::Other { broker: target.broker.clone(), queue })
 }
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_may_send_messages_elsewhere() {
+    fn redirect_applies_unless_target_is_unwritable() {
         let known = route(&[("a", 8, 6), ("b", 4, 6), ("shut", 4, 4)], &["a", "b", "shut"]);
         let case = |route, queue| Case {
             home: "a",
@@ -181,50 +181,50 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_table() {
+    fn failover_decision_table() {
         let two = route(&[("a", 8, 6), ("b", 4, 6)], &["a", "b"]);
-        let shut = route(&[("a", 8, 4), ("b", 4, 6)], &["a", "b"]);
-        let both_shut = route(&[("a", 8, 4), ("b", 4, 4)], &["a", "b"]);
+        let read_only = route(&[("a", 8, 4), ("b", 4, 6)], &["a", "b"]);
+        let both_read_only = route(&[("a", 8, 4), ("b", 4, 4)], &["a", "b"]);
         let no_master = route(&[("a", 8, 6), ("b", 4, 6)], &["a"]);
         let no_queues = route(&[("a", 8, 6), ("b", 0, 6)], &["a", "b"]);
         let drained = route(&[("a", 0, 6), ("b", 4, 6)], &["a", "b"]);
         let gone = route(&[("b", 4, 6)], &["b"]);
-        let alone = route(&[("a", 8, 6)], &["a"]);
+        let home_only = route(&[("a", 8, 6)], &["a"]);
         let (off, min) = (None, Some(60 * S));
-        let (well, bad, worse) = (None, Some(59 * S), Some(60 * S));
+        let (healthy, failing_briefly, failing_long) = (None, Some(59 * S), Some(60 * S));
         let b = || other("b", 6 % 4);
         let table: [(_, _, _, Option<&Route>, _); 26] = [
             // Unordered with failover disabled: the home broker or none.
-            (false, off, well, None, Choice::Home),
-            (false, off, worse, Some(&two), Choice::Home),
-            (false, off, worse, Some(&gone), Choice::Home),
-            (false, off, well, Some(&shut), Choice::Nobody),
-            (false, off, worse, Some(&shut), Choice::Nobody),
-            (false, off, well, Some(&drained), Choice::Nobody),
+            (false, off, healthy, None, Choice::Home),
+            (false, off, failing_long, Some(&two), Choice::Home),
+            (false, off, failing_long, Some(&gone), Choice::Home),
+            (false, off, healthy, Some(&read_only), Choice::Nobody),
+            (false, off, failing_long, Some(&read_only), Choice::Nobody),
+            (false, off, healthy, Some(&drained), Choice::Nobody),
             // Failover enabled: only after the delay.
-            (false, min, well, Some(&two), Choice::Home),
-            (false, min, bad, Some(&two), Choice::Home),
-            (false, min, worse, Some(&two), b()),
-            (false, min, worse, Some(&gone), b()),
-            (false, min, bad, Some(&gone), Choice::Home),
+            (false, min, healthy, Some(&two), Choice::Home),
+            (false, min, failing_briefly, Some(&two), Choice::Home),
+            (false, min, failing_long, Some(&two), b()),
+            (false, min, failing_long, Some(&gone), b()),
+            (false, min, failing_briefly, Some(&gone), Choice::Home),
             // The target must be writable and have a master.
-            (false, min, worse, None, Choice::Home),
-            (false, min, worse, Some(&alone), Choice::Home),
-            (false, min, worse, Some(&no_master), Choice::Home),
-            (false, min, worse, Some(&no_queues), Choice::Home),
+            (false, min, failing_long, None, Choice::Home),
+            (false, min, failing_long, Some(&home_only), Choice::Home),
+            (false, min, failing_long, Some(&no_master), Choice::Home),
+            (false, min, failing_long, Some(&no_queues), Choice::Home),
             // An unwritable home broker causes immediate failover.
-            (false, min, well, Some(&shut), b()),
-            (false, min, bad, Some(&shut), b()),
-            (false, min, well, Some(&drained), b()),
-            (false, min, worse, Some(&shut), b()),
-            (false, min, well, Some(&both_shut), Choice::Nobody),
-            (false, min, worse, Some(&both_shut), Choice::Nobody),
+            (false, min, healthy, Some(&read_only), b()),
+            (false, min, failing_briefly, Some(&read_only), b()),
+            (false, min, healthy, Some(&drained), b()),
+            (false, min, failing_long, Some(&read_only), b()),
+            (false, min, healthy, Some(&both_read_only), Choice::Nobody),
+            (false, min, failing_long, Some(&both_read_only), Choice::Nobody),
             // Ordered lanes never fail over.
-            (true, min, worse, Some(&two), Choice::Home),
-            (true, min, worse, Some(&gone), Choice::Home),
-            (true, min, well, Some(&shut), Choice::Nobody),
-            (true, min, worse, Some(&shut), Choice::Nobody),
-            (true, off, well, Some(&two), Choice::Home),
+            (true, min, failing_long, Some(&two), Choice::Home),
+            (true, min, failing_long, Some(&gone), Choice::Home),
+            (true, min, healthy, Some(&read_only), Choice::Nobody),
+            (true, min, failing_long, Some(&read_only), Choice::Nobody),
+            (true, off, healthy, Some(&two), Choice::Home),
         ];
         for (i, (ordered, after, failing, route, expected)) in table.into_iter().enumerate() {
             let (current, round) = (None, 0);
@@ -234,24 +234,24 @@ mod tests {
     }
 
     #[test]
-    fn a_home_without_the_topic_has_an_heir_whatever_is_allowed() {
+    fn moved_topic_switches_broker_even_without_failover() {
         let gone = route(&[("b", 4, 6), ("c", 4, 4), ("d", 4, 6)], &["b", "c"]);
         for (ordered, after) in [(false, None), (true, None), (true, Some(S)), (false, Some(S))] {
             let (route, current, round) = (Some(&gone), None, 0);
             let case =
                 Case { home: "a", queue: 6, ordered, after, failing: None, route, current, round };
             assert_eq!(choose(&case), Choice::Home);
-            assert_eq!(choose_heir(&case), other("b", 2));
+            assert_eq!(choose_after_move(&case), other("b", 2));
         }
-        let nobody = route(&[("c", 4, 4), ("d", 4, 6)], &["b", "c"]);
+        let no_writable = route(&[("c", 4, 4), ("d", 4, 6)], &["b", "c"]);
         let homes = [("a", &gone, true), ("b", &gone, false), ("c", &gone, false)];
-        for (home, route, is_elsewhere) in homes.into_iter().chain([("a", &nobody, false)]) {
-            assert_eq!(route.is_elsewhere_than(home), is_elsewhere, "{home}");
+        for (home, route, has_moved) in homes.into_iter().chain([("a", &no_writable, false)]) {
+            assert_eq!(route.has_moved_from(home), has_moved, "{home}");
         }
     }
 
     #[test]
-    fn lanes_spread_stay_and_move_on_from_a_broker_that_fails() {
+    fn lanes_spread_over_targets_and_rotate_on_failure() {
         let names = ["a", "d", "b", "c"];
         let route = route(&names.map(|name| (name, 4, 6)), &names);
         let case = |queue, current, round| {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_is_read_with_its_masters() {
+    fn parses_route_with_masters() {
         let body = br#"{"brokerDatas":[{"brokerAddrs":{0:"h:1"},"brokerName":"a","cluster":"c"},
             {"brokerAddrs":{1:"h:2"},"brokerName":"b","cluster":"c"}],"queueDatas":[
             {"brokerName":"a","perm":4,"writeQueueNums":4},

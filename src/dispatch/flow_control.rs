@@ -8,72 +8,72 @@
 use std::time::Duration;
 
 /// In-flight request limit for a new or idle broker.
-const FIRST: usize = 16;
-const MOST: usize = 1_024;
+const INITIAL_LIMIT: usize = 16;
+const MAX_LIMIT: usize = 1_024;
 /// Stock brokers handle a single request faster than this, so a slower one was queued.
-const IN_LINE: Duration = Duration::from_secs(10);
+const CONGESTION_THRESHOLD: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub(super) struct Flow {
-    most: usize,
-    under_way: usize,
+pub(super) struct FlowControl {
+    limit: usize,
+    in_flight: usize,
     /// The last capacity check found the limit reached.
-    is_short: bool,
+    is_saturated: bool,
     /// The last response took at least `CONGESTION_THRESHOLD`.
-    is_behind: bool,
+    is_congested: bool,
 }
 
-impl Default for Flow {
+impl Default for FlowControl {
     fn default() -> Self {
-        Self { most: FIRST, under_way: 0, is_short: false, is_behind: false }
+        Self { limit: INITIAL_LIMIT, in_flight: 0, is_saturated: false, is_congested: false }
     }
 }
 
-impl Flow {
+impl FlowControl {
     /// Whether another request may start.
-    pub(super) fn has_room(&mut self) -> bool {
-        self.is_short = self.under_way >= self.most;
-        !self.is_short
+    pub(super) fn has_capacity(&mut self) -> bool {
+        self.is_saturated = self.in_flight >= self.limit;
+        !self.is_saturated
     }
 
     /// Whether lanes are waiting for capacity.
-    pub(super) fn is_short(&self) -> bool {
-        self.is_short
+    pub(super) fn is_saturated(&self) -> bool {
+        self.is_saturated
     }
 
     /// Whether the broker responds slowly. Lanes then keep only one request in flight.
-    pub(super) fn is_behind(&self) -> bool {
-        self.is_behind
+    pub(super) fn is_congested(&self) -> bool {
+        self.is_congested
     }
 
     /// Number of additional requests that may start.
-    pub(super) fn room(&self) -> usize {
-        self.most.saturating_sub(self.under_way)
+    pub(super) fn free_slots(&self) -> usize {
+        self.limit.saturating_sub(self.in_flight)
     }
 
-    pub(super) fn started(&mut self) {
-        self.under_way += 1;
+    pub(super) fn on_start(&mut self) {
+        self.in_flight += 1;
     }
 
     /// Records a finished request; `latency` is `None` if it was not sent. While lanes are waiting
     /// and responses are timely, the limit doubles with each round trip.
-    pub(super) fn ended(&mut self, took: Option<Duration>) {
-        self.under_way = self.under_way.saturating_sub(1);
-        let Some(took) = took else { return };
-        self.is_behind = took >= IN_LINE;
-        if self.is_behind {
-            self.most = (self.most / 2).max(1);
-        } else if self.is_short {
-            self.most = (self.most + 1).min(MOST);
+    pub(super) fn on_finish(&mut self, latency: Option<Duration>) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        let Some(latency) = latency else { return };
+        self.is_congested = latency >= CONGESTION_THRESHOLD;
+        if self.is_congested {
+            self.limit = (self.limit / 2).max(1);
+        } else if self.is_saturated {
+            self.limit = (self.limit + 1).min(MAX_LIMIT);
         }
     }
 
     /// Called when no lane is waiting. Once idle, the limit drops back, because past capacity does
     /// not predict the capacity at the next burst.
-    pub(super) fn rests(&mut self) {
-        self.is_short = false;
-        if self.under_way == 0 {
-            self.most = self.most.min(FIRST);
+    pub(super) fn on_idle(&mut self) {
+        self.is_saturated = false;
+        if self.in_flight == 0 {
+            self.limit = self.limit.min(INITIAL_LIMIT);
         }
     }
 }
@@ -87,48 +87,48 @@ mod tests {
     const S: Duration = Duration::from_secs(1);
 
     /// Starts as many requests as the limit allows, simulating unlimited demand.
-    fn start(flow: &mut Flow) -> usize {
-        let before = flow.under_way;
-        while flow.has_room() {
-            flow.started();
+    fn start(flow: &mut FlowControl) -> usize {
+        let before = flow.in_flight;
+        while flow.has_capacity() {
+            flow.on_start();
         }
-        flow.under_way - before
+        flow.in_flight - before
     }
 
     #[test]
-    fn a_broker_that_keeps_up_soon_has_all() {
-        for took in [S / 1_000, 5 * S] {
-            let mut flow = Flow::default();
+    fn limit_doubles_while_broker_keeps_up() {
+        for latency in [S / 1_000, 5 * S] {
+            let mut flow = FlowControl::default();
             let mut rounds = Vec::new();
-            while rounds.last() != Some(&MOST) {
+            while rounds.last() != Some(&MAX_LIMIT) {
                 rounds.push(start(&mut flow));
-                (0..flow.under_way).for_each(|_| flow.ended(Some(took)));
+                (0..flow.in_flight).for_each(|_| flow.on_finish(Some(latency)));
             }
             assert_eq!(rounds, [16, 32, 64, 128, 256, 512, 1_024]);
-            flow.rests();
-            assert_eq!(start(&mut flow), FIRST);
+            flow.on_idle();
+            assert_eq!(start(&mut flow), INITIAL_LIMIT);
         }
     }
 
     #[test]
-    fn one_that_answers_one_after_the_other_has_no_long_line() {
-        let mut flow = Flow::default();
-        let (mut now, mut line) = (Duration::ZERO, VecDeque::new());
+    fn limit_shrinks_for_slow_serial_broker() {
+        let mut flow = FlowControl::default();
+        let (mut now, mut queue) = (Duration::ZERO, VecDeque::new());
         let mut lengths = Vec::new();
         for _ in 0..100 {
-            line.extend(std::iter::repeat_n(now, start(&mut flow)));
-            lengths.push(line.len());
+            queue.extend(std::iter::repeat_n(now, start(&mut flow)));
+            lengths.push(queue.len());
             now += 5 * S;
-            let sent = line.pop_front().unwrap();
-            flow.ended(Some(now - sent));
+            let sent = queue.pop_front().unwrap();
+            flow.on_finish(Some(now - sent));
         }
-        assert!(lengths[..20].iter().all(|length| *length <= FIRST + 2), "{lengths:?}");
+        assert!(lengths[..20].iter().all(|length| *length <= INITIAL_LIMIT + 2), "{lengths:?}");
         assert!(lengths[20..].iter().all(|length| *length <= 3), "{lengths:?}");
         // The broker recovers.
         for _ in 0..10 {
             start(&mut flow);
-            (0..flow.under_way).for_each(|_| flow.ended(Some(S)));
+            (0..flow.in_flight).for_each(|_| flow.on_finish(Some(S)));
         }
-        assert!(start(&mut flow) > 500 && !flow.is_behind());
+        assert!(start(&mut flow) > 500 && !flow.is_congested());
     }
 }

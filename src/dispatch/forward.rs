@@ -12,7 +12,7 @@ use crate::acl::{Grant, Signer};
 use crate::clock::EpochMs;
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
-use crate::remoting::header::{Header, LAST_4};
+use crate::remoting::header::{Header, LAST_4X_VERSION};
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{SIGNATURE, SendField};
 use crate::remoting::stored::StoredError;
@@ -26,7 +26,7 @@ const MAX_STAMPED_BYTES: usize = 32_000;
 /// The request is never oneway, even if the original was, because a message completes only when the
 /// broker confirms it. The connection sets the opaque.
 pub fn command(held: &Held, queue: Option<i32>) -> Result<Command, StoredError> {
-    member(held, queue, None).map(|(member, _)| plain(member, held.hold.due_ms))
+    batchable_send(held, queue, None).map(|(send, _)| into_plain(send, held.hold.due_ms))
 }
 
 /// How a delivery gets past the broker's ACL.
@@ -39,10 +39,10 @@ pub(super) struct Credentials {
 }
 
 /// Like [`command`], but keeps the delay level for use in a batch. `version` is the broker's.
-pub(super) fn member(
+pub(super) fn batchable_send(
     held: &Held,
     queue: Option<i32>,
-    release: Option<i32>,
+    version: Option<i32>,
 ) -> Result<(Command, Credentials), StoredError> {
     let (header, signer) = Signer::decode(&held.hold.header)?;
     let mut send = Command { serialize: SerializeType::Json, header, body: held.hold.body.clone() };
@@ -56,26 +56,26 @@ pub(super) fn member(
     ]);
     let [start, deliver] =
         [start, deliver].map(|time| std::str::from_utf8(time?).ok()?.parse::<EpochMs>().ok());
-    let is_4 = release.map(|release| release <= LAST_4);
+    let is_v4 = version.map(|version| version <= LAST_4X_VERSION);
     // After a reschedule, or beside another delay property, this time can still be ahead.
-    let has_live_timer = is_4 == Some(false) && deliver.is_some_and(|time| time > due_ms);
+    let has_live_timer = is_v4 == Some(false) && deliver.is_some_and(|time| time > due_ms);
     // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
-    let would_delay_again = level.is_some() || (is_4 != Some(true) && seconds.or(millis).is_some());
+    let would_delay_again =
+        level.is_some() || (is_v4 != Some(true) && seconds.or(millis).is_some());
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
-    let can_go_verbatim = is_signed && !would_delay_again && queue.is_none();
-    if can_go_verbatim && signer == Signer::SenderVerbatim {
+    let can_send_verbatim = is_signed && !would_delay_again && queue.is_none();
+    if can_send_verbatim && signer == Signer::SenderVerbatim {
         return Ok((send, Credentials::default()));
     }
-    let original = can_go_verbatim.then(|| Box::new(send.clone()));
+    let original = can_send_verbatim.then(|| Box::new(send.clone()));
 
-    let mut gone = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
-    gone.extend(has_live_timer.then_some(name::TIMER_DELIVER_MS));
+    let mut removed = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
+    removed.extend(has_live_timer.then_some(name::TIMER_DELIVER_MS));
     // A message that was due on arrival already says when it was due, if it ever had a delay.
     let was_delayed = due_ms != accepted_ms;
-    gone.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
-    let names_another_time =
-        start.or(deliver).is_some() && ![start, deliver].contains(&Some(due_ms));
-    remove(&mut send.header, &gone, due_ms, was_delayed && names_another_time);
+    removed.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
+    let has_other_time = start.or(deliver).is_some() && ![start, deliver].contains(&Some(due_ms));
+    remove(&mut send.header, &removed, due_ms, was_delayed && has_other_time);
     if let Some(queue) = queue {
         let key = SendField::QueueId.key(send.header.code).as_bytes();
         send.header.ext.set(Bytes::from_static(key), queue.to_string().into());
@@ -89,14 +89,15 @@ pub(super) fn member(
 }
 
 /// Whether the request for this message differs between 4.x and 5.x brokers.
-pub(super) fn depends_on_release(held: &Held) -> bool {
-    member(held, None, Some(LAST_4)) != member(held, None, Some(LAST_4 + 1))
+pub(super) fn depends_on_version(held: &Held) -> bool {
+    batchable_send(held, None, Some(LAST_4X_VERSION))
+        != batchable_send(held, None, Some(LAST_4X_VERSION + 1))
 }
 
 /// Converts a result of [`batchable_send`] into a plain send by removing the delay level.
-pub(super) fn plain(mut member: Command, due_ms: EpochMs) -> Command {
-    remove(&mut member.header, &[name::DELAY], due_ms, false);
-    member
+pub(super) fn into_plain(mut send: Command, due_ms: EpochMs) -> Command {
+    remove(&mut send.header, &[name::DELAY], due_ms, false);
+    send
 }
 
 fn properties(header: &Header) -> Properties<'_> {
@@ -110,7 +111,8 @@ fn remove(header: &mut Header, names: &[&str], due_ms: EpochMs, always_stamp: bo
     if without.len() != before.len() || (always_stamp && before.len() <= MAX_STAMPED_BYTES) {
         // An existing due timestamp is from an earlier delivery.
         let without = Properties::new(&without).without(&[name::DUE_TIMESTAMP]);
-        let with = Properties::new(&without).with(&[(name::DUE_TIMESTAMP, &due_ms.to_string())]);
+        let with =
+            Properties::new(&without).with_entries(&[(name::DUE_TIMESTAMP, &due_ms.to_string())]);
         header.ext.set(SendField::Properties.key(header.code).into(), with.into());
     }
 }
@@ -166,17 +168,17 @@ mod tests {
     }
 
     #[test]
-    fn only_what_would_delay_again_is_removed() {
+    fn removes_only_properties_that_would_delay_again() {
         let properties = "TIMER_DELAY_MS\u{1}1\u{2}DELAY\u{1}3\u{2}DUE_TIMESTAMP\u{1}5\u{2}a\u{1}b\u{2}\
             __STARTDELIVERTIME\u{1}99\u{2}DELAYS\u{1}4\u{2}TIMER_DELIVER_MS\u{1}98\u{2}\
             TIMER_DELAY_SEC\u{1}2\u{2}WAIT\u{1}true";
-        let left = "a\u{1}b\u{2}__STARTDELIVERTIME\u{1}99\u{2}DELAYS\u{1}4\u{2}\
+        let expected = "a\u{1}b\u{2}__STARTDELIVERTIME\u{1}99\u{2}DELAYS\u{1}4\u{2}\
             TIMER_DELIVER_MS\u{1}98\u{2}WAIT\u{1}true\u{2}DUE_TIMESTAMP\u{1}77\u{2}";
         for (code, queue, key) in [(10, "queueId", "properties"), (310, "e", "i")] {
             let before = [(queue, "3"), (key, properties), ("x", "é\u{1}"), ("i2", "")];
             let held = held(code, &before);
             let command = command(&held, None).unwrap();
-            let after = [(queue, "3"), (key, left), ("x", "é\u{1}"), ("i2", "")];
+            let after = [(queue, "3"), (key, expected), ("x", "é\u{1}"), ("i2", "")];
             assert_eq!(ext(&command), pairs(&after));
             let header = &command.header;
             assert_eq!((header.code, header.version), (code, 2_147_483_459));
@@ -185,33 +187,41 @@ mod tests {
             assert_eq!(command.serialize, SerializeType::Json);
             // Shared, not copied.
             assert_eq!(command.body.as_ptr(), held.hold.body.as_ptr());
-            let level = format!("DELAY\u{1}3\u{2}{left}");
+            let level = format!("DELAY\u{1}3\u{2}{expected}");
             let after = [(queue, "3"), (key, level.as_str()), ("x", "é\u{1}"), ("i2", "")];
-            assert_eq!(ext(&member(&held, None, None).unwrap().0), pairs(&after));
+            assert_eq!(ext(&batchable_send(&held, None, None).unwrap().0), pairs(&after));
         }
     }
 
     #[test]
-    fn what_is_to_keep_its_signature_goes_as_it_came_to_those_who_heed_no_relative_time() {
+    fn signed_relative_delay_is_sent_verbatim_only_to_v4() {
         let signed = [("i", "TIMER_DELAY_MS\u{1}9\u{2}"), (SIGNATURE, "s"), ("e", "3")];
         let mut held = held(310, &signed);
         let header = stored::decode(&held.hold.header).unwrap();
         held.hold.header = Signer::SenderVerbatim.encode(&header);
         let changed = pairs(&[("i", "DUE_TIMESTAMP\u{1}77\u{2}"), signed[1], signed[2]]);
-        for (release, sent) in [(407, pairs(&signed)), (LAST_4 + 1, changed)] {
-            assert_eq!(ext(&member(&held, None, Some(release)).unwrap().0), sent, "{release}");
+        for (version, sent) in [(407, pairs(&signed)), (LAST_4X_VERSION + 1, changed)] {
+            assert_eq!(
+                ext(&batchable_send(&held, None, Some(version)).unwrap().0),
+                sent,
+                "{version}"
+            );
         }
     }
 
     #[test]
-    fn what_an_earlier_delivery_said_is_not_said_again() {
+    fn replaces_due_timestamp_of_earlier_delivery() {
         let stale = "__STARTDELIVERTIME\u{1}77\u{2}DUE_TIMESTAMP\u{1}5\u{2}a\u{1}b";
-        let anew = "__STARTDELIVERTIME\u{1}77\u{2}a\u{1}b\u{2}DUE_TIMESTAMP\u{1}77\u{2}";
-        for (accepted_ms, signed, left) in [(0, "x", anew), (77, "x", stale), (0, SIGNATURE, anew)]
+        let restamped = "__STARTDELIVERTIME\u{1}77\u{2}a\u{1}b\u{2}DUE_TIMESTAMP\u{1}77\u{2}";
+        for (accepted_ms, signed, expected) in
+            [(0, "x", restamped), (77, "x", stale), (0, SIGNATURE, restamped)]
         {
             let mut held = held(310, &[("i", stale), (signed, "s")]);
             held.hold.accepted_ms = accepted_ms;
-            assert_eq!(ext(&command(&held, None).unwrap()), pairs(&[("i", left), (signed, "s")]));
+            assert_eq!(
+                ext(&command(&held, None).unwrap()),
+                pairs(&[("i", expected), (signed, "s")])
+            );
         }
     }
 
@@ -220,16 +230,16 @@ mod tests {
         let signed = [("i", "TIMER_DELIVER_MS\u{1}99\u{2}"), (SIGNATURE, "s")];
         let held = held(310, &signed);
         let due = "DUE_TIMESTAMP\u{1}77\u{2}";
-        let (send, credentials) = member(&held, None, Some(LAST_4)).unwrap();
+        let (send, credentials) = batchable_send(&held, None, Some(LAST_4X_VERSION)).unwrap();
         assert_eq!(ext(&send)[0].1, format!("{}{due}", signed[0].1));
         assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
-        let (send, credentials) = member(&held, None, Some(LAST_4 + 1)).unwrap();
+        let (send, credentials) = batchable_send(&held, None, Some(LAST_4X_VERSION + 1)).unwrap();
         assert_eq!(ext(&send)[0].1, due);
         assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
     }
 
     #[test]
-    fn another_queue_changes_the_queue_alone() {
+    fn queue_override_changes_only_the_queue_id() {
         for (code, queue, other) in [(10, "queueId", "e"), (310, "e", "queueId")] {
             let held = held(code, &[("b", "T"), (queue, "7"), (other, "7")]);
             let command = command(&held, Some(3)).unwrap();
@@ -239,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_header_is_an_error() {
+    fn corrupt_header_is_an_error() {
         let mut held = held(10, &[]);
         held.hold.header = Bytes::from_static(b"\x07");
         assert_eq!(command(&held, None), Err(StoredError("unknown version")));

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::batch_support::Taker;
+use super::batch_support::BatchTarget;
 use super::event::DispatchError;
-use super::master_watch::Master;
-use super::send_attempt::{ANSWER_WITHIN, Fate, Job, member};
-use super::send_round::Turn;
+use super::master_watch::MasterWatch;
+use super::send_attempt::{SILENCE_TIMEOUT, SendJob, SendOutcome, prepare_send};
+use super::send_round::SendRound;
 use super::source::Source;
 use crate::clock::Clock;
 use crate::metrics::ByWhy;
@@ -25,80 +25,93 @@ use crate::upstream::client::Client;
 use crate::upstream::pool::Pool;
 
 /// The dependencies for sending one suspect.
-pub(super) struct Alone<S> {
+pub(super) struct IsolatedSend<S> {
     pub(super) source: S,
     pub(super) pool: Pool,
     /// The broker's master, or the outcome to report if it has none.
-    pub(super) master: Result<Master, Fate>,
+    pub(super) master: Result<MasterWatch, SendOutcome>,
     /// Set if the broker supports batches.
-    pub(super) taker: Option<Arc<Taker>>,
+    pub(super) batch_target: Option<Arc<BatchTarget>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) retries: ByWhy,
     pub(super) stopping: Stopping,
 }
 
-pub(super) struct Tried {
-    pub(super) job: Job,
-    pub(super) fate: Fate,
+pub(super) struct IsolatedResult {
+    pub(super) job: SendJob,
+    pub(super) outcome: SendOutcome,
     /// Set if the broker handled the message only as a plain send.
-    pub(super) refuses: Option<Arc<Taker>>,
+    pub(super) batch_rejected_by: Option<Arc<BatchTarget>>,
 }
 
-impl<S: Source> Alone<S> {
+impl<S: Source> IsolatedSend<S> {
     /// Sends the suspect and returns the job with its outcome.
-    pub(super) async fn run(mut self, mut job: Job) -> Result<Tried, DispatchError> {
-        let mut held = self.source.read(vec![job.tried.due]).await;
+    pub(super) async fn run(mut self, mut job: SendJob) -> Result<IsolatedResult, DispatchError> {
+        let mut held = self.source.read(vec![job.attempt.due]).await;
         let (_, held) = held.pop().ok_or(DispatchError::StoreGone)?;
-        let mut hung_up = None;
+        let mut disconnected_by = None;
         loop {
             let (master, client) = match self.connect().await {
                 Ok(connected) => connected,
-                Err(fate) => return Ok(Tried { job, fate, refuses: None }),
+                Err(outcome) => {
+                    return Ok(IsolatedResult { job, outcome, batch_rejected_by: None });
+                }
             };
-            let send = match member(&held, &mut job, client.release()) {
+            let send = match prepare_send(&held, &mut job, client.release()) {
                 Ok(send) => send,
-                Err(fate) => return Ok(Tried { job, fate, refuses: None }),
+                Err(outcome) => {
+                    return Ok(IsolatedResult { job, outcome, batch_rejected_by: None });
+                }
             };
-            let turn = Turn::new(vec![(job, send)], client.clone(), self.taker.clone());
-            let sending = turn.carry(Arc::clone(&self.clock), self.retries.clone());
-            let carried = master.send(&client, sending).await;
-            let (mut jobs, fate) = (carried.jobs, carried.fate);
+            let round =
+                SendRound::new(vec![(job, send)], client.clone(), self.batch_target.clone());
+            let sending = round.send_next(Arc::clone(&self.clock), self.retries.clone());
+            let result = master.send(&client, sending).await;
+            let (mut jobs, outcome) = (result.jobs, result.outcome);
             job = jobs
                 .pop()
                 .ok_or_else(|| DispatchError::Panicked("isolated send lost its job".to_owned()))?;
-            match fate {
+            match outcome {
                 // Not the message's fault. `job.maybe_stored` records that the broker may have it.
-                Fate::HungUp { .. } if master.is_replaced() => {
-                    return Ok(Tried { job, fate: master.replaced_outcome(), refuses: None });
+                SendOutcome::Disconnected { .. } if master.is_replaced() => {
+                    return Ok(IsolatedResult {
+                        job,
+                        outcome: master.replaced_outcome(),
+                        batch_rejected_by: None,
+                    });
                 }
-                Fate::HungUp { .. } if self.taker.is_some() => hung_up = self.taker.take(),
-                fate => {
-                    let refuses = carried.refuses.or(hung_up.filter(|_| fate.lets_others_go()));
-                    return Ok(Tried { job, fate, refuses });
+                SendOutcome::Disconnected { .. } if self.batch_target.is_some() => {
+                    disconnected_by = self.batch_target.take()
+                }
+                outcome => {
+                    let batch_rejected_by = result
+                        .batch_rejected_by
+                        .or(disconnected_by.filter(|_| outcome.lane_can_continue()));
+                    return Ok(IsolatedResult { job, outcome, batch_rejected_by });
                 }
             }
         }
     }
 
-    async fn connect(&mut self) -> Result<(Master, Client), Fate> {
+    async fn connect(&mut self) -> Result<(MasterWatch, Client), SendOutcome> {
         let master = self.master.clone()?;
-        let answered = tokio::select! {
-            answered = master.prepare(harmless(&self.pool, &master.address)) => answered,
-            () = self.stopping.reached(Stage::Draining) => return Err(Fate::NotStarted),
+        let checked = tokio::select! {
+            checked = master.prepare(connect_and_ping(&self.pool, &master.address)) => checked,
+            () = self.stopping.reached(Stage::Draining) => return Err(SendOutcome::NotStarted),
         };
-        Ok((master, answered?))
+        Ok((master, checked?))
     }
 }
 
 /// Opens a dedicated connection and checks that the broker responds on it.
-pub(super) async fn harmless(pool: &Pool, address: &str) -> Result<Client, UpstreamError> {
+pub(super) async fn connect_and_ping(pool: &Pool, address: &str) -> Result<Client, UpstreamError> {
     let client = pool.own(address).await?;
-    greet(&client).await?;
+    ping(&client).await?;
     Ok(client)
 }
 
 /// Sends a request without side effects. The response reveals the broker's version.
-pub(super) async fn greet(client: &Client) -> Result<(), UpstreamError> {
-    let harmless = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
-    client.request(harmless, ANSWER_WITHIN).await.map(drop)
+pub(super) async fn ping(client: &Client) -> Result<(), UpstreamError> {
+    let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
+    client.request(request, SILENCE_TIMEOUT).await.map(drop)
 }

@@ -15,24 +15,24 @@ mod withdraw;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use self::backoff::Pause;
+use self::backoff::LaneBackoff;
 use crate::clock::EpochMs;
 use crate::store::{Due, Lsn, Place};
 
 /// Maximum interval between checks of a wall clock that was set back.
-const CLOCK_CHECK: Duration = Duration::from_millis(500);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Without batching, a message this late no longer waits for the previous response.
-const WIDE_AFTER_MS: EpochMs = 1_000;
-const BATCH: usize = 64;
+const PIPELINE_AFTER_MS: EpochMs = 1_000;
+const MAX_BATCH_MESSAGES: usize = 64;
 /// A batch exceeds this only if its first message does.
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// How long a lane stops batching after a batch got no response. A fault that blocks large frames
 /// may let small ones pass.
-const SINGLY: Duration = Duration::from_secs(10);
+const BATCH_SUSPENSION: Duration = Duration::from_secs(10);
 
 /// Window, backoff and batching settings of a lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pace {
+pub struct LaneConfig {
     /// Initial and maximum number of messages in flight.
     pub window: (usize, usize),
     /// Initial and maximum backoff after a lane failure. Doubles with each failure.
@@ -45,7 +45,10 @@ pub struct Pace {
     pub batches_after: Option<Duration>,
 }
 
-impl Pace {
+/// The name in release 0.1.0.
+pub use LaneConfig as Pace;
+
+impl LaneConfig {
     /// Returns the default settings with the given `park_after`.
     pub fn new(park_after: Duration) -> Self {
         Self {
@@ -62,24 +65,27 @@ impl Pace {
 /// message is neither lost nor sent twice concurrently.
 #[derive(Debug)]
 #[must_use = "the message is lost unless the attempt is returned to its lane"]
-pub struct Try {
+pub struct Attempt {
     /// The message.
     pub due: Due,
     /// Whether it may share a request with others of its lane.
     pub together: bool,
-    era: u32,
-    refusals: Option<Refusals>,
+    epoch: u32,
+    rejections: Option<RejectionHistory>,
 }
 
-impl Try {
+/// The name in release 0.1.0.
+pub use Attempt as Try;
+
+impl Attempt {
     /// Number of times the message was rejected.
-    pub(super) fn refusals(&self) -> u32 {
-        self.refusals.map_or(0, |refusals| refusals.count)
+    pub(super) fn rejections(&self) -> u32 {
+        self.rejections.map_or(0, |rejections| rejections.count)
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Refusals {
+struct RejectionHistory {
     first: Duration,
     count: u32,
     /// The cause of the latest rejection.
@@ -99,9 +105,9 @@ pub enum Parked {
 
 /// The state of a due message that has not been delivered yet.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Underway {
+pub(crate) struct DeliveryStatus {
     pub(crate) in_flight: bool,
-    pub(crate) refusals: u32,
+    pub(crate) rejections: u32,
     /// The cause of the latest rejection.
     pub(crate) cause: Option<Parked>,
     pub(crate) is_parked: bool,
@@ -117,42 +123,42 @@ pub struct Lane {
     /// Messages at or after this position must not start.
     stop: Place,
     /// Sorted by retry time.
-    slow: BTreeMap<(Duration, Due), Refusals>,
+    rejected: BTreeMap<(Duration, Due), RejectionHistory>,
     parked: Vec<(Due, Parked)>,
-    under_way: usize,
-    slow_under_way: usize,
+    in_flight: usize,
+    rejected_in_flight: usize,
     window: usize,
-    pause: Option<Pause>,
+    backoff: Option<LaneBackoff>,
     /// Incremented at each backoff. Failures of attempts from an older epoch belong to the same
     /// incident, so they neither double the backoff nor halve the window again.
-    era: u32,
+    epoch: u32,
     /// In-flight attempts started in the current epoch.
-    of_this_era: usize,
+    epoch_in_flight: usize,
     batches_after_ms: Option<EpochMs>,
-    singly_until: Duration,
+    unbatched_until: Duration,
     /// Whether the most recently sent messages could not be batched with others.
-    unshared: bool,
+    unbatchable: bool,
 }
 
 impl Lane {
     /// Creates an empty lane.
-    pub fn new(pace: &Pace, ordered: bool) -> Self {
-        let batches_after = pace.batches_after.filter(|_| !ordered);
+    pub fn new(config: &LaneConfig, ordered: bool) -> Self {
+        let batches_after = config.batches_after.filter(|_| !ordered);
         Self {
             ordered,
             waiting: VecDeque::new(),
             stop: (EpochMs::MAX, Lsn(u64::MAX)),
-            slow: BTreeMap::new(),
+            rejected: BTreeMap::new(),
             parked: Vec::new(),
-            under_way: 0,
-            slow_under_way: 0,
-            window: if ordered { 1 } else { pace.window.0 },
-            pause: None,
-            era: 0,
-            of_this_era: 0,
+            in_flight: 0,
+            rejected_in_flight: 0,
+            window: if ordered { 1 } else { config.window.0 },
+            backoff: None,
+            epoch: 0,
+            epoch_in_flight: 0,
             batches_after_ms: batches_after.and_then(|after| after.as_millis().try_into().ok()),
-            singly_until: Duration::ZERO,
-            unshared: false,
+            unbatched_until: Duration::ZERO,
+            unbatchable: false,
         }
     }
 
@@ -170,11 +176,11 @@ impl Lane {
     }
 
     /// Removes and returns the waiting messages after the first `keep` that `can_spill` accepts.
-    pub fn shed(&mut self, keep: usize, may: &dyn Fn(&Due) -> bool) -> Vec<Due> {
-        let behind = self.waiting.split_off(keep.min(self.waiting.len()));
-        let (given, stay): (Vec<_>, Vec<_>) = behind.into_iter().partition(may);
-        self.waiting.extend(stay);
-        given
+    pub fn shed(&mut self, keep: usize, can_spill: &dyn Fn(&Due) -> bool) -> Vec<Due> {
+        let excess = self.waiting.split_off(keep.min(self.waiting.len()));
+        let (spilled, kept): (Vec<_>, Vec<_>) = excess.into_iter().partition(can_spill);
+        self.waiting.extend(kept);
+        spilled
     }
 
     /// Blocks messages from `stop` on until earlier ones arrive. Returns whether the next waiting
@@ -187,94 +193,110 @@ impl Lane {
     // === Starting attempts ===
 
     /// Starts the next unbatched attempt, if allowed. The message is always due by `wall`.
-    pub fn start(&mut self, now: Duration, wall: EpochMs) -> Option<Try> {
-        let refused = self.refused_at(now, wall).filter(|(at, _)| *at <= now);
-        if let Some((_, key)) = refused {
-            let refusals = self.slow.remove(&key)?;
-            self.slow_under_way += 1;
-            return Some(self.begun(key.1, Some(refusals), false));
+    pub fn start(&mut self, now: Duration, wall: EpochMs) -> Option<Attempt> {
+        let rejected = self.rejected_start_at(now, wall).filter(|(at, _)| *at <= now);
+        if let Some((_, key)) = rejected {
+            let rejections = self.rejected.remove(&key)?;
+            self.rejected_in_flight += 1;
+            return Some(self.begin_attempt(key.1, Some(rejections), false));
         }
-        let may = self.fresh_at(now, wall) == Some(now) && !self.sends_batches(now, wall);
-        let due = may.then(|| self.waiting.pop_front())??;
-        Some(self.begun(due, None, false))
+        let allowed =
+            self.waiting_start_at(now, wall) == Some(now) && !self.should_batch(now, wall);
+        let due = allowed.then(|| self.waiting.pop_front())??;
+        Some(self.begin_attempt(due, None, false))
     }
 
     /// Starts the next batch, in send order. It is empty while a round is in flight or batching is
     /// off, and smaller for a busy broker.
-    pub fn start_batch(&mut self, now: Duration, wall: EpochMs) -> Vec<Try> {
-        self.start_batch_of(BATCH, now, wall)
+    pub fn start_batch(&mut self, now: Duration, wall: EpochMs) -> Vec<Attempt> {
+        self.start_batch_up_to(MAX_BATCH_MESSAGES, now, wall)
     }
 
     /// Like [`Lane::start_batch`], with at most `limit` messages.
-    pub(super) fn start_batch_of(&mut self, most: usize, now: Duration, wall: EpochMs) -> Vec<Try> {
+    pub(super) fn start_batch_up_to(
+        &mut self,
+        limit: usize,
+        now: Duration,
+        wall: EpochMs,
+    ) -> Vec<Attempt> {
         let mut batch = Vec::new();
-        if self.fresh_at(now, wall) != Some(now) || !self.sends_batches(now, wall) {
+        if self.waiting_start_at(now, wall) != Some(now) || !self.should_batch(now, wall) {
             return batch;
         }
-        let (most, mut bytes) = (self.room().min(most).min(BATCH), 0);
-        while batch.len() < most
+        let (limit, mut bytes) = (self.free_slots().min(limit).min(MAX_BATCH_MESSAGES), 0);
+        while batch.len() < limit
             && let Some(due) = self.next_waiting().copied().filter(|due| due.due_ms <= wall)
         {
             bytes += due.len as usize;
-            if bytes > BATCH_BYTES && !batch.is_empty() {
+            if bytes > MAX_BATCH_BYTES && !batch.is_empty() {
                 break;
             }
             self.waiting.pop_front();
-            batch.push(self.begun(due, None, true));
+            batch.push(self.begin_attempt(due, None, true));
         }
         batch
     }
 
-    fn begun(&mut self, due: Due, refusals: Option<Refusals>, together: bool) -> Try {
-        self.under_way += 1;
-        self.of_this_era += 1;
-        Try { due, together, era: self.era, refusals }
+    fn begin_attempt(
+        &mut self,
+        due: Due,
+        rejections: Option<RejectionHistory>,
+        together: bool,
+    ) -> Attempt {
+        self.in_flight += 1;
+        self.epoch_in_flight += 1;
+        Attempt { due, together, epoch: self.epoch, rejections }
     }
 
     /// The monotonic time at which [`Lane::start`] may next succeed, or `None` if the lane must
     /// wait for an event.
     pub fn wake(&self, now: Duration, wall: EpochMs) -> Option<Duration> {
-        let refused = self.refused_at(now, wall).map(|(at, _)| at);
-        refused.into_iter().chain(self.fresh_at(now, wall)).min()
+        let rejected = self.rejected_start_at(now, wall).map(|(at, _)| at);
+        rejected.into_iter().chain(self.waiting_start_at(now, wall)).min()
     }
 
     /// Returns the start time and map key of the next rejected message.
-    fn refused_at(&self, now: Duration, wall: EpochMs) -> Option<(Duration, (Duration, Due))> {
-        let key = self.next_refused()?;
+    fn rejected_start_at(
+        &self,
+        now: Duration,
+        wall: EpochMs,
+    ) -> Option<(Duration, (Duration, Due))> {
+        let key = self.next_rejected()?;
         let (at, due) = key;
-        Some((self.free_at(now)?.max(at).max(reached(due.due_ms, now, wall)), key))
+        Some((self.earliest_start(now)?.max(at).max(due_check_at(due.due_ms, now, wall)), key))
     }
 
     /// When the first waiting message may start.
-    fn fresh_at(&self, now: Duration, wall: EpochMs) -> Option<Duration> {
+    fn waiting_start_at(&self, now: Duration, wall: EpochMs) -> Option<Duration> {
         let first = self.next_waiting()?;
-        if self.ordered && self.next_refused().is_some() {
+        if self.ordered && self.next_rejected().is_some() {
             return None;
         }
-        let from = match self.under_way > self.slow_under_way {
+        let from = match self.in_flight > self.rejected_in_flight {
             false => first.due_ms,
-            true if self.goes_wide() => first.due_ms.saturating_add(WIDE_AFTER_MS),
+            true if self.can_pipeline() => first.due_ms.saturating_add(PIPELINE_AFTER_MS),
             true => return None,
         };
-        Some(self.free_at(now)?.max(reached(from, now, wall)))
+        Some(self.earliest_start(now)?.max(due_check_at(from, now, wall)))
     }
 
     /// The earliest start time that the backoff allows, or `None` if the window is full.
-    fn free_at(&self, now: Duration) -> Option<Duration> {
-        let free = self.pause.filter(|pause| !pause.roused).map_or(now, |p| p.until.max(now));
-        (self.room() > 0).then_some(free)
+    fn earliest_start(&self, now: Duration) -> Option<Duration> {
+        let free =
+            self.backoff.filter(|backoff| !backoff.early_trial).map_or(now, |p| p.until.max(now));
+        (self.free_slots() > 0).then_some(free)
     }
 
     /// Whether the lane may pipeline requests when it is late, because it cannot batch.
-    fn goes_wide(&self) -> bool {
-        !self.ordered && (self.unshared || self.batches_after_ms.is_none())
+    fn can_pipeline(&self) -> bool {
+        !self.ordered && (self.unbatchable || self.batches_after_ms.is_none())
     }
 
     /// Whether the next message is batched with those that follow it.
-    fn sends_batches(&self, now: Duration, wall: EpochMs) -> bool {
+    fn should_batch(&self, now: Duration, wall: EpochMs) -> bool {
         let first = self.next_waiting().zip(self.batches_after_ms);
         let late = first.is_some_and(|(first, after)| first.due_ms.saturating_add(after) <= wall);
-        late && !self.unshared && self.pause.is_none() && now >= self.singly_until
+        late && !self.unbatchable && self.backoff.is_none() && now >= self.unbatched_until
     }
 
     /// The first waiting message, unless `stop` blocks it.
@@ -284,121 +306,135 @@ impl Lane {
 
     /// The next rejected message and its retry time. In an ordered lane, it waits for earlier
     /// messages and blocks all later ones.
-    fn next_refused(&self) -> Option<(Duration, Due)> {
+    fn next_rejected(&self) -> Option<(Duration, Due)> {
         if !self.ordered {
-            return self.slow.keys().next().filter(|_| self.slow_room() > 0).copied();
+            return self.rejected.keys().next().filter(|_| self.free_retry_slots() > 0).copied();
         }
         // There are several only if an earlier message arrived later and was also rejected.
-        let first = self.slow.keys().min_by_key(|(_, due)| *due)?;
+        let first = self.rejected.keys().min_by_key(|(_, due)| *due)?;
         self.waiting.front().is_none_or(|waiting| first.1 < *waiting).then_some(*first)
     }
 
     /// Number of additional messages that may start. After a backoff, one trial message goes first.
-    fn room(&self) -> usize {
-        match self.pause {
-            Some(_) if !self.ordered => 1usize.saturating_sub(self.of_this_era),
-            Some(_) => 1usize.saturating_sub(self.under_way),
-            None => self.window.saturating_sub(self.under_way),
+    fn free_slots(&self) -> usize {
+        match self.backoff {
+            Some(_) if !self.ordered => 1usize.saturating_sub(self.epoch_in_flight),
+            Some(_) => 1usize.saturating_sub(self.in_flight),
+            None => self.window.saturating_sub(self.in_flight),
         }
     }
 
     /// Rejected messages use at most a quarter of the window, so that they cannot starve others.
-    fn slow_room(&self) -> usize {
-        (self.window / 4).max(1).saturating_sub(self.slow_under_way)
+    fn free_retry_slots(&self) -> usize {
+        (self.window / 4).max(1).saturating_sub(self.rejected_in_flight)
     }
 
     // === Attempt results ===
 
     /// Records that the broker stored the message.
-    pub fn stored(&mut self, done: Try, pace: &Pace) {
-        self.answered(&done);
-        if self.pause.is_none() && !self.ordered {
-            self.window = (self.window + 1).min(pace.window.1);
+    pub fn stored(&mut self, attempt: Attempt, config: &LaneConfig) {
+        self.on_response(&attempt);
+        if self.backoff.is_none() && !self.ordered {
+            self.window = (self.window + 1).min(config.window.1);
         }
     }
 
     /// Requeues the message and makes the whole lane back off. `jitter` is between 0 and 1.
-    pub fn failed(&mut self, back: Try, busy: bool, now: Duration, pace: &Pace, jitter: f64) {
-        let news = back.era == self.era;
-        self.untried(back, now);
-        if news {
+    pub fn failed(
+        &mut self,
+        attempt: Attempt,
+        busy: bool,
+        now: Duration,
+        config: &LaneConfig,
+        jitter: f64,
+    ) {
+        let is_new_failure = attempt.epoch == self.epoch;
+        self.untried(attempt, now);
+        if is_new_failure {
             if busy {
                 self.window = (self.window / 2).max(1);
             }
-            self.stall(now, pace, jitter);
+            self.stall(now, config, jitter);
         }
     }
 
     /// Requeues the message without counting the attempt.
-    pub fn untried(&mut self, back: Try, now: Duration) {
-        self.returned(&back);
-        match back.refusals {
+    pub fn untried(&mut self, attempt: Attempt, now: Duration) {
+        self.end_attempt(&attempt);
+        match attempt.rejections {
             // Its retry delay has already passed.
-            Some(refusals) => drop(self.slow.insert((now, back.due), refusals)),
-            None => self.push(back.due),
+            Some(rejections) => drop(self.rejected.insert((now, attempt.due), rejections)),
+            None => self.push(attempt.due),
         }
     }
 
     /// Records a rejection and schedules a retry. After `park_after`, parks the message instead and
     /// returns true. An ordered lane is blocked until the message is stored or parked.
-    pub fn refused(&mut self, back: Try, cause: Parked, now: Duration, pace: &Pace) -> bool {
-        self.answered(&back);
-        let refusals = match back.refusals {
-            Some(Refusals { first, count: count @ 1.., .. }) => {
-                Refusals { first, count: count.saturating_add(1), cause: Some(cause) }
+    pub fn refused(
+        &mut self,
+        attempt: Attempt,
+        cause: Parked,
+        now: Duration,
+        config: &LaneConfig,
+    ) -> bool {
+        self.on_response(&attempt);
+        let rejections = match attempt.rejections {
+            Some(RejectionHistory { first, count: count @ 1.., .. }) => {
+                RejectionHistory { first, count: count.saturating_add(1), cause: Some(cause) }
             }
-            _ => Refusals { first: now, count: 1, cause: Some(cause) },
+            _ => RejectionHistory { first: now, count: 1, cause: Some(cause) },
         };
-        if now.saturating_sub(refusals.first) >= pace.park_after {
-            self.parked.push((back.due, cause));
+        if now.saturating_sub(rejections.first) >= config.park_after {
+            self.parked.push((attempt.due, cause));
             return true;
         }
-        let doublings = refusals.count.saturating_sub(1).min(30);
-        let wait = pace.slow.0.saturating_mul(1 << doublings).min(pace.slow.1);
-        self.slow.insert((now.saturating_add(wait), back.due), refusals);
+        let doublings = rejections.count.saturating_sub(1).min(30);
+        let wait = config.slow.0.saturating_mul(1 << doublings).min(config.slow.1);
+        self.rejected.insert((now.saturating_add(wait), attempt.due), rejections);
         false
     }
 
     /// Schedules an immediate unbatched retry of a message whose batch was rejected.
-    pub fn apart(&mut self, back: Try, now: Duration) {
-        self.answered(&back);
-        self.slow.insert((now, back.due), Refusals { first: now, count: 0, cause: None });
+    pub fn apart(&mut self, attempt: Attempt, now: Duration) {
+        self.on_response(&attempt);
+        self.rejected
+            .insert((now, attempt.due), RejectionHistory { first: now, count: 0, cause: None });
     }
 
     /// Parks a message that cannot be read from disk.
-    pub fn unreadable(&mut self, back: Try) {
-        self.returned(&back);
-        self.parked.push((back.due, Parked::Unreadable));
+    pub fn unreadable(&mut self, attempt: Attempt) {
+        self.end_attempt(&attempt);
+        self.parked.push((attempt.due, Parked::Unreadable));
     }
 
     /// Any verdict on a message shows that the broker works, and ends the backoff.
-    fn answered(&mut self, done: &Try) {
-        if done.era == self.era {
-            self.pause = None;
+    fn on_response(&mut self, attempt: &Attempt) {
+        if attempt.epoch == self.epoch {
+            self.backoff = None;
         }
-        self.returned(done);
+        self.end_attempt(attempt);
     }
 
-    fn returned(&mut self, done: &Try) {
-        self.under_way = self.under_way.saturating_sub(1);
-        if done.era == self.era {
-            self.of_this_era = self.of_this_era.saturating_sub(1);
+    fn end_attempt(&mut self, attempt: &Attempt) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        if attempt.epoch == self.epoch {
+            self.epoch_in_flight = self.epoch_in_flight.saturating_sub(1);
         }
-        if done.refusals.is_some() {
-            self.slow_under_way = self.slow_under_way.saturating_sub(1);
+        if attempt.rejections.is_some() {
+            self.rejected_in_flight = self.rejected_in_flight.saturating_sub(1);
         }
     }
 
     // === Lane state ===
 
     /// Records whether the most recently sent messages could be batched with others.
-    pub(super) fn shared(&mut self, could: bool) {
-        self.unshared = !could;
+    pub(super) fn set_batchable(&mut self, batchable: bool) {
+        self.unbatchable = !batchable;
     }
 
     /// Suspends batching after a batch got no response.
     pub fn go_singly(&mut self, now: Duration) {
-        self.singly_until = now.saturating_add(SINGLY);
+        self.unbatched_until = now.saturating_add(BATCH_SUSPENSION);
     }
 
     /// Requeues all parked messages as newly due, and returns their number.
@@ -412,13 +448,14 @@ impl Lane {
 
     /// Requeues the rejected and parked messages whose latest cause matches, as newly due. Returns
     /// how many of them were parked.
-    pub(super) fn forgive(&mut self, causes: impl Fn(Parked) -> bool) -> usize {
-        let slow = self.slow.extract_if(.., |_, refusals| refusals.cause.is_some_and(&causes));
-        let mut forgiven: Vec<Due> = slow.map(|((_, due), _)| due).collect();
-        let slow = forgiven.len();
-        forgiven.extend(self.parked.extract_if(.., |(_, why)| causes(*why)).map(|(due, _)| due));
-        forgiven.iter().for_each(|due| self.push(*due));
-        forgiven.len() - slow
+    pub(super) fn requeue_rejected(&mut self, causes: impl Fn(Parked) -> bool) -> usize {
+        let rejected =
+            self.rejected.extract_if(.., |_, rejections| rejections.cause.is_some_and(&causes));
+        let mut requeued: Vec<Due> = rejected.map(|((_, due), _)| due).collect();
+        let rejected = requeued.len();
+        requeued.extend(self.parked.extract_if(.., |(_, why)| causes(*why)).map(|(due, _)| due));
+        requeued.iter().for_each(|due| self.push(*due));
+        requeued.len() - rejected
     }
 
     /// The parked messages and their reasons.
@@ -428,41 +465,41 @@ impl Lane {
 
     /// Earliest due time among the waiting and rejected messages.
     pub(super) fn oldest_ms(&self) -> Option<EpochMs> {
-        let slow = self.slow.keys().map(|(_, due)| due.due_ms);
-        slow.chain(self.waiting.front().map(|due| due.due_ms)).min()
+        let rejected = self.rejected.keys().map(|(_, due)| due.due_ms);
+        rejected.chain(self.waiting.front().map(|due| due.due_ms)).min()
     }
 
     /// Visits every message that is not in flight.
-    pub(super) fn tell(&self, each: &mut dyn FnMut(Lsn, Underway)) {
-        self.waiting.iter().for_each(|due| each(due.lsn, Underway::default()));
-        for ((_, due), Refusals { count, cause, .. }) in &self.slow {
-            let (refusals, cause) = (*count, *cause);
-            each(due.lsn, Underway { refusals, cause, ..Underway::default() });
+    pub(super) fn for_each_status(&self, visit: &mut dyn FnMut(Lsn, DeliveryStatus)) {
+        self.waiting.iter().for_each(|due| visit(due.lsn, DeliveryStatus::default()));
+        for ((_, due), RejectionHistory { count, cause, .. }) in &self.rejected {
+            let (rejections, cause) = (*count, *cause);
+            visit(due.lsn, DeliveryStatus { rejections, cause, ..DeliveryStatus::default() });
         }
         for (due, why) in &self.parked {
             let cause = Some(*why);
-            each(due.lsn, Underway { cause, is_parked: true, ..Underway::default() });
+            visit(due.lsn, DeliveryStatus { cause, is_parked: true, ..DeliveryStatus::default() });
         }
     }
 
     /// Whether a newly due message would have to wait for others.
-    pub(super) fn is_leaving(&self) -> bool {
-        let aside = if self.ordered { 0 } else { self.refused_now() };
-        self.len() > self.parked.len() + aside
+    pub(super) fn is_delivering(&self) -> bool {
+        let skipped = if self.ordered { 0 } else { self.refused_now() };
+        self.len() > self.parked.len() + skipped
     }
 
     /// Number of rejected messages that await a retry or are in flight.
     pub fn refused_now(&self) -> usize {
-        self.slow.len() + self.slow_under_way
+        self.rejected.len() + self.rejected_in_flight
     }
 
-    pub(super) fn is_under_way(&self) -> bool {
-        self.under_way > 0
+    pub(super) fn has_in_flight(&self) -> bool {
+        self.in_flight > 0
     }
 
     /// Number of messages in any state.
     pub fn len(&self) -> usize {
-        self.waiting.len() + self.slow.len() + self.parked.len() + self.under_way
+        self.waiting.len() + self.rejected.len() + self.parked.len() + self.in_flight
     }
 
     /// Whether the lane has no messages and can be dropped.
@@ -473,9 +510,9 @@ impl Lane {
 
 /// When to check whether the wall clock has reached `due_ms`. The message was already due, so a
 /// future time means that the clock was set back. It may change again without notice.
-fn reached(due_ms: EpochMs, now: Duration, wall: EpochMs) -> Duration {
-    let left = u64::try_from(due_ms.saturating_sub(wall)).unwrap_or(0);
-    now.saturating_add(Duration::from_millis(left).min(CLOCK_CHECK))
+fn due_check_at(due_ms: EpochMs, now: Duration, wall: EpochMs) -> Duration {
+    let remaining = u64::try_from(due_ms.saturating_sub(wall)).unwrap_or(0);
+    now.saturating_add(Duration::from_millis(remaining).min(CLOCK_CHECK_INTERVAL))
 }
 
 #[cfg(test)]

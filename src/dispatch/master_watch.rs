@@ -1,24 +1,24 @@
 //! Binds a delivery attempt to a master, so that the attempt can stop if the master is replaced.
 
-use super::send_attempt::Fate;
+use super::send_attempt::SendOutcome;
 use crate::upstream::UpstreamError;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 
 /// A broker's master at the time of the lookup.
 #[derive(Clone)]
-pub(super) struct Master {
+pub(super) struct MasterWatch {
     cluster: Cluster,
     broker: String,
     pub(super) address: String,
 }
 
-impl Master {
+impl MasterWatch {
     /// The current master; `Err` is the outcome of an attempt while there is none.
-    pub(super) fn lookup(cluster: &Cluster, broker: &str) -> Result<Self, Fate> {
-        let address = cluster.master(broker).ok_or_else(|| Fate::Unreachable {
+    pub(super) fn lookup(cluster: &Cluster, broker: &str) -> Result<Self, SendOutcome> {
+        let address = cluster.master(broker).ok_or_else(|| SendOutcome::Unreachable {
             why: "no_master",
-            words: format!("broker {broker} has no master"),
+            error: format!("broker {broker} has no master"),
         })?;
         Ok(Self { cluster: cluster.clone(), broker: broker.to_owned(), address })
     }
@@ -27,11 +27,11 @@ impl Master {
     pub(super) async fn prepare<T>(
         &self,
         step: impl Future<Output = Result<T, UpstreamError>>,
-    ) -> Result<T, Fate> {
+    ) -> Result<T, SendOutcome> {
         tokio::select! {
             biased;
             done = step => {
-                done.map_err(|err| Fate::Unreachable { why: "connect", words: err.to_string() })
+                done.map_err(|err| SendOutcome::Unreachable { why: "connect", error: err.to_string() })
             }
             () = self.replaced() => Err(self.replaced_outcome()),
         }
@@ -53,9 +53,9 @@ impl Master {
     }
 
     /// The outcome of an attempt that ended because the master was replaced.
-    pub(super) fn replaced_outcome(&self) -> Fate {
-        let words = format!("{} is no longer the master of broker {}", self.address, self.broker);
-        Fate::Unreachable { why: "no_master", words }
+    pub(super) fn replaced_outcome(&self) -> SendOutcome {
+        let error = format!("{} is no longer the master of broker {}", self.address, self.broker);
+        SendOutcome::Unreachable { why: "no_master", error }
     }
 
     async fn replaced(&self) {

@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 
 use super::admin_handle::Controls;
-use super::overrides::Steering;
+use super::overrides::Overrides;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::json_file;
 
@@ -16,27 +16,27 @@ use crate::disk::json_file;
 const MAX_ENTRIES: usize = 10_000;
 
 /// The persistent overrides.
-pub(crate) struct Helm {
+pub(crate) struct OverrideStore {
     file: PathBuf,
     clock: Arc<dyn Clock>,
     /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
-    current: ArcSwap<Steering>,
+    current: ArcSwap<Overrides>,
     /// Serializes changes.
-    turn: Semaphore,
+    write_lock: Semaphore,
 }
 
-impl Helm {
+impl OverrideStore {
     /// Loads the persisted overrides.
-    pub(crate) fn read(data_dir: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
+    pub(crate) fn load(data_dir: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let file = data_dir.join("steering.json");
         let current = ArcSwap::from_pointee(json_file::try_read(&file)?.unwrap_or_default());
-        Ok(Self { file, clock, controls: Arc::default(), current, turn: Semaphore::new(1) })
+        Ok(Self { file, clock, controls: Arc::default(), current, write_lock: Semaphore::new(1) })
     }
 
     /// Returns the overrides currently in effect.
-    pub(crate) fn steering(&self) -> Steering {
-        Steering::clone(&self.current.load()).at(self.clock.wall_ms())
+    pub(crate) fn current(&self) -> Overrides {
+        Overrides::clone(&self.current.load()).pruned(self.clock.wall_ms())
     }
 
     pub(crate) fn now_ms(&self) -> EpochMs {
@@ -44,9 +44,9 @@ impl Helm {
     }
 
     /// Adopts the changes that peers have made.
-    pub(crate) async fn merge(self: &Arc<Self>, others: &[Steering]) -> io::Result<()> {
+    pub(crate) async fn merge(self: &Arc<Self>, others: &[Overrides]) -> io::Result<()> {
         for other in others {
-            if self.steering().is_behind(other, self.now_ms()) {
+            if self.current().is_behind(other, self.now_ms()) {
                 let other = other.clone();
                 self.change(move |own| own.merge(&other)).await?;
             }
@@ -57,34 +57,34 @@ impl Helm {
     /// On return the change is durable and in effect. It completes even if the caller gives up.
     pub(crate) async fn change(
         self: &Arc<Self>,
-        change: impl FnOnce(&mut Steering) + Send + 'static,
+        change: impl FnOnce(&mut Overrides) + Send + 'static,
     ) -> io::Result<()> {
         let this = Arc::clone(self);
         tokio::spawn(async move { this.apply(change).await }).await?
     }
 
-    async fn apply(&self, change: impl FnOnce(&mut Steering)) -> io::Result<()> {
-        let _turn = self.turn.acquire().await.map_err(io::Error::other)?;
-        let mut steering = self.steering();
-        change(&mut steering);
-        let mut steering = steering.at(self.now_ms());
-        if steering.entries() > MAX_ENTRIES {
+    async fn apply(&self, change: impl FnOnce(&mut Overrides)) -> io::Result<()> {
+        let _permit = self.write_lock.acquire().await.map_err(io::Error::other)?;
+        let mut overrides = self.current();
+        change(&mut overrides);
+        let mut overrides = overrides.pruned(self.now_ms());
+        if overrides.entry_count() > MAX_ENTRIES {
             return Err(io::Error::other(format!(
                 "too many overrides: at most {MAX_ENTRIES} may be active or removed within 30 \
                  days"
             )));
         }
-        json_file::write(&self.file, steering.clone()).await?;
-        self.current.store(Arc::new(steering.clone()));
+        json_file::write(&self.file, overrides.clone()).await?;
+        self.current.store(Arc::new(overrides.clone()));
         let Some(controls) = self.controls.get() else { return Ok(()) };
-        controls.steer(steering.clone()).await;
-        if steering.stopped_ms.len() < steering.paused.len() {
-            for topic in steering.paused.keys() {
-                steering.stopped_ms.entry(topic.clone()).or_insert(self.now_ms());
+        controls.set_overrides(overrides.clone()).await;
+        if overrides.stopped_ms.len() < overrides.paused.len() {
+            for topic in overrides.paused.keys() {
+                overrides.stopped_ms.entry(topic.clone()).or_insert(self.now_ms());
             }
             // Without this, a cancel after a restart merely reports `maybe` more often.
-            drop(json_file::write(&self.file, steering.clone()).await);
-            self.current.store(Arc::new(steering));
+            drop(json_file::write(&self.file, overrides.clone()).await);
+            self.current.store(Arc::new(overrides));
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::clock::EpochMs;
 /// All operator overrides, by topic or broker name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Overrides)]
-pub(crate) struct Steering {
+pub(crate) struct Overrides {
     #[serde(default)]
     pub(crate) paused: BTreeMap<String, Pause>,
     /// Rate limits in messages per second, by topic.
@@ -45,10 +45,10 @@ pub(crate) struct Pause {
     pub(crate) by: String,
 }
 
-impl Steering {
+impl Overrides {
     /// Drops expired pauses and old removal records.
     #[must_use]
-    pub(crate) fn at(mut self, now_ms: EpochMs) -> Self {
+    pub(crate) fn pruned(mut self, now_ms: EpochMs) -> Self {
         self.paused.retain(|_, pause| pause.until_ms > now_ms);
         self.stopped_ms.retain(|topic, _| self.paused.contains_key(topic));
         self.forget_old_removals(now_ms);
@@ -62,65 +62,66 @@ pub(super) enum Gate {
     /// No limit applies.
     Open,
     /// At most this many may start.
-    Few(usize),
+    Limited(usize),
     /// None may start; check again after this delay.
-    Shut(Duration),
+    Closed(Duration),
 }
 
 /// Maximum interval between checks of a pause, because the wall clock may change.
-const LOOK: Duration = Duration::from_secs(1);
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STARTUP_POLL: Duration = Duration::from_millis(20);
 /// Token bucket capacity, in seconds at the topic's rate.
-const BURST: f64 = 0.05;
+const BURST_SECS: f64 = 0.05;
 
 /// Enforces pauses, rate limits and the startup gate.
 #[derive(Debug, Default)]
-pub(super) struct Gates {
-    pub(super) steering: Steering,
+pub(super) struct DeliveryGates {
+    pub(super) overrides: Overrides,
     pub(super) startup: StartupGate,
-    left: HashMap<Bytes, Left>,
+    buckets: HashMap<Bytes, TokenBucket>,
 }
 
 /// The rate limiter of one topic. Each message costs one token.
 #[derive(Debug)]
-struct Left {
-    count: f64,
-    at: Duration,
+struct TokenBucket {
+    tokens: f64,
+    updated: Duration,
 }
 
-impl Gates {
-    pub(super) fn new(steering: Steering) -> Self {
-        Self { steering, ..Self::default() }
+impl DeliveryGates {
+    pub(super) fn new(overrides: Overrides) -> Self {
+        Self { overrides, ..Self::default() }
     }
 
-    pub(super) fn look(&mut self, topic: &Bytes, now: Duration, wall: EpochMs) -> Gate {
+    pub(super) fn check(&mut self, topic: &Bytes, now: Duration, wall: EpochMs) -> Gate {
         if self.startup.is_closed() {
-            return Gate::Shut(STARTUP_POLL);
+            return Gate::Closed(STARTUP_POLL);
         }
-        let Steering { paused, rates, .. } = &self.steering;
+        let Overrides { paused, rates, .. } = &self.overrides;
         if paused.is_empty() && rates.is_empty() {
             return Gate::Open;
         }
         let Ok(name) = std::str::from_utf8(topic) else { return Gate::Open };
-        let left_ms = paused.get(name).map_or(0, |pause| pause.until_ms.saturating_sub(wall));
-        if let Ok(left_ms @ 1..) = u64::try_from(left_ms) {
-            return Gate::Shut(Duration::from_millis(left_ms).min(LOOK));
+        let remaining_ms = paused.get(name).map_or(0, |pause| pause.until_ms.saturating_sub(wall));
+        if let Ok(remaining_ms @ 1..) = u64::try_from(remaining_ms) {
+            return Gate::Closed(Duration::from_millis(remaining_ms).min(PAUSE_CHECK_INTERVAL));
         }
         let Some(rate) = rates.get(name).map(|rate| f64::from(*rate)) else { return Gate::Open };
-        let left = self.left.entry(topic.clone()).or_insert(Left { count: 1.0, at: now });
-        let most = (rate * BURST).max(1.0);
-        let passed = now.saturating_sub(left.at).as_secs_f64();
-        (left.count, left.at) = ((left.count + passed * rate).min(most), now);
-        match left.count {
-            count if count >= 1.0 => Gate::Few(count as usize),
-            count => Gate::Shut(Duration::from_secs_f64((1.0 - count) / rate)),
+        let bucket =
+            self.buckets.entry(topic.clone()).or_insert(TokenBucket { tokens: 1.0, updated: now });
+        let capacity = (rate * BURST_SECS).max(1.0);
+        let elapsed = now.saturating_sub(bucket.updated).as_secs_f64();
+        (bucket.tokens, bucket.updated) = ((bucket.tokens + elapsed * rate).min(capacity), now);
+        match bucket.tokens {
+            count if count >= 1.0 => Gate::Limited(count as usize),
+            count => Gate::Closed(Duration::from_secs_f64((1.0 - count) / rate)),
         }
     }
 
     /// Charges `count` started deliveries to the topic's rate limit.
-    pub(super) fn passed(&mut self, topic: &Bytes, count: usize) {
-        if let Some(left) = self.left.get_mut(topic) {
-            left.count -= count as f64;
+    pub(super) fn consume(&mut self, topic: &Bytes, count: usize) {
+        if let Some(bucket) = self.buckets.get_mut(topic) {
+            bucket.tokens -= count as f64;
         }
     }
 }
@@ -131,46 +132,46 @@ mod tests {
 
     const S: Duration = Duration::from_secs(1);
 
-    fn gates() -> Gates {
+    fn gates() -> DeliveryGates {
         let pause = Pause {
             since_ms: 0,
             until_ms: 10_500,
             reason: "stock-taking".to_owned(),
             by: "ann".to_owned(),
         };
-        Gates::new(Steering {
+        DeliveryGates::new(Overrides {
             paused: BTreeMap::from([("waits".to_owned(), pause)]),
             rates: BTreeMap::from([("slow".to_owned(), 100), ("crawls".to_owned(), 2)]),
-            ..Steering::default()
+            ..Overrides::default()
         })
     }
 
     #[test]
-    fn a_paused_topic_waits_until_its_time() {
+    fn paused_topic_is_blocked_until_pause_expires() {
         let mut gates = gates();
         let topic = Bytes::from_static(b"waits");
-        assert_eq!(gates.look(&topic, S, 0), Gate::Shut(LOOK));
-        assert_eq!(gates.look(&topic, S, 10_499), Gate::Shut(Duration::from_millis(1)));
-        assert_eq!(gates.look(&topic, S, 10_500), Gate::Open);
-        assert_eq!(gates.look(&Bytes::from_static(b"other"), S, 0), Gate::Open);
-        assert_eq!(gates.steering.clone().at(10_500).paused.len(), 0);
-        assert_eq!(gates.steering.clone().at(10_499), gates.steering);
+        assert_eq!(gates.check(&topic, S, 0), Gate::Closed(PAUSE_CHECK_INTERVAL));
+        assert_eq!(gates.check(&topic, S, 10_499), Gate::Closed(Duration::from_millis(1)));
+        assert_eq!(gates.check(&topic, S, 10_500), Gate::Open);
+        assert_eq!(gates.check(&Bytes::from_static(b"other"), S, 0), Gate::Open);
+        assert_eq!(gates.overrides.clone().pruned(10_500).paused.len(), 0);
+        assert_eq!(gates.overrides.clone().pruned(10_499), gates.overrides);
     }
 
     #[test]
-    fn a_slow_topic_gets_what_its_rate_allows() {
+    fn rate_limit_caps_deliveries() {
         for (name, rate) in [("slow", 100), ("crawls", 2)] {
             let mut gates = gates();
             let topic = Bytes::copy_from_slice(name.as_bytes());
             let (mut now, mut sent) = (S, 0);
             while now < 61 * S {
-                now += match gates.look(&topic, now, 0) {
-                    Gate::Few(count) => {
+                now += match gates.check(&topic, now, 0) {
+                    Gate::Limited(count) => {
                         sent += count;
-                        gates.passed(&topic, count);
+                        gates.consume(&topic, count);
                         Duration::from_millis(3)
                     }
-                    Gate::Shut(wait) => wait + Duration::from_micros(1),
+                    Gate::Closed(wait) => wait + Duration::from_micros(1),
                     Gate::Open => panic!("the topic must be rate limited"),
                 };
             }

@@ -10,31 +10,32 @@ use std::collections::HashMap;
 use crate::store::Lsn;
 
 /// Disconnects that make a message a suspect. One is not enough, as it hits unrelated messages.
-const ENDS: u32 = 2;
+const DISCONNECT_THRESHOLD: u32 = 2;
 /// Limits memory to about 2 MiB. All counts are reset when it is exceeded.
-const REMEMBERED: usize = 1 << 16;
+const MAX_TRACKED_MESSAGES: usize = 1 << 16;
 
 /// Disconnect counts by message.
 #[derive(Debug, Default)]
-pub(super) struct Suspects(HashMap<Lsn, u32>);
+pub(super) struct PoisonSuspects(HashMap<Lsn, u32>);
 
-impl Suspects {
+impl PoisonSuspects {
     /// Records that the connection closed while this message was in flight.
-    pub(super) fn ended(&mut self, lsn: Lsn) {
-        if self.0.len() >= REMEMBERED && !self.0.contains_key(&lsn) {
+    pub(super) fn on_disconnect(&mut self, lsn: Lsn) {
+        if self.0.len() >= MAX_TRACKED_MESSAGES && !self.0.contains_key(&lsn) {
             self.0.clear();
         }
-        let ends = self.0.entry(lsn).or_default();
-        *ends = ends.saturating_add(1);
+        let disconnects = self.0.entry(lsn).or_default();
+        *disconnects = disconnects.saturating_add(1);
     }
 
     /// Whether the message must be sent in isolation.
-    pub(super) fn include(&self, lsn: Lsn) -> bool {
-        !self.0.is_empty() && self.0.get(&lsn).is_some_and(|ends| *ends >= ENDS)
+    pub(super) fn contains(&self, lsn: Lsn) -> bool {
+        !self.0.is_empty()
+            && self.0.get(&lsn).is_some_and(|disconnects| *disconnects >= DISCONNECT_THRESHOLD)
     }
 
     /// Resets the count after the message got a response or was withdrawn.
-    pub(super) fn acquit(&mut self, lsn: Lsn) {
+    pub(super) fn clear(&mut self, lsn: Lsn) {
         if !self.0.is_empty() {
             self.0.remove(&lsn);
         }
@@ -46,27 +47,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_end_makes_a_suspect_and_an_answer_an_innocent() {
-        let mut suspects = Suspects::default();
-        suspects.ended(Lsn(64));
-        assert!(!suspects.include(Lsn(64)));
-        suspects.ended(Lsn(64));
-        suspects.ended(Lsn(128));
-        assert!(suspects.include(Lsn(64)));
-        assert!(!suspects.include(Lsn(128)));
-        suspects.acquit(Lsn(64));
-        suspects.ended(Lsn(64));
-        assert!(!suspects.include(Lsn(64)));
+    fn second_disconnect_marks_suspect_and_response_clears_it() {
+        let mut suspects = PoisonSuspects::default();
+        suspects.on_disconnect(Lsn(64));
+        assert!(!suspects.contains(Lsn(64)));
+        suspects.on_disconnect(Lsn(64));
+        suspects.on_disconnect(Lsn(128));
+        assert!(suspects.contains(Lsn(64)));
+        assert!(!suspects.contains(Lsn(128)));
+        suspects.clear(Lsn(64));
+        suspects.on_disconnect(Lsn(64));
+        assert!(!suspects.contains(Lsn(64)));
     }
 
     #[test]
-    fn memory_is_bounded_and_later_messages_are_found_all_the_same() {
-        let mut suspects = Suspects::default();
-        (0..3 * REMEMBERED as u64).for_each(|lsn| suspects.ended(Lsn(lsn)));
-        assert!(suspects.0.len() <= REMEMBERED);
+    fn memory_is_bounded_and_new_suspects_are_still_found() {
+        let mut suspects = PoisonSuspects::default();
+        (0..3 * MAX_TRACKED_MESSAGES as u64).for_each(|lsn| suspects.on_disconnect(Lsn(lsn)));
+        assert!(suspects.0.len() <= MAX_TRACKED_MESSAGES);
         let late = Lsn(u64::MAX);
-        suspects.ended(late);
-        suspects.ended(late);
-        assert!(suspects.include(late));
+        suspects.on_disconnect(late);
+        suspects.on_disconnect(late);
+        assert!(suspects.contains(late));
     }
 }

@@ -7,97 +7,102 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::classify::{Judgement, leaves_open};
+use super::classify::{Judgement, is_maybe_stored};
 use super::forward::{self, Credentials};
-use super::lane::Try;
+use super::lane::Attempt;
 use crate::clock::{Clock, EpochMs};
 use crate::remoting::command::Command;
 use crate::store::{Held, Identity, ReadError};
 use crate::upstream::UpstreamError;
-use crate::upstream::client::{Answer, Client, Request, Silence};
+use crate::upstream::client::{Client, Request, Silence, UpstreamResponse};
 
 /// How long a broker may be silent while a response is outstanding. Stock brokers wait up to 5 s
 /// for the disk and 3 s for a slave, and then report the message as stored.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for one response while others keep arriving. Responses to earlier requests extend it.
-const ANSWER_IN_TURN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Queue and offset of a message on a broker.
-pub(super) type Place = (i32, u64);
+pub(super) type QueuePosition = (i32, u64);
 
 /// A message assigned to a broker worker.
 #[derive(Debug)]
-pub(super) struct Job {
-    pub(super) tried: Try,
+pub(super) struct SendJob {
+    pub(super) attempt: Attempt,
     /// Replaces the queue that the producer chose.
     pub(super) queue: Option<i32>,
     /// Whether it is sent on a dedicated connection.
-    pub(super) alone: bool,
+    pub(super) isolated: bool,
     /// Set when the message is read.
     pub(super) identity: Option<Identity>,
     /// Set from the broker's response.
-    pub(super) stored_at: Option<Place>,
+    pub(super) stored_at: Option<QueuePosition>,
     /// Whether any message of its round could share a request. Set when the round is packed.
-    pub(super) shares: Option<bool>,
+    pub(super) can_share: Option<bool>,
     /// The broker may have stored the message during this attempt without confirming it.
-    pub(super) open: bool,
+    pub(super) maybe_stored: bool,
     /// Whether it counts as a request in [`super::flow_control`].
     pub(super) is_counted: bool,
     /// Set when the message is read.
     pub(super) credentials: Credentials,
 }
 
-impl Job {
-    pub(super) fn new(tried: Try, queue: Option<i32>, alone: bool, is_counted: bool) -> Self {
+impl SendJob {
+    pub(super) fn new(
+        attempt: Attempt,
+        queue: Option<i32>,
+        isolated: bool,
+        is_counted: bool,
+    ) -> Self {
         Self {
-            tried,
+            attempt,
             queue,
-            alone,
+            isolated,
             identity: None,
             stored_at: None,
-            shares: None,
-            open: false,
+            can_share: None,
+            maybe_stored: false,
             is_counted,
             credentials: Credentials::default(),
         }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.tried.due.len as usize
+        self.attempt.due.len as usize
     }
 }
 
 /// The result of a job.
 #[derive(Debug, Clone)]
-pub(super) enum Fate {
+pub(super) enum SendOutcome {
     /// The request was sent and its result classified.
     Judged {
         judgement: Judgement,
         /// The broker may have stored the message despite the failure.
-        open: bool,
+        maybe_stored: bool,
         /// When the request was written to the socket, since the Unix epoch.
-        left: Duration,
+        sent_at: Duration,
         /// Time from the write to the result.
-        took: Duration,
+        latency: Duration,
         /// Where the broker stored the request's first message.
-        place: Option<Place>,
+        position: Option<QueuePosition>,
     },
     /// The broker closed a working connection that carried only this message.
-    HungUp { words: String },
+    Disconnected { error: String },
     /// The broker could not be reached; nothing was sent.
-    Unreachable { why: &'static str, words: String },
+    Unreachable { why: &'static str, error: String },
     /// The wall clock was set back and the message is no longer due; nothing was sent.
     Early,
     /// The stored record cannot be read or decoded; nothing was sent.
-    Unreadable { words: String },
+    Unreadable { error: String },
     /// The process is shutting down or the round was cut short; nothing was sent.
     NotStarted,
 }
 
-impl Fate {
+impl SendOutcome {
     /// Whether the broker may have stored the message without confirming it.
-    pub(super) fn leaves_open(&self) -> bool {
-        matches!(self, Self::HungUp { .. } | Self::Judged { open: true, .. })
+    pub(super) fn is_maybe_stored(&self) -> bool {
+        matches!(self, Self::Disconnected { .. } | Self::Judged { maybe_stored: true, .. })
     }
 
     /// Whether the broker's ACL denied the request.
@@ -107,65 +112,67 @@ impl Fate {
     }
 
     /// Whether the broker stored or rejected the message, so that the lane can continue.
-    pub(super) fn lets_others_go(&self) -> bool {
+    pub(super) fn lane_can_continue(&self) -> bool {
         use Judgement::{RetrySlowly, Stored};
         matches!(self, Self::Judged { judgement: Stored { .. } | RetrySlowly { .. }, .. })
     }
 }
 
 /// Whether the request for this message differs between 4.x and 5.x brokers.
-pub(super) fn heeds_release(held: &Result<Held, ReadError>) -> bool {
-    held.as_ref().is_ok_and(forward::depends_on_release)
+pub(super) fn depends_on_version(held: &Result<Held, ReadError>) -> bool {
+    held.as_ref().is_ok_and(forward::depends_on_version)
 }
 
 /// Builds the batchable send for a broker of `version`, and sets the job's identity and
 /// credentials.
-pub(super) fn member(
+pub(super) fn prepare_send(
     held: &Result<Held, ReadError>,
-    job: &mut Job,
-    release: Option<i32>,
-) -> Result<Command, Fate> {
+    job: &mut SendJob,
+    version: Option<i32>,
+) -> Result<Command, SendOutcome> {
     job.identity = held.as_ref().ok().map(Identity::of);
     let request = match held {
-        Ok(held) => forward::member(held, job.queue, release).map_err(|err| err.to_string()),
+        Ok(held) => {
+            forward::batchable_send(held, job.queue, version).map_err(|err| err.to_string())
+        }
         Err(err) => Err(err.to_string()),
     };
-    let (send, credentials) = request.map_err(|words| Fate::Unreadable { words })?;
+    let (send, credentials) = request.map_err(|error| SendOutcome::Unreadable { error })?;
     job.credentials = credentials;
     Ok(send)
 }
 
 /// Classifies the result of a request.
-pub(super) type Judge = fn(&Result<Command, UpstreamError>) -> Judgement;
+pub(super) type Classifier = fn(&Result<Command, UpstreamError>) -> Judgement;
 
 /// Sends the request for `jobs` and waits for the response. The first poll enqueues the request, so
 /// requests are written in the order they are first polled.
 pub(super) async fn deliver(
     client: &Client,
-    jobs: &[Job],
+    jobs: &[SendJob],
     request: Command,
-    judge: Judge,
+    judge: Classifier,
     clock: &dyn Clock,
-) -> Fate {
+) -> SendOutcome {
     let wall_ms = clock.wall_ms();
-    if jobs.iter().any(|job| job.tried.due.due_ms > wall_ms) {
-        return Fate::Early;
+    if jobs.iter().any(|job| job.attempt.due.due_ms > wall_ms) {
+        return SendOutcome::Early;
     }
-    let handed = Instant::now();
-    let outcome = answered(client, request).await;
+    let enqueued = Instant::now();
+    let outcome = send_and_wait(client, request).await;
     if let Err(err @ UpstreamError::Closed { .. }) = &outcome
-        && jobs.iter().any(|job| job.alone)
+        && jobs.iter().any(|job| job.isolated)
     {
-        return Fate::HungUp { words: err.to_string() };
+        return SendOutcome::Disconnected { error: err.to_string() };
     }
-    let written = outcome.as_ref().map_or(handed, |answer| answer.written);
-    let outcome = outcome.map(Answer::into_command);
-    Fate::Judged {
-        place: outcome.as_ref().ok().and_then(place),
+    let written = outcome.as_ref().map_or(enqueued, |response| response.written);
+    let outcome = outcome.map(UpstreamResponse::into_command);
+    SendOutcome::Judged {
+        position: outcome.as_ref().ok().and_then(parse_position),
         judgement: judge(&outcome),
-        open: leaves_open(&outcome),
-        left: since_epoch(wall_ms) + written.saturating_duration_since(handed),
-        took: written.elapsed(),
+        maybe_stored: is_maybe_stored(&outcome),
+        sent_at: since_epoch(wall_ms) + written.saturating_duration_since(enqueued),
+        latency: written.elapsed(),
     }
 }
 
@@ -174,13 +181,16 @@ pub(super) fn since_epoch(wall_ms: EpochMs) -> Duration {
     Duration::from_millis(u64::try_from(wall_ms).unwrap_or(0))
 }
 
-fn place(answer: &Command) -> Option<Place> {
-    let number = |name| std::str::from_utf8(answer.header.ext.get(name)?).ok()?.parse().ok();
+fn parse_position(response: &Command) -> Option<QueuePosition> {
+    let number = |name| std::str::from_utf8(response.header.ext.get(name)?).ok()?.parse().ok();
     Some((i32::try_from(number("queueId")?).ok()?, number("queueOffset")?))
 }
 
-async fn answered(client: &Client, request: Command) -> Result<Answer, UpstreamError> {
+async fn send_and_wait(
+    client: &Client,
+    request: Command,
+) -> Result<UpstreamResponse, UpstreamError> {
     let request = Request::Command(request);
-    let in_flight = client.start(request, ANSWER_WITHIN, Silence::Ends).await?;
-    in_flight.answer_in_line(ANSWER_IN_TURN).await
+    let in_flight = client.start(request, SILENCE_TIMEOUT, Silence::Ends).await?;
+    in_flight.response_in_order(RESPONSE_TIMEOUT).await
 }

@@ -8,111 +8,124 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::batch_support::Taker;
-use super::batching::{Parcel, pack};
+use super::batch_support::BatchTarget;
+use super::batching::{SendGroup, pack};
 use super::classify::{Judgement, judge, judge_batch, judge_batch_of_one};
-use super::send_attempt::{Fate, Job, Judge, deliver};
+use super::send_attempt::{Classifier, SendJob, SendOutcome, deliver};
 use crate::clock::Clock;
 use crate::metrics::{ByWhy, Why};
 use crate::remoting::command::Command;
 use crate::upstream::client::Client;
 
 /// A message below this size is never too large for a single-message batch.
-const SMALL: usize = 64 << 10;
+const SAFE_BATCH_BYTES: usize = 64 << 10;
 
-pub(super) struct Turn {
+pub(super) struct SendRound {
     client: Client,
     /// Set if the broker supports batches.
-    taker: Option<Arc<Taker>>,
-    parcels: VecDeque<Parcel>,
+    target: Option<Arc<BatchTarget>>,
+    groups: VecDeque<SendGroup>,
 }
 
 /// The result of one request in a round.
-pub(super) struct Carried {
-    pub(super) jobs: Vec<Job>,
-    pub(super) fate: Fate,
+pub(super) struct RequestResult {
+    pub(super) jobs: Vec<SendJob>,
+    pub(super) outcome: SendOutcome,
     /// The unsent remainder of the round.
-    pub(super) rest: Turn,
+    pub(super) rest: SendRound,
     /// Set if the broker accepted a plain send after rejecting the same message in a batch.
-    pub(super) refuses: Option<Arc<Taker>>,
-    pub(super) takes: bool,
+    pub(super) batch_rejected_by: Option<Arc<BatchTarget>>,
+    pub(super) batch_accepted: bool,
 }
 
-impl Turn {
+impl SendRound {
     /// `messages` pairs each job with its single send request.
     pub(super) fn new(
-        messages: Vec<(Job, Command)>,
+        messages: Vec<(SendJob, Command)>,
         client: Client,
-        taker: Option<Arc<Taker>>,
+        target: Option<Arc<BatchTarget>>,
     ) -> Self {
-        let mut parcels = pack(messages, taker.as_deref());
-        let shares = Some(parcels.iter().any(Parcel::shares));
-        for job in parcels.iter_mut().flat_map(|parcel| &mut parcel.jobs) {
-            job.shares = shares;
+        let mut groups = pack(messages, target.as_deref());
+        let can_share = Some(groups.iter().any(SendGroup::can_share));
+        for job in groups.iter_mut().flat_map(|group| &mut group.jobs) {
+            job.can_share = can_share;
         }
-        Self { client, taker, parcels }
+        Self { client, target, groups }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.parcels.is_empty()
+    pub(super) fn is_done(&self) -> bool {
+        self.groups.is_empty()
     }
 
     /// Abandons the round and returns its unsent jobs.
-    pub(super) fn into_jobs(self) -> impl Iterator<Item = Job> {
-        self.parcels.into_iter().flat_map(|parcel| parcel.jobs)
+    pub(super) fn into_jobs(self) -> impl Iterator<Item = SendJob> {
+        self.groups.into_iter().flat_map(|group| group.jobs)
     }
 
     /// Sends the next request, which is enqueued on the first poll.
-    pub(super) async fn carry(mut self, clock: Arc<dyn Clock>, retries: ByWhy) -> Carried {
+    pub(super) async fn send_next(
+        mut self,
+        clock: Arc<dyn Clock>,
+        retries: ByWhy,
+    ) -> RequestResult {
         let mut jobs = Vec::new();
-        let mut fate = Fate::NotStarted;
-        let mut refuses = None;
-        let mut takes = false;
-        while let Some(mut parcel) = self.parcels.pop_front() {
-            fate = self.send(&parcel, &*clock).await;
-            if fate.is_denied() && parcel.use_fallback() {
-                fate = self.send(&parcel, &*clock).await;
+        let mut outcome = SendOutcome::NotStarted;
+        let mut batch_rejected_by = None;
+        let mut batch_accepted = false;
+        while let Some(mut group) = self.groups.pop_front() {
+            outcome = self.send(&group, &*clock).await;
+            if outcome.is_denied() && group.use_fallback() {
+                outcome = self.send(&group, &*clock).await;
             }
-            parcel.jobs.iter_mut().for_each(|job| job.open |= fate.leaves_open());
-            if let Fate::Judged { place: Some((queue, first)), .. } = fate {
-                for (job, offset) in parcel.jobs.iter_mut().zip(first..) {
+            group.jobs.iter_mut().for_each(|job| job.maybe_stored |= outcome.is_maybe_stored());
+            if let SendOutcome::Judged { position: Some((queue, first)), .. } = outcome {
+                for (job, offset) in group.jobs.iter_mut().zip(first..) {
                     job.stored_at = Some((queue, offset));
                 }
             }
-            if let Fate::Judged { judgement: Judgement::Apart, .. } = fate {
-                let broken_up = parcel.jobs.len() as u64;
-                retries.get_or_create(&Why { why: "batch" }).inc_by(broken_up);
-                let behind = std::mem::take(&mut self.parcels);
-                self.parcels = parcel.apart().chain(behind).collect();
+            if let SendOutcome::Judged { judgement: Judgement::Apart, .. } = outcome {
+                let split_count = group.jobs.len() as u64;
+                retries.get_or_create(&Why { why: "batch" }).inc_by(split_count);
+                let later = std::mem::take(&mut self.groups);
+                self.groups = group.split_rejected().chain(later).collect();
                 continue;
             }
-            let stored = matches!(fate, Fate::Judged { judgement: Judgement::Stored { .. }, .. });
-            takes = stored && parcel.is_batch();
-            let proven = self.taker.as_ref().is_some_and(|taker| taker.proven);
-            let may_be_too_large = proven && parcel.jobs.iter().any(|job| job.bytes() >= SMALL);
-            if stored && parcel.was_refused && !may_be_too_large {
-                refuses = self.taker.take();
-                let rest = std::mem::take(&mut self.parcels);
-                self.parcels = rest.into_iter().flat_map(Parcel::plain).collect();
+            let stored =
+                matches!(outcome, SendOutcome::Judged { judgement: Judgement::Stored { .. }, .. });
+            batch_accepted = stored && group.is_batch();
+            let accepts_batches =
+                self.target.as_ref().is_some_and(|target| target.has_accepted_batch);
+            let may_be_too_large =
+                accepts_batches && group.jobs.iter().any(|job| job.bytes() >= SAFE_BATCH_BYTES);
+            if stored && group.is_batch_fallback && !may_be_too_large {
+                batch_rejected_by = self.target.take();
+                let rest = std::mem::take(&mut self.groups);
+                self.groups = rest.into_iter().flat_map(SendGroup::into_plain).collect();
             }
-            jobs = parcel.jobs;
+            jobs = group.jobs;
             break;
         }
-        Carried { jobs, fate, rest: self, refuses, takes }
+        RequestResult { jobs, outcome, rest: self, batch_rejected_by, batch_accepted }
     }
 
-    async fn send(&self, parcel: &Parcel, clock: &dyn Clock) -> Fate {
-        let judge: Judge = match (parcel.is_batch(), parcel.jobs.len()) {
+    async fn send(&self, group: &SendGroup, clock: &dyn Clock) -> SendOutcome {
+        let judge: Classifier = match (group.is_batch(), group.jobs.len()) {
             (false, _) => judge,
             (true, 1) => judge_batch_of_one,
             (true, _) => judge_batch,
         };
-        let request = parcel.request(self.taker.as_deref());
-        match request.map(|request| self.client.signed(request, parcel.grant())) {
-            Some(request) => deliver(&self.client, &parcel.jobs, request, judge, clock).await,
+        let request = group.request(self.target.as_deref());
+        match request.map(|request| self.client.sign(request, group.grant())) {
+            Some(request) => deliver(&self.client, &group.jobs, request, judge, clock).await,
             None => {
                 let (left, took) = (Duration::ZERO, Duration::ZERO);
-                Fate::Judged { judgement: Judgement::Apart, open: false, left, took, place: None }
+                SendOutcome::Judged {
+                    judgement: Judgement::Apart,
+                    maybe_stored: false,
+                    sent_at: left,
+                    latency: took,
+                    position: None,
+                }
             }
         }
     }

@@ -45,10 +45,10 @@ impl Source for Store {
     }
 
     fn leaving(&self, lane: LaneId, leaving: bool) {
-        self.set_leaving(lane, leaving);
+        self.set_delivering(lane, leaving);
     }
 
     fn heard(&self) {
-        Store::heard(self);
+        Store::ack_due_notice(self);
     }
 }

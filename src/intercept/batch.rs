@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::delay::Ask;
+use super::delay::RequestedDelay;
 use crate::acl::signature::remove_credentials;
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -15,21 +15,21 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 
 /// Limit for a held batch. The Java client can exceed it only with nearly empty messages.
-pub(super) const MOST: usize = 16_384;
+pub(super) const MAX_MESSAGES: usize = 16_384;
 /// Limit on the total size of the batch-level properties once they are copied to every message.
-pub(super) const SHARED: usize = 16 << 20;
+pub(super) const MAX_SHARED_PROPERTY_BYTES: usize = 16 << 20;
 
 /// The remark for a batch that exceeds either limit.
-pub(super) fn too_many() -> String {
+pub(super) fn too_many_remark() -> String {
     format!(
-        "delayed batch has too many messages: at most {MOST} can be held together; send smaller \
+        "delayed batch has too many messages: at most {MAX_MESSAGES} can be held together; send smaller \
          batches; nothing was stored"
     )
 }
 
 /// One message of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Member {
+pub(crate) struct BatchMember {
     /// The equivalent single send.
     pub(crate) send: Command,
     /// The arrival time if the message is already due or has no delay.
@@ -40,23 +40,28 @@ pub(crate) struct Member {
 
 /// Adds the batch-level properties to a message's own. The message's take precedence, because
 /// clients since 5.3 also give the batch a unique key.
-pub(super) fn joined(own: Properties<'_>, batch: Properties<'_>) -> Vec<u8> {
+pub(super) fn merge_properties(own: Properties<'_>, batch: Properties<'_>) -> Vec<u8> {
     let names: Vec<_> = own.iter().filter_map(|(name, _)| std::str::from_utf8(name).ok()).collect();
-    own.and(Properties::new(&batch.without(&names)))
+    own.concat(Properties::new(&batch.without(&names)))
 }
 
 /// Returns the messages of a batch, stopping at the first malformed one.
-pub(crate) fn members(batch: &Command, arrival_ms: EpochMs, policy: &Policy) -> Vec<Member> {
+pub(crate) fn split_batch(
+    batch: &Command,
+    arrival_ms: EpochMs,
+    policy: &Policy,
+) -> Vec<BatchMember> {
     let Some(view) = Send::of(&batch.header) else { return Vec::new() };
     let member = |entry: Entry<'_>| {
-        let properties = joined(entry.properties, view.properties());
+        let properties = merge_properties(entry.properties, view.properties());
         // Brokers ignore TRAN_MSG in a batch. In a single send it would create a half message that
         // is never committed.
         let properties = Properties::new(&properties).without(&[name::TRAN_MSG]);
-        let (due_ms, kind) = match Ask::of(Properties::new(&properties), arrival_ms, policy) {
-            Ask::Later { kind, due_ms, .. } => (due_ms, Some(kind.property())),
-            _ => (arrival_ms, None),
-        };
+        let (due_ms, kind) =
+            match RequestedDelay::of(Properties::new(&properties), arrival_ms, policy) {
+                RequestedDelay::Later { kind, due_ms, .. } => (due_ms, Some(kind.property())),
+                _ => (arrival_ms, None),
+            };
         let mut header = batch.header.clone();
         let code = header.code;
         let mut set = |field: SendField, value: Bytes| {
@@ -71,7 +76,7 @@ pub(crate) fn members(batch: &Command, arrival_ms: EpochMs, policy: &Policy) -> 
             header.code = SEND_MESSAGE_V2;
         }
         let body = batch.body.slice_ref(entry.body);
-        Member { send: Command { serialize: batch.serialize, header, body }, due_ms, kind }
+        BatchMember { send: Command { serialize: batch.serialize, header, body }, due_ms, kind }
     };
     Entries::new(&batch.body).map_while(Result::ok).map(member).collect()
 }
@@ -82,7 +87,7 @@ mod tests {
     use crate::remoting::batch::put_entry;
 
     #[test]
-    fn each_is_what_it_would_have_been_alone() {
+    fn splits_batch_into_equivalent_single_sends() {
         let mut body = Vec::new();
         put_entry(&mut body, 7, b"one", b"UNIQ_KEY\x01A1\x02TIMER_DELAY_MS\x015000").unwrap();
         put_entry(&mut body, 0, b"", b"TRAN_MSG\x01true\x02UNIQ_KEY\x01A2\x02").unwrap();
@@ -94,7 +99,7 @@ mod tests {
             let values = ["T", "1", "0", "UNIQ_KEY\u{1}B\u{2}WAIT\u{1}true\u{2}", "true"];
             let ext: Vec<_> = keys.into_iter().zip(values).collect();
             let batch = Command::request(code, &ext, body.clone().into());
-            let all = members(&batch, 1_000, &Policy::default());
+            let all = split_batch(&batch, 1_000, &Policy::default());
             let [one, two] = &all[..] else { panic!("{all:?}") };
             assert_eq!((one.due_ms, one.kind), (6_000, Some("TIMER_DELAY_MS")));
             assert_eq!((two.due_ms, two.kind), (1_000, None));
@@ -111,9 +116,9 @@ mod tests {
                 assert!(!view.is_batch());
                 assert_eq!(member.send.header.code, if code == 10 { 10 } else { 310 });
                 assert_eq!(member.send.body, body);
-                let wanted =
+                let expected =
                     [("T", keys[0]), ("1", keys[1]), (flag, keys[2]), (properties, keys[3])];
-                for (value, key) in wanted {
+                for (value, key) in expected {
                     assert_eq!(member.send.header.ext.get(key).unwrap(), value, "{key}");
                 }
             }

@@ -6,8 +6,8 @@
 //! never relayed unless a policy says so.
 
 use super::batch;
-use super::delay::{Ask, Excerpt, Fault, Kind};
-use super::request_reply::Request;
+use super::delay::{Excerpt, Fault, Kind, RequestedDelay};
+use super::request_reply::ReplyExpectation;
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::config::{BadDelay, Policy};
@@ -47,58 +47,58 @@ pub enum Decision {
     },
 }
 
-const UNTOUCHED: Decision = Decision::Relay { why: None };
+const RELAY_NO_DELAY: Decision = Decision::Relay { why: None };
 
 /// Decides how to handle one request. `arrival_ms` is when its frame was fully read, and `master`
 /// is whether it is addressed to a master broker. Requests other than sends are relayed.
 pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Policy) -> Decision {
     let Some(send) = Send::of(&command.header) else {
-        return UNTOUCHED;
+        return RELAY_NO_DELAY;
     };
     if send.was_held() {
-        return UNTOUCHED;
+        return RELAY_NO_DELAY;
     }
-    let judge = Judge { oneway: command.is_oneway(), policy };
+    let decider = Decider { oneway: command.is_oneway(), policy };
     if send.is_batch() {
-        return judge.batch(&send, &command.body, arrival_ms, master);
+        return decider.decide_batch(&send, &command.body, arrival_ms, master);
     }
-    let ask = Ask::of(send.properties(), arrival_ms, policy);
-    if ask == Ask::Nothing {
-        return UNTOUCHED;
+    let delay = RequestedDelay::of(send.properties(), arrival_ms, policy);
+    if delay == RequestedDelay::Nothing {
+        return RELAY_NO_DELAY;
     }
-    if let Some(why) = never_held(&send, master) {
+    if let Some(why) = always_relay_reason(&send, master) {
         return Decision::Relay { why: Some(why) };
     }
-    let request = Request::of(send.properties(), &command.header.language);
-    if has_mark(send.properties()) {
-        return judge.half(ask, arrival_ms);
+    let request = ReplyExpectation::of(send.properties(), &command.header.language);
+    if is_transactional(send.properties()) {
+        return decider.decide_half(delay, arrival_ms);
     }
-    match ask {
-        Ask::Later { kind, value, due_ms } => {
+    match delay {
+        RequestedDelay::Later { kind, value, due_ms } => {
             let delay_ms = due_ms.saturating_sub(arrival_ms);
-            match request.and_then(|request| request.over_before(delay_ms)) {
-                Some(waits_ms) => refuse_request(kind, value, waits_ms),
-                None => judge.one(ask),
+            match request.and_then(|request| request.expires_within(delay_ms)) {
+                Some(timeout_ms) => reject_reply_timeout(kind, value, timeout_ms),
+                None => decider.decide_single(delay),
             }
         }
-        Ask::Bad { .. } => judge.one(ask),
+        RequestedDelay::Bad { .. } => decider.decide_single(delay),
         _ if request.is_some() => Decision::Relay { why: Some(why::REQUEST) },
-        _ => judge.one(ask),
+        _ => decider.decide_single(delay),
     }
 }
 
 /// P2: the decision for a past-due send while earlier messages of its queue are still being
 /// delivered. It is held with its arrival time as the due time, so it cannot overtake them. Returns
 /// `None` if the policy does not apply to this send.
-pub(crate) fn behind_others(
+pub(crate) fn hold_behind_backlog(
     send: &Command,
     arrival_ms: EpochMs,
     policy: &Policy,
 ) -> Option<Decision> {
     let view = Send::of(&send.header).filter(|view| !view.is_batch() && view.queue_id() >= 0)?;
     let properties = view.properties();
-    match Ask::of(properties, arrival_ms, policy) {
-        Ask::Past(kind) if !has_mark(properties) => {
+    match RequestedDelay::of(properties, arrival_ms, policy) {
+        RequestedDelay::Past(kind) if !is_transactional(properties) => {
             Some(Decision::Hold { due_ms: arrival_ms, kind: kind.property() })
         }
         _ => None,
@@ -106,7 +106,7 @@ pub(crate) fn behind_others(
 }
 
 /// P11 and P18: the reason, if this send is relayed regardless of any delay.
-pub(crate) fn never_held(send: &Send<'_>, master: bool) -> Option<&'static str> {
+pub(crate) fn always_relay_reason(send: &Send<'_>, master: bool) -> Option<&'static str> {
     if !master {
         return Some(why::SLAVE);
     }
@@ -115,44 +115,46 @@ pub(crate) fn never_held(send: &Send<'_>, master: bool) -> Option<&'static str> 
 
 /// P11: the broker's internal topics, whose messages are never held.
 pub(crate) fn is_system_topic(topic: &[u8]) -> bool {
-    const SYSTEM: [&[u8]; 3] = [b"%RETRY%", b"%DLQ%", b"RMQ_SYS_"];
-    SYSTEM.iter().any(|prefix| topic.starts_with(prefix))
+    const SYSTEM_PREFIXES: [&[u8]; 3] = [b"%RETRY%", b"%DLQ%", b"RMQ_SYS_"];
+    SYSTEM_PREFIXES.iter().any(|prefix| topic.starts_with(prefix))
 }
 
 /// Reads `TRAN_MSG` as a broker does, like Java's `Boolean.parseBoolean`.
-fn has_mark(properties: Properties<'_>) -> bool {
-    let mark = properties.get(name::TRAN_MSG);
-    mark.is_some_and(|mark| mark.eq_ignore_ascii_case(b"true"))
+fn is_transactional(properties: Properties<'_>) -> bool {
+    let value = properties.get(name::TRAN_MSG);
+    value.is_some_and(|value| value.eq_ignore_ascii_case(b"true"))
 }
 
 /// Whether this is a half message, which the broker keeps until it is committed.
 pub(crate) fn is_half(send: &Command) -> bool {
     let view = Send::of(&send.header).filter(|view| !view.is_batch());
-    view.is_some_and(|view| has_mark(view.properties()))
+    view.is_some_and(|view| is_transactional(view.properties()))
 }
 
-struct Judge<'a> {
+struct Decider<'a> {
     oneway: bool,
     policy: &'a Policy,
 }
 
-impl Judge<'_> {
-    fn one(&self, ask: Ask<'_>) -> Decision {
+impl Decider<'_> {
+    fn decide_single(&self, delay: RequestedDelay<'_>) -> Decision {
         let relay = |why| Decision::Relay { why: Some(why) };
-        match ask {
-            Ask::Nothing => UNTOUCHED,
-            Ask::Past(_) => relay(why::PAST),
-            Ask::BrokerLevel => relay(why::LEVELS_OFF),
-            Ask::BadLevel(value) => {
+        match delay {
+            RequestedDelay::Nothing => RELAY_NO_DELAY,
+            RequestedDelay::Past(_) => relay(why::PAST),
+            RequestedDelay::BrokerLevel => relay(why::LEVELS_OFF),
+            RequestedDelay::BadLevel(value) => {
                 tracing::debug!(value = %Excerpt(value), "relaying a non-numeric DELAY");
                 relay(why::BAD_LEVEL)
             }
-            Ask::Later { kind, due_ms, .. } => Decision::Hold { due_ms, kind: kind.property() },
-            Ask::Bad { kind, value, fault } => self.bad(kind, value, fault),
+            RequestedDelay::Later { kind, due_ms, .. } => {
+                Decision::Hold { due_ms, kind: kind.property() }
+            }
+            RequestedDelay::Bad { kind, value, fault } => self.decide_invalid(kind, value, fault),
         }
     }
 
-    fn bad(&self, kind: Kind, value: &[u8], fault: Fault) -> Decision {
+    fn decide_invalid(&self, kind: Kind, value: &[u8], fault: Fault) -> Decision {
         // A one-way sender never sees a rejection. An invalid value has no due time to violate, so
         // the message is relayed. One with an excessive delay would arrive early, so it is not.
         let relayed = match (self.policy.bad_delay, fault) {
@@ -171,41 +173,48 @@ impl Judge<'_> {
         let limit = Millis(i128::from(self.policy.max_delay_ms));
         let limit = format!("the maximum delay is {limit} (--max-delay)");
         let unit = kind.unit();
-        let said = format!("{property}={}", Excerpt(value));
+        let setting = format!("{property}={}", Excerpt(value));
         let (why, remark) = match fault {
             Fault::NotANumber => {
-                (why::UNREADABLE, format!("{said} is not a whole number of {unit}; {limit}"))
+                (why::UNREADABLE, format!("{setting} is not a whole number of {unit}; {limit}"))
             }
             Fault::TooSmall => {
-                (why::UNREADABLE, format!("{said} is below the smallest 64-bit number; {limit}"))
+                (why::UNREADABLE, format!("{setting} is below the smallest 64-bit number; {limit}"))
             }
-            Fault::Negative => {
-                (why::UNREADABLE, format!("{said} is negative; it takes {unit} from now; {limit}"))
-            }
+            Fault::Negative => (
+                why::UNREADABLE,
+                format!("{setting} is negative; it takes {unit} from now; {limit}"),
+            ),
             Fault::Seconds => (
                 why::SECONDS,
                 format!(
-                    "{said} is a time in seconds; {property} takes {unit}, so multiply it by \
+                    "{setting} is a time in seconds; {property} takes {unit}, so multiply it by \
                      1000; {limit}"
                 ),
             ),
             Fault::TooLong(Some(delay)) => {
                 let delay = Millis(delay);
-                (why::OVER_MAX_DELAY, format!("{said} requests a delay of {delay}; {limit}"))
+                (why::OVER_MAX_DELAY, format!("{setting} requests a delay of {delay}; {limit}"))
             }
             Fault::TooLong(None) => {
-                (why::OVER_MAX_DELAY, format!("{said} does not fit in 64 bits; {limit}"))
+                (why::OVER_MAX_DELAY, format!("{setting} does not fit in 64 bits; {limit}"))
             }
         };
-        refuse(why, remark)
+        reject(why, remark)
     }
 
     /// P16: holds the whole batch if any of its messages is due in the future, because a stock
     /// broker ignores delays in a batch and delivers everything immediately.
-    fn batch(&self, send: &Send<'_>, body: &[u8], arrival_ms: EpochMs, master: bool) -> Decision {
+    fn decide_batch(
+        &self,
+        send: &Send<'_>,
+        body: &[u8],
+        arrival_ms: EpochMs,
+        master: bool,
+    ) -> Decision {
         let mut malformed = false;
-        let (mut count, mut all) = (0, UNTOUCHED);
-        let is_for_all = body_names_a_delay(send.properties().bytes());
+        let (mut count, mut overall) = (0, RELAY_NO_DELAY);
+        let has_batch_delay = body_names_a_delay(send.properties().bytes());
         for entry in Entries::new(body) {
             let Ok(entry) = entry else {
                 malformed = true;
@@ -213,74 +222,76 @@ impl Judge<'_> {
             };
             count += 1;
             let own = entry.properties;
-            let joined = is_for_all.then(|| batch::joined(own, send.properties()));
-            let properties = joined.as_deref().map_or(own, Properties::new);
-            let one = match properties.get(name::TIMER_DEL_UNIQKEY) {
+            let merged = has_batch_delay.then(|| batch::merge_properties(own, send.properties()));
+            let properties = merged.as_deref().map_or(own, Properties::new);
+            let decision = match properties.get(name::TIMER_DEL_UNIQKEY) {
                 // This entry cancels a held message, which the broker does not know about.
                 Some(_) => Decision::Hold { due_ms: arrival_ms, kind: name::TIMER_DEL_UNIQKEY },
-                None => self.member(Ask::of(properties, arrival_ms, self.policy), count),
+                None => self
+                    .decide_member(RequestedDelay::of(properties, arrival_ms, self.policy), count),
             };
-            if gravity(&one) > gravity(&all) {
-                all = one;
+            if precedence(&decision) > precedence(&overall) {
+                overall = decision;
             }
-            let is_held = matches!(all, Decision::Hold { .. });
-            let copied = if is_held || is_for_all { count * send.properties().len() } else { 0 };
-            if is_held && count > batch::MOST || copied > batch::SHARED {
-                return refuse(why::BATCH, batch::too_many());
+            let is_held = matches!(overall, Decision::Hold { .. });
+            let copied =
+                if is_held || has_batch_delay { count * send.properties().len() } else { 0 };
+            if is_held && count > batch::MAX_MESSAGES || copied > batch::MAX_SHARED_PROPERTY_BYTES {
+                return reject(why::BATCH, batch::too_many_remark());
             }
         }
-        let hidden = malformed && body_names_a_delay(body);
-        if all == UNTOUCHED && !hidden {
-            return UNTOUCHED;
+        let may_hide_delay = malformed && body_names_a_delay(body);
+        if overall == RELAY_NO_DELAY && !may_hide_delay {
+            return RELAY_NO_DELAY;
         }
-        if let Some(why) = never_held(send, master) {
+        if let Some(why) = always_relay_reason(send, master) {
             return Decision::Relay { why: Some(why) };
         }
         if malformed {
             let remark = "the batch is malformed and contains a delay property; nothing was stored";
-            return refuse(why::BATCH, remark.to_owned());
+            return reject(why::BATCH, remark.to_owned());
         }
-        all
+        overall
     }
 
     /// Decides on one message of a batch. Rejecting it rejects the whole batch.
-    fn member(&self, ask: Ask<'_>, number: usize) -> Decision {
-        let remark = match ask {
+    fn decide_member(&self, delay: RequestedDelay<'_>, number: usize) -> Decision {
+        let remark = match delay {
             // The broker rejects an invalid level only in the request header.
-            Ask::BadLevel(value) if !self.oneway => {
+            RequestedDelay::BadLevel(value) if !self.oneway => {
                 format!("{}={} is not a valid delay level", name::DELAY, Excerpt(value))
             }
-            ask => match self.one(ask) {
+            delay => match self.decide_single(delay) {
                 Decision::Refuse { remark, .. } => remark,
                 decision => return decision,
             },
         };
         let remark = format!("message {number} of the batch: {remark}; nothing was stored");
-        refuse(why::BATCH, remark)
+        reject(why::BATCH, remark)
     }
 
     /// Decides on a half message with a delay. The message carries its due time until it is
     /// committed.
-    fn half(&self, ask: Ask<'_>, arrival_ms: EpochMs) -> Decision {
-        match ask {
+    fn decide_half(&self, delay: RequestedDelay<'_>, arrival_ms: EpochMs) -> Decision {
+        match delay {
             // Brokers lose a half message that has a delay level.
-            Ask::Past(kind @ Kind::Level) => {
+            RequestedDelay::Past(kind @ Kind::Level) => {
                 Decision::Hold { due_ms: arrival_ms, kind: kind.property() }
             }
-            Ask::BrokerLevel => {
+            RequestedDelay::BrokerLevel => {
                 let remark = "a transactional message cannot use a delay level with --delay-levels off, \
                      because the broker would lose it; use another delay property, such as \
                      TIMER_DELAY_MS";
-                refuse(why::HALF, remark.to_owned())
+                reject(why::HALF, remark.to_owned())
             }
-            ask => self.one(ask),
+            delay => self.decide_single(delay),
         }
     }
 }
 
 /// Ranks the decisions within a batch. The highest applies: a rejection, otherwise the latest due
 /// time.
-fn gravity(decision: &Decision) -> (u8, EpochMs) {
+fn precedence(decision: &Decision) -> (u8, EpochMs) {
     match decision {
         Decision::Relay { why: None } => (0, 0),
         Decision::Relay { why: Some(_) } => (1, 0),
@@ -290,13 +301,13 @@ fn gravity(decision: &Decision) -> (u8, EpochMs) {
 }
 
 /// P11: rejects a request message whose sender would time out before the message is delivered.
-fn refuse_request(kind: Kind, value: &[u8], waits_ms: i64) -> Decision {
-    refuse(
+fn reject_reply_timeout(kind: Kind, value: &[u8], timeout_ms: i64) -> Decision {
+    reject(
         why::OVER_MAX_DELAY,
         format!(
             "the request's reply timeout of {} must be longer than its delay ({}={}); shorten the \
              delay or increase the timeout",
-            Millis(i128::from(waits_ms)),
+            Millis(i128::from(timeout_ms)),
             kind.property(),
             Excerpt(value)
         ),
@@ -304,6 +315,6 @@ fn refuse_request(kind: Kind, value: &[u8], waits_ms: i64) -> Decision {
 }
 
 /// P17: rejects a send as a client error. Only the C++ and Python clients retry this code.
-fn refuse(why: &'static str, remark: String) -> Decision {
+fn reject(why: &'static str, remark: String) -> Decision {
     Decision::Refuse { code: MESSAGE_ILLEGAL, remark, why }
 }

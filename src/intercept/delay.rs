@@ -6,7 +6,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use super::java_number::{self, Number};
+use super::java_number::{self, ParsedLong};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::properties::{Properties, name};
@@ -16,7 +16,7 @@ use crate::remoting::properties::{Properties, name};
 const EPOCH_SECONDS: RangeInclusive<i64> = 1_000_000_000..=10_000_000_000;
 
 /// Length limit for a value quoted in a remark or log line.
-const EXCERPT: usize = 64;
+const MAX_EXCERPT_CHARS: usize = 64;
 
 /// A property that requests a delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -63,7 +63,7 @@ impl Kind {
 
 /// The delay that a message requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ask<'a> {
+pub enum RequestedDelay<'a> {
     /// No delay: no such property, or only `DELAY` at or below 0 (P6).
     Nothing,
     /// The message was already due when it arrived (P2).
@@ -92,6 +92,9 @@ pub enum Ask<'a> {
     },
 }
 
+/// The name in release 0.1.0.
+pub use RequestedDelay as Ask;
+
 /// Why a delay value is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -108,7 +111,7 @@ pub enum Fault {
     TooLong(Option<i128>),
 }
 
-impl<'a> Ask<'a> {
+impl<'a> RequestedDelay<'a> {
     /// Parses the properties of a message whose frame was fully read at `arrival_ms` (P9).
     pub fn of(properties: Properties<'a>, arrival_ms: EpochMs, policy: &Policy) -> Self {
         let mut found = [None; Kind::ALL.len()];
@@ -121,17 +124,17 @@ impl<'a> Ask<'a> {
                 *slot = Some(value);
             }
         }
-        let mut asks = Kind::ALL.into_iter().zip(found).filter_map(|(kind, value)| {
-            let ask = read(kind, value?, arrival_ms, policy);
-            (ask != Self::Nothing).then_some((kind, ask))
+        let mut delays = Kind::ALL.into_iter().zip(found).filter_map(|(kind, value)| {
+            let delay = parse_value(kind, value?, arrival_ms, policy);
+            (delay != Self::Nothing).then_some((kind, delay))
         });
-        let Some((mut winner, mut ask)) = asks.next() else {
+        let Some((mut winner, mut delay)) = delays.next() else {
             return Self::Nothing;
         };
-        for (mut loser, other) in asks {
+        for (mut loser, other) in delays {
             // A consumer that resends a received message also copies its old delivery time.
-            if ask == Self::Past(Kind::StartDeliverTime) && !matches!(other, Self::Past(_)) {
-                ask = other;
+            if delay == Self::Past(Kind::StartDeliverTime) && !matches!(other, Self::Past(_)) {
+                delay = other;
                 std::mem::swap(&mut winner, &mut loser);
             }
             let (winner, loser) = (winner.property(), loser.property());
@@ -141,20 +144,25 @@ impl<'a> Ask<'a> {
                 "message has multiple delay properties"
             );
         }
-        ask
+        delay
     }
 }
 
-fn read<'a>(kind: Kind, value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> Ask<'a> {
-    let bad = |fault| Ask::Bad { kind, value, fault };
+fn parse_value<'a>(
+    kind: Kind,
+    value: &'a [u8],
+    arrival_ms: EpochMs,
+    policy: &Policy,
+) -> RequestedDelay<'a> {
+    let bad = |fault| RequestedDelay::Bad { kind, value, fault };
     if kind == Kind::Level {
-        return level(value, arrival_ms, policy);
+        return parse_level(value, arrival_ms, policy);
     }
-    let number = match java_number::long(value) {
-        Number::Is(number) => number,
-        Number::TooLarge => return bad(Fault::TooLong(None)),
-        Number::TooSmall => return bad(Fault::TooSmall),
-        Number::Not => return bad(Fault::NotANumber),
+    let number = match java_number::parse_long(value) {
+        ParsedLong::Valid(number) => number,
+        ParsedLong::TooLarge => return bad(Fault::TooLong(None)),
+        ParsedLong::TooSmall => return bad(Fault::TooSmall),
+        ParsedLong::Invalid => return bad(Fault::NotANumber),
     };
     let delay_ms = match kind {
         Kind::StartDeliverTime | Kind::DeliverMs if EPOCH_SECONDS.contains(&number) => {
@@ -166,37 +174,41 @@ fn read<'a>(kind: Kind, value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -
         Kind::Level | Kind::DelayMs => i128::from(number),
     };
     if delay_ms <= 0 {
-        return Ask::Past(kind);
+        return RequestedDelay::Past(kind);
     }
     if delay_ms > i128::from(policy.max_delay_ms) {
         return bad(Fault::TooLong(Some(delay_ms)));
     }
     match i64::try_from(i128::from(arrival_ms) + delay_ms) {
-        Ok(due_ms) => Ask::Later { kind, value, due_ms },
+        Ok(due_ms) => RequestedDelay::Later { kind, value, due_ms },
         Err(_) => bad(Fault::TooLong(Some(delay_ms))),
     }
 }
 
-fn level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> Ask<'a> {
-    let Some(level) = java_number::int(value) else {
-        return Ask::BadLevel(value);
+fn parse_level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> RequestedDelay<'a> {
+    let Some(level) = java_number::parse_int(value) else {
+        return RequestedDelay::BadLevel(value);
     };
     if level <= 0 {
-        return Ask::Nothing;
+        return RequestedDelay::Nothing;
     }
     let table = &policy.delay_levels_ms;
-    let place = usize::try_from(level).unwrap_or(usize::MAX) - 1;
-    match table.get(place).or(table.last()) {
-        None => Ask::BrokerLevel,
-        Some(0) => Ask::Past(Kind::Level),
-        Some(ms) => Ask::Later { kind: Kind::Level, value, due_ms: arrival_ms.saturating_add(*ms) },
+    let index = usize::try_from(level).unwrap_or(usize::MAX) - 1;
+    match table.get(index).or(table.last()) {
+        None => RequestedDelay::BrokerLevel,
+        Some(0) => RequestedDelay::Past(Kind::Level),
+        Some(ms) => RequestedDelay::Later {
+            kind: Kind::Level,
+            value,
+            due_ms: arrival_ms.saturating_add(*ms),
+        },
     }
 }
 
 /// Returns the requested level if it is beyond the end of the table. The last level applies then,
 /// as on a broker, which the sender probably did not intend.
 pub(crate) fn level_above_table(properties: Properties<'_>, policy: &Policy) -> Option<i32> {
-    let level = java_number::int(properties.get(name::DELAY)?)?;
+    let level = java_number::parse_int(properties.get(name::DELAY)?)?;
     let levels = policy.delay_levels_ms.len();
     let above = levels > 0 && usize::try_from(level).is_ok_and(|level| level > levels);
     above.then_some(level)
@@ -210,16 +222,16 @@ impl fmt::Display for Excerpt<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("\"")?;
         // Each piece is one character or byte of the value; an escape is never cut in half.
-        let mut room = EXCERPT - "...".len();
+        let mut remaining = MAX_EXCERPT_CHARS - "...".len();
         for chunk in self.0.utf8_chunks() {
-            let good = chunk.valid().chars().map(|c| c.escape_debug().to_string());
-            let broken = chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}"));
-            for piece in good.chain(broken) {
+            let valid = chunk.valid().chars().map(|c| c.escape_debug().to_string());
+            let invalid = chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}"));
+            for piece in valid.chain(invalid) {
                 let len = piece.chars().count();
-                if len > room {
+                if len > remaining {
                     return f.write_str("...\"");
                 }
-                room -= len;
+                remaining -= len;
                 f.write_str(&piece)?;
             }
         }

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::delay::{Ask, Kind};
+use super::delay::{Kind, RequestedDelay};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::broker_message::BrokerMessage;
@@ -17,7 +17,7 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 
 /// `TRAN_MSG` and the properties that a broker adds to a half message.
-const OF_HALVES: [&str; 6] = [
+const HALF_MESSAGE_PROPERTIES: [&str; 6] = [
     name::TRAN_MSG,
     name::REAL_TOPIC,
     name::REAL_QID,
@@ -27,27 +27,27 @@ const OF_HALVES: [&str; 6] = [
 ];
 
 /// Prefix of the internal marks that the proxy appends to a held message's keys.
-pub(crate) const MARK: char = '\u{1}';
+pub(crate) const MARK_PREFIX: char = '\u{1}';
 
 /// The half message to store at the broker; `None` if it can go unchanged.
 ///
 /// It carries exactly one delay property, an absolute time that the broker ignores. A 5.x broker
 /// would move a half message with `TIMER_DELIVER_MS` into its own timer, and lose it there.
-pub(crate) fn forwarded(
+pub(crate) fn rewrite_half(
     send: &Command,
     kind: &str,
     due_ms: EpochMs,
-    is_4: bool,
+    is_v4: bool,
 ) -> Option<Command> {
     let original = Send::of(&send.header)?.properties();
-    let is_kept = kind == name::START_DELIVER_TIME || (kind == name::TIMER_DELIVER_MS && is_4);
+    let is_kept = kind == name::START_DELIVER_TIME || (kind == name::TIMER_DELIVER_MS && is_v4);
     let all = Kind::ALL.map(Kind::property).into_iter().chain([name::DUE_TIMESTAMP]);
     let removed: Vec<_> = all.filter(|name| !is_kept || *name != kind).collect();
     let mut properties = original.without(&removed);
     if !is_kept {
         let due = due_ms.to_string();
         let added = [(name::START_DELIVER_TIME, &*due), (name::DUE_TIMESTAMP, &*due)];
-        properties = Properties::new(&properties).with(&added);
+        properties = Properties::new(&properties).with_entries(&added);
     } else if properties == original.bytes() {
         return None;
     }
@@ -59,7 +59,7 @@ pub(crate) fn forwarded(
 
 /// A committed half message that the proxy must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Committed {
+pub(crate) struct CommittedMessage {
     /// The equivalent ordinary send.
     pub(crate) send: Command,
     /// The earliest delivery time.
@@ -70,35 +70,35 @@ pub(crate) struct Committed {
 
 /// Whether a half message has a delay property. Even a past time counts, because an earlier commit
 /// may already have held the message.
-pub(crate) fn names_a_time(half: &BrokerMessage, now_ms: EpochMs, policy: &Policy) -> bool {
-    Ask::of(half.properties(), now_ms, policy) != Ask::Nothing
+pub(crate) fn has_delay_property(half: &BrokerMessage, now_ms: EpochMs, policy: &Policy) -> bool {
+    RequestedDelay::of(half.properties(), now_ms, policy) != RequestedDelay::Nothing
 }
 
 /// Converts a half message that is committed at `now_ms` into a message to hold. Returns `None` if
 /// the broker should commit it: it has no delay, or an absolute time set by the producer has
 /// passed.
-pub(crate) fn committed(
+pub(crate) fn committed_message(
     half: &BrokerMessage,
     now_ms: EpochMs,
     policy: &Policy,
-) -> Option<Committed> {
+) -> Option<CommittedMessage> {
     let properties = half.properties();
     // The message was already accepted, even if `--max-delay` has been lowered since.
     let policy = Policy { max_delay_ms: i64::MAX, ..policy.clone() };
     let due = properties.get(name::DUE_TIMESTAMP);
     // Consumers must not see a delivery time that a proxy added.
-    let is_ours = due.is_some() && due == properties.get(name::START_DELIVER_TIME);
-    let (due_ms, kind) = match Ask::of(properties, now_ms, &policy) {
-        Ask::Later { kind, due_ms, .. } => (due_ms, kind),
-        Ask::Past(kind) if is_ours => (now_ms, kind),
+    let is_added_by_proxy = due.is_some() && due == properties.get(name::START_DELIVER_TIME);
+    let (due_ms, kind) = match RequestedDelay::of(properties, now_ms, &policy) {
+        RequestedDelay::Later { kind, due_ms, .. } => (due_ms, kind),
+        RequestedDelay::Past(kind) if is_added_by_proxy => (now_ms, kind),
         _ => return None,
     };
-    let mut gone = OF_HALVES.to_vec();
-    gone.extend(is_ours.then_some(name::START_DELIVER_TIME));
-    let left = properties.without(&gone);
+    let mut removed = HALF_MESSAGE_PROPERTIES.to_vec();
+    removed.extend(is_added_by_proxy.then_some(name::START_DELIVER_TIME));
+    let remaining = properties.without(&removed);
     let text = |name| properties.get(name).and_then(|value| std::str::from_utf8(value).ok());
     let (born, flag) = (half.born_ms.to_string(), half.flag.to_string());
-    let (sys_flag, reconsumed) = (half.sys_flag.to_string(), half.reconsumed.to_string());
+    let (sys_flag, reconsumed) = (half.sys_flag.to_string(), half.reconsume_times.to_string());
     let fields = [
         (SendField::ProducerGroup, text(name::PGROUP)?),
         (SendField::Topic, text(name::REAL_TOPIC)?),
@@ -118,13 +118,13 @@ pub(crate) fn committed(
     let mut send = Command::request(SEND_MESSAGE_V2, &fields, half.body.clone());
     // Set separately because the properties may not be valid UTF-8.
     let key = SendField::Properties.key(SEND_MESSAGE_V2).as_bytes();
-    send.header.ext.set(Bytes::from_static(key), left.into());
-    Some(Committed { send, due_ms, kind: kind.property() })
+    send.header.ext.set(Bytes::from_static(key), remaining.into());
+    Some(CommittedMessage { send, due_ms, kind: kind.property() })
 }
 
 /// The producer's keys of a held message, without the proxy's marks.
-pub(crate) fn keys_of_producer(keys: &[u8]) -> &[u8] {
-    let end = keys.iter().position(|byte| char::from(*byte) == MARK).unwrap_or(keys.len());
+pub(crate) fn producer_keys(keys: &[u8]) -> &[u8] {
+    let end = keys.iter().position(|byte| char::from(*byte) == MARK_PREFIX).unwrap_or(keys.len());
     let (own, marks) = keys.split_at(end);
     // The space before the marks was added with them.
     if marks.is_empty() { own } else { own.strip_suffix(b" ").unwrap_or(own) }
@@ -149,27 +149,27 @@ mod tests {
     }
 
     #[test]
-    fn a_half_goes_to_the_broker_with_an_absolute_time() {
+    fn half_message_is_forwarded_with_an_absolute_time() {
         for (code, key) in [(10, "properties"), (310, "i")] {
             let text = "TIMER_DELAY_SEC\u{1}5\u{2}KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}TRAN_MSG\u{1}true";
             let send = Command::request(code, &[(key, text)], Bytes::from_static(b"body"));
-            let sent = forwarded(&send, "DELAY", NOW + 5, true).unwrap();
+            let sent = rewrite_half(&send, "DELAY", NOW + 5, true).unwrap();
             let due = NOW + 5;
-            let wanted = format!(
+            let expected = format!(
                 "KEYS\u{1}k\u{2}TRAN_MSG\u{1}true\u{2}__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}"
             );
-            assert_eq!(properties(&sent), wanted);
+            assert_eq!(properties(&sent), expected);
             assert_eq!((sent.header.code, sent.body), (code, send.body.clone()));
         }
     }
 
     #[test]
-    fn a_half_keeps_only_a_time_that_its_broker_ignores() {
+    fn half_message_keeps_only_a_delay_its_broker_ignores() {
         let (start, timer) = ("__STARTDELIVERTIME\u{1}9\u{2}", "TIMER_DELIVER_MS\u{1}9\u{2}");
-        let sent = |text: &str, is_4| {
+        let sent = |text: &str, is_v4| {
             let send = Command::request(310, &[("i", text)], Bytes::new());
             let kind = text.split('\u{1}').next().unwrap();
-            forwarded(&send, kind, 9, is_4).map(|send| properties(&send))
+            rewrite_half(&send, kind, 9, is_v4).map(|send| properties(&send))
         };
         assert_eq!((sent(start, false), sent(timer, true)), (None, None), "byte for byte");
         assert_eq!(sent(timer, false), Some(format!("{start}DUE_TIMESTAMP\u{1}9\u{2}")));
@@ -178,31 +178,35 @@ mod tests {
     }
 
     #[test]
-    fn what_is_committed_is_an_ordinary_message_with_what_its_producer_wrote() {
+    fn commit_yields_ordinary_send_with_producer_properties() {
         let own = format!("KEYS\u{1}k\u{2}__STARTDELIVERTIME\u{1}{}\u{2}UNIQ_KEY\u{1}A1", NOW + 7);
         let added = format!("{own}\u{2}CLUSTER\u{1}c\u{2}TRANSACTION_CHECK_TIMES\u{1}1");
-        let Committed { send, due_ms, kind } =
-            committed(&half(&added), NOW, &Policy::default()).unwrap();
+        let CommittedMessage { send, due_ms, kind } =
+            committed_message(&half(&added), NOW, &Policy::default()).unwrap();
         assert_eq!((due_ms, kind), (NOW + 7, "__STARTDELIVERTIME"));
         assert_eq!(properties(&send), format!("PGROUP\u{1}shop\u{2}{own}"));
         let view = Send::of(&send.header).unwrap();
         assert_eq!((view.topic(), view.queue_id(), view.is_batch()), (&b"Orders"[..], 2, false));
         assert_eq!(send.header.ext.get("g").unwrap(), &sample().born_ms.to_string());
         assert_eq!(send.body, sample().body);
-        for at_once in ["", "__STARTDELIVERTIME\u{1}5", "DELAY\u{1}x"] {
-            assert_eq!(committed(&half(at_once), NOW, &Policy::default()), None, "{at_once}");
+        for not_delayed in ["", "__STARTDELIVERTIME\u{1}5", "DELAY\u{1}x"] {
+            assert_eq!(
+                committed_message(&half(not_delayed), NOW, &Policy::default()),
+                None,
+                "{not_delayed}"
+            );
         }
     }
 
     #[test]
-    fn the_time_that_a_proxy_gave_is_taken_out_even_when_it_has_come() {
+    fn removes_proxy_added_time_even_if_already_due() {
         for (due, due_ms) in [(NOW + 7, NOW + 7), (NOW - 7, NOW)] {
             let text = format!("__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
             let policy = Policy { max_delay_ms: 1, ..Policy::default() };
-            let held = committed(&half(&text), NOW, &policy).unwrap();
+            let held = committed_message(&half(&text), NOW, &policy).unwrap();
             assert_eq!(held.due_ms, due_ms);
-            let left = format!("PGROUP\u{1}shop\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
-            assert_eq!(properties(&held.send), left);
+            let expected = format!("PGROUP\u{1}shop\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
+            assert_eq!(properties(&held.send), expected);
         }
     }
 }

@@ -21,20 +21,23 @@ use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::remoting::send::Send;
 pub use crate::remoting::send::Stamp;
-use crate::remoting::send_response::Receipt;
+use crate::remoting::send_response::HeldSendResponse;
 use crate::store::{Hold, HoldError, LaneKey, Outcome, TimerId};
 
 /// An ext field name that makes a stock broker close the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("ext field {0:?} is not allowed: the name is reserved by the broker's JSON parser")]
-pub struct Poison(pub String);
+pub struct ReservedFieldError(pub String);
+
+/// The name in release 0.1.0.
+pub use ReservedFieldError as Poison;
 
 /// Checks that a send is safe to deliver. An unsafe one would also fail the other messages on its
 /// broker connection, when its producer can no longer be notified.
-pub fn check(send: &Command) -> Result<(), Poison> {
-    let poison = |key: &Bytes| matches!(key.first(), None | Some(b'@' | b'$'));
-    match send.header.ext.iter().find(|(key, _)| poison(key)) {
-        Some((key, _)) => Err(Poison(String::from_utf8_lossy(key).into_owned())),
+pub fn check(send: &Command) -> Result<(), ReservedFieldError> {
+    let is_reserved = |key: &Bytes| matches!(key.first(), None | Some(b'@' | b'$'));
+    match send.header.ext.iter().find(|(key, _)| is_reserved(key)) {
+        Some((key, _)) => Err(ReservedFieldError(String::from_utf8_lossy(key).into_owned())),
         None => Ok(()),
     }
 }
@@ -66,13 +69,13 @@ pub(crate) fn signed_record(
     let properties = view.map(|view| view.properties());
     let names = [name::UNIQ_KEY, name::KEYS];
     let [unique_key, keys] = properties.map_or([None; 2], |properties| properties.find(names));
-    let own = |value: Option<&[u8]>| value.map_or_else(Bytes::new, without_marks);
+    let sanitize = |value: Option<&[u8]>| value.map_or_else(Bytes::new, without_marks);
     Hold {
         due_ms,
         accepted_ms: arrival_ms,
         lane: lane(send, broker, ordered),
-        unique_key: own(unique_key),
-        keys: own(keys),
+        unique_key: sanitize(unique_key),
+        keys: sanitize(keys),
         client,
         header: signer.encode(&send.header),
         body: send.body.clone(),
@@ -93,7 +96,7 @@ pub(crate) fn lane(send: &Command, broker: &str, ordered: bool) -> LaneKey {
 /// The state needed to respond to a held send. It is kept small because it lives until the store
 /// has committed the record.
 #[derive(Debug, Clone)]
-pub struct Pending {
+pub struct PendingResponse {
     opaque: i32,
     serialize: SerializeType,
     oneway: bool,
@@ -102,17 +105,20 @@ pub struct Pending {
     port: u16,
     stamp: Arc<Stamp>,
     /// The handle with which the client can recall the message.
-    recall: Option<String>,
+    recall_handle: Option<String>,
     /// Ascending indexes of batch entries that are not stored as messages. They get placeholder
     /// ids, because clients expect one id per entry.
-    aside: Vec<usize>,
+    placeholders: Vec<usize>,
 }
 
-impl Pending {
+/// The name in release 0.1.0.
+pub use PendingResponse as Pending;
+
+impl PendingResponse {
     /// Prepares the response to a send received on `host:port`. That address becomes part of the
     /// message id.
     pub fn of(send: &Command, host: IpAddr, port: u16) -> Self {
-        static STOCK: LazyLock<Arc<Stamp>> = LazyLock::new(Arc::default);
+        static DEFAULT_STAMP: LazyLock<Arc<Stamp>> = LazyLock::new(Arc::default);
         let queue = Send::of(&send.header).map_or(-1, |view| view.queue_id());
         Self {
             opaque: send.header.opaque,
@@ -121,22 +127,22 @@ impl Pending {
             queue: queue.max(0),
             host,
             port,
-            stamp: Arc::clone(&STOCK),
-            recall: None,
-            aside: Vec::new(),
+            stamp: Arc::clone(&DEFAULT_STAMP),
+            recall_handle: None,
+            placeholders: Vec::new(),
         }
     }
 
     /// Sets the indexes of the batch entries that are not stored as messages.
-    pub(crate) fn without(self, aside: Vec<usize>) -> Self {
-        Self { aside, ..self }
+    pub(crate) fn with_placeholders(self, placeholders: Vec<usize>) -> Self {
+        Self { placeholders, ..self }
     }
 
     /// Adds a recall handle for `hold` to the response.
-    pub(crate) fn recalled(self, hold: &Hold) -> Self {
+    pub(crate) fn with_recall_handle(self, hold: &Hold) -> Self {
         let LaneKey { topic, broker, .. } = &hold.lane;
         let recall = RecallHandle::encode(topic, broker, hold.due_ms, &hold.unique_key);
-        Self { recall, ..self }
+        Self { recall_handle: recall, ..self }
     }
 
     /// Uses this broker's region and trace flag instead of the defaults.
@@ -151,38 +157,38 @@ impl Pending {
 
     /// Builds the response; `None` for one-way sends.
     pub fn answer_to(&self, outcome: &Outcome) -> Option<Command> {
-        self.answer_to_all(std::slice::from_ref(outcome))
+        self.batch_response(std::slice::from_ref(outcome))
     }
 
     /// Appends the response frame for the messages of one request. Returns `false` for one-way
     /// sends.
     pub fn write_answer(&self, outcomes: &[Outcome], out: &mut Vec<u8>) -> bool {
         let is_plain =
-            !self.oneway && self.aside.is_empty() && self.serialize == SerializeType::Json;
+            !self.oneway && self.placeholders.is_empty() && self.serialize == SerializeType::Json;
         if let [Outcome::Held(id)] = outcomes
             && is_plain
             && self.receipt(*id).write(out)
         {
             return true;
         }
-        let Some(answer) = self.answer_to_all(outcomes) else { return false };
-        out.extend_from_slice(&answer.encode());
+        let Some(response) = self.batch_response(outcomes) else { return false };
+        out.extend_from_slice(&response.encode());
         true
     }
 
-    fn receipt(&self, id: TimerId) -> Receipt<'_> {
-        Receipt {
+    fn receipt(&self, id: TimerId) -> HeldSendResponse<'_> {
+        HeldSendResponse {
             opaque: self.opaque,
             id: (self.host, self.port, id.0),
             queue: self.queue,
-            recall: self.recall.as_deref(),
+            recall: self.recall_handle.as_deref(),
             stamp: &self.stamp,
         }
     }
 
     /// Like [`PendingResponse::answer_to`], for all messages of one request. Either all are held or
     /// none.
-    pub(crate) fn answer_to_all(&self, outcomes: &[Outcome]) -> Option<Command> {
+    pub(crate) fn batch_response(&self, outcomes: &[Outcome]) -> Option<Command> {
         let mut ids = Vec::with_capacity(outcomes.len());
         let mut unconfirmed = None;
         for outcome in outcomes {
@@ -192,10 +198,12 @@ impl Pending {
                     ids.push(*id);
                     unconfirmed = Some(why);
                 }
-                Outcome::Refused(why) => return self.refused(code_of(why), &why.to_string()),
+                Outcome::Refused(why) => {
+                    return self.error_response(response_code(why), &why.to_string());
+                }
             }
         }
-        for at in &self.aside {
+        for at in &self.placeholders {
             ids.insert((*at).min(ids.len()), TimerId(0));
         }
         match unconfirmed {
@@ -207,7 +215,7 @@ impl Pending {
     }
 
     /// Builds an error response; `None` for one-way sends.
-    pub(crate) fn refused(&self, code: i32, remark: &str) -> Option<Command> {
+    pub(crate) fn error_response(&self, code: i32, remark: &str) -> Option<Command> {
         self.reply(code, Some(Bytes::copy_from_slice(remark.as_bytes())), &[])
     }
 
@@ -232,7 +240,7 @@ impl Pending {
             set("msgId", ids.collect::<Vec<_>>().join(&b","[..]).into());
             set("queueId", self.queue.to_string().into());
             set("queueOffset", Bytes::from_static(b"0"));
-            if let Some(recall) = &self.recall {
+            if let Some(recall) = &self.recall_handle {
                 set("recallHandle", Bytes::copy_from_slice(recall.as_bytes()));
             }
         }
@@ -244,7 +252,7 @@ impl Pending {
 
 /// P17: the response code for a message that was definitely not stored: 13 for a client error, 2
 /// for a temporary failure.
-fn code_of(err: &HoldError) -> i32 {
+fn response_code(err: &HoldError) -> i32 {
     match err {
         HoldError::TooLong { .. } | HoldError::TooLarge { .. } => response::MESSAGE_ILLEGAL,
         HoldError::Recovering
@@ -283,8 +291,8 @@ mod tests {
         Command { serialize, header, body: Bytes::from_static(b"payload") }
     }
 
-    fn ext(answer: &Command) -> Vec<(&str, &str)> {
-        let mut ext: Vec<_> = answer
+    fn ext(response: &Command) -> Vec<(&str, &str)> {
+        let mut ext: Vec<_> = response
             .header
             .ext
             .iter()
@@ -295,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_says_what_the_send_says() {
+    fn record_matches_the_send() {
         for code in [10, 310] {
             let send = send(code, SerializeType::Json, 0, "3");
             let client = "10.0.0.9:4711".to_owned();
@@ -322,19 +330,19 @@ mod tests {
     }
 
     #[test]
-    fn success_looks_like_a_brokers() {
+    fn success_response_matches_the_broker_format() {
         let host = "192.168.1.10".parse().unwrap();
         for serialize in [SerializeType::Json, SerializeType::RocketMq] {
-            let pending = Pending::of(&send(310, serialize, 0, "2"), host, 20_011);
-            let answer = pending.answer(Ok(TimerId(0xAB_CDEF))).unwrap();
-            assert_eq!(answer.serialize, serialize);
-            let header = &answer.header;
+            let pending = PendingResponse::of(&send(310, serialize, 0, "2"), host, 20_011);
+            let response = pending.answer(Ok(TimerId(0xAB_CDEF))).unwrap();
+            assert_eq!(response.serialize, serialize);
+            let header = &response.header;
             assert_eq!((header.code, header.opaque, header.flag), (0, -7, 1));
             assert_eq!((&header.language[..], header.version), (&b"JAVA"[..], 407));
             assert_eq!(header.remark, None);
-            assert!(answer.body.is_empty());
+            assert!(response.body.is_empty());
             assert_eq!(
-                ext(&answer),
+                ext(&response),
                 [
                     ("MSG_REGION", "DefaultRegion"),
                     ("TRACE_ON", "true"),
@@ -347,58 +355,59 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_confirmed_is_answered_like_a_success_but_for_its_code() {
+    fn unconfirmed_response_differs_only_in_code_and_remark() {
         let host = "192.168.1.10".parse().unwrap();
         for serialize in [SerializeType::Json, SerializeType::RocketMq] {
-            let pending = Pending::of(&send(310, serialize, 0, "2"), host, 20_011);
+            let pending = PendingResponse::of(&send(310, serialize, 0, "2"), host, 20_011);
             let why = HoldError::Stalled(2_000);
             let unconfirmed = Outcome::Unconfirmed { id: TimerId(0xAB_CDEF), why: why.clone() };
-            let answer = pending.answer_to(&unconfirmed).unwrap();
+            let response = pending.answer_to(&unconfirmed).unwrap();
             let mut success = pending.answer(Ok(TimerId(0xAB_CDEF))).unwrap();
             success.header.code = 10;
             success.header.remark = Some(why.to_string().into());
-            assert_eq!(answer, success);
+            assert_eq!(response, success);
         }
     }
 
     #[test]
-    fn a_receipt_is_written_as_any_other_answer() {
+    fn fast_path_writes_same_bytes_as_generic_encoder() {
         let stamp =
             Stamp { region: "\u{2028}nord\"".into(), trace_on: Bytes::from_static(b"false") };
         let of = |serialize, host: &str| {
-            let pending = Pending::of(&send(310, serialize, 0, "3"), host.parse().unwrap(), 9);
+            let pending =
+                PendingResponse::of(&send(310, serialize, 0, "3"), host.parse().unwrap(), 9);
             pending.stamped(Arc::new(stamp.clone()))
         };
         let hold = record(&send(310, SerializeType::Json, 0, "3"), "a", 5, 2, String::new(), false);
         for pending in [
-            of(SerializeType::Json, "127.0.0.1").recalled(&hold),
+            of(SerializeType::Json, "127.0.0.1").with_recall_handle(&hold),
             of(SerializeType::Json, "::1"),
-            of(SerializeType::Json, "::1").without(vec![0]),
-            of(SerializeType::RocketMq, "127.0.0.1").recalled(&hold),
+            of(SerializeType::Json, "::1").with_placeholders(vec![0]),
+            of(SerializeType::RocketMq, "127.0.0.1").with_recall_handle(&hold),
         ] {
             let refused = Outcome::Refused(HoldError::Closed);
             for outcome in [Outcome::Held(TimerId(0xAB_CDEF)), refused] {
-                let answer = pending.answer_to(&outcome).unwrap().encode();
+                let response = pending.answer_to(&outcome).unwrap().encode();
                 let mut written = b"before".to_vec();
                 assert!(pending.write_answer(&[outcome], &mut written));
-                assert_eq!(written, [&b"before"[..], &answer].concat());
+                assert_eq!(written, [&b"before"[..], &response].concat());
             }
         }
     }
 
     #[test]
-    fn a_queue_left_to_the_broker_is_answered_as_0() {
+    fn unspecified_queue_is_reported_as_0() {
         for queue in ["-1", "nonsense"] {
             let send = send(10, SerializeType::Json, 0, queue);
-            let pending = Pending::of(&send, "127.0.0.1".parse().unwrap(), 1);
-            let answer = pending.answer(Ok(TimerId(0))).unwrap();
-            assert_eq!(answer.header.ext.get("queueId").unwrap(), "0");
+            let pending = PendingResponse::of(&send, "127.0.0.1".parse().unwrap(), 1);
+            let response = pending.answer(Ok(TimerId(0))).unwrap();
+            assert_eq!(response.header.ext.get("queueId").unwrap(), "0");
         }
     }
 
     #[test]
-    fn errors_say_whose_fault_it_is() {
-        let not_now = [
+    fn error_code_distinguishes_client_and_temporary_errors() {
+        let temporary = [
             HoldError::Recovering,
             HoldError::Full { pending: 7, limit: 7 },
             HoldError::NoSpace("no space left".to_owned()),
@@ -406,30 +415,31 @@ mod tests {
             HoldError::Poisoned("EIO".to_owned()),
             HoldError::Closed,
         ];
-        let theirs = [
+        let client_errors = [
             HoldError::TooLarge { len: 9, limit: 8 },
             HoldError::TooLong { part: "topic", len: 65_536, limit: 65_535 },
         ];
-        let expected = not_now.into_iter().map(|err| (err, 2)).chain(theirs.map(|err| (err, 13)));
+        let expected =
+            temporary.into_iter().map(|err| (err, 2)).chain(client_errors.map(|err| (err, 13)));
         let send = send(310, SerializeType::Json, 0, "0");
         let stamp = Arc::new(Stamp {
             region: Bytes::from_static(b"north"),
             trace_on: Bytes::from_static(b"false"),
         });
-        let pending = Pending::of(&send, "127.0.0.1".parse().unwrap(), 1).stamped(stamp);
+        let pending = PendingResponse::of(&send, "127.0.0.1".parse().unwrap(), 1).stamped(stamp);
         for (err, code) in expected {
-            let words = err.to_string();
-            let answer = pending.answer(Err(err)).unwrap();
-            assert_eq!((answer.header.code, answer.header.opaque), (code, -7));
-            assert_eq!(answer.header.remark.as_ref().unwrap(), words.as_str());
-            assert_eq!(ext(&answer), [("MSG_REGION", "north"), ("TRACE_ON", "false")]);
+            let remark = err.to_string();
+            let response = pending.answer(Err(err)).unwrap();
+            assert_eq!((response.header.code, response.header.opaque), (code, -7));
+            assert_eq!(response.header.remark.as_ref().unwrap(), remark.as_str());
+            assert_eq!(ext(&response), [("MSG_REGION", "north"), ("TRACE_ON", "false")]);
         }
     }
 
     #[test]
-    fn nobody_waits_for_a_one_way_answer() {
+    fn one_way_send_gets_no_response() {
         let send = send(10, SerializeType::Json, 2, "0");
-        let pending = Pending::of(&send, "127.0.0.1".parse().unwrap(), 1);
+        let pending = PendingResponse::of(&send, "127.0.0.1".parse().unwrap(), 1);
         assert_eq!(pending.answer(Ok(TimerId(1))), None);
         assert_eq!(pending.answer(Err(HoldError::Closed)), None);
     }

@@ -8,54 +8,56 @@
 
 /// The result of parsing a `long`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Number {
+pub(super) enum ParsedLong {
     /// Accepted by `Long.parseLong`.
-    Is(i64),
+    Valid(i64),
     /// Well-formed, but greater than `Long.MAX_VALUE`.
     TooLarge,
     /// Well-formed, but less than `Long.MIN_VALUE`.
     TooSmall,
     /// Not an integer.
-    Not,
+    Invalid,
 }
 
 /// Parses like `Long.parseLong`.
-pub(super) fn long(text: &[u8]) -> Number {
+pub(super) fn parse_long(text: &[u8]) -> ParsedLong {
     // Fast path: up to 18 ASCII digits cannot overflow.
     if matches!(text.len(), 1..=18) && text.iter().all(u8::is_ascii_digit) {
-        return Number::Is(text.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0')));
+        return ParsedLong::Valid(
+            text.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0')),
+        );
     }
     let Ok(text) = std::str::from_utf8(text) else {
-        return Number::Not;
+        return ParsedLong::Invalid;
     };
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
     if digits.is_empty() {
-        return Number::Not;
+        return ParsedLong::Invalid;
     }
     // Accumulate the negated value so that `i64::MIN` fits. `None` means overflow.
-    let mut below = Some(0_i64);
+    let mut negated = Some(0_i64);
     for c in digits.chars() {
         let Some(digit) = digit(c) else {
-            return Number::Not;
+            return ParsedLong::Invalid;
         };
-        below = below.and_then(|so_far| so_far.checked_mul(10)?.checked_sub(digit));
+        negated = negated.and_then(|so_far| so_far.checked_mul(10)?.checked_sub(digit));
     }
-    let fits = if negative { below } else { below.and_then(i64::checked_neg) };
-    match fits {
-        Some(number) => Number::Is(number),
-        None if negative => Number::TooSmall,
-        None => Number::TooLarge,
+    let value = if negative { negated } else { negated.and_then(i64::checked_neg) };
+    match value {
+        Some(number) => ParsedLong::Valid(number),
+        None if negative => ParsedLong::TooSmall,
+        None => ParsedLong::TooLarge,
     }
 }
 
 /// Parses like `Integer.parseInt`.
-pub(super) fn int(text: &[u8]) -> Option<i32> {
-    match long(text) {
-        Number::Is(number) => i32::try_from(number).ok(),
-        Number::TooLarge | Number::TooSmall | Number::Not => None,
+pub(super) fn parse_int(text: &[u8]) -> Option<i32> {
+    match parse_long(text) {
+        ParsedLong::Valid(number) => i32::try_from(number).ok(),
+        ParsedLong::TooLarge | ParsedLong::TooSmall | ParsedLong::Invalid => None,
     }
 }
 
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_java_reads() {
+    fn parses_values_that_java_accepts() {
         for (text, number) in [
             ("0", 0),
             ("-0", 0),
@@ -97,16 +99,16 @@ mod tests {
             ("9223372036854775807", i64::MAX),
             ("-9223372036854775808", i64::MIN),
         ] {
-            assert_eq!(long(text.as_bytes()), Number::Is(number), "{text}");
+            assert_eq!(parse_long(text.as_bytes()), ParsedLong::Valid(number), "{text}");
         }
         let zeros = format!("{}5", "0".repeat(65_536));
-        assert_eq!(long(zeros.as_bytes()), Number::Is(5));
-        assert_eq!(int(b"+3"), Some(3));
-        assert_eq!(int(b"-2147483648"), Some(i32::MIN));
+        assert_eq!(parse_long(zeros.as_bytes()), ParsedLong::Valid(5));
+        assert_eq!(parse_int(b"+3"), Some(3));
+        assert_eq!(parse_int(b"-2147483648"), Some(i32::MIN));
     }
 
     #[test]
-    fn what_java_refuses() {
+    fn rejects_values_that_java_rejects() {
         for text in [
             "",
             " ",
@@ -133,16 +135,20 @@ mod tests {
             "\u{00b2}",
             "\u{2155}",
         ] {
-            assert_eq!(long(text.as_bytes()), Number::Not, "{text:?}");
-            assert_eq!(int(text.as_bytes()), None, "{text:?}");
+            assert_eq!(parse_long(text.as_bytes()), ParsedLong::Invalid, "{text:?}");
+            assert_eq!(parse_int(text.as_bytes()), None, "{text:?}");
         }
-        assert_eq!(long(b"5\xff"), Number::Not);
-        assert_eq!(long(b"9223372036854775808"), Number::TooLarge);
-        assert_eq!(long(b"-9223372036854775809"), Number::TooSmall);
-        assert_eq!(long(&[b'9'; 65_536]), Number::TooLarge);
-        let mut spoilt = vec![b'9'; 65_536];
-        spoilt.push(b'x');
-        assert_eq!(long(&spoilt), Number::Not, "invalid syntax takes precedence over overflow");
-        assert_eq!(int(b"2147483648"), None);
+        assert_eq!(parse_long(b"5\xff"), ParsedLong::Invalid);
+        assert_eq!(parse_long(b"9223372036854775808"), ParsedLong::TooLarge);
+        assert_eq!(parse_long(b"-9223372036854775809"), ParsedLong::TooSmall);
+        assert_eq!(parse_long(&[b'9'; 65_536]), ParsedLong::TooLarge);
+        let mut invalid = vec![b'9'; 65_536];
+        invalid.push(b'x');
+        assert_eq!(
+            parse_long(&invalid),
+            ParsedLong::Invalid,
+            "invalid syntax takes precedence over overflow"
+        );
+        assert_eq!(parse_int(b"2147483648"), None);
     }
 }

@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_a_configuration_or_a_sharding_key() {
+    fn ordered_by_pattern_configuration_or_sharding_key() {
         let patterns: TopicPatterns = "pay-*".parse().unwrap();
         let configured = HashSet::from([Bytes::from_static(b"ledger")]);
         for (topic, properties, ordered) in [
@@ -62,17 +62,17 @@ mod tests {
         ] {
             for code in [10, 310] {
                 let send = send(code, topic, properties);
-                let said = is_ordered(&send, &patterns, &configured);
-                assert_eq!(said, ordered, "{code} {topic} {properties:?}");
+                let actual = is_ordered(&send, &patterns, &configured);
+                assert_eq!(actual, ordered, "{code} {topic} {properties:?}");
                 let sharded = properties.contains("SHARDING") && ordered;
-                let bare = is_ordered(&send, &TopicPatterns::default(), &HashSet::new());
-                assert_eq!(bare, sharded, "{code} {topic} {properties:?}");
+                let without_config = is_ordered(&send, &TopicPatterns::default(), &HashSet::new());
+                assert_eq!(without_config, sharded, "{code} {topic} {properties:?}");
             }
         }
     }
 
     #[test]
-    fn what_is_no_send_has_no_order() {
+    fn non_send_requests_are_not_ordered() {
         let patterns: TopicPatterns = "*".parse().unwrap();
         assert!(!is_ordered(&send(34, "pay-1", ""), &patterns, &HashSet::new()));
     }

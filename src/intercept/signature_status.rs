@@ -10,7 +10,7 @@ use crate::remoting::properties::name;
 use crate::remoting::send::{SIGNATURE, Send};
 
 /// Properties that delivery removes (P10).
-const REMOVED: [&str; 3] = [name::DELAY, name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
+const REMOVED_ON_DELIVERY: [&str; 3] = [name::DELAY, name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SignatureStatus {
@@ -31,14 +31,16 @@ impl SignatureStatus {
             None => Some("a transaction"),
             Some(send) if send.is_batch() => Some("a batch"),
             Some(_) if has_reserved_field(&request.header) => Some("a reserved ext field"),
-            Some(send) => REMOVED.into_iter().find(|name| send.properties().get(name).is_some()),
+            Some(send) => {
+                REMOVED_ON_DELIVERY.into_iter().find(|name| send.properties().get(name).is_some())
+            }
         };
         cause.map_or(Self::Valid, Self::Invalidated)
     }
 
     /// Whether the signature can stay valid on a 4.x broker, which ignores a relative delay that is
     /// left in the message.
-    pub(crate) fn is_valid_on_4(self) -> bool {
+    pub(crate) fn is_valid_on_v4(self) -> bool {
         matches!(
             self,
             Self::Valid | Self::Invalidated(name::TIMER_DELAY_SEC | name::TIMER_DELAY_MS)
@@ -53,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_lasts_where_nothing_changes() {
+    fn signature_stays_valid_only_if_request_is_unchanged() {
         let send = |code, ext: &[(&str, &str)]| {
             SignatureStatus::of(&Command::request(code, ext, Bytes::new()))
         };
@@ -64,7 +66,7 @@ mod tests {
             send(310, &[timed, (SIGNATURE, "x"), ("m", "true")]),
             SignatureStatus::Invalidated("a batch")
         );
-        for name in REMOVED {
+        for name in REMOVED_ON_DELIVERY {
             let properties = format!("{name}\u{1}1\u{2}");
             let signed = [("i", properties.as_str()), (SIGNATURE, "x")];
             assert_eq!(send(310, &signed), SignatureStatus::Invalidated(name));

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::half_message::MARK;
+use super::half_message::MARK_PREFIX;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
 
@@ -25,14 +25,14 @@ const IDENTIFYING_PROPERTIES: [&str; 7] = [
 
 /// The marks for one commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Marks {
+pub(crate) struct TransactionMarks {
     /// Stored with the message if this commit holds it.
     pub(crate) written: Vec<String>,
     /// If a record has one of these, the transaction has been held before.
     pub(crate) searched: Vec<String>,
 }
 
-impl Marks {
+impl TransactionMarks {
     pub(crate) fn of(half: &BrokerMessage, broker: &str, is_check_back: bool) -> Self {
         let properties =
             half.properties().find(IDENTIFYING_PROPERTIES).map(Option::unwrap_or_default);
@@ -41,7 +41,7 @@ impl Marks {
             hash.update(&(part.len() as u64).to_le_bytes());
             hash.update(part);
         }
-        let any = format!("{MARK}t{:x}", hash.digest128());
+        let any = format!("{MARK_PREFIX}t{:x}", hash.digest128());
         let (checked, at_offset) = (format!("{any}.c"), format!("{any}@{}", half.log_offset));
         let (written, mut searched) = match is_check_back {
             true => (vec![any.clone(), checked], vec![any]),
@@ -50,7 +50,7 @@ impl Marks {
         // The marks of release 89519ed, except the one that consists of an offset alone.
         let key = String::from_utf8_lossy(properties[0]);
         let legacy =
-            |kind| format!("{MARK}{kind}{}@{broker}@{key}", half.born_ms).replace(' ', "_");
+            |kind| format!("{MARK_PREFIX}{kind}{}@{broker}@{key}", half.born_ms).replace(' ', "_");
         searched.extend(['a', 'f'].map(legacy));
         Self { written, searched }
     }
@@ -64,21 +64,21 @@ impl Marks {
 /// Sanitizes a producer's key for indexing: replaces the byte that starts a mark, so that a key
 /// cannot forge one. The delivered message keeps the original.
 pub(super) fn without_marks(key: &[u8]) -> Bytes {
-    key.iter().map(|&byte| if char::from(byte) == MARK { b'?' } else { byte }).collect()
+    key.iter().map(|&byte| if char::from(byte) == MARK_PREFIX { b'?' } else { byte }).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::intercept::half_message::keys_of_producer;
+    use crate::intercept::half_message::producer_keys;
     use crate::intercept::hold::record;
     use crate::remoting::broker_message::tests::sample;
     use crate::remoting::command::Command;
 
     fn is_repeat(held: (&BrokerMessage, bool), now: (&BrokerMessage, bool)) -> bool {
-        let keys = Marks::of(held.0, "broker a", held.1).append_to(b"k1 k2");
-        assert_eq!(keys_of_producer(&keys), b"k1 k2");
-        let searched = Marks::of(now.0, "broker a", now.1).searched;
+        let keys = TransactionMarks::of(held.0, "broker a", held.1).append_to(b"k1 k2");
+        assert_eq!(producer_keys(&keys), b"k1 k2");
+        let searched = TransactionMarks::of(now.0, "broker a", now.1).searched;
         keys.split(|byte| *byte == b' ').any(|word| searched.iter().any(|it| it.as_bytes() == word))
     }
 

@@ -23,19 +23,19 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::port_lease::{InUse, Lease};
-pub(crate) use self::ports::{BACKLOG, bind};
-use self::ports::{Pair, Ports};
+pub(crate) use self::ports::{LISTEN_BACKLOG, bind};
+use self::ports::{PortAllocator, PortPair};
 use crate::clock::Clock;
 use crate::config::BrokerPorts;
 use crate::config::broker_map::BrokerMap;
 use crate::disk::json_file;
-use crate::remoting::route::{BrokerId, Ours};
+use crate::remoting::route::{AddressMapper, BrokerId};
 use crate::upstream::cluster::Cluster;
 
 /// A port pair is freed after this long without a route or a connection.
-const UNUSED_FOR: Duration = Duration::from_secs(24 * 3600);
+const UNUSED_PORT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 /// How often unused port pairs are checked for expiry.
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Settings for [`Endpoints`].
 #[derive(Clone)]
@@ -126,20 +126,20 @@ pub enum EndpointError {
 /// A shared handle to the endpoint table. Dropping the last clone stops its task.
 #[derive(Debug, Clone)]
 pub struct Endpoints {
-    given: Arc<ArcSwap<BTreeMap<BrokerId, Given>>>,
+    bound: Arc<ArcSwap<BTreeMap<BrokerId, BoundPort>>>,
     advertise: String,
     cluster: Cluster,
-    ask: mpsc::Sender<Ask>,
+    requests: mpsc::Sender<OpenRequest>,
     _task: Arc<DropGuard>,
 }
 
 #[derive(Debug, Clone)]
-struct Given {
+struct BoundPort {
     port: u16,
     lease: Lease,
 }
 
-struct Ask {
+struct OpenRequest {
     brokers: Vec<BrokerId>,
     done: oneshot::Sender<Result<(), EndpointError>>,
 }
@@ -154,29 +154,29 @@ impl Endpoints {
         cluster: Cluster,
         created: mpsc::Sender<NewEndpoint>,
     ) -> Self {
-        let given = Arc::new(ArcSwap::default());
-        let (ask, asked) = mpsc::channel(64);
+        let bound = Arc::new(ArcSwap::default());
+        let (requests, receiver) = mpsc::channel(64);
         let advertise = match settings.advertise.parse() {
             Ok(IpAddr::V6(ip)) => format!("[{ip}]"),
             _ => settings.advertise.clone(),
         };
-        let kept = file_format::read(&settings.file);
-        let owner = Owner {
-            ports: Ports::new(settings.ip, settings.ports, settings.map),
-            written: kept.clone(),
-            kept,
+        let assigned = file_format::read(&settings.file);
+        let task = EndpointTask {
+            ports: PortAllocator::new(settings.ip, settings.ports, settings.map),
+            saved: assigned.clone(),
+            assigned,
             file: settings.file,
-            open: BTreeMap::new(),
-            used: BTreeMap::new(),
+            targets: BTreeMap::new(),
+            last_used: BTreeMap::new(),
             clock: settings.clock,
-            refused: BTreeMap::new(),
-            published: Arc::clone(&given),
+            last_errors: BTreeMap::new(),
+            published: Arc::clone(&bound),
             cluster: cluster.watch(),
             created,
         };
         let stop = CancellationToken::new();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(owner.run(asked)));
-        Self { given, advertise, cluster, ask, _task: Arc::new(stop.drop_guard()) }
+        tokio::spawn(stop.clone().run_until_cancelled_owned(task.run(receiver)));
+        Self { bound, advertise, cluster, requests, _task: Arc::new(stop.drop_guard()) }
     }
 
     /// Waits until the ports of all `brokers` are bound and persisted.
@@ -184,10 +184,10 @@ impl Endpoints {
         &self,
         brokers: impl IntoIterator<Item = &BrokerId>,
     ) -> Result<(), EndpointError> {
-        let known = self.given.load_full();
+        let known = self.bound.load_full();
         let unknown = |broker: &&BrokerId| match known.get(broker) {
-            Some(given) => {
-                given.lease.touch();
+            Some(bound) => {
+                bound.lease.touch();
                 false
             }
             None => true,
@@ -198,8 +198,8 @@ impl Endpoints {
             return Ok(());
         }
         let (done, outcome) = oneshot::channel();
-        let asked = self.ask.send(Ask { brokers, done }).await;
-        asked.map_err(|_| EndpointError::Stopping)?;
+        let sent = self.requests.send(OpenRequest { brokers, done }).await;
+        sent.map_err(|_| EndpointError::Stopping)?;
         outcome.await.unwrap_or(Err(EndpointError::Stopping))
     }
 
@@ -207,7 +207,7 @@ impl Endpoints {
     pub async fn settled(&self) {
         let (done, outcome) = oneshot::channel();
         let brokers = Vec::new();
-        if self.ask.send(Ask { brokers, done }).await.is_ok() {
+        if self.requests.send(OpenRequest { brokers, done }).await.is_ok() {
             // An error means that the task has stopped, so there is nothing to wait for.
             drop(outcome.await);
         }
@@ -215,17 +215,17 @@ impl Endpoints {
 
     /// The ports that are currently bound, by broker.
     pub fn ports(&self) -> BTreeMap<BrokerId, u16> {
-        let given = self.given.load();
-        given.iter().map(|(broker, given)| (broker.clone(), given.port)).collect()
+        let bound = self.bound.load();
+        bound.iter().map(|(broker, bound)| (broker.clone(), bound.port)).collect()
     }
 }
 
-impl Ours for Endpoints {
+impl AddressMapper for Endpoints {
     fn by_id(&self, broker: &BrokerId) -> Option<String> {
-        let given = self.given.load();
-        let given = given.get(broker)?;
-        given.lease.touch();
-        Some(format!("{}:{}", self.advertise, given.port))
+        let bound = self.bound.load();
+        let bound = bound.get(broker)?;
+        bound.lease.touch();
+        Some(format!("{}:{}", self.advertise, bound.port))
     }
 
     fn by_address(&self, address: &str) -> Option<String> {
@@ -236,43 +236,43 @@ impl Ours for Endpoints {
 // === EndpointTask ===
 
 /// The task that owns the table.
-struct Owner {
-    ports: Ports,
+struct EndpointTask {
+    ports: PortAllocator,
     /// The current assignments, including brokers that have no listeners.
-    kept: BTreeMap<BrokerId, u16>,
+    assigned: BTreeMap<BrokerId, u16>,
     /// The file's contents. Unchanged assignments are not rewritten, so a full disk does not
     /// prevent a restart.
-    written: BTreeMap<BrokerId, u16>,
+    saved: BTreeMap<BrokerId, u16>,
     file: PathBuf,
     /// The target address of each broker that has listeners.
-    open: BTreeMap<BrokerId, watch::Sender<Option<String>>>,
+    targets: BTreeMap<BrokerId, watch::Sender<Option<String>>>,
     /// When each assigned pair was last used (monotonic clock). Resets on restart.
-    used: BTreeMap<BrokerId, Duration>,
+    last_used: BTreeMap<BrokerId, Duration>,
     clock: Arc<dyn Clock>,
     /// The last error logged for each broker without ports.
-    refused: BTreeMap<BrokerId, String>,
-    published: Arc<ArcSwap<BTreeMap<BrokerId, Given>>>,
+    last_errors: BTreeMap<BrokerId, String>,
+    published: Arc<ArcSwap<BTreeMap<BrokerId, BoundPort>>>,
     cluster: watch::Receiver<BTreeMap<BrokerId, String>>,
     created: mpsc::Sender<NewEndpoint>,
 }
 
-impl Owner {
-    async fn run(mut self, mut asked: mpsc::Receiver<Ask>) {
-        let kept: Vec<_> = self.kept.keys().cloned().collect();
-        self.open_or_log(kept).await;
-        self.follow().await;
-        let mut sweep = interval(SWEEP_EVERY);
+impl EndpointTask {
+    async fn run(mut self, mut requests: mpsc::Receiver<OpenRequest>) {
+        let assigned: Vec<_> = self.assigned.keys().cloned().collect();
+        self.open_or_log(assigned).await;
+        self.sync_with_cluster().await;
+        let mut sweep = interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 _ = sweep.tick() => self.sweep().await,
                 changed = self.cluster.changed() => match changed {
-                    Ok(()) => self.follow().await,
+                    Ok(()) => self.sync_with_cluster().await,
                     Err(_) => return,
                 },
-                ask = asked.recv() => match ask {
-                    Some(Ask { brokers, done }) => {
+                request = requests.recv() => match request {
+                    Some(OpenRequest { brokers, done }) => {
                         // Free expired pairs first, since the new brokers may need them.
                         self.sweep().await;
                         let outcome = self.open_all(&brokers).await;
@@ -286,10 +286,10 @@ impl Owner {
     }
 
     /// Points each listener at its broker's current address, and opens ports for new brokers.
-    async fn follow(&mut self) {
+    async fn sync_with_cluster(&mut self) {
         let cluster = self.cluster.borrow_and_update().clone();
-        for (broker, target) in &self.open {
-            lead(target, cluster.get(broker));
+        for (broker, target) in &self.targets {
+            set_target(target, cluster.get(broker));
         }
         self.open_or_log(cluster.into_keys().collect()).await;
     }
@@ -298,14 +298,14 @@ impl Owner {
         for broker in brokers {
             match self.open_all(std::slice::from_ref(&broker)).await {
                 Ok(()) => {
-                    self.refused.remove(&broker);
+                    self.last_errors.remove(&broker);
                 }
                 Err(EndpointError::Stopping) => {}
                 Err(err) => {
                     let why = err.to_string();
-                    if self.refused.get(&broker) != Some(&why) {
+                    if self.last_errors.get(&broker) != Some(&why) {
                         tracing::error!(%why, "cannot open ports for a broker; rejecting its routes");
-                        self.refused.insert(broker, why);
+                        self.last_errors.insert(broker, why);
                     }
                 }
             }
@@ -317,12 +317,12 @@ impl Owner {
         let mut pairs = Vec::new();
         let mut outcome = Ok(());
         for broker in brokers {
-            if self.open.contains_key(broker) {
+            if self.targets.contains_key(broker) {
                 continue;
             }
-            match self.ports.open(broker, &self.kept) {
+            match self.ports.open(broker, &self.assigned) {
                 Ok(pair) => {
-                    if let Some(old) = self.kept.insert(broker.clone(), pair.port)
+                    if let Some(old) = self.assigned.insert(broker.clone(), pair.port)
                         && old != pair.port
                     {
                         tracing::warn!(?broker, old, new = pair.port, "broker's port has changed");
@@ -335,15 +335,15 @@ impl Owner {
         if pairs.is_empty() {
             return outcome;
         }
-        if let Err(err) = self.keep().await {
+        if let Err(err) = self.save().await {
             for (_, pair) in pairs {
                 self.ports.release(pair);
             }
-            self.kept = self.written.clone();
+            self.assigned = self.saved.clone();
             return Err(err);
         }
         for (broker, pair) in pairs {
-            self.hand_on(broker, pair).await?;
+            self.publish(broker, pair).await?;
         }
         outcome
     }
@@ -351,16 +351,16 @@ impl Owner {
     /// Frees the pairs that have been unused for [`UNUSED_PORT_EXPIRY`].
     async fn sweep(&mut self) {
         let now = self.clock.monotonic();
-        let (given, cluster) = (self.published.load_full(), self.cluster.borrow().clone());
+        let (bound, cluster) = (self.published.load_full(), self.cluster.borrow().clone());
         let mut unused = Vec::new();
-        for broker in self.kept.keys() {
-            let lease = given.get(broker).map(|given| &given.lease);
+        for broker in self.assigned.keys() {
+            let lease = bound.get(broker).map(|bound| &bound.lease);
             // Always query the lease, because that resets its flag for the next sweep.
-            let in_use = lease.is_some_and(Lease::was_used) || cluster.contains_key(broker);
-            let used = self.used.entry(broker.clone()).or_insert(now);
+            let in_use = lease.is_some_and(Lease::take_used) || cluster.contains_key(broker);
+            let used = self.last_used.entry(broker.clone()).or_insert(now);
             if in_use {
                 *used = now;
-            } else if now.saturating_sub(*used) >= UNUSED_FOR {
+            } else if now.saturating_sub(*used) >= UNUSED_PORT_EXPIRY {
                 unused.push(broker.clone());
             }
         }
@@ -370,46 +370,47 @@ impl Owner {
         for broker in &unused {
             self.free(broker);
         }
-        if let Err(err) = self.keep().await {
+        if let Err(err) = self.save().await {
             // A restart would reopen them for another 24 h. The next change retries the write.
             tracing::error!(%err, "cannot remove freed broker ports from the file");
         }
     }
 
     fn free(&mut self, broker: &BrokerId) {
-        let port = self.kept.remove(broker);
-        self.used.remove(broker);
-        self.refused.remove(broker);
+        let port = self.assigned.remove(broker);
+        self.last_used.remove(broker);
+        self.last_errors.remove(broker);
         tracing::info!(?broker, port, "freed a broker's ports after 24 h without use");
-        let Some(target) = self.open.remove(broker) else { return };
+        let Some(target) = self.targets.remove(broker) else { return };
         // Disconnects any client that is connecting right now.
         target.send_replace(None);
-        let given = self.published.load_full();
-        self.published.rcu(|given| {
-            let mut given = BTreeMap::clone(given);
-            given.remove(broker);
-            given
+        let bound = self.published.load_full();
+        self.published.rcu(|bound| {
+            let mut bound = BTreeMap::clone(bound);
+            bound.remove(broker);
+            bound
         });
-        if let Some(Given { port, lease }) = given.get(broker) {
+        if let Some(BoundPort { port, lease }) = bound.get(broker) {
             lease.free();
-            self.ports.freed(*port);
+            self.ports.mark_free(*port);
         }
     }
 
-    async fn keep(&mut self) -> Result<(), EndpointError> {
-        if self.written == self.kept {
+    async fn save(&mut self) -> Result<(), EndpointError> {
+        if self.saved == self.assigned {
             return Ok(());
         }
-        let written = json_file::write(&self.file, file_format::Saved::of(&self.kept)).await;
+        let written =
+            json_file::write(&self.file, file_format::EndpointsFile::new(&self.assigned)).await;
         written.map_err(|err| EndpointError::Kept {
             file: self.file.display().to_string(),
             why: err.to_string(),
         })?;
-        self.written = self.kept.clone();
+        self.saved = self.assigned.clone();
         Ok(())
     }
 
-    async fn hand_on(&mut self, broker: BrokerId, pair: Pair) -> Result<(), EndpointError> {
+    async fn publish(&mut self, broker: BrokerId, pair: PortPair) -> Result<(), EndpointError> {
         let address = self.cluster.borrow().get(&broker).cloned();
         let (target, watched) = watch::channel(address);
         let port = pair.port;
@@ -418,34 +419,34 @@ impl Owner {
             broker: broker.clone(),
             port,
             lease: lease.clone(),
-            listeners: pair.listeners(),
+            listeners: pair.into_listeners(),
             target: watched,
         };
         let sent = self.created.send(endpoint).await;
         sent.map_err(|_| EndpointError::Stopping)?;
-        self.open.insert(broker.clone(), target);
-        self.used.insert(broker.clone(), self.clock.monotonic());
-        let new = Given { port, lease };
-        self.published.rcu(|given| {
-            let mut given = BTreeMap::clone(given);
-            given.insert(broker.clone(), new.clone());
-            given
+        self.targets.insert(broker.clone(), target);
+        self.last_used.insert(broker.clone(), self.clock.monotonic());
+        let new = BoundPort { port, lease };
+        self.published.rcu(|bound| {
+            let mut bound = BTreeMap::clone(bound);
+            bound.insert(broker.clone(), new.clone());
+            bound
         });
         Ok(())
     }
 }
 
-fn lead(target: &watch::Sender<Option<String>>, address: Option<&String>) {
-    target.send_if_modified(|now| {
-        let changed = now.as_ref() != address;
+fn set_target(target: &watch::Sender<Option<String>>, address: Option<&String>) {
+    target.send_if_modified(|current| {
+        let changed = current.as_ref() != address;
         if changed {
-            *now = address.cloned();
+            *current = address.cloned();
         }
         changed
     });
 }
 
-fn is_taken(err: &io::Error) -> bool {
+fn is_port_unavailable(err: &io::Error) -> bool {
     matches!(err.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied)
 }
 

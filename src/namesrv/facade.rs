@@ -20,38 +20,39 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 
-use self::response::{Answered, Answering};
+use self::response::{FacadeResponse, Responder};
 use super::endpoints::Endpoints;
 use super::routes::LastRoutes;
 use crate::clock::Clock;
 use crate::metrics::{Metrics, Why};
 use crate::net::accept::accept;
-use crate::net::reset::Client;
-use crate::net::stream::Wire;
-use crate::net::tls::Doorman;
+use crate::net::reset::ClientStream;
+use crate::net::stream::MaybeTlsStream;
+use crate::net::tls::ClientAcceptor;
 use crate::remoting::frame::{Frame, PREFIX_LEN, Prefix, foreign_protocol};
 use crate::remoting::header::Header;
 use crate::shutdown::{Stage, Stopping};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::util::budget::{Budget, Spent};
-use crate::util::log_limit::Quiet;
+use crate::util::budget::{Budget, BudgetPermit};
+use crate::util::log_limit::LogLimiter;
 
 /// The same idle timeout as a stock name server's.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// During shutdown: the idle time after which a client is disconnected, and the maximum wait.
-const STOPPING: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+const SHUTDOWN_DISCONNECT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// As above, when the proxy cannot serve routes. Shorter, because each failed query fails a send.
-const IN_VAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+const FAILOVER_DISCONNECT: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_secs(1));
 /// Concurrent requests per connection. Further requests stay in the socket.
-const IN_FLIGHT: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 /// The time limit for receiving a large frame, which occupies part of the memory budget.
-const STALLED: Duration = Duration::from_secs(30);
+const LARGE_FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Frames up to this size are not counted against the budget.
-const SMALL: usize = 16 * 1024;
-const READ: usize = 4 * 1024;
+const MAX_SMALL_FRAME_BYTES: usize = 16 * 1024;
+const MIN_READ_BYTES: usize = 4 * 1024;
 /// The largest step in which a frame's buffer grows.
-const GROW: usize = 256 * 1024;
+const MAX_READ_BYTES: usize = 256 * 1024;
 
 /// The facade's dependencies and limits.
 #[derive(Clone)]
@@ -84,9 +85,13 @@ pub async fn serve(listener: TcpListener, parts: Parts) {
 }
 
 /// Like [`serve`], with optional TLS for clients.
-pub(crate) async fn serve_with(listener: TcpListener, parts: Parts, doorman: Option<Arc<Doorman>>) {
+pub(crate) async fn serve_with(
+    listener: TcpListener,
+    parts: Parts,
+    tls_acceptor: Option<Arc<ClientAcceptor>>,
+) {
     let facade = Arc::new(Facade {
-        answering: Answering {
+        responder: Responder {
             nameservers: parts.nameservers,
             cluster: parts.cluster,
             endpoints: parts.endpoints,
@@ -95,26 +100,26 @@ pub(crate) async fn serve_with(listener: TcpListener, parts: Parts, doorman: Opt
         budget: parts.budget,
         metrics: parts.metrics,
         clock: parts.clock,
-        quiet: Quiet::default(),
+        log_limiter: LogLimiter::default(),
         connections: Arc::new(Semaphore::new(parts.max_connections)),
         tasks: TaskTracker::new(),
-        doorman,
+        tls_acceptor,
     });
     facade.accept(listener, parts.stopping).await;
     facade.tasks.close();
     facade.tasks.wait().await;
-    facade.answering.routes.flush().await;
+    facade.responder.routes.flush().await;
 }
 
 struct Facade {
-    answering: Answering,
+    responder: Responder,
     budget: Budget,
     metrics: Metrics,
     clock: Arc<dyn Clock>,
-    quiet: Quiet,
+    log_limiter: LogLimiter,
     connections: Arc<Semaphore>,
     tasks: TaskTracker,
-    doorman: Option<Arc<Doorman>>,
+    tls_acceptor: Option<Arc<ClientAcceptor>>,
 }
 
 impl Facade {
@@ -136,7 +141,7 @@ impl Facade {
     }
 
     fn open(self: &Arc<Self>, socket: TcpStream, peer: SocketAddr, stopping: Stopping) {
-        let Ok(place) = Arc::clone(&self.connections).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
             if let Some(unlogged) = self.may_log("full") {
                 tracing::error!(%peer, unlogged, "client rejected: too many name server connections");
             }
@@ -144,95 +149,98 @@ impl Facade {
         };
         let facade = Arc::clone(self);
         self.tasks.spawn(async move {
-            if let Err(Rejected { kind, why }) = facade.serve_one(socket, stopping).await {
+            if let Err(ConnectionRejection { kind, why }) =
+                facade.serve_connection(socket, stopping).await
+            {
                 facade.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
                 if let Some(unlogged) = facade.may_log(kind) {
                     tracing::warn!(%peer, kind, why, unlogged, "name server connection closed");
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 
-    async fn serve_one(
+    async fn serve_connection(
         self: &Arc<Self>,
         socket: TcpStream,
         mut stopping: Stopping,
-    ) -> Result<(), Rejected> {
-        let wire = match &self.doorman {
+    ) -> Result<(), ConnectionRejection> {
+        let stream = match &self.tls_acceptor {
             None => socket.into(),
-            Some(doorman) => {
-                let welcomed = tokio::select! {
+            Some(tls_acceptor) => {
+                let handshake = tokio::select! {
                     biased;
                     () = stopping.reached(Stage::LameDuck) => return Ok(()),
-                    welcomed = doorman.welcome(socket) => welcomed,
+                    handshake = tls_acceptor.accept(socket) => handshake,
                 };
-                match welcomed {
-                    Ok(wire) => wire,
+                match handshake {
+                    Ok(stream) => stream,
                     Err(why) => {
-                        let rejected = |kind| Err(Rejected { kind, why: why.to_string() });
+                        let rejected =
+                            |kind| Err(ConnectionRejection { kind, why: why.to_string() });
                         return why.kind().map_or(Ok(()), rejected);
                     }
                 }
             }
         };
-        let mut connection = Connection::new(wire, self);
-        let ended = connection.run(stopping).await;
-        if connection.leaves.is_some() {
-            Client::new(connection.socket).end().await;
+        let mut connection = Connection::new(stream, self);
+        let result = connection.run(stopping).await;
+        if connection.disconnect.is_some() {
+            ClientStream::new(connection.socket).close().await;
         }
-        ended
+        result
     }
 
     fn may_log(&self, kind: &'static str) -> Option<u64> {
-        self.quiet.may_log(kind, self.clock.monotonic())
+        self.log_limiter.may_log(kind, self.clock.monotonic())
     }
 }
 
 /// Why a client's input caused its connection to be closed.
-struct Rejected {
+struct ConnectionRejection {
     /// A metric label: the detected protocol, or the kind of error.
     kind: &'static str,
     why: String,
 }
 
 /// The memory budget reserved for a large frame while it is being read.
-struct Share {
-    spent: Spent,
-    whole_by: Instant,
+struct FrameReservation {
+    permit: BudgetPermit,
+    deadline: Instant,
 }
 
 struct Connection<'a> {
-    socket: Wire,
+    socket: MaybeTlsStream,
     facade: &'a Arc<Facade>,
     buffer: BytesMut,
-    spent: Option<Share>,
+    reservation: Option<FrameReservation>,
     /// No frame has been decoded yet, so invalid input may be another protocol.
-    fresh: bool,
-    requests: JoinSet<Answered>,
+    is_first_frame: bool,
+    requests: JoinSet<FacadeResponse>,
     /// The time of the last read or write.
-    busy_at: Instant,
+    last_active: Instant,
     /// The idle timeout and the deadline of a scheduled disconnect. A client only tries its next
     /// name server address after its connection has closed.
-    leaves: Option<(Duration, Instant)>,
+    disconnect: Option<(Duration, Instant)>,
 }
 
 impl<'a> Connection<'a> {
-    fn new(socket: Wire, facade: &'a Arc<Facade>) -> Self {
+    fn new(socket: MaybeTlsStream, facade: &'a Arc<Facade>) -> Self {
         Self {
             socket,
             facade,
             buffer: BytesMut::new(),
-            spent: None,
-            fresh: true,
+            reservation: None,
+            is_first_frame: true,
             requests: JoinSet::new(),
-            busy_at: Instant::now(),
-            leaves: None,
+            last_active: Instant::now(),
+            disconnect: None,
         }
     }
 
     /// Returns `Ok` on a disconnect or shutdown. Requests still in flight are abandoned.
-    async fn run(&mut self, mut stopping: Stopping) -> Result<(), Rejected> {
+    async fn run(&mut self, mut stopping: Stopping) -> Result<(), ConnectionRejection> {
         // Avoids waiting for delayed ACKs. A failure only affects latency.
         drop(self.socket.socket().set_nodelay(true));
         let mut stopping_soon = stopping.clone();
@@ -240,81 +248,81 @@ impl<'a> Connection<'a> {
         loop {
             let draining = stage == Stage::Draining;
             if !draining {
-                self.take_requests()?;
+                self.spawn_requests()?;
             }
             let busy = !self.requests.is_empty();
             if draining && !busy {
                 return Ok(());
             }
-            let reading = !draining && self.requests.len() < IN_FLIGHT;
+            let reading = !draining && self.requests.len() < MAX_IN_FLIGHT;
             let next = if stage == Stage::Running { Stage::LameDuck } else { Stage::Draining };
-            let ends_at = self.ends_at();
+            let close_at = self.close_at();
             tokio::select! {
                 () = stopping.reached(Stage::Cut) => return Ok(()),
                 () = stopping_soon.reached(next), if !draining => {
                     stage = next;
-                    self.leave(STOPPING);
+                    self.schedule_disconnect(SHUTDOWN_DISCONNECT);
                 }
                 Some(done) = self.requests.join_next(), if busy => {
-                    let Answered { frame, elsewhere } = done.unwrap_or_default();
-                    if elsewhere {
-                        self.leave(IN_VAIN);
+                    let FacadeResponse { frame, should_disconnect } = done.unwrap_or_default();
+                    if should_disconnect {
+                        self.schedule_disconnect(FAILOVER_DISCONNECT);
                     }
                     if !self.write(&frame.unwrap_or_default(), &mut stopping).await {
                         return Ok(());
                     }
-                    self.busy_at = Instant::now();
+                    self.last_active = Instant::now();
                 }
-                read = read(&mut self.socket, &mut self.buffer, &mut self.spent, &self.facade.budget),
+                read = read(&mut self.socket, &mut self.buffer, &mut self.reservation, &self.facade.budget),
                     if reading =>
                 {
                     match read {
-                        Ok(1..) => self.busy_at = Instant::now(),
+                        Ok(1..) => self.last_active = Instant::now(),
                         Ok(0) | Err(_) => return Ok(()),
                     }
                 }
-                () = sleep_until(ends_at), if !busy => return Ok(()),
+                () = sleep_until(close_at), if !busy => return Ok(()),
             }
         }
     }
 
     /// Disconnects the client after its current run of requests, so that it fails over.
-    fn leave(&mut self, (pause, within): (Duration, Duration)) {
-        self.leaves.get_or_insert_with(|| (pause, Instant::now() + within));
+    fn schedule_disconnect(&mut self, (idle, max_wait): (Duration, Duration)) {
+        self.disconnect.get_or_insert_with(|| (idle, Instant::now() + max_wait));
     }
 
     /// When to close the connection, provided that no request is in flight.
-    fn ends_at(&self) -> Instant {
-        match self.leaves {
-            Some((pause, by)) => by.min(self.busy_at + pause),
-            None => self.busy_at + IDLE,
+    fn close_at(&self) -> Instant {
+        match self.disconnect {
+            Some((idle, deadline)) => deadline.min(self.last_active + idle),
+            None => self.last_active + IDLE_TIMEOUT,
         }
     }
 
     /// Returns `false` if the client has disconnected or stopped reading, or shutdown timed out.
-    async fn write(&mut self, answer: &[u8], stopping: &mut Stopping) -> bool {
+    async fn write(&mut self, response: &[u8], stopping: &mut Stopping) -> bool {
         tokio::select! {
-            written = timeout(IDLE, self.socket.write_all(answer)) => matches!(written, Ok(Ok(()))),
+            written = timeout(IDLE_TIMEOUT, self.socket.write_all(response)) => matches!(written, Ok(Ok(()))),
             () = stopping.reached(Stage::Cut) => false,
         }
     }
 
     /// Spawns a task for each complete frame, up to [`MAX_IN_FLIGHT`].
-    fn take_requests(&mut self) -> Result<(), Rejected> {
-        while self.requests.len() < IN_FLIGHT {
+    fn spawn_requests(&mut self) -> Result<(), ConnectionRejection> {
+        while self.requests.len() < MAX_IN_FLIGHT {
             let taken = Frame::take(&mut self.buffer);
-            let Some(frame) = taken.map_err(|err| self.rejected(&err.to_string()))? else {
+            let Some(frame) = taken.map_err(|err| self.rejection(&err.to_string()))? else {
                 break;
             };
             let header = Header::decode_shared(frame.serialize(), &frame.shared_header())
-                .map_err(|err| self.rejected(&err.to_string()))?;
-            self.fresh = false;
+                .map_err(|err| self.rejection(&err.to_string()))?;
+            self.is_first_frame = false;
             let facade = Arc::clone(self.facade);
-            let spent = self.spent.take().map(|share| share.spent);
+            let permit = self.reservation.take().map(|reservation| reservation.permit);
             self.requests.spawn(async move {
-                let answer = facade.answering.answer(frame, header).await;
-                drop(spent);
-                answer
+                let response = facade.responder.respond(frame, header).await;
+                drop(permit);
+                response
             });
         }
         if self.buffer.is_empty() {
@@ -324,33 +332,34 @@ impl<'a> Connection<'a> {
         Ok(())
     }
 
-    fn rejected(&self, why: &str) -> Rejected {
-        let guess = foreign_protocol(&self.buffer).filter(|_| self.fresh);
-        Rejected { kind: guess.unwrap_or("not a frame"), why: why.to_owned() }
+    fn rejection(&self, why: &str) -> ConnectionRejection {
+        let protocol = foreign_protocol(&self.buffer).filter(|_| self.is_first_frame);
+        ConnectionRejection { kind: protocol.unwrap_or("not a frame"), why: why.to_owned() }
     }
 }
 
 /// Reads the available bytes. A large frame first reserves memory budget; its buffer then grows as
 /// data arrives, until its deadline. Cancel safe.
 async fn read(
-    socket: &mut Wire,
+    socket: &mut MaybeTlsStream,
     buffer: &mut BytesMut,
-    share: &mut Option<Share>,
+    reservation: &mut Option<FrameReservation>,
     budget: &Budget,
 ) -> io::Result<usize> {
-    let begun = Prefix::parse(buffer).ok().flatten();
-    let frame_len = begun.map_or(PREFIX_LEN, |prefix| prefix.frame_len());
-    if frame_len > SMALL && share.is_none() {
-        let spent = budget.take(frame_len).await;
-        *share = Some(Share { spent, whole_by: Instant::now() + STALLED });
+    let partial = Prefix::parse(buffer).ok().flatten();
+    let frame_len = partial.map_or(PREFIX_LEN, |prefix| prefix.frame_len());
+    if frame_len > MAX_SMALL_FRAME_BYTES && reservation.is_none() {
+        let permit = budget.take(frame_len).await;
+        *reservation =
+            Some(FrameReservation { permit, deadline: Instant::now() + LARGE_FRAME_TIMEOUT });
     }
     loop {
-        match share {
-            Some(share) => timeout_at(share.whole_by, socket.readable()).await?,
+        match reservation {
+            Some(reservation) => timeout_at(reservation.deadline, socket.readable()).await?,
             None => socket.readable().await,
         }
         let missing = frame_len.saturating_sub(buffer.len());
-        buffer.reserve(missing.clamp(READ, GROW));
+        buffer.reserve(missing.clamp(MIN_READ_BYTES, MAX_READ_BYTES));
         if let Some(read) = socket.read_now(buffer).await {
             return read;
         }

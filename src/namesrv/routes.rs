@@ -54,7 +54,7 @@ struct Inner {
 struct State {
     table: RouteTable,
     /// Whether there are unsaved changes.
-    unwritten: bool,
+    dirty: bool,
     /// Cached responses served during the current outage; `None` if there is no outage.
     outage: Option<u64>,
 }
@@ -64,10 +64,10 @@ impl LastRoutes {
     pub fn start(settings: RouteSettings, clock: Arc<dyn Clock>, metrics: Metrics) -> Self {
         let table = file_format::read(&settings.file);
         tracing::debug!(routes = table.len(), "loaded cached routes");
-        let state = Mutex::new(State { table, unwritten: false, outage: None });
+        let state = Mutex::new(State { table, dirty: false, outage: None });
         let shared = Arc::new(Inner { state, changed: Notify::new(), clock, metrics });
-        let (flush, asked) = mpsc::channel(1);
-        tokio::spawn(keep(Arc::clone(&shared), settings, asked));
+        let (flush, flushes) = mpsc::channel(1);
+        tokio::spawn(run_writer(Arc::clone(&shared), settings, flushes));
         Self { shared, flush }
     }
 
@@ -83,7 +83,7 @@ impl LastRoutes {
                 state.table.quotes = Some(quoted);
             }
             let changed = state.table.put(topic, plain.into());
-            state.unwritten |= changed;
+            state.dirty |= changed;
             changed
         };
         if changed {
@@ -96,13 +96,13 @@ impl LastRoutes {
     /// persists, because a restarted name server knows no topics at first.
     pub fn unknown(&self, topic: &str) {
         let now = self.shared.clock.monotonic();
-        let gone = {
+        let evicted = {
             let mut state = self.shared.state();
-            let gone = state.table.deny(topic, now);
-            state.unwritten |= gone;
-            gone
+            let evicted = state.table.mark_unknown(topic, now);
+            state.dirty |= evicted;
+            evicted
         };
-        if gone {
+        if evicted {
             self.shared.changed.notify_one();
         }
     }
@@ -164,10 +164,10 @@ impl Inner {
 }
 
 /// Writes the file shortly after each change, and on each flush request.
-async fn keep(
+async fn run_writer(
     shared: Arc<Inner>,
     settings: RouteSettings,
-    mut asked: mpsc::Receiver<oneshot::Sender<()>>,
+    mut flushes: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
     let mut due = None;
     let mut failing = false;
@@ -178,7 +178,7 @@ async fn keep(
                 None => shared.changed.notified().await,
             }
         };
-        let asker = tokio::select! {
+        let waiter = tokio::select! {
             () = wait => {
                 if due.is_none() {
                     due = Some(Instant::now() + settings.write_after);
@@ -186,12 +186,12 @@ async fn keep(
                 }
                 None
             }
-            asker = asked.recv() => match asker {
-                Some(asker) => Some(asker),
+            waiter = flushes.recv() => match waiter {
+                Some(waiter) => Some(waiter),
                 None => return,
             },
         };
-        let written = write(&shared, &settings.file).await;
+        let written = save(&shared, &settings.file).await;
         // Retry a failed write, but log only the first failure.
         due = written.is_err().then(|| Instant::now() + settings.write_after);
         match written {
@@ -202,24 +202,24 @@ async fn keep(
             Err(_) => {}
             Ok(()) => failing = false,
         }
-        if let Some(asker) = asker {
-            let _asker_is_gone = asker.send(());
+        if let Some(waiter) = waiter {
+            let _waiter_dropped = waiter.send(());
         }
     }
 }
 
-async fn write(shared: &Inner, file: &Path) -> Result<(), String> {
+async fn save(shared: &Inner, file: &Path) -> Result<(), String> {
     let (routes, quotes) = {
         let mut state = shared.state();
-        if !std::mem::take(&mut state.unwritten) {
+        if !std::mem::take(&mut state.dirty) {
             return Ok(());
         }
         (state.table.all(), state.table.quotes)
     };
-    let written = disk::json_file::write(file, file_format::Saved::of(&routes, quotes)).await;
+    let written = disk::json_file::write(file, file_format::RoutesFile::new(&routes, quotes)).await;
     let outcome = written.map_err(|err| err.to_string());
     if outcome.is_err() {
-        shared.state().unwritten = true;
+        shared.state().dirty = true;
     }
     outcome
 }

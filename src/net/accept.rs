@@ -9,27 +9,27 @@ use tokio::time::sleep;
 
 use crate::util::backoff::Backoff;
 
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Returns the next connection. Errors that the client did not cause, such as running out of file
 /// descriptors or memory, are passed to `on_error` and retried with backoff.
 pub(crate) async fn accept(
     listener: &TcpListener,
-    failed: impl Fn(io::Error),
+    on_error: impl Fn(io::Error),
 ) -> (TcpStream, SocketAddr) {
-    let mut pauses = PAUSES;
+    let mut backoff = ACCEPT_BACKOFF;
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
-            Err(err) if is_the_clients(&err) => tracing::debug!(%err, "client left before accept"),
+            Err(err) if is_client_error(&err) => tracing::debug!(%err, "client left before accept"),
             Err(err) => {
-                failed(err);
-                sleep(pauses.next()).await;
+                on_error(err);
+                sleep(backoff.next()).await;
             }
         }
     }
 }
 
-fn is_the_clients(err: &io::Error) -> bool {
+fn is_client_error(err: &io::Error) -> bool {
     matches!(err.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }

@@ -12,64 +12,67 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use self::unacked_bytes::unacknowledged;
-use crate::net::stream::Wire;
-use crate::net::tls::{Doorman, Unwelcome};
+use self::unacked_bytes::unacked_bytes;
+use crate::net::stream::MaybeTlsStream;
+use crate::net::tls::{AcceptError, ClientAcceptor};
 use crate::util::backoff::Backoff;
 
 /// How long to wait for the client to acknowledge the last data.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+const ACK_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 /// Time for the client to read its responses and finish writing. A Java client that sees the reset
 /// during a write does not fail its other pending requests.
-const SETTLED_AFTER: Duration = Duration::from_millis(50);
+const RESET_DELAY: Duration = Duration::from_millis(50);
 
 /// A client connection that is reset on drop. After writing to it, use [`Self::close`] instead.
 #[derive(Debug)]
-pub(crate) struct Client(Wire);
+pub(crate) struct ClientStream(MaybeTlsStream);
 
-impl Client {
-    pub(crate) fn new(wire: impl Into<Wire>) -> Self {
-        let wire = wire.into();
-        if let Err(err) = wire.socket().set_zero_linger() {
+impl ClientStream {
+    pub(crate) fn new(stream: impl Into<MaybeTlsStream>) -> Self {
+        let stream = stream.into();
+        if let Err(err) = stream.socket().set_zero_linger() {
             tracing::debug!(%err, "SO_LINGER");
         }
-        Self(wire)
+        Self(stream)
     }
 
     /// Performs the TLS handshake if the client starts one.
-    pub(crate) async fn welcomed(self, doorman: &Doorman) -> Result<Self, Unwelcome> {
+    pub(crate) async fn negotiate_tls(
+        self,
+        acceptor: &ClientAcceptor,
+    ) -> Result<Self, AcceptError> {
         match self.0 {
-            Wire::Plain(socket) => doorman.welcome(socket).await.map(Self::new),
-            Wire::Tls(_) => Ok(self),
+            MaybeTlsStream::Plain(socket) => acceptor.accept(socket).await.map(Self::new),
+            MaybeTlsStream::Tls(_) => Ok(self),
         }
     }
 
     /// Waits up to [`ACK_TIMEOUT`] for all data to be acknowledged, then resets the connection.
-    pub(crate) async fn end(self) {
+    pub(crate) async fn close(self) {
         let acknowledged = async {
-            let mut pauses = PAUSES;
+            let mut backoff = ACK_POLL_BACKOFF;
             // If the count is unavailable, wait for the full timeout.
-            while unacknowledged(self.0.socket()).unwrap_or(1) > 0 {
-                sleep(pauses.next()).await;
+            while unacked_bytes(self.0.socket()).unwrap_or(1) > 0 {
+                sleep(backoff.next()).await;
             }
         };
-        if timeout(ACKNOWLEDGED_WITHIN, acknowledged).await.is_err() {
+        if timeout(ACK_TIMEOUT, acknowledged).await.is_err() {
             tracing::debug!("client did not acknowledge its last responses before the reset");
         }
-        sleep(SETTLED_AFTER).await;
+        sleep(RESET_DELAY).await;
     }
 }
 
-impl Deref for Client {
-    type Target = Wire;
-    fn deref(&self) -> &Wire {
+impl Deref for ClientStream {
+    type Target = MaybeTlsStream;
+    fn deref(&self) -> &MaybeTlsStream {
         &self.0
     }
 }
 
-impl DerefMut for Client {
-    fn deref_mut(&mut self) -> &mut Wire {
+impl DerefMut for ClientStream {
+    fn deref_mut(&mut self) -> &mut MaybeTlsStream {
         &mut self.0
     }
 }
@@ -85,34 +88,34 @@ mod tests {
 
     use super::*;
 
-    async fn pair() -> (TcpStream, Client) {
+    async fn pair() -> (TcpStream, ClientStream) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let theirs = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (ours, _) = listener.accept().await.unwrap();
-        (theirs, Client::new(ours))
+        let remote = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (local, _) = listener.accept().await.unwrap();
+        (remote, ClientStream::new(local))
     }
 
     #[tokio::test]
     async fn a_dropped_connection_is_reset() {
-        let (mut theirs, ours) = pair().await;
-        drop(ours);
-        let err = theirs.read(&mut [0]).await.unwrap_err();
+        let (mut remote, local) = pair().await;
+        drop(local);
+        let err = remote.read(&mut [0]).await.unwrap_err();
         assert_eq!(err.kind(), ErrorKind::ConnectionReset);
     }
 
     #[tokio::test]
-    async fn all_that_was_written_arrives_before_the_reset() {
-        let (mut theirs, mut ours) = pair().await;
+    async fn written_data_arrives_before_the_reset() {
+        let (mut remote, mut local) = pair().await;
         // Larger than the socket buffers.
         let written = vec![7; 16 << 20];
         let (sent, received) = tokio::join!(
             async {
-                ours.write_all(&written).await.unwrap();
-                ours.end().await;
+                local.write_all(&written).await.unwrap();
+                local.close().await;
             },
             async {
                 let mut received = Vec::new();
-                let err = theirs.read_to_end(&mut received).await.unwrap_err();
+                let err = remote.read_to_end(&mut received).await.unwrap_err();
                 assert_eq!(err.kind(), ErrorKind::ConnectionReset);
                 received
             }
@@ -122,25 +125,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_takes_nothing_is_waited_for_a_second() {
-        let (mut theirs, ours) = pair().await;
-        while ours.socket().try_write(&[7; 65_536]).is_ok() {}
-        let begun = Instant::now();
-        ours.end().await;
-        let took = begun.elapsed();
-        assert!(took >= ACKNOWLEDGED_WITHIN && took < 3 * ACKNOWLEDGED_WITHIN, "{took:?}");
-        let err = theirs.read_to_end(&mut Vec::new()).await.unwrap_err();
+    async fn close_times_out_if_client_does_not_read() {
+        let (mut remote, local) = pair().await;
+        while local.socket().try_write(&[7; 65_536]).is_ok() {}
+        let started = Instant::now();
+        local.close().await;
+        let took = started.elapsed();
+        assert!(took >= ACK_TIMEOUT && took < 3 * ACK_TIMEOUT, "{took:?}");
+        let err = remote.read_to_end(&mut Vec::new()).await.unwrap_err();
         assert_eq!(err.kind(), ErrorKind::ConnectionReset);
     }
 
     #[tokio::test]
-    async fn a_client_that_is_gone_is_not_waited_for() {
-        let (theirs, ours) = pair().await;
-        while ours.socket().try_write(&[7; 65_536]).is_ok() {}
-        theirs.set_zero_linger().unwrap();
-        drop(theirs);
-        let begun = Instant::now();
-        ours.end().await;
-        assert!(begun.elapsed() < ACKNOWLEDGED_WITHIN);
+    async fn close_does_not_wait_for_disconnected_client() {
+        let (remote, local) = pair().await;
+        while local.socket().try_write(&[7; 65_536]).is_ok() {}
+        remote.set_zero_linger().unwrap();
+        drop(remote);
+        let started = Instant::now();
+        local.close().await;
+        assert!(started.elapsed() < ACK_TIMEOUT);
     }
 }

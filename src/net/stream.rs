@@ -15,21 +15,21 @@ use tokio_util::either::Either;
 
 /// A plaintext or TLS connection that can wait for data without a read buffer.
 #[derive(Debug)]
-pub(crate) enum Wire {
+pub(crate) enum MaybeTlsStream {
     Plain(TcpStream),
-    Tls(Box<Encrypted>),
+    Tls(Box<PeekableTlsStream>),
 }
 
 /// A plaintext or TLS stream without read-ahead.
 pub(crate) type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 #[derive(Debug)]
-pub(crate) struct Encrypted {
+pub(crate) struct PeekableTlsStream {
     stream: TlsStream<TcpStream>,
-    ahead: Ahead,
+    ahead: ReadAhead,
 }
 
-impl Encrypted {
+impl PeekableTlsStream {
     /// Call this before any read, or the read-ahead byte is lost.
     pub(crate) fn into_inner(self) -> TlsStream<TcpStream> {
         self.stream
@@ -37,21 +37,21 @@ impl Encrypted {
 }
 
 /// The result of reading ahead: a byte, EOF or an error.
-type Ahead = Option<io::Result<Option<u8>>>;
+type ReadAhead = Option<io::Result<Option<u8>>>;
 
-impl From<TcpStream> for Wire {
+impl From<TcpStream> for MaybeTlsStream {
     fn from(socket: TcpStream) -> Self {
         Self::Plain(socket)
     }
 }
 
-impl From<TlsStream<TcpStream>> for Wire {
+impl From<TlsStream<TcpStream>> for MaybeTlsStream {
     fn from(stream: TlsStream<TcpStream>) -> Self {
-        Self::Tls(Box::new(Encrypted { stream, ahead: None }))
+        Self::Tls(Box::new(PeekableTlsStream { stream, ahead: None }))
     }
 }
 
-impl Wire {
+impl MaybeTlsStream {
     /// The underlying TCP socket.
     pub(crate) fn socket(&self) -> &TcpStream {
         match self {
@@ -76,7 +76,7 @@ impl Wire {
                 (ReadSide::Plain(read), WriteSide::Plain(write))
             }
             Self::Tls(encrypted) => {
-                let Encrypted { stream, ahead } = &mut **encrypted;
+                let PeekableTlsStream { stream, ahead } = &mut **encrypted;
                 let (read, write) = split(stream);
                 (ReadSide::Tls(read, ahead), WriteSide::Tls(write))
             }
@@ -89,14 +89,14 @@ impl Wire {
             // The next read reports any error.
             Self::Plain(socket) => drop(socket.readable().await),
             Self::Tls(encrypted) => {
-                let Encrypted { stream, ahead } = &mut **encrypted;
-                poll_fn(|cx| look_ahead(stream, ahead, cx)).await;
+                let PeekableTlsStream { stream, ahead } = &mut **encrypted;
+                poll_fn(|cx| poll_read_ahead(stream, ahead, cx)).await;
             }
         }
     }
 
     /// Waits for data (`true`) or EOF (`false`), without consuming it.
-    pub(crate) async fn has_spoken(&mut self) -> io::Result<bool> {
+    pub(crate) async fn wait_for_data(&mut self) -> io::Result<bool> {
         self.readable().await;
         match self {
             Self::Plain(socket) => Ok(socket.peek(&mut [0]).await? > 0),
@@ -140,7 +140,7 @@ impl Wire {
 #[derive(Debug)]
 pub(crate) enum ReadSide<'a> {
     Plain(tcp::ReadHalf<'a>),
-    Tls(ReadHalf<&'a mut TlsStream<TcpStream>>, &'a mut Ahead),
+    Tls(ReadHalf<&'a mut TlsStream<TcpStream>>, &'a mut ReadAhead),
 }
 
 impl ReadSide<'_> {
@@ -148,7 +148,7 @@ impl ReadSide<'_> {
     pub(crate) async fn readable(&mut self) {
         match self {
             Self::Plain(half) => drop(half.readable().await),
-            Self::Tls(half, ahead) => poll_fn(|cx| look_ahead(half, ahead, cx)).await,
+            Self::Tls(half, ahead) => poll_fn(|cx| poll_read_ahead(half, ahead, cx)).await,
         }
     }
 }
@@ -161,7 +161,7 @@ impl AsyncRead for ReadSide<'_> {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(half) => Pin::new(half).poll_read(cx, into),
-            Self::Tls(half, ahead) => read(half, ahead, cx, into),
+            Self::Tls(half, ahead) => poll_read_available(half, ahead, cx, into),
         }
     }
 }
@@ -189,24 +189,24 @@ impl WriteSide<'_> {
 
 // === reading ahead ===
 
-fn look_ahead<R: AsyncRead + Unpin>(
+fn poll_read_ahead<R: AsyncRead + Unpin>(
     from: &mut R,
-    ahead: &mut Ahead,
+    ahead: &mut ReadAhead,
     cx: &mut Context<'_>,
 ) -> Poll<()> {
     if ahead.is_none() {
         let mut byte = [0];
         let mut into = ReadBuf::new(&mut byte);
-        let read = ready!(poll(from, cx, &mut into));
+        let read = ready!(poll_read_once(from, cx, &mut into));
         *ahead = Some(read.map(|_| into.filled().first().copied()));
     }
     Poll::Ready(())
 }
 
 /// Reads all available data, since a single read returns only one small TLS record.
-fn read<R: AsyncRead + Unpin>(
+fn poll_read_available<R: AsyncRead + Unpin>(
     from: &mut R,
-    ahead: &mut Ahead,
+    ahead: &mut ReadAhead,
     cx: &mut Context<'_>,
     into: &mut ReadBuf<'_>,
 ) -> Poll<io::Result<()>> {
@@ -220,11 +220,11 @@ fn read<R: AsyncRead + Unpin>(
         None => {}
     }
     while into.remaining() > 0 {
-        let has_some = into.filled().len() > before;
-        match poll(from, cx, into) {
+        let has_data = into.filled().len() > before;
+        match poll_read_once(from, cx, into) {
             Poll::Ready(Ok(1..)) => {}
-            Poll::Pending if has_some => break,
-            Poll::Ready(end) if has_some => {
+            Poll::Pending if has_data => break,
+            Poll::Ready(end) if has_data => {
                 *ahead = Some(end.map(|_| None));
                 break;
             }
@@ -236,7 +236,7 @@ fn read<R: AsyncRead + Unpin>(
 
 /// Returns the number of bytes read. Many peers close without `close_notify`, so that counts as a
 /// normal EOF; the frame length already reveals truncation.
-fn poll<R: AsyncRead + Unpin>(
+fn poll_read_once<R: AsyncRead + Unpin>(
     from: &mut R,
     cx: &mut Context<'_>,
     into: &mut ReadBuf<'_>,

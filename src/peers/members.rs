@@ -36,13 +36,13 @@ struct State {
     is_unsaved: bool,
 }
 
-pub(crate) struct Members {
+pub(crate) struct PeerMembers {
     file: PathBuf,
     state: Mutex<State>,
     writer: Semaphore,
 }
 
-impl Members {
+impl PeerMembers {
     pub(super) fn read(data_dir: &Path) -> io::Result<Self> {
         let file = data_dir.join("peers.json");
         let state = Mutex::new(json_file::try_read(&file)?.unwrap_or_default());

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_unknown_only_if_every_proxy_says_so() {
+    fn not_found_only_if_every_proxy_returns_404() {
         assert_eq!(merged([404, 404], &[]).unwrap_err().status(), 404);
         assert_eq!(merged([404, 401], &[]).unwrap_err().detail, "b: failed");
         let problem = merged([404, 404], &["c"]).unwrap_err();

@@ -10,22 +10,26 @@ use super::Peers;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::clock::Clock;
-use crate::dispatch::override_store::Helm;
-use crate::dispatch::overrides::Steering;
+use crate::dispatch::override_store::OverrideStore;
+use crate::dispatch::overrides::Overrides;
 use crate::dispatch::startup_gate::StartupGuard;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Peers {
     /// Deliveries start after the first round, so a proxy that was down catches up first.
-    pub(crate) async fn synchronize(self: Arc<Self>, overrides: Arc<Helm>, guard: StartupGuard) {
+    pub(crate) async fn synchronize(
+        self: Arc<Self>,
+        overrides: Arc<OverrideStore>,
+        guard: StartupGuard,
+    ) {
         let mut guard = Some(guard);
         loop {
             let mut fan_out = self.fan_out();
             let responses = fan_out.send(|_| Request::get(path::OVERRIDES)).await;
             let mut others = Vec::new();
             for (peer, response) in responses {
-                match response.json::<Steering>() {
+                match response.json::<Overrides>() {
                     Ok(theirs) => others.push(theirs),
                     // Release 89519ed has no such route.
                     Err(problem) if problem.is_not_found() => {}
@@ -43,7 +47,7 @@ impl Peers {
                 self.log_sync_error(&err.to_string());
             }
             // A peer need not have this proxy in its own --peers.
-            let own = overrides.steering();
+            let own = overrides.current();
             if others.iter().any(|theirs| theirs.is_behind(&own, overrides.now_ms())) {
                 fan_out.send(|_| Request::new(Method::PUT, path::OVERRIDES).json(&own)).await;
             }

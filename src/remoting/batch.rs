@@ -12,7 +12,7 @@ use bytes::BufMut;
 use super::properties::Properties;
 
 /// Length of the size, magic and CRC fields.
-const IGNORED: usize = 12;
+const IGNORED_PREFIX_LEN: usize = 12;
 
 /// One message of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,8 +42,8 @@ impl<'a> Entries<'a> {
         Self { rest: body }
     }
 
-    fn entry(&mut self) -> Option<Entry<'a>> {
-        self.take(IGNORED)?;
+    fn next_entry(&mut self) -> Option<Entry<'a>> {
+        self.take(IGNORED_PREFIX_LEN)?;
         let flag = self.take(4)?.try_into().ok().map(i32::from_be_bytes)?;
         let len = self.take(4)?.try_into().ok().map(i32::from_be_bytes)?;
         let body = self.take(usize::try_from(len).ok()?)?;
@@ -66,7 +66,7 @@ impl<'a> Iterator for Entries<'a> {
         if self.rest.is_empty() {
             return None;
         }
-        let entry = self.entry().ok_or(Malformed);
+        let entry = self.next_entry().ok_or(Malformed);
         if entry.is_err() {
             self.rest = &[];
         }
@@ -79,7 +79,8 @@ impl<'a> Iterator for Entries<'a> {
 pub fn put_entry(out: &mut Vec<u8>, flag: i32, body: &[u8], properties: &[u8]) -> Option<()> {
     let body_len = i32::try_from(body.len()).ok()?;
     let properties_len = i16::try_from(properties.len()).ok()?;
-    let size = i32::try_from(IGNORED + 4 + 4 + body.len() + 2 + properties.len()).ok()?;
+    let size =
+        i32::try_from(IGNORED_PREFIX_LEN + 4 + 4 + body.len() + 2 + properties.len()).ok()?;
     out.put_i32(size);
     // Magic and CRC, which the broker fills in itself.
     out.put_i64(0);
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn entries_round_trip() {
         let mut out = Vec::new();
         put_entry(&mut out, 7, b"one", b"A\x01b").unwrap();
         assert_eq!(out[..20], [0, 0, 0, 28, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 3]);
@@ -115,7 +116,7 @@ mod tests {
 
     /// An entry with flag -1 and an invalid size field, which the broker ignores.
     fn entry(body: &[u8], properties: &[u8]) -> Vec<u8> {
-        let mut bytes = vec![0xff; IGNORED + 4];
+        let mut bytes = vec![0xff; IGNORED_PREFIX_LEN + 4];
         bytes.extend(i32::try_from(body.len()).unwrap().to_be_bytes());
         bytes.extend(body);
         bytes.extend(i16::try_from(properties.len()).unwrap().to_be_bytes());
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_walked_by_their_lengths() {
+    fn parser_follows_body_and_property_lengths() {
         let body = [entry(b"one", b"DELAY\x013"), entry(b"", b"")].concat();
         let entries: Vec<_> = Entries::new(&body).collect();
         let [Ok(first), Ok(second)] = entries[..] else {
@@ -138,18 +139,18 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_body_ends_with_what_cannot_be_read() {
+    fn truncated_body_is_malformed() {
         let whole = entry(b"one", b"A\x01b");
         for len in 1..whole.len() {
             let cut: Vec<_> = Entries::new(&whole[..len]).collect();
             assert_eq!(cut, [Err(Malformed)], "{len} bytes");
         }
         let mut negative = whole.clone();
-        negative[IGNORED + 4] = 0x80;
+        negative[IGNORED_PREFIX_LEN + 4] = 0x80;
         assert_eq!(Entries::new(&negative).last(), Some(Err(Malformed)));
-        let mut behind = whole.clone();
-        behind.push(0);
-        let entries: Vec<_> = Entries::new(&behind).map(|e| e.is_ok()).collect();
+        let mut trailing = whole.clone();
+        trailing.push(0);
+        let entries: Vec<_> = Entries::new(&trailing).map(|e| e.is_ok()).collect();
         assert_eq!(entries, [true, false]);
     }
 }

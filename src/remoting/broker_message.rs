@@ -16,10 +16,10 @@ use super::properties::Properties;
 
 const MAGIC: i32 = -626_843_481;
 /// sysFlag bits: the born host or the store host has an IPv6 address.
-const BORN_IN_V6: i32 = 1 << 4;
-const STORED_IN_V6: i32 = 1 << 5;
+const BORN_HOST_V6: i32 = 1 << 4;
+const STORE_HOST_V6: i32 = 1 << 5;
 /// sysFlag bits that hold the transaction state.
-const TRANSACTION: i32 = 0b1100;
+const TRANSACTION_BITS: i32 = 0b1100;
 
 /// A message as a broker stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,10 +31,10 @@ pub(crate) struct BrokerMessage {
     /// With the IPv6 and transaction bits cleared.
     pub(crate) sys_flag: i32,
     pub(crate) born_ms: i64,
-    pub(crate) born_at: SocketAddr,
+    pub(crate) born_host: SocketAddr,
     pub(crate) stored_ms: i64,
-    pub(crate) stored_at: SocketAddr,
-    pub(crate) reconsumed: i32,
+    pub(crate) store_host: SocketAddr,
+    pub(crate) reconsume_times: i32,
     pub(crate) topic: Bytes,
     pub(crate) properties: Bytes,
     pub(crate) body: Bytes,
@@ -56,11 +56,11 @@ impl BrokerMessage {
         let log_offset = rest.try_get_i64().ok()?;
         let sys_flag = rest.try_get_i32().ok()?;
         let born_ms = rest.try_get_i64().ok()?;
-        let born_at = host(&mut rest, sys_flag & BORN_IN_V6 != 0)?;
+        let born_host = take_host(&mut rest, sys_flag & BORN_HOST_V6 != 0)?;
         let stored_ms = rest.try_get_i64().ok()?;
-        let stored_at = host(&mut rest, sys_flag & STORED_IN_V6 != 0)?;
-        let reconsumed = rest.try_get_i32().ok()?;
-        let _half = rest.try_get_i64().ok()?;
+        let store_host = take_host(&mut rest, sys_flag & STORE_HOST_V6 != 0)?;
+        let reconsume_times = rest.try_get_i32().ok()?;
+        let _prepared_offset = rest.try_get_i64().ok()?;
         let body = rest.try_get_i32().ok().and_then(|len| take(&mut rest, len))?;
         let topic = rest.try_get_u8().ok().and_then(|len| take(&mut rest, len.into()))?;
         let properties = rest.try_get_i16().ok().and_then(|len| take(&mut rest, len.into()))?;
@@ -69,12 +69,12 @@ impl BrokerMessage {
             flag,
             queue_offset,
             log_offset,
-            sys_flag: sys_flag & !(BORN_IN_V6 | STORED_IN_V6 | TRANSACTION),
+            sys_flag: sys_flag & !(BORN_HOST_V6 | STORE_HOST_V6 | TRANSACTION_BITS),
             born_ms,
-            born_at,
+            born_host,
             stored_ms,
-            stored_at,
-            reconsumed,
+            store_host,
+            reconsume_times,
             topic,
             properties,
             body,
@@ -89,7 +89,7 @@ impl BrokerMessage {
     /// length field.
     pub(crate) fn write(&self, out: &mut Vec<u8>) -> Option<()> {
         let v6 = |host: &SocketAddr, bit| if host.is_ipv6() { bit } else { 0 };
-        let hosts = v6(&self.born_at, BORN_IN_V6) | v6(&self.stored_at, STORED_IN_V6);
+        let hosts = v6(&self.born_host, BORN_HOST_V6) | v6(&self.store_host, STORE_HOST_V6);
         let mut rest = Vec::with_capacity(128 + self.body.len() + self.properties.len());
         rest.put_i32(MAGIC);
         rest.put_u32(crc32fast::hash(&self.body) & 0x7FFF_FFFF);
@@ -99,10 +99,10 @@ impl BrokerMessage {
         rest.put_i64(self.log_offset);
         rest.put_i32(self.sys_flag | hosts);
         rest.put_i64(self.born_ms);
-        put_host(&mut rest, self.born_at);
+        put_host(&mut rest, self.born_host);
         rest.put_i64(self.stored_ms);
-        put_host(&mut rest, self.stored_at);
-        rest.put_i32(self.reconsumed);
+        put_host(&mut rest, self.store_host);
+        rest.put_i32(self.reconsume_times);
         rest.put_i64(0);
         rest.put_i32(i32::try_from(self.body.len()).ok()?);
         rest.put_slice(&self.body);
@@ -121,7 +121,7 @@ fn take(rest: &mut Bytes, len: i32) -> Option<Bytes> {
     Some(rest.split_to(len))
 }
 
-fn host(rest: &mut Bytes, is_v6: bool) -> Option<SocketAddr> {
+fn take_host(rest: &mut Bytes, is_v6: bool) -> Option<SocketAddr> {
     let ip: IpAddr = match is_v6 {
         true => Ipv6Addr::from_bits(rest.try_get_u128().ok()?).into(),
         false => Ipv4Addr::from_bits(rest.try_get_u32().ok()?).into(),
@@ -150,10 +150,10 @@ pub(crate) mod tests {
             log_offset: 1 << 40,
             sys_flag: 1,
             born_ms: 1_766_000_000_000,
-            born_at: "10.0.0.9:4711".parse().unwrap(),
+            born_host: "10.0.0.9:4711".parse().unwrap(),
             stored_ms: 1_766_000_000_001,
-            stored_at: "[2001:db8::1]:10911".parse().unwrap(),
-            reconsumed: 0,
+            store_host: "[2001:db8::1]:10911".parse().unwrap(),
+            reconsume_times: 0,
             topic: Bytes::from_static(b"Orders"),
             properties: Bytes::from_static(b"KEYS\x01k\x02"),
             body: Bytes::from_static(b"hello"),
@@ -161,7 +161,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back_and_no_cut_of_it() {
+    fn round_trips_and_rejects_truncated_input() {
         let mut bytes = Vec::new();
         sample().write(&mut bytes).unwrap();
         let len = bytes.len();
@@ -180,9 +180,9 @@ pub(crate) mod tests {
 
     /// The layout is that of a stock 4.9.8 broker, except for the transaction bits in sysFlag.
     #[test]
-    fn lengths_stand_where_brokers_have_them() {
+    fn layout_matches_stock_broker() {
         let mut message = sample();
-        message.stored_at = "10.0.0.1:10911".parse().unwrap();
+        message.store_host = "10.0.0.1:10911".parse().unwrap();
         let mut bytes = Vec::new();
         message.write(&mut bytes).unwrap();
         let fixed = 91;

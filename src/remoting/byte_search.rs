@@ -10,11 +10,11 @@ pub(super) fn first_of(one: u8, other: u8, bytes: &[u8]) -> Option<usize> {
     for (at, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
         // Sets the high bit of each matching byte. False positives occur only after a true match.
-        let is = |wanted: u8| {
-            let others = word ^ (ONES * u64::from(wanted));
-            others.wrapping_sub(ONES) & !others & HIGH
+        let matches_of = |wanted: u8| {
+            let diff = word ^ (ONES * u64::from(wanted));
+            diff.wrapping_sub(ONES) & !diff & HIGH
         };
-        let found = is(one) | is(other);
+        let found = matches_of(one) | matches_of(other);
         if found != 0 {
             return Some(at * 8 + found.trailing_zeros() as usize / 8);
         }
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_first_of_either_wherever_it_stands() {
+    fn finds_first_of_either_byte_at_any_offset() {
         for len in 0..40 {
             let mut text = vec![b'x'; len];
             assert_eq!(first_of(1, 2, &text), None);

@@ -13,7 +13,7 @@ pub mod request {
     pub(crate) const PULL_MESSAGE: i32 = 11;
     /// PULL_MESSAGE fields for reading at an offset without long polling. The request carries its
     /// subscription and uses a group that every broker has, so no group is created.
-    pub(crate) const PULL_AT_ONCE: [(&str, &str); 7] = [
+    pub(crate) const IMMEDIATE_PULL_FIELDS: [(&str, &str); 7] = [
         ("consumerGroup", "TOOLS_CONSUMER"),
         ("sysFlag", "4"),
         ("commitOffset", "0"),

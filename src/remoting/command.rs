@@ -35,7 +35,7 @@ impl Command {
     /// Builds a JSON request with the language and version of a Java 4.9.7 client. Set the opaque
     /// (and the flag, for a one-way request) before sending it.
     pub fn request(code: i32, ext: &[(&str, &str)], body: Bytes) -> Self {
-        let mut header = own_header(code);
+        let mut header = proxy_header(code);
         for (key, value) in ext {
             let value = Bytes::copy_from_slice(value.as_bytes());
             header.ext.set(Bytes::copy_from_slice(key.as_bytes()), value);
@@ -46,7 +46,7 @@ impl Command {
     /// Builds a response with this request's opaque and format, and the proxy's language and
     /// version.
     pub fn reply(&self, code: i32, remark: Option<&str>) -> Self {
-        let mut header = own_header(code);
+        let mut header = proxy_header(code);
         header.opaque = self.header.opaque;
         header.flag = FLAG_RESPONSE;
         header.remark = remark.map(|text| Bytes::copy_from_slice(text.as_bytes()));
@@ -79,14 +79,14 @@ impl Command {
     }
 
     fn encode_as(&self, serialize: SerializeType) -> Result<Bytes, TooLarge> {
-        let mut out = Vec::with_capacity(PREFIX_LEN + HEADER_LEN_USUAL + self.body.len());
+        let mut out = Vec::with_capacity(PREFIX_LEN + TYPICAL_HEADER_LEN + self.body.len());
         out.extend_from_slice(&[0; PREFIX_LEN]);
         self.header.encode(serialize, &mut out);
         let prefix =
             Prefix { serialize, header_len: out.len() - PREFIX_LEN, body_len: self.body.len() };
         let prefix = prefix.to_bytes().ok_or(TooLarge)?;
-        if let Some(place) = out.first_chunk_mut() {
-            *place = prefix;
+        if let Some(target) = out.first_chunk_mut() {
+            *target = prefix;
         }
         out.extend_from_slice(&self.body);
         Ok(Bytes::from(out))
@@ -94,13 +94,13 @@ impl Command {
 }
 
 /// Initial capacity for the header of a send, including its properties.
-const HEADER_LEN_USUAL: usize = 768;
+const TYPICAL_HEADER_LEN: usize = 768;
 
 /// The frame exceeds the size limit.
 struct TooLarge;
 
 /// A header with the language and version of a Java 4.9.7 peer.
-fn own_header(code: i32) -> Header {
+fn proxy_header(code: i32) -> Header {
     Header {
         code,
         language: Bytes::from_static(b"JAVA"),

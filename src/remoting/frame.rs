@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 pub const MAX_LENGTH: u32 = 16 * 1024 * 1024 - 4;
 /// The largest length field that the proxy accepts. Process-wide, like Java's
 /// `com.rocketmq.remoting.frameMaxLength`.
-static LONGEST: AtomicU32 = AtomicU32::new(MAX_LENGTH);
+static CURRENT_MAX_LENGTH: AtomicU32 = AtomicU32::new(MAX_LENGTH);
 /// Bytes before the header.
 pub const PREFIX_LEN: usize = 8;
 /// The largest header length that fits in the 24-bit field.
@@ -22,21 +22,21 @@ const HEADER_WORD_LEN: u32 = 4;
 
 /// Upper bound for `--max-frame`, in bytes. The first bytes of other protocols decode to larger
 /// lengths, so they stay detectable.
-pub(crate) const LARGEST: u64 = 128 << 20;
+pub(crate) const MAX_FRAME_LIMIT: u64 = 128 << 20;
 
 /// Sets the maximum frame size, including the length field. Call this at startup.
-pub(crate) fn set_largest(bytes: u64) {
-    let length = bytes.min(LARGEST).saturating_sub(size_of::<u32>() as u64);
-    LONGEST.store(u32::try_from(length).unwrap_or(MAX_LENGTH), Ordering::Relaxed);
+pub(crate) fn set_max_frame_size(bytes: u64) {
+    let length = bytes.min(MAX_FRAME_LIMIT).saturating_sub(size_of::<u32>() as u64);
+    CURRENT_MAX_LENGTH.store(u32::try_from(length).unwrap_or(MAX_LENGTH), Ordering::Relaxed);
 }
 
 /// The current maximum frame size, including the length field.
-pub(crate) fn largest() -> u64 {
-    u64::from(longest()) + size_of::<u32>() as u64
+pub(crate) fn max_frame_size() -> u64 {
+    u64::from(max_length()) + size_of::<u32>() as u64
 }
 
-fn longest() -> u32 {
-    LONGEST.load(Ordering::Relaxed)
+fn max_length() -> u32 {
+    CURRENT_MAX_LENGTH.load(Ordering::Relaxed)
 }
 
 /// The serialization format of a header, given by each frame's type byte.
@@ -49,7 +49,7 @@ pub enum SerializeType {
 }
 
 impl SerializeType {
-    fn of_byte(byte: u8) -> Result<Self, FrameError> {
+    fn from_byte(byte: u8) -> Result<Self, FrameError> {
         match byte {
             0 => Ok(Self::Json),
             1 => Ok(Self::RocketMq),
@@ -81,7 +81,7 @@ pub struct Prefix {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The length field exceeds the limit: [`MAX_LENGTH`], unless `--max-frame` is set.
-    #[error("frame length {0} exceeds the limit of {limit}", limit = longest())]
+    #[error("frame length {0} exceeds the limit of {limit}", limit = max_length())]
     TooLong(u32),
     /// The frame is too short to contain the type byte and the header length.
     #[error("frame length {0} is below the minimum of 4")]
@@ -103,21 +103,21 @@ impl Prefix {
     /// Parses the first 8 bytes; returns `Ok(None)` if fewer are available. An out-of-range length
     /// is an error as soon as its 4 bytes have arrived.
     pub fn parse(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
-        Self::parse_up_to(longest(), bytes)
+        Self::parse_up_to(max_length(), bytes)
     }
 
     /// Like [`Prefix::parse`], but accepts lengths up to [`MAX_FRAME_LIMIT`], so that the sender of
     /// an oversized frame can be given an error response.
-    pub(crate) fn parse_too_long(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
-        Self::parse_up_to(LARGEST as u32, bytes)
+    pub(crate) fn parse_oversized(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
+        Self::parse_up_to(MAX_FRAME_LIMIT as u32, bytes)
     }
 
-    fn parse_up_to(longest: u32, bytes: &[u8]) -> Result<Option<Self>, FrameError> {
+    fn parse_up_to(limit: u32, bytes: &[u8]) -> Result<Option<Self>, FrameError> {
         let Some((length, rest)) = bytes.split_first_chunk() else {
             return Ok(None);
         };
         let length = u32::from_be_bytes(*length);
-        if length > longest {
+        if length > limit {
             return Err(FrameError::TooLong(length));
         }
         if length < HEADER_WORD_LEN {
@@ -131,7 +131,7 @@ impl Prefix {
         let Some(body_len) = room.checked_sub(header_len) else {
             return Err(FrameError::HeaderTooLong { header: header_len, room });
         };
-        let serialize = SerializeType::of_byte(serialize)?;
+        let serialize = SerializeType::from_byte(serialize)?;
         Ok(Some(Self { serialize, header_len, body_len }))
     }
 
@@ -139,11 +139,11 @@ impl Prefix {
     pub fn to_bytes(&self) -> Option<[u8; PREFIX_LEN]> {
         let length =
             (HEADER_WORD_LEN as usize).checked_add(self.header_len)?.checked_add(self.body_len)?;
-        let length = u32::try_from(length).ok().filter(|l| *l <= longest())?;
+        let length = u32::try_from(length).ok().filter(|l| *l <= max_length())?;
         let header = u32::try_from(self.header_len).ok()?;
         let [a, b, c, d] = length.to_be_bytes();
-        let [over, high, middle, low] = header.to_be_bytes();
-        (over == 0).then_some([a, b, c, d, self.serialize.byte(), high, middle, low])
+        let [overflow, high, middle, low] = header.to_be_bytes();
+        (overflow == 0).then_some([a, b, c, d, self.serialize.byte(), high, middle, low])
     }
 
     /// The total frame length in bytes, including the length field.
@@ -161,7 +161,7 @@ pub fn foreign_protocol(first: &[u8]) -> Option<&'static str> {
     if first.starts_with(&[TLS_HANDSHAKE]) {
         return Some("a TLS handshake");
     }
-    FOREIGN_STARTS
+    FOREIGN_PREFIXES
         .iter()
         .find(|(start, _)| {
             let common = start.len().min(first.len());
@@ -177,7 +177,7 @@ const HTTP_1: &str = "an HTTP/1 request";
 const PROXY: &str = "a PROXY protocol header";
 
 /// The first bytes that other protocols send.
-const FOREIGN_STARTS: [(&[u8], &str); 12] = [
+const FOREIGN_PREFIXES: [(&[u8], &str); 12] = [
     (b"PRI * HTTP/2.0\r\n", "an HTTP/2 preface (a gRPC client?)"),
     (b"PROXY ", PROXY),
     (b"\r\n\r\n\0\r\nQUIT\n", PROXY),

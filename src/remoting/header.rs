@@ -22,7 +22,7 @@ pub const FLAG_ONEWAY: i32 = 2;
 /// The version that the proxy reports: the ordinal of RocketMQ 4.9.7.
 pub const VERSION_4_9_7: i32 = 407;
 /// The ordinal of the last 4.x release.
-pub(crate) const LAST_4: i32 = 411;
+pub(crate) const LAST_4X_VERSION: i32 = 411;
 
 /// A parsed header.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -64,10 +64,10 @@ impl ExtFields {
     pub fn get(&self, key: &str) -> Option<&Bytes> {
         let found = match key.as_bytes() {
             [letter] => {
-                let is = |(k, _): &&(Bytes, Bytes)| matches!(k[..], [l] if l == *letter);
+                let is_match = |(k, _): &&(Bytes, Bytes)| matches!(k[..], [l] if l == *letter);
                 // The one-letter fields of a send are usually in alphabetical order.
-                let usual = self.0.get(usize::from(letter.wrapping_sub(b'a'))).filter(is);
-                usual.or_else(|| self.0.iter().find(is))
+                let in_order = self.0.get(usize::from(letter.wrapping_sub(b'a'))).filter(is_match);
+                in_order.or_else(|| self.0.iter().find(is_match))
             }
             key => self.0.iter().find(|(k, _)| k == key),
         };
@@ -139,7 +139,7 @@ impl Header {
 
 /// The members of a JSON header. Each has its own bit, for detecting duplicates.
 #[derive(Debug, Clone, Copy)]
-enum Member {
+enum HeaderMember {
     Code = 1,
     Language = 2,
     Version = 4,
@@ -147,11 +147,11 @@ enum Member {
     Flag = 16,
     Remark = 32,
     ExtFields = 64,
-    Form = 128,
+    Format = 128,
 }
 
-impl Member {
-    fn of(name: &[u8]) -> Option<Self> {
+impl HeaderMember {
+    fn from_name(name: &[u8]) -> Option<Self> {
         Some(match name {
             b"code" => Self::Code,
             b"language" => Self::Language,
@@ -160,7 +160,7 @@ impl Member {
             b"flag" => Self::Flag,
             b"remark" => Self::Remark,
             b"extFields" => Self::ExtFields,
-            b"serializeTypeCurrentRPC" => Self::Form,
+            b"serializeTypeCurrentRPC" => Self::Format,
             _ => return None,
         })
     }
@@ -168,7 +168,7 @@ impl Member {
 
 /// Returns a static copy of a one-letter ext field name, as used by sends. This avoids taking a
 /// reference count on the header's buffer.
-fn letter(name: &[u8]) -> Option<Bytes> {
+fn static_letter_key(name: &[u8]) -> Option<Bytes> {
     static LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
     let [letter @ b'a'..=b'z'] = name else { return None };
     let at = usize::from(letter - b'a');
@@ -182,20 +182,20 @@ struct ExtCollector {
     /// Bit set of the keys `a` to `z` seen so far, so that a send needs no search for duplicates.
     letters: u32,
     /// The index of each key, built once there are too many for a linear search.
-    places: HashMap<Bytes, usize>,
+    indexes: HashMap<Bytes, usize>,
 }
 
 impl ExtCollector {
     /// Enough for a send.
-    const USUAL: usize = 16;
+    const INITIAL_CAPACITY: usize = 16;
     /// Below this many fields, a linear search is faster than hashing.
-    const FEW: usize = 32;
+    const LINEAR_SEARCH_LIMIT: usize = 32;
 
     fn set(&mut self, key: Bytes, value: Bytes) {
         if self.fields.is_empty() {
-            self.fields.reserve(Self::USUAL);
+            self.fields.reserve(Self::INITIAL_CAPACITY);
         }
-        if self.fields.len() < Self::FEW {
+        if self.fields.len() < Self::LINEAR_SEARCH_LIMIT {
             if let [letter @ b'a'..=b'z'] = key[..] {
                 let seen = self.letters;
                 self.letters |= 1 << (letter - b'a');
@@ -210,22 +210,22 @@ impl ExtCollector {
             }
             return;
         }
-        if self.places.is_empty() {
+        if self.indexes.is_empty() {
             let keys = self.fields.iter().map(|(key, _)| key.clone());
-            self.places = keys.zip(0..).collect();
+            self.indexes = keys.zip(0..).collect();
         }
         let next = self.fields.len();
-        let place = *self.places.entry(key.clone()).or_insert(next);
-        match self.fields.get_mut(place) {
+        let index = *self.indexes.entry(key.clone()).or_insert(next);
+        match self.fields.get_mut(index) {
             Some((_, old)) => *old = value,
             None => self.fields.push((key, value)),
         }
     }
 
-    fn has(&self, key: &Bytes) -> bool {
-        match self.places.is_empty() {
+    fn contains(&self, key: &Bytes) -> bool {
+        match self.indexes.is_empty() {
             true => self.fields.iter().any(|(k, _)| k == key),
-            false => self.places.contains_key(key),
+            false => self.indexes.contains_key(key),
         }
     }
 

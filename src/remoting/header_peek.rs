@@ -10,28 +10,28 @@ use memchr::memmem::Finder;
 
 use super::frame::SerializeType;
 use super::header::{FLAG_ONEWAY, FLAG_RESPONSE};
-use super::json::is_blank;
+use super::json::is_whitespace;
 
 static CODE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"code\""));
 static FLAG: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"flag\""));
 static OPAQUE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"opaque\""));
 static LANGUAGE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(",\"language\":\""));
 /// Java and C++ write the flag, language and opaque within this many bytes of the end.
-const TAIL: usize = 128;
+const TAIL_LEN: usize = 128;
 
 /// The header fields needed to track a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Numbers {
+pub(crate) struct HeaderPeek {
     pub(crate) code: i32,
     pub(crate) opaque: i32,
     flag: i32,
 }
 
-impl Numbers {
+impl HeaderPeek {
     /// Returns `None` if a field is missing or not formatted as stock clients and brokers write it.
-    pub(crate) fn of(serialize: SerializeType, header: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(serialize: SerializeType, header: &[u8]) -> Option<Self> {
         match serialize {
-            SerializeType::Json => sorted(header).or_else(|| {
+            SerializeType::Json => parse_sorted(header).or_else(|| {
                 let number = |key| key_values(header, key).find_map(|value| Some(number(value)?.0));
                 Some(Self { code: number(&CODE)?, opaque: number(&OPAQUE)?, flag: number(&FLAG)? })
             }),
@@ -47,34 +47,34 @@ impl Numbers {
         }
     }
 
-    pub(crate) fn is_answer(self) -> bool {
+    pub(crate) fn is_response(self) -> bool {
         self.flag & FLAG_RESPONSE != 0
     }
 
     /// Whether this is a request that expects a response.
-    pub(crate) fn wants_answer(self) -> bool {
+    pub(crate) fn expects_response(self) -> bool {
         self.flag & (FLAG_RESPONSE | FLAG_ONEWAY) == 0
     }
 }
 
 /// Fast path for members sorted by name without whitespace, as Java and C++ write them.
-fn sorted(json: &[u8]) -> Option<Numbers> {
+fn parse_sorted(json: &[u8]) -> Option<HeaderPeek> {
     let (code, _) = number(json.strip_prefix(b"{\"code\":")?)?;
-    let tail = json.get(json.len().saturating_sub(TAIL)..)?;
+    let tail = json.get(json.len().saturating_sub(TAIL_LEN)..)?;
     let (before, after) = tail.split_at_checked(LANGUAGE.find(tail)?)?;
     let (flag, before) = before.split_last()?;
     let flag = before.ends_with(b"\"flag\":").then(|| flag.wrapping_sub(b'0'))?;
     let language = after.get(LANGUAGE.needle().len()..)?;
     let end = language.iter().position(|byte| *byte == b'"')?;
     let (opaque, _) = number(language.get(end..)?.strip_prefix(b"\",\"opaque\":")?)?;
-    Some(Numbers { code, opaque, flag: flag.into() })
+    Some(HeaderPeek { code, opaque, flag: flag.into() })
 }
 
 /// Yields the text after each `key:` in a JSON object.
 fn key_values<'a>(json: &'a [u8], key: &'a Finder<'_>) -> impl Iterator<Item = &'a [u8]> {
     key.find_iter(json).filter_map(|at| {
-        let rest = skip_blanks(json.get(at + key.needle().len()..)?);
-        Some(skip_blanks(rest.strip_prefix(b":")?))
+        let rest = skip_whitespace(json.get(at + key.needle().len()..)?);
+        Some(skip_whitespace(rest.strip_prefix(b":")?))
     })
 }
 
@@ -91,8 +91,8 @@ fn number(bytes: &[u8]) -> Option<(i32, &[u8])> {
     Some((digits.iter().fold(0, add), rest))
 }
 
-fn skip_blanks(bytes: &[u8]) -> &[u8] {
-    let blanks = bytes.iter().take_while(|byte| is_blank(**byte)).count();
+fn skip_whitespace(bytes: &[u8]) -> &[u8] {
+    let blanks = bytes.iter().take_while(|byte| is_whitespace(**byte)).count();
     bytes.get(blanks..).unwrap_or_default()
 }
 
@@ -103,13 +103,13 @@ mod tests {
     use super::*;
     use crate::remoting::command::Command;
 
-    fn all(bytes: &str) -> Option<(i32, i32, i32)> {
-        let numbers = Numbers::of(SerializeType::Json, bytes.as_bytes())?;
-        Some((numbers.code, numbers.opaque, numbers.flag))
+    fn peek_json(bytes: &str) -> Option<(i32, i32, i32)> {
+        let peek = HeaderPeek::parse(SerializeType::Json, bytes.as_bytes())?;
+        Some((peek.code, peek.opaque, peek.flag))
     }
 
     #[test]
-    fn they_are_those_of_a_parse_in_both_forms() {
+    fn matches_full_parse_in_both_formats() {
         for serialize in [SerializeType::Json, SerializeType::RocketMq] {
             for (opaque, flag) in [(0, 0), (i32::MAX, 1), (i32::MIN, 2), (-7, 3)] {
                 let ext = [("flag", "5"), ("code", "6"), ("opaque", "7"), ("i", "KEYS\u{1}k")];
@@ -119,26 +119,26 @@ mod tests {
                 command.header.remark = Some(Bytes::from("\"flag\":9,".repeat(20)));
                 let mut header = Vec::new();
                 command.header.encode(serialize, &mut header);
-                let numbers = Numbers::of(serialize, &header).unwrap();
-                assert_eq!(numbers, Numbers { code: 310, opaque, flag }, "{serialize:?}");
-                assert_eq!(numbers.is_answer(), flag & 1 == 1);
-                assert_eq!(numbers.wants_answer(), flag == 0);
+                let peek = HeaderPeek::parse(serialize, &header).unwrap();
+                assert_eq!(peek, HeaderPeek { code: 310, opaque, flag }, "{serialize:?}");
+                assert_eq!(peek.is_response(), flag & 1 == 1);
+                assert_eq!(peek.expects_response(), flag == 0);
             }
         }
     }
 
     #[test]
-    fn other_clients_write_them_first_or_with_blanks() {
+    fn handles_other_member_order_and_whitespace() {
         let ext = format!(r#""extFields":{{"flag":"8","properties":"{}"}}"#, "x".repeat(200));
         let go =
             format!(r#"{{"code":10,"language":"GO","version":317,"opaque":5,"flag":2,{ext}}}"#);
-        assert_eq!(all(&go), Some((10, 5, 2)));
+        assert_eq!(peek_json(&go), Some((10, 5, 2)));
         let blanks = "{ \"code\" : 11 ,\n\"flag\": 0, \"opaque\" :-3}";
-        assert_eq!(all(blanks), Some((11, -3, 0)));
+        assert_eq!(peek_json(blanks), Some((11, -3, 0)));
         for missing in ["", "{}", r#"{"code":10,"flag":0}"#, r#"{"code":10,"flag":"0","opaque":1}"#]
         {
-            assert_eq!(all(missing), None, "{missing}");
+            assert_eq!(peek_json(missing), None, "{missing}");
         }
-        assert_eq!(Numbers::of(SerializeType::RocketMq, &[0; 12]), None);
+        assert_eq!(HeaderPeek::parse(SerializeType::RocketMq, &[0; 12]), None);
     }
 }

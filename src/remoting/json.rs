@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         &mut self,
         mut member: impl FnMut(&mut Self, Text<'a>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.blank();
+        self.skip_whitespace();
         self.eat(b'{', "an object")?;
         let mut first = true;
         while let Some(key) = self.next_key(first)? {
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.blank();
+        self.skip_whitespace();
         self.eat(b'[', "an array")?;
         let mut first = true;
         while self.next_item(first)? {
@@ -118,8 +118,8 @@ impl<'a> Reader<'a> {
 
     /// Consumes a `null` if it is the next token.
     pub fn null(&mut self) -> bool {
-        self.blank();
-        let is_null = self.peek() == Some(b'n') && self.word() == b"null";
+        self.skip_whitespace();
+        let is_null = self.peek() == Some(b'n') && self.peek_word() == b"null";
         if is_null {
             self.at += b"null".len();
         }
@@ -129,10 +129,10 @@ impl<'a> Reader<'a> {
     /// Reads a value as text. Returns `None` for `null`, and the raw source for an object or array.
     #[inline]
     pub fn text(&mut self) -> Result<Option<Text<'a>>, JsonError> {
-        self.blank();
+        self.skip_whitespace();
         // Fast path: nearly all header values are strings.
         if let Some(quote @ (b'"' | b'\'')) = self.peek() {
-            return self.quoted(quote).map(Some);
+            return self.read_quoted(quote).map(Some);
         }
         if self.null() {
             return Ok(None);
@@ -141,9 +141,9 @@ impl<'a> Reader<'a> {
             Some(b'{' | b'[') => {
                 let start = self.at;
                 self.skip()?;
-                Ok(Some(self.plain(start)))
+                Ok(Some(self.raw_since(start)))
             }
-            _ => self.leaf().map(Some),
+            _ => self.read_scalar().map(Some),
         }
     }
 
@@ -153,10 +153,10 @@ impl<'a> Reader<'a> {
     }
 
     /// Like [`Reader::skip`], but calls `visit` for each key inside the value.
-    pub fn keys(&mut self, mut see: impl FnMut(Text<'a>)) -> Result<(), JsonError> {
+    pub fn keys(&mut self, mut visit: impl FnMut(Text<'a>)) -> Result<(), JsonError> {
         let mut open = Vec::new();
         loop {
-            self.blank();
+            self.skip_whitespace();
             let mut first = false;
             match self.peek() {
                 Some(bracket @ (b'{' | b'[')) => {
@@ -168,13 +168,13 @@ impl<'a> Reader<'a> {
                     first = true;
                 }
                 _ => {
-                    self.leaf()?;
+                    self.read_scalar()?;
                 }
             }
             loop {
                 let more = match open.last() {
                     None => return Ok(()),
-                    Some(b'{') => self.next_key(first)?.map(&mut see).is_some(),
+                    Some(b'{') => self.next_key(first)?.map(&mut visit).is_some(),
                     Some(_) => self.next_item(first)?,
                 };
                 if more {
@@ -188,7 +188,7 @@ impl<'a> Reader<'a> {
 
     /// Fails unless only whitespace remains, as fastjson does.
     pub fn end(&mut self) -> Result<(), JsonError> {
-        self.blank();
+        self.skip_whitespace();
         match self.peek() {
             None => Ok(()),
             Some(_) => Err(self.expected("end of input")),
@@ -198,61 +198,61 @@ impl<'a> Reader<'a> {
     /// Consumes the next key of an object and its colon. Returns `None` at the closing brace.
     #[inline]
     fn next_key(&mut self, first: bool) -> Result<Option<Text<'a>>, JsonError> {
-        self.separator(first, b'}')?;
+        self.skip_separator(first, b'}')?;
         if self.peek() == Some(b'}') {
             self.at += 1;
             return Ok(None);
         }
         let key = match self.peek() {
-            Some(quote @ (b'"' | b'\'')) => self.quoted(quote)?,
+            Some(quote @ (b'"' | b'\'')) => self.read_quoted(quote)?,
             _ => {
                 let start = self.at;
-                self.run(is_bare_key);
+                self.skip_while(is_bare_key);
                 if self.at == start {
                     return Err(self.expected("a key"));
                 }
-                self.plain(start)
+                self.raw_since(start)
             }
         };
-        self.blank();
+        self.skip_whitespace();
         self.eat(b':', "a colon")?;
         Ok(Some(key))
     }
 
     /// Returns whether another item follows; otherwise consumes the closing bracket.
     fn next_item(&mut self, first: bool) -> Result<bool, JsonError> {
-        self.separator(first, b']')?;
+        self.skip_separator(first, b']')?;
         let closed = self.peek() == Some(b']');
         self.at += usize::from(closed);
         Ok(!closed)
     }
 
     /// Skips the separator between values. fastjson accepts any number of commas.
-    fn separator(&mut self, first: bool, close: u8) -> Result<(), JsonError> {
-        self.blank();
+    fn skip_separator(&mut self, first: bool, close: u8) -> Result<(), JsonError> {
+        self.skip_whitespace();
         if !first && !matches!(self.peek(), Some(next) if next == b',' || next == close) {
             return Err(self.expected("a comma or the closing bracket"));
         }
-        self.run(|byte| byte == b',' || is_blank(byte));
+        self.skip_while(|byte| byte == b',' || is_whitespace(byte));
         Ok(())
     }
 
     /// Reads a string, number, boolean or null.
-    fn leaf(&mut self) -> Result<Text<'a>, JsonError> {
+    fn read_scalar(&mut self) -> Result<Text<'a>, JsonError> {
         if let Some(quote @ (b'"' | b'\'')) = self.peek() {
-            return self.quoted(quote);
+            return self.read_quoted(quote);
         }
-        let word = self.word();
+        let word = self.peek_word();
         if !matches!(word, b"true" | b"false" | b"null") && !is_number(word) {
             return Err(self.expected("a value"));
         }
         let start = self.at;
         self.at += word.len();
-        Ok(self.plain(start))
+        Ok(self.raw_since(start))
     }
 
     #[inline]
-    fn quoted(&mut self, quote: u8) -> Result<Text<'a>, JsonError> {
+    fn read_quoted(&mut self, quote: u8) -> Result<Text<'a>, JsonError> {
         let start = self.at + 1;
         let mut at = start;
         let mut escaped = false;
@@ -278,7 +278,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The raw input consumed since `start`.
-    fn plain(&self, start: usize) -> Text<'a> {
+    fn raw_since(&self, start: usize) -> Text<'a> {
         Text {
             raw: self.text.get(start..self.at).unwrap_or_default(),
             start,
@@ -288,18 +288,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Peeks at the next run of letters, digits, signs and dots.
-    fn word(&self) -> &'a [u8] {
+    fn peek_word(&self) -> &'a [u8] {
         let rest = self.text.get(self.at..).unwrap_or_default();
         let end = rest.iter().position(|byte| !is_word(*byte));
         rest.get(..end.unwrap_or(rest.len())).unwrap_or_default()
     }
 
-    fn blank(&mut self) {
-        self.run(is_blank);
+    fn skip_whitespace(&mut self) {
+        self.skip_while(is_whitespace);
     }
 
-    fn run(&mut self, belongs: impl Fn(u8) -> bool) {
-        while self.peek().is_some_and(&belongs) {
+    fn skip_while(&mut self, predicate: impl Fn(u8) -> bool) {
+        while self.peek().is_some_and(&predicate) {
             self.at += 1;
         }
     }
@@ -322,7 +322,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Whitespace as defined by fastjson's lexer.
-pub(super) fn is_blank(byte: u8) -> bool {
+pub(super) fn is_whitespace(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x08 | 0x0c)
 }
 

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_read_back_whole_and_short() {
+    fn full_and_short_ids_round_trip() {
         for (host, digits) in [("192.168.1.10", 32), ("2001:db8::1", 56)] {
             let id = encode(host.parse().unwrap(), 65_535, 0xAB_CDEF);
             let id = std::str::from_utf8(&id).unwrap();
@@ -72,13 +72,13 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_held_message() {
-        let of_a_broker = "C0A8010A00002A9F00000000001A2B3C";
+    fn decode_rejects_other_ids() {
+        let broker_id = "C0A8010A00002A9F00000000001A2B3C";
         let unique_key = "7F0000010DC818B4AAC2A4B4C5F10000";
         for text in [
             "",
             "7",
-            of_a_broker,
+            broker_id,
             "7F0000010A2B63947C6B1A0000000038",
             unique_key,
             "+000000000000007",

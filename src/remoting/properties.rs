@@ -101,18 +101,18 @@ impl<'a> Properties<'a> {
 
     /// Returns a copy with `entries` appended, each with a trailing separator as in Java up to
     /// 4.9.0.
-    pub(crate) fn with(&self, entries: &[(&str, &str)]) -> Vec<u8> {
+    pub(crate) fn with_entries(&self, entries: &[(&str, &str)]) -> Vec<u8> {
         let entries = entries.iter().map(|(name, value)| {
             [name.as_bytes(), &[NAME_END], value.as_bytes(), &[PROPERTY_END]].concat()
         });
-        self.and(Properties::new(&entries.collect::<Vec<_>>().concat()))
+        self.concat(Properties::new(&entries.collect::<Vec<_>>().concat()))
     }
 
     /// Concatenates two property strings, adding a separator if needed.
-    pub(crate) fn and(&self, more: Properties<'_>) -> Vec<u8> {
+    pub(crate) fn concat(&self, more: Properties<'_>) -> Vec<u8> {
         let joins = self.0.is_empty() || more.0.is_empty() || self.0.ends_with(&[PROPERTY_END]);
-        let between: &[u8] = if joins { &[] } else { &[PROPERTY_END] };
-        [self.0, between, more.0].concat()
+        let separator: &[u8] = if joins { &[] } else { &[PROPERTY_END] };
+        [self.0, separator, more.0].concat()
     }
 
     pub(crate) fn bytes(&self) -> &'a [u8] {
@@ -126,7 +126,7 @@ impl<'a> Properties<'a> {
 
     /// All entries that a broker would see, in order, duplicates included.
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + 'a {
-        self.parts().filter_map(entry)
+        self.parts().filter_map(split_entry)
     }
 
     /// Splits the string at property separators.
@@ -135,8 +135,8 @@ impl<'a> Properties<'a> {
         std::iter::from_fn(move || {
             let all = rest?;
             let end = first_of(PROPERTY_END, PROPERTY_END, all).unwrap_or(all.len());
-            let (part, behind) = all.split_at(end);
-            rest = behind.get(1..);
+            let (part, after) = all.split_at(end);
+            rest = after.get(1..);
             Some(part)
         })
     }
@@ -144,15 +144,15 @@ impl<'a> Properties<'a> {
     /// Returns a copy without the entries named in `names`. All other bytes are preserved. A
     /// non-empty result has a trailing separator exactly if the original had one.
     pub fn without(&self, names: &[&str]) -> Vec<u8> {
-        let goes = |part: &[u8]| {
-            entry(part).is_some_and(|(name, _)| names.iter().any(|n| n.as_bytes() == name))
+        let is_removed = |part: &[u8]| {
+            split_entry(part).is_some_and(|(name, _)| names.iter().any(|n| n.as_bytes() == name))
         };
         let mut kept = Vec::with_capacity(self.0.len());
-        let mut last_goes = false;
+        let mut last_removed = false;
         let mut first = true;
         for part in self.parts() {
-            last_goes = goes(part);
-            if last_goes {
+            last_removed = is_removed(part);
+            if last_removed {
                 continue;
             }
             if !first {
@@ -162,7 +162,7 @@ impl<'a> Properties<'a> {
             first = false;
         }
         // Removing the last entry must not leave a trailing separator.
-        while last_goes && kept.last() == Some(&PROPERTY_END) {
+        while last_removed && kept.last() == Some(&PROPERTY_END) {
             kept.pop();
         }
         kept
@@ -170,7 +170,7 @@ impl<'a> Properties<'a> {
 }
 
 /// Splits one entry into name and value at the first 0x01.
-fn entry(part: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_entry(part: &[u8]) -> Option<(&[u8], &[u8])> {
     let at = first_of(NAME_END, NAME_END, part)?;
     let (name, value) = (part.get(..at)?, part.get(at + 1..)?);
     (!name.is_empty() && !value.is_empty()).then_some((name, value))

@@ -23,7 +23,7 @@ const DELAYS: [&str; 5] = [
     name::TIMER_DELAY_MS,
 ];
 
-fn form() -> impl Strategy<Value = SerializeType> {
+fn serialize_type() -> impl Strategy<Value = SerializeType> {
     prop_oneof![Just(SerializeType::Json), Just(SerializeType::RocketMq)]
 }
 
@@ -63,10 +63,8 @@ fn header() -> impl Strategy<Value = Header> {
 }
 
 fn command() -> impl Strategy<Value = Command> {
-    (form(), header(), vec(any::<u8>(), 0..200)).prop_map(|(serialize, header, body)| Command {
-        serialize,
-        header,
-        body: Bytes::from(body),
+    (serialize_type(), header(), vec(any::<u8>(), 0..200)).prop_map(|(serialize, header, body)| {
+        Command { serialize, header, body: Bytes::from(body) }
     })
 }
 
@@ -88,7 +86,7 @@ fn properties() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_decoded(command in command()) {
+    fn commands_round_trip(command in command()) {
         let frame = Frame::whole(command.encode()).unwrap().unwrap();
         prop_assert_eq!(Command::decode(&frame).unwrap(), command);
     }
@@ -104,7 +102,7 @@ proptest! {
     }
 
     #[test]
-    fn our_json_is_json(header in header()) {
+    fn encoded_header_is_valid_json(header in header()) {
         let mut out = Vec::new();
         header.encode(SerializeType::Json, &mut out);
         let value: serde_json::Value = serde_json::from_slice(&out).unwrap();
@@ -142,7 +140,7 @@ proptest! {
     }
 
     #[test]
-    fn properties_without_names_are_the_others_in_order(
+    fn without_keeps_other_properties_in_order(
         text in properties(),
         names in prop::sample::subsequence(DELAYS.to_vec(), 0..=5),
     ) {
@@ -157,7 +155,7 @@ proptest! {
     }
 
     #[test]
-    fn the_last_entry_of_a_name_is_got(text in properties()) {
+    fn get_returns_last_duplicate(text in properties()) {
         let properties = Properties::new(&text);
         for name in DELAYS {
             let last = properties.iter().filter(|(n, _)| *n == name.as_bytes()).last();
@@ -168,33 +166,33 @@ proptest! {
 
     #[test]
     fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..300)) {
-        read_as_everything(&bytes);
+        run_all_decoders(&bytes);
     }
 
     #[test]
     fn broken_headers_never_panic(
         command in command(),
-        breaks in vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
+        mutations in vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         end in any::<prop::sample::Index>(),
     ) {
         let mut bytes = command.encode().to_vec();
-        for (at, byte) in breaks {
+        for (at, byte) in mutations {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
         bytes.truncate(end.index(bytes.len()) + 1);
-        read_as_everything(&bytes);
-        read_as_everything(bytes.get(8..).unwrap_or_default());
+        run_all_decoders(&bytes);
+        run_all_decoders(bytes.get(8..).unwrap_or_default());
     }
 
     #[test]
     fn json_like_text_never_panics(text in "[\\[\\]{}\"':,\\\\ua0-9tfnrule \u{1}é-]{0,80}") {
-        read_as_everything(text.as_bytes());
+        run_all_decoders(text.as_bytes());
     }
 }
 
 /// Passes `bytes` to every decoder and ignores the results.
-fn read_as_everything(bytes: &[u8]) {
+fn run_all_decoders(bytes: &[u8]) {
     if let Ok(Some(frame)) = Frame::take(&mut BytesMut::from(bytes)) {
         drop(Command::decode(&frame));
     }
@@ -284,7 +282,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn no_delay_and_no_batch_hides_from_the_scan(
+    fn scan_has_no_false_negatives(
         code in prop::sample::select(vec![10, 310, 320]),
         properties in properties(),
         batch in prop::sample::select(vec!["true", "false", "TRUE", "True", "x"]),

@@ -23,22 +23,22 @@ impl RecallHandle {
         due_ms: i64,
         unique_key: &[u8],
     ) -> Option<String> {
-        let is_word = |text: &[u8]| {
+        let is_valid_field = |text: &[u8]| {
             !text.is_empty() && !text.contains(&b' ') && std::str::from_utf8(text).is_ok()
         };
-        if ![topic, broker.as_bytes(), unique_key].into_iter().all(is_word) {
+        if ![topic, broker.as_bytes(), unique_key].into_iter().all(is_valid_field) {
             return None;
         }
         // Brokers also add 1 ms.
         let time = due_ms.saturating_add(1).to_string();
-        let words = [VERSION.as_bytes(), topic, broker.as_bytes(), time.as_bytes(), unique_key];
-        Some(URL_SAFE.encode(words.join(&b' ')))
+        let fields = [VERSION.as_bytes(), topic, broker.as_bytes(), time.as_bytes(), unique_key];
+        Some(URL_SAFE.encode(fields.join(&b' ')))
     }
 
     /// Returns `None` if `text` is not a valid handle.
     pub(crate) fn decode(text: &str) -> Option<Self> {
-        let words = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
-        match words.split(' ').collect::<Vec<_>>()[..] {
+        let fields = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
+        match fields.split(' ').collect::<Vec<_>>()[..] {
             [VERSION, topic, broker, time, key] if !topic.is_empty() && !key.is_empty() => {
                 Some(Self {
                     topic: topic.to_owned(),
@@ -57,14 +57,14 @@ mod tests {
     use super::*;
 
     /// In the format of a 5.3.3 broker.
-    const OF_A_BROKER: &str =
+    const BROKER_HANDLE: &str =
         "djEgT3JkZXJzIGJyb2tlci1hIDE3NjYwMDAwMDAwMDEgN0YwMDAwMDEwMDAwMDAwMDAwMDA=";
 
     #[test]
-    fn it_is_that_of_a_broker() {
+    fn matches_broker_format() {
         let key = b"7F000001000000000000";
         let handle = RecallHandle::encode(b"Orders", "broker-a", 1_766_000_000_000, key).unwrap();
-        assert_eq!(handle, OF_A_BROKER);
+        assert_eq!(handle, BROKER_HANDLE);
         let read = RecallHandle::decode(&handle).unwrap();
         assert_eq!((read.topic.as_str(), read.broker.as_str()), ("Orders", "broker-a"));
         assert_eq!(read.due_ms, 1_766_000_000_000);
@@ -72,18 +72,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none() {
+    fn rejects_invalid_fields_and_handles() {
         for (topic, broker, key) in
             [("T", "a", ""), ("T", "a b", "k"), ("T", "a", "k k"), ("", "a", "k")]
         {
             assert_eq!(RecallHandle::encode(topic.as_bytes(), broker, 1, key.as_bytes()), None);
         }
         assert_eq!(RecallHandle::encode(b"T\xff", "a", 1, b"k"), None);
-        for words in ["", "v1", "v2 T a 1 k", "v1 T a 1", "v1 T a x k", "v1  a 1 k", "v1 T a 1 k k"]
+        for fields in
+            ["", "v1", "v2 T a 1 k", "v1 T a 1", "v1 T a x k", "v1  a 1 k", "v1 T a 1 k k"]
         {
-            assert_eq!(RecallHandle::decode(&URL_SAFE.encode(words)), None, "{words}");
+            assert_eq!(RecallHandle::decode(&URL_SAFE.encode(fields)), None, "{fields}");
         }
-        for text in ["7F0000010000", "", "%", &OF_A_BROKER[..20]] {
+        for text in ["7F0000010000", "", "%", &BROKER_HANDLE[..20]] {
             assert_eq!(RecallHandle::decode(text), None, "{text}");
         }
     }

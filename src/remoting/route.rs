@@ -41,8 +41,8 @@ impl From<JsonError> for RouteError {
 /// Every broker address in a 105 or 106 body.
 pub fn broker_addresses(body: &[u8]) -> Result<BTreeMap<BrokerId, String>, RouteError> {
     let mut addresses = BTreeMap::new();
-    each_place(body, &mut |place| {
-        if let Place::Broker(broker, address) = place {
+    for_each_address(body, &mut |token| {
+        if let AddressToken::Broker(broker, address) = token {
             addresses.insert(broker, utf8(&address)?);
         }
         Ok(())
@@ -56,31 +56,31 @@ pub fn broker_addresses(body: &[u8]) -> Result<BTreeMap<BrokerId, String>, Route
 /// Entries of `brokerAddrs` are mapped by broker id. The others are mapped by address, using the
 /// brokers in this body first, since it may be older than the mapper's table. An unknown address is
 /// an error, so a real address never reaches a client.
-pub fn rewrite(body: &[u8], ours: &dyn Ours) -> Result<Vec<u8>, RouteError> {
+pub fn rewrite(body: &[u8], mapper: &dyn AddressMapper) -> Result<Vec<u8>, RouteError> {
     let (mut replacements, mut others) = (Vec::new(), Vec::new());
     let mut in_body = BTreeMap::new();
-    each_place(body, &mut |place| {
-        match place {
-            Place::Broker(broker, address) => {
+    for_each_address(body, &mut |token| {
+        match token {
+            AddressToken::Broker(broker, address) => {
                 let real = utf8(&address)?;
-                let replacement = ours.by_id(&broker).ok_or_else(|| nobody(&real))?;
-                replacements.push((address.span(), written(&replacement)));
+                let replacement = mapper.by_id(&broker).ok_or_else(|| no_endpoint(&real))?;
+                replacements.push((address.span(), json_string(&replacement)));
                 in_body.insert(real, replacement);
             }
-            Place::Address(address) => others.push(address),
+            AddressToken::Address(address) => others.push(address),
         }
         Ok(())
     })?;
     for address in others {
         let real = utf8(&address)?;
-        let known = in_body.get(&real).cloned().or_else(|| ours.by_address(&real));
-        let replacement = known.ok_or_else(|| nobody(&real))?;
-        replacements.push((address.span(), written(&replacement)));
+        let known = in_body.get(&real).cloned().or_else(|| mapper.by_address(&real));
+        let replacement = known.ok_or_else(|| no_endpoint(&real))?;
+        replacements.push((address.span(), json_string(&replacement)));
     }
     Ok(splice(body, replacements))
 }
 
-fn nobody(address: &str) -> RouteError {
+fn no_endpoint(address: &str) -> RouteError {
     RouteError(format!("no proxy endpoint for {address}"))
 }
 
@@ -99,26 +99,29 @@ fn splice(body: &[u8], mut replacements: Vec<(Range<usize>, Vec<u8>)>) -> Vec<u8
     out
 }
 
-fn written(text: &str) -> Vec<u8> {
+fn json_string(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + 2);
     write_string(text.as_bytes(), &mut out);
     out
 }
 
 /// Maps real brokers to the proxy's endpoints.
-pub trait Ours {
+pub trait AddressMapper {
     /// `host:port` of the listener for this broker.
     fn by_id(&self, broker: &BrokerId) -> Option<String>;
     /// `host:port` of the listener for this real address.
     fn by_address(&self, address: &str) -> Option<String>;
 }
 
+/// The name in release 0.1.0.
+pub use AddressMapper as Ours;
+
 // === broker ids as keys ===
 
 /// Whether the ids in `brokerAddrs` of a 105 body are quoted; `None` if there are no ids.
 pub fn ids_are_quoted(body: &[u8]) -> Result<Option<bool>, RouteError> {
     let mut first = None;
-    each_id(body, &mut |id| {
+    for_each_id(body, &mut |id| {
         first.get_or_insert(id.quote().is_some());
         Ok(())
     })?;
@@ -129,36 +132,36 @@ pub fn ids_are_quoted(body: &[u8]) -> Result<Option<bool>, RouteError> {
 /// for one client can be served to a client that expects the other format.
 pub fn with_ids_quoted(body: &[u8], quoted: bool) -> Result<Vec<u8>, RouteError> {
     let mut replacements = Vec::new();
-    each_id(body, &mut |id| {
+    for_each_id(body, &mut |id| {
         if id.quote().is_some() != quoted {
             let number = utf8(&id)?;
             // Only numbers mean the same without quotes.
             let plain = number.parse::<i64>().is_ok();
             let plain = plain.then(|| number.clone().into_bytes());
             let bare = plain.ok_or_else(|| RouteError("broker id is not an integer".to_owned()))?;
-            replacements.push((id.span(), if quoted { written(&number) } else { bare }));
+            replacements.push((id.span(), if quoted { json_string(&number) } else { bare }));
         }
         Ok(())
     })?;
     Ok(splice(body, replacements))
 }
 
-fn each_id<'a>(
+fn for_each_id<'a>(
     body: &'a [u8],
-    found: &mut dyn FnMut(Text<'a>) -> Result<(), RouteError>,
+    visit: &mut dyn FnMut(Text<'a>) -> Result<(), RouteError>,
 ) -> Result<(), RouteError> {
     let mut broker = |reader: &mut Reader<'a>| {
-        fields(reader, &mut |reader, key| match key {
+        for_each_field(reader, &mut |reader, key| match key {
             b"brokerAddrs" if reader.null() => Ok(()),
             b"brokerAddrs" => reader.object(|reader, id| {
-                found(id)?;
+                visit(id)?;
                 Ok(reader.skip()?)
             }),
             _ => Ok(reader.skip()?),
         })
     };
-    members(body, &mut |reader, key| match key {
-        b"brokerDatas" => values(reader, &mut broker),
+    for_each_member(body, &mut |reader, key| match key {
+        b"brokerDatas" => for_each_value(reader, &mut broker),
         _ => Ok(reader.skip()?),
     })
 }
@@ -174,10 +177,10 @@ pub fn cluster_body(brokers: &BTreeMap<BrokerId, String>) -> Vec<u8> {
             addresses.push(b',');
         }
         addresses.extend_from_slice(format!("{}:", broker.id).as_bytes());
-        addresses.extend_from_slice(&written(address));
+        addresses.extend_from_slice(&json_string(address));
     }
     let tables = tables.into_iter().map(|(name, (cluster, addresses))| {
-        let (name, cluster) = (written(name), written(cluster));
+        let (name, cluster) = (json_string(name), json_string(cluster));
         let parts: [&[u8]; 8] = [
             &name,
             br#":{"brokerAddrs":{"#,
@@ -191,8 +194,8 @@ pub fn cluster_body(brokers: &BTreeMap<BrokerId, String>) -> Vec<u8> {
         parts.concat()
     });
     let clusters = clusters.into_iter().map(|(cluster, names)| {
-        let names: Vec<_> = names.into_iter().map(written).collect();
-        [&written(cluster), &b":["[..], &names.join(&b','), b"]"].concat()
+        let names: Vec<_> = names.into_iter().map(json_string).collect();
+        [&json_string(cluster), &b":["[..], &names.join(&b','), b"]"].concat()
     });
     let (tables, clusters): (Vec<_>, Vec<_>) = (tables.collect(), clusters.collect());
     let parts: [&[u8]; 5] = [
@@ -218,7 +221,7 @@ pub struct QueueData {
 
 impl QueueData {
     /// Whether the topic has write permission and at least one write queue on this broker.
-    pub(crate) fn takes_messages(&self) -> bool {
+    pub(crate) fn is_writable(&self) -> bool {
         const WRITE: i32 = 2;
         self.perm & WRITE != 0 && self.write_queues > 0
     }
@@ -227,8 +230,8 @@ impl QueueData {
 /// The queues of a topic, from a 105 body.
 pub fn queues(body: &[u8]) -> Result<Vec<QueueData>, RouteError> {
     let mut queues = Vec::new();
-    members(body, &mut |reader, key| match key {
-        b"queueDatas" => values(reader, &mut |reader| {
+    for_each_member(body, &mut |reader, key| match key {
+        b"queueDatas" => for_each_value(reader, &mut |reader| {
             queues.push(queue_data(reader)?);
             Ok(())
         }),
@@ -240,7 +243,7 @@ pub fn queues(body: &[u8]) -> Result<Vec<QueueData>, RouteError> {
 fn queue_data(reader: &mut Reader<'_>) -> Result<QueueData, RouteError> {
     let mut broker = None;
     let (mut write_queues, mut perm) = (0, 0);
-    fields(reader, &mut |reader, key| {
+    for_each_field(reader, &mut |reader, key| {
         match key {
             b"brokerName" => broker = text(reader)?,
             b"writeQueueNums" => write_queues = number(reader)?,
@@ -259,20 +262,22 @@ fn queue_data(reader: &mut Reader<'_>) -> Result<QueueData, RouteError> {
 
 /// The number of queues for which `broker` accepts sends, from a 105 body. This is the larger of
 /// the read and write counts, which differ while a topic is resized.
-pub(crate) fn queue_ids(body: &[u8], broker: &str) -> Option<i32> {
+pub(crate) fn queue_count(body: &[u8], broker: &str) -> Option<i32> {
     let mut count = None;
-    let read = members(body, &mut |reader, key| match key {
-        b"queueDatas" => values(reader, &mut |reader| {
-            let (mut name, mut most) = (None, 0);
-            fields(reader, &mut |reader, key| {
+    let read = for_each_member(body, &mut |reader, key| match key {
+        b"queueDatas" => for_each_value(reader, &mut |reader| {
+            let (mut name, mut max_queues) = (None, 0);
+            for_each_field(reader, &mut |reader, key| {
                 match key {
                     b"brokerName" => name = text(reader)?,
-                    b"writeQueueNums" | b"readQueueNums" => most = most.max(number(reader)?),
+                    b"writeQueueNums" | b"readQueueNums" => {
+                        max_queues = max_queues.max(number(reader)?)
+                    }
                     _ => reader.skip()?,
                 }
                 Ok(())
             })?;
-            count = count.or((name.as_deref() == Some(broker)).then_some(most));
+            count = count.or((name.as_deref() == Some(broker)).then_some(max_queues));
             Ok(())
         }),
         _ => Ok(reader.skip()?),
@@ -283,8 +288,8 @@ pub(crate) fn queue_ids(body: &[u8], broker: &str) -> Option<i32> {
 /// The keys of the KV table in a GET_KVLIST_BY_NAMESPACE (219) response.
 pub fn kv_keys(body: &[u8]) -> Result<HashSet<Bytes>, RouteError> {
     let mut keys = HashSet::new();
-    members(body, &mut |reader, key| match key {
-        b"table" => fields(reader, &mut |reader, key| {
+    for_each_member(body, &mut |reader, key| match key {
+        b"table" => for_each_field(reader, &mut |reader, key| {
             keys.insert(Bytes::copy_from_slice(key));
             Ok(reader.skip()?)
         }),
@@ -296,28 +301,28 @@ pub fn kv_keys(body: &[u8]) -> Result<HashSet<Bytes>, RouteError> {
 // === locating addresses ===
 
 /// An address and its position in a body.
-enum Place<'a> {
+enum AddressToken<'a> {
     /// A value of `brokerAddrs`.
     Broker(BrokerId, Text<'a>),
     /// `brokerAddr`, or a key of `filterServerTable`.
     Address(Text<'a>),
 }
 
-/// Calls `found` for every address of a 105, 106 or 304 body.
-fn each_place<'a>(
+/// Calls `visit` for every address of a 105, 106 or 304 body.
+fn for_each_address<'a>(
     body: &'a [u8],
-    found: &mut dyn FnMut(Place<'a>) -> Result<(), RouteError>,
+    visit: &mut dyn FnMut(AddressToken<'a>) -> Result<(), RouteError>,
 ) -> Result<(), RouteError> {
-    members(body, &mut |reader, key| match key {
-        b"brokerDatas" => values(reader, &mut |reader| broker_data(reader, found)),
-        b"brokerAddrTable" => fields(reader, &mut |reader, _| broker_data(reader, found)),
+    for_each_member(body, &mut |reader, key| match key {
+        b"brokerDatas" => for_each_value(reader, &mut |reader| broker_data(reader, visit)),
+        b"brokerAddrTable" => for_each_field(reader, &mut |reader, _| broker_data(reader, visit)),
         b"filterServerTable" if reader.null() => Ok(()),
         b"filterServerTable" => reader.object(|reader, broker| {
-            found(Place::Address(broker))?;
+            visit(AddressToken::Address(broker))?;
             Ok(reader.skip()?)
         }),
         b"brokerAddr" => match reader.text()? {
-            Some(address) => found(Place::Address(address)),
+            Some(address) => visit(AddressToken::Address(address)),
             None => Ok(()),
         },
         _ => Ok(reader.skip()?),
@@ -328,13 +333,13 @@ fn each_place<'a>(
 /// buffered because they precede the broker name.
 fn broker_data<'a>(
     reader: &mut Reader<'a>,
-    found: &mut dyn FnMut(Place<'a>) -> Result<(), RouteError>,
+    visit: &mut dyn FnMut(AddressToken<'a>) -> Result<(), RouteError>,
 ) -> Result<(), RouteError> {
     let mut addresses = Vec::new();
     let (mut name, mut cluster) = (None, None);
-    fields(reader, &mut |reader, key| {
+    for_each_field(reader, &mut |reader, key| {
         match key {
-            b"brokerAddrs" => fields(reader, &mut |reader, id| {
+            b"brokerAddrs" => for_each_field(reader, &mut |reader, id| {
                 let id = std::str::from_utf8(id).ok().and_then(|id| id.parse().ok());
                 let id = id.ok_or_else(|| RouteError("broker id is not an integer".to_owned()))?;
                 let address = reader.text()?;
@@ -353,24 +358,27 @@ fn broker_data<'a>(
     let cluster = cluster.unwrap_or_default();
     for (id, address) in addresses {
         let broker = BrokerId { cluster: cluster.clone(), name: name.clone(), id };
-        found(Place::Broker(broker, address))?;
+        visit(AddressToken::Broker(broker, address))?;
     }
     Ok(())
 }
 
 // === reading ===
 
-type Member<'m, 'a> = &'m mut dyn FnMut(&mut Reader<'a>, &[u8]) -> Result<(), RouteError>;
+type MemberVisitor<'m, 'a> = &'m mut dyn FnMut(&mut Reader<'a>, &[u8]) -> Result<(), RouteError>;
 
 /// Calls `member` for each top-level member. It must read or skip the value.
-fn members<'a>(body: &'a [u8], member: Member<'_, 'a>) -> Result<(), RouteError> {
+fn for_each_member<'a>(body: &'a [u8], member: MemberVisitor<'_, 'a>) -> Result<(), RouteError> {
     let mut reader = Reader::new(body);
     reader.object(|reader, key| member(reader, &key.bytes()?))?;
     Ok(reader.end()?)
 }
 
 /// Calls `member` for each member of the next object. Null is treated as an empty object.
-fn fields<'a>(reader: &mut Reader<'a>, member: Member<'_, 'a>) -> Result<(), RouteError> {
+fn for_each_field<'a>(
+    reader: &mut Reader<'a>,
+    member: MemberVisitor<'_, 'a>,
+) -> Result<(), RouteError> {
     if reader.null() {
         return Ok(());
     }
@@ -378,7 +386,7 @@ fn fields<'a>(reader: &mut Reader<'a>, member: Member<'_, 'a>) -> Result<(), Rou
 }
 
 /// Calls `item` for each value of the next array. Null is treated as an empty array.
-fn values<'a>(
+fn for_each_value<'a>(
     reader: &mut Reader<'a>,
     item: &mut dyn FnMut(&mut Reader<'a>) -> Result<(), RouteError>,
 ) -> Result<(), RouteError> {

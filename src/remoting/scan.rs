@@ -9,13 +9,13 @@ use std::sync::LazyLock;
 use memchr::memmem::Finder;
 
 use super::frame::SerializeType;
-use super::json::is_blank;
+use super::json::is_whitespace;
 use super::properties::NAME_END;
 
 /// The substring common to all delay property names.
-static STEM: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("DEL"));
+static DELAY_STEM: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("DEL"));
 /// The rest of each name after the stem.
-const ENDINGS: [&[u8]; 6] = [
+const DELAY_SUFFIXES: [&[u8]; 6] = [
     b"AY",       // DELAY
     b"IVERTIME", // __STARTDELIVERTIME
     b"IVER_MS",  // TIMER_DELIVER_MS
@@ -25,9 +25,10 @@ const ENDINGS: [&[u8]; 6] = [
 ];
 
 /// The property that marks a half message.
-static HALF: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("TRAN_MSG"));
+static HALF_MARKER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("TRAN_MSG"));
 /// A field that only END_TRANSACTION has.
-static END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("commitOrRollback"));
+static END_TRANSACTION_MARKER: LazyLock<Finder<'static>> =
+    LazyLock::new(|| Finder::new("commitOrRollback"));
 static JSON_CODE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("code"));
 static JSON_BATCH: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("batch"));
 /// The first two bytes of a binary header with code 320 (SEND_BATCH_MESSAGE).
@@ -39,8 +40,8 @@ static BINARY_BATCH: LazyLock<[Finder<'static>; 2]> =
 /// Whether a header may contain a delay property.
 pub fn may_ask_for_delay(serialize: SerializeType, header: &[u8]) -> bool {
     match serialize {
-        SerializeType::Json => names_a_delay(header, true) || hides_a_word(header),
-        SerializeType::RocketMq => names_a_delay(header, false),
+        SerializeType::Json => has_delay_name(header, true) || may_have_escaped_name(header),
+        SerializeType::RocketMq => has_delay_name(header, false),
     }
 }
 
@@ -48,7 +49,7 @@ pub fn may_ask_for_delay(serialize: SerializeType, header: &[u8]) -> bool {
 /// in the body.
 pub fn may_be_batch(serialize: SerializeType, header: &[u8]) -> bool {
     match serialize {
-        SerializeType::Json => is_json_batch(header) || hides_a_word(header),
+        SerializeType::Json => is_json_batch(header) || may_have_escaped_name(header),
         SerializeType::RocketMq => {
             header.starts_with(&BATCH_CODE)
                 || BINARY_BATCH.iter().any(|key| {
@@ -62,7 +63,7 @@ pub fn may_be_batch(serialize: SerializeType, header: &[u8]) -> bool {
 /// Whether a send may be a half message. A false negative costs an extra broker request at commit
 /// time.
 pub fn may_be_half(header: &[u8]) -> bool {
-    HALF.find(header).is_some()
+    HALF_MARKER.find(header).is_some()
 }
 
 /// The unique key in a raw header, if it is alphanumeric as those of stock clients are. Any other
@@ -76,20 +77,20 @@ pub(crate) fn unique_key(header: &[u8]) -> Option<&[u8]> {
 
 /// Whether a header may be END_TRANSACTION. Used when its code is not in the usual format.
 pub(crate) fn may_end_transaction(header: &[u8]) -> bool {
-    END.find(header).is_some()
+    END_TRANSACTION_MARKER.find(header).is_some()
 }
 
 /// Whether a batch body contains the name of a delay property.
 pub fn body_names_a_delay(body: &[u8]) -> bool {
-    names_a_delay(body, false)
+    has_delay_name(body, false)
 }
 
 /// Whether `bytes` contain a delay property name followed by the name separator, which may be
 /// escaped in JSON.
-fn names_a_delay(bytes: &[u8], json: bool) -> bool {
-    STEM.find_iter(bytes).any(|at| {
-        let rest = after(bytes, at + STEM.needle().len());
-        ENDINGS.iter().any(|ending| {
+fn has_delay_name(bytes: &[u8], json: bool) -> bool {
+    DELAY_STEM.find_iter(bytes).any(|at| {
+        let rest = after(bytes, at + DELAY_STEM.needle().len());
+        DELAY_SUFFIXES.iter().any(|ending| {
             let next = rest.strip_prefix(*ending).and_then(<[u8]>::first);
             next.is_some_and(|byte| *byte == NAME_END || (json && *byte == b'\\'))
         })
@@ -99,10 +100,11 @@ fn names_a_delay(bytes: &[u8], json: bool) -> bool {
 /// Whether a JSON header may have code 320 or a true batch field. Only these keys are checked, so
 /// that `true` in a property such as `WAIT` does not match every send.
 fn is_json_batch(json: &[u8]) -> bool {
-    let is_value = |key_end: usize, is: fn(&[u8]) -> bool| match value_of(after(json, key_end)) {
-        Value::Is(value) => is(value),
-        Value::No => false,
-        Value::Maybe => true,
+    let is_value = |key_end: usize, accepts: fn(&[u8]) -> bool| match value_of(after(json, key_end))
+    {
+        KeyValue::Found(value) => accepts(value),
+        KeyValue::NotAKey => false,
+        KeyValue::Unknown => true,
     };
     JSON_CODE.find_iter(json).any(|at| is_value(at + JSON_CODE.needle().len(), is_320))
         || memchr::memchr_iter(b'm', json).any(|at| is_value(at + 1, starts_with_true))
@@ -112,33 +114,33 @@ fn is_json_batch(json: &[u8]) -> bool {
 }
 
 /// What follows a possible key.
-enum Value<'a> {
+enum KeyValue<'a> {
     /// The key's value, without its opening quote.
-    Is(&'a [u8]),
-    No,
+    Found(&'a [u8]),
+    NotAKey,
     /// A comment, which fastjson skips, so any value may follow.
-    Maybe,
+    Unknown,
 }
 
-fn value_of(after_key: &[u8]) -> Value<'_> {
+fn value_of(after_key: &[u8]) -> KeyValue<'_> {
     let after_key = match after_key {
         [b'"' | b'\'', rest @ ..] => rest,
         bare => bare,
     };
-    let value = match skip_blanks(after_key) {
-        [b':', value @ ..] => skip_blanks(value),
-        [b'/', ..] => return Value::Maybe,
-        _ => return Value::No,
+    let value = match skip_whitespace(after_key) {
+        [b':', value @ ..] => skip_whitespace(value),
+        [b'/', ..] => return KeyValue::Unknown,
+        _ => return KeyValue::NotAKey,
     };
     match value {
-        [b'"' | b'\'', value @ ..] => Value::Is(value),
-        [b'/', ..] => Value::Maybe,
-        value => Value::Is(value),
+        [b'"' | b'\'', value @ ..] => KeyValue::Found(value),
+        [b'/', ..] => KeyValue::Unknown,
+        value => KeyValue::Found(value),
     }
 }
 
-fn skip_blanks(bytes: &[u8]) -> &[u8] {
-    let blanks = bytes.iter().position(|byte| !is_blank(*byte));
+fn skip_whitespace(bytes: &[u8]) -> &[u8] {
+    let blanks = bytes.iter().position(|byte| !is_whitespace(*byte));
     after(bytes, blanks.unwrap_or(bytes.len()))
 }
 
@@ -161,9 +163,9 @@ fn after(bytes: &[u8], at: usize) -> &[u8] {
 
 /// Whether an escape may encode a letter, a digit or `_`. No known encoder does that: they only
 /// escape quotes, control characters and non-ASCII text.
-fn hides_a_word(json: &[u8]) -> bool {
+fn may_have_escaped_name(json: &[u8]) -> bool {
     memchr::memchr_iter(b'\\', json).any(|at| match after(json, at + 1) {
-        [b'u', digits @ ..] => hides_a_word_character(digits),
+        [b'u', digits @ ..] => may_encode_name_char(digits),
         [b'"' | b'\'' | b'/' | b'\\' | b'b' | b't' | b'n' | b'v' | b'f' | b'F' | b'r', ..] => false,
         [b'0'..=b'7', ..] => false,
         _ => true,
@@ -172,7 +174,7 @@ fn hides_a_word(json: &[u8]) -> bool {
 
 /// Whether the digits of a `\u` escape may encode a letter, a digit or `_`, all of which are
 /// between U+0030 and U+007A. A malformed escape also matches, because a peer might accept it.
-fn hides_a_word_character(digits: &[u8]) -> bool {
+fn may_encode_name_char(digits: &[u8]) -> bool {
     match digits {
         [b'0', b'0', high, low, ..] => {
             !matches!(high, b'0'..=b'2' | b'8' | b'9' | b'a'..=b'f' | b'A'..=b'F')

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn both_namings_give_the_same_view() {
+    fn long_and_short_names_give_the_same_view() {
         let long = header(
             r#"{"code":10,"extFields":{"topic":"T","queueId":"3","batch":false,
                 "properties":"DELAY\u00013\u0002","b":"no"}}"#,
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_decides_on_batch_whatever_the_code() {
+    fn batch_field_overrides_request_code() {
         for (text, batch) in [
             (r#"{"code":310,"extFields":{"m":"true"}}"#, true),
             (r#"{"code":310,"extFields":{"m":true}}"#, true),
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_queue_is_left_to_the_broker() {
+    fn invalid_queue_id_is_left_to_the_broker() {
         for (queue, id) in [
             (r#""e":7"#, 7),
             (r#""e":"-1""#, -1),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_and_other_codes_are_no_sends() {
+    fn responses_and_other_codes_are_not_sends() {
         for text in [
             r#"{"code":310,"flag":1}"#,
             r#"{"code":10,"flag":3}"#,

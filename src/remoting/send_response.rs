@@ -11,7 +11,7 @@ use super::message_id;
 use super::send::Stamp;
 
 /// The variable fields of the response.
-pub(crate) struct Receipt<'a> {
+pub(crate) struct HeldSendResponse<'a> {
     pub(crate) opaque: i32,
     /// The parts of the message id: listener address, listener port and timer id.
     pub(crate) id: (IpAddr, u16, u64),
@@ -22,14 +22,14 @@ pub(crate) struct Receipt<'a> {
 }
 
 /// Enough for a response with a recall handle.
-const USUAL_LEN: usize = 512;
+const TYPICAL_LEN: usize = 512;
 
-impl Receipt<'_> {
+impl HeldSendResponse<'_> {
     /// Appends the frame with a JSON header. Returns `false` and appends nothing if it would exceed
     /// the frame size limit.
     pub(crate) fn write(&self, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        out.reserve(USUAL_LEN);
+        out.reserve(TYPICAL_LEN);
         out.extend_from_slice(&[0; PREFIX_LEN]);
         out.extend_from_slice(b"{\"code\":0,\"extFields\":{\"msgId\":\"");
         let (host, port, timer) = self.id;
@@ -54,7 +54,7 @@ impl Receipt<'_> {
         let header_len = out.len() - start - PREFIX_LEN;
         let prefix = Prefix { serialize: SerializeType::Json, header_len, body_len: 0 }.to_bytes();
         match (prefix, out.get_mut(start..).and_then(<[u8]>::first_chunk_mut)) {
-            (Some(prefix), Some(place)) => *place = prefix,
+            (Some(prefix), Some(target)) => *target = prefix,
             _ => out.truncate(start),
         }
         out.len() > start

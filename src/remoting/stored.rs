@@ -28,13 +28,13 @@ pub struct StoredError(pub &'static str);
 /// Encodes a send's header for storage.
 pub fn encode(header: &Header) -> Bytes {
     let fields = || header.ext.iter();
-    let room = fields().map(|(k, v)| k.len() + v.len() + 10).sum::<usize>();
-    let mut out = Vec::with_capacity(24 + header.language.len() + room);
+    let ext_capacity = fields().map(|(k, v)| k.len() + v.len() + 10).sum::<usize>();
+    let mut out = Vec::with_capacity(24 + header.language.len() + ext_capacity);
     out.put_u8(VERSION);
     out.put_i32_le(header.code);
     out.put_i32_le(header.version);
     put_text(&mut out, &header.language);
-    put_number(&mut out, fields().count());
+    put_varint(&mut out, fields().count());
     for (key, value) in fields() {
         put_text(&mut out, key);
         put_text(&mut out, value);
@@ -51,7 +51,7 @@ pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
     let code = i32::from_le_bytes(take(&mut rest)?);
     let version = i32::from_le_bytes(take(&mut rest)?);
     let language = take_text(&mut rest)?;
-    let count = take_number(&mut rest)?;
+    let count = take_varint(&mut rest)?;
     // Every field takes at least two bytes, so the input length bounds a corrupt count.
     let fields = (0..count).map(|_| Ok((take_text(&mut rest)?, take_text(&mut rest)?)));
     let ext = fields.collect::<Result<ExtFields, _>>()?;
@@ -62,12 +62,12 @@ pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
 }
 
 fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    put_number(out, text.len());
+    put_varint(out, text.len());
     out.put_slice(text);
 }
 
 /// The frame size limit keeps lengths far below the 32 bits that [`take_varint`] accepts.
-fn put_number(out: &mut Vec<u8>, mut number: usize) {
+fn put_varint(out: &mut Vec<u8>, mut number: usize) {
     while number >= 0x80 {
         out.put_u8((number & 0x7f) as u8 | 0x80);
         number >>= 7;
@@ -83,7 +83,7 @@ fn take<const N: usize>(rest: &mut Bytes) -> Result<[u8; N], StoredError> {
     Ok(head)
 }
 
-fn take_number(rest: &mut Bytes) -> Result<u32, StoredError> {
+fn take_varint(rest: &mut Bytes) -> Result<u32, StoredError> {
     let mut number = 0u64;
     for shift in [0, 7, 14, 21, 28] {
         let [byte] = take(rest)?;
@@ -96,7 +96,7 @@ fn take_number(rest: &mut Bytes) -> Result<u32, StoredError> {
 }
 
 fn take_text(rest: &mut Bytes) -> Result<Bytes, StoredError> {
-    let len = take_number(rest)? as usize;
+    let len = take_varint(rest)? as usize;
     if len > rest.len() {
         return Err(StoredError("truncated string"));
     }
@@ -126,7 +126,7 @@ mod tests {
 
     /// Pins the on-disk format. This test must never need to change.
     #[test]
-    fn version_1_is_these_bytes() {
+    fn version_1_bytes_are_stable() {
         let long = [b'x'; 300];
         let header = header(310, -1, b"JAVA", &[(b"b", b"Orders"), (b"i", &long)]);
         let mut expected = vec![1, 0x36, 1, 0, 0, 0xff, 0xff, 0xff, 0xff];
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_the_connection_is_not_kept() {
+    fn opaque_flag_and_remark_are_not_stored() {
         let mut sent = header(10, 407, b"GO", &[(b"topic", b"T")]);
         let kept = sent.clone();
         sent.opaque = 77;
@@ -147,15 +147,15 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bytes_are_named() {
+    fn corrupt_input_gives_specific_errors() {
         let good = encode(&header(10, 407, b"GO", &[(b"topic", b"T")]));
         for len in 0..good.len() {
             assert!(decode(&good.slice(..len)).is_err(), "truncated to {len}");
         }
         let with = |at: usize, bytes: &[u8]| {
-            let mut damaged = good[..at].to_vec();
-            damaged.extend_from_slice(bytes);
-            decode(&damaged.into())
+            let mut corrupt = good[..at].to_vec();
+            corrupt.extend_from_slice(bytes);
+            decode(&corrupt.into())
         };
         assert_eq!(with(0, &[2]), Err(StoredError("unknown version")));
         assert_eq!(with(9, &[200, 1]), Err(StoredError("truncated string")));
@@ -168,7 +168,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(
+        fn headers_round_trip(
             code: i32,
             version: i32,
             language in vec(any::<u8>(), 0..300),

@@ -14,57 +14,57 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::Door;
-use crate::namesrv::endpoints::{BACKLOG, bind};
-use crate::net::stream::Wire;
-use crate::net::tls::Upstream;
+use super::BrokerEndpoint;
+use crate::namesrv::endpoints::{LISTEN_BACKLOG, bind};
+use crate::net::stream::MaybeTlsStream;
+use crate::net::tls::UpstreamConnector;
 
 /// How often a broker is probed while its port is closed.
-const LOOKS_EVERY: Duration = Duration::from_millis(200);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a session waits for a probe. An unreachable host never refuses the connection.
-const FOUND_WITHIN: Duration = Duration::from_millis(100);
+const PROBE_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Matches the Java client's connect timeout.
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A broker endpoint, with the probe state that its listener and sessions share.
 #[derive(Debug)]
-pub(super) struct Port {
-    door: Door,
-    asked: Notify,
-    found: watch::Sender<Found>,
+pub(super) struct BrokerPort {
+    endpoint: BrokerEndpoint,
+    probe_requested: Notify,
+    state: watch::Sender<ProbeState>,
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct ProbeState {
     closed: bool,
-    looks: u64,
+    probe_count: u64,
 }
 
-impl Port {
-    pub(super) fn new(door: Door) -> Self {
-        Self { door, asked: Notify::new(), found: watch::Sender::default() }
+impl BrokerPort {
+    pub(super) fn new(endpoint: BrokerEndpoint) -> Self {
+        Self { endpoint, probe_requested: Notify::new(), state: watch::Sender::default() }
     }
 
     /// Requests a probe and waits for it. If the broker refuses connections, the port is closed by
     /// then.
-    pub(super) async fn look(&self) {
-        let mut found = self.found.subscribe();
-        let before = found.borrow().looks;
-        self.asked.notify_one();
-        let told = found.wait_for(|found| found.closed || found.looks > before);
+    pub(super) async fn request_probe(&self) {
+        let mut state = self.state.subscribe();
+        let before = state.borrow().probe_count;
+        self.probe_requested.notify_one();
+        let probed = state.wait_for(|state| state.closed || state.probe_count > before);
         // After a timeout the port is still open, which costs the client one more connection.
-        drop(timeout(FOUND_WITHIN, told).await);
+        drop(timeout(PROBE_WAIT_TIMEOUT, probed).await);
     }
 
     /// Runs the probes that sessions request, until the broker refuses a connection.
-    pub(super) async fn refused(&self) {
+    pub(super) async fn wait_until_refused(&self) {
         loop {
-            self.asked.notified().await;
-            if is_refusal(&self.reach().await) {
+            self.probe_requested.notified().await;
+            if is_connection_refused(&self.probe().await) {
                 return;
             }
-            self.found.send_modify(|found| found.looks += 1);
+            self.state.send_modify(|state| state.probe_count += 1);
         }
     }
 
@@ -72,51 +72,51 @@ impl Port {
     pub(super) async fn reopen(&self, address: SocketAddr) -> io::Result<TcpListener> {
         // Stay bound meanwhile, to reserve the port.
         let socket = bind(address)?;
-        self.found.send_modify(|found| found.closed = true);
-        while self.reach().await.is_err() {
-            sleep(LOOKS_EVERY).await;
+        self.state.send_modify(|state| state.closed = true);
+        while self.probe().await.is_err() {
+            sleep(PROBE_INTERVAL).await;
         }
-        let listener = socket.listen(BACKLOG);
-        self.found.send_modify(|found| found.closed = false);
+        let listener = socket.listen(LISTEN_BACKLOG);
+        self.state.send_modify(|state| state.closed = false);
         listener
     }
 
-    async fn reach(&self) -> io::Result<()> {
+    async fn probe(&self) -> io::Result<()> {
         let address = self.target.borrow().clone();
         let address = address.ok_or(io::ErrorKind::ConnectionRefused)?;
-        within(open(&address, self.vip)).await.map(drop)
+        with_connect_timeout(open(&address, self.vip)).await.map(drop)
     }
 }
 
-impl Deref for Port {
-    type Target = Door;
-    fn deref(&self) -> &Door {
-        &self.door
+impl Deref for BrokerPort {
+    type Target = BrokerEndpoint;
+    fn deref(&self) -> &BrokerEndpoint {
+        &self.endpoint
     }
 }
 
-fn is_refusal(reached: &io::Result<()>) -> bool {
-    reached.as_ref().is_err_and(|err| err.kind() == io::ErrorKind::ConnectionRefused)
+fn is_connection_refused(result: &io::Result<()>) -> bool {
+    result.as_ref().is_err_and(|err| err.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// Opens the upstream connection for a client.
 pub(super) async fn connect(
     address: &str,
     vip: bool,
-    upstream: Option<&Upstream>,
-) -> io::Result<Wire> {
-    within(async {
+    connector: Option<&UpstreamConnector>,
+) -> io::Result<MaybeTlsStream> {
+    with_connect_timeout(async {
         let socket = open(address, vip).await?;
-        match upstream {
-            Some(upstream) => upstream.secure(address, socket).await,
+        match connector {
+            Some(connector) => connector.handshake(address, socket).await,
             None => Ok(socket.into()),
         }
     })
     .await
 }
 
-async fn within<T>(connecting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(CONNECT_WITHIN, connecting)
+async fn with_connect_timeout<T>(connecting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(CONNECT_TIMEOUT, connecting)
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

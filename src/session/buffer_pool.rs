@@ -12,9 +12,9 @@ use std::task::Poll;
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-pub(super) const CHUNK: usize = 64 * 1024;
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 /// Unused buffers kept per thread.
-const KEPT: usize = 4;
+const MAX_SPARE_CHUNKS: usize = 4;
 
 thread_local! {
     static SPARE: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };
@@ -27,21 +27,21 @@ pub(super) struct Chunk(Box<[u8]>);
 impl Chunk {
     pub(super) fn take() -> Self {
         let spare = SPARE.with_borrow_mut(Vec::pop);
-        Self(spare.unwrap_or_else(|| vec![0; CHUNK].into_boxed_slice()))
+        Self(spare.unwrap_or_else(|| vec![0; CHUNK_BYTES].into_boxed_slice()))
     }
 }
 
 impl Drop for Chunk {
     fn drop(&mut self) {
         let bytes = std::mem::take(&mut self.0);
-        let kept = SPARE.try_with(|spare| {
+        let returned = SPARE.try_with(|spare| {
             let mut spare = spare.borrow_mut();
-            if spare.len() < KEPT {
+            if spare.len() < MAX_SPARE_CHUNKS {
                 spare.push(bytes);
             }
         });
         // The pool is already destroyed if the thread is exiting.
-        kept.unwrap_or_default();
+        returned.unwrap_or_default();
     }
 }
 

@@ -11,52 +11,52 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::Shared;
-use super::broker_port::Port;
+use super::SessionShared;
+use super::broker_port::BrokerPort;
 use super::context::RequestContext;
-use super::frame_tracker::Head;
-use super::in_flight::Awaited;
-use super::response_queue::Outbox;
+use super::frame_tracker::RawHeader;
+use super::in_flight::InFlightRequests;
+use super::response_queue::ResponseQueue;
 use crate::admission::Admission;
 use crate::clock::EpochMs;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
-use crate::remoting::header_peek::Numbers;
+use crate::remoting::header_peek::HeaderPeek;
 use crate::remoting::{message_id, scan};
 use crate::session::local_requests::relayed_half_cache::{ConnectionToken, KeyHash};
 use crate::shutdown::Stage;
 
 /// Closes a session that is idle in both directions. A live broker closes it after 120 s.
-const SILENCE: Duration = Duration::from_secs(150);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Time for in-flight requests after one side closes, so that the session ends within a second.
-pub(super) const LAST_WORDS: Duration = Duration::from_millis(500);
+pub(super) const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// The state that both directions share.
 pub(super) struct Session {
-    pub(super) shared: Arc<Shared>,
-    pub(super) door: Arc<Port>,
+    pub(super) shared: Arc<SessionShared>,
+    pub(super) port: Arc<BrokerPort>,
     /// Address of the client, as text.
     pub(super) client: String,
-    pub(super) outbox: Arc<Outbox>,
+    pub(super) responses: Arc<ResponseQueue>,
     pub(super) context: Arc<RequestContext>,
     token: ConnectionToken,
-    pub(super) awaited: Awaited,
+    pub(super) in_flight: InFlightRequests,
     halt: CancellationToken,
-    opened: Instant,
+    opened_at: Instant,
     last_read_ms: AtomicU64,
 }
 
 /// Why a session closed.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(super) enum CloseReason {
     /// The client closed (`None`) or its connection failed.
     Client(Option<io::Error>),
     /// The broker closed (`None`) or its connection failed.
     Broker(Option<io::Error>),
     /// The broker closed an idle VIP connection. The client stays connected.
-    Outlived,
+    VipUpstreamClosed,
     /// There is no broker, or it cannot be reached.
-    Down,
+    BrokerDown,
     /// The client sent invalid data.
     Rejected(ProtocolError),
     /// A frame that had reserved memory budget was not received in time.
@@ -64,86 +64,87 @@ pub(super) enum Ended {
     /// Graceful shutdown: every accepted request has its response.
     Drained,
     /// The shutdown timeout expired.
-    Cut,
+    ShutdownTimeout,
     /// The broker's address changed.
-    Moved,
+    BrokerMoved,
     /// Neither side sent data for [`IDLE_TIMEOUT`].
-    Silent,
+    Idle,
 }
 
 impl Session {
     pub(super) fn new(
-        shared: Arc<Shared>,
-        door: Arc<Port>,
+        shared: Arc<SessionShared>,
+        port: Arc<BrokerPort>,
         peer: SocketAddr,
         local: IpAddr,
     ) -> Self {
-        let (client, outbox) = (peer.to_string(), Outbox::new());
+        let (client, responses) = (peer.to_string(), ResponseQueue::new());
         let admission = Arc::new(Admission {
             acl: shared.acl.clone(),
             adoption: Arc::clone(&shared.adoption),
-            broker: door.broker.clone(),
-            state: shared.brokers.as_ref().map(|brokers| brokers.get(&door.broker)),
+            broker: port.broker.clone(),
+            state: shared.brokers.as_ref().map(|brokers| brokers.get(&port.broker)),
             client: client.clone(),
         });
         let context = Arc::new(RequestContext {
             shared: Arc::clone(&shared),
-            door: Arc::clone(&door),
-            host: door.host.unwrap_or(local),
-            outbox: Arc::clone(&outbox),
+            port: Arc::clone(&port),
+            host: port.host.unwrap_or(local),
+            responses: Arc::clone(&responses),
             admission,
             sequencer: Default::default(),
         });
         Self {
             shared,
-            door,
+            port,
             client,
-            outbox,
+            responses,
             context,
             token: ConnectionToken::default(),
-            awaited: Awaited::default(),
+            in_flight: InFlightRequests::default(),
             halt: CancellationToken::new(),
-            opened: Instant::now(),
+            opened_at: Instant::now(),
             last_read_ms: AtomicU64::new(0),
         }
     }
 
     /// Resets the idle timer after a read from either side.
-    pub(super) fn heard(&self) {
+    pub(super) fn record_activity(&self) {
         self.last_read_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
     /// Tracks a client frame that is relayed unchanged.
-    pub(super) fn relays(&self, numbers: Option<Numbers>, header: &[u8]) {
-        if let Some(numbers) = numbers {
-            let is_half = request::SENDS.contains(&numbers.code) && scan::may_be_half(header);
+    pub(super) fn track_relayed(&self, peek: Option<HeaderPeek>, header: &[u8]) {
+        if let Some(peek) = peek {
+            let is_half = request::SENDS.contains(&peek.code) && scan::may_be_half(header);
             let requests = self.shared.requests.as_ref().filter(|_| is_half);
-            let key = requests.and_then(|it| Some(it.plain_halves.hash(scan::unique_key(header)?)));
-            self.awaits(numbers, key);
+            let key =
+                requests.and_then(|it| Some(it.relayed_halves.hash(scan::unique_key(header)?)));
+            self.track_request(peek, key);
         }
     }
 
     /// Caches the broker's response to a relayed half message, so its commit can be relayed too.
-    pub(super) fn note_plain_half(&self, key: KeyHash, head: Head<'_>) {
+    pub(super) fn cache_relayed_half(&self, key: KeyHash, head: RawHeader<'_>) {
         let Some(requests) = &self.shared.requests else { return };
         let Ok(header) = Header::decode(head.serialize, head.bytes) else { return };
         let id = header.ext.get("msgId").and_then(|id| std::str::from_utf8(id).ok());
         if header.code == response::SUCCESS
             && let Some(offset) = id.and_then(message_id::offset)
         {
-            requests.plain_halves.insert(&self.door.broker.name, offset, key, &self.token);
+            requests.relayed_halves.insert(&self.port.broker.name, offset, key, &self.token);
         }
     }
 
     /// Tracks a request until the broker responds.
-    pub(super) fn awaits(&self, numbers: Numbers, plain_half: Option<KeyHash>) {
-        self.awaited.asked(numbers, self.last_read_ms.load(Ordering::Relaxed), plain_half);
+    pub(super) fn track_request(&self, peek: HeaderPeek, half_key: Option<KeyHash>) {
+        self.in_flight.on_request(peek, self.last_read_ms.load(Ordering::Relaxed), half_key);
     }
 
     /// How much longer to wait for the broker's responses; `None` if none is expected.
-    pub(super) fn awaits_for(&self) -> Option<Duration> {
+    pub(super) fn remaining_wait(&self) -> Option<Duration> {
         let now = self.now_ms();
-        self.awaited.until(now).map(|until| Duration::from_millis(until - now))
+        self.in_flight.last_deadline(now).map(|deadline| Duration::from_millis(deadline - now))
     }
 
     /// Stops reading from the client after the current frame.
@@ -166,41 +167,41 @@ impl Session {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.opened_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    async fn silence(&self) {
+    async fn idle_timeout(&self) {
         loop {
             let last = Duration::from_millis(self.last_read_ms.load(Ordering::Relaxed));
-            let until = self.opened + last + SILENCE;
-            if Instant::now() >= until {
+            let deadline = self.opened_at + last + IDLE_TIMEOUT;
+            if Instant::now() >= deadline {
                 return;
             }
-            sleep_until(until).await;
+            sleep_until(deadline).await;
         }
     }
 
     /// Waits for a broker address change, the idle timeout or shutdown.
-    pub(super) async fn called_off(
+    pub(super) async fn interrupted(
         &self,
         mut target: watch::Receiver<Option<String>>,
         address: &str,
-    ) -> Ended {
+    ) -> CloseReason {
         let mut stopping = self.shared.stopping.clone();
         tokio::select! {
-            () = moved(&mut target, address) => Ended::Moved,
-            () = self.silence() => Ended::Silent,
-            () = stopping.reached(Stage::Draining) => Ended::Drained,
+            () = address_changed(&mut target, address) => CloseReason::BrokerMoved,
+            () = self.idle_timeout() => CloseReason::Idle,
+            () = stopping.reached(Stage::Draining) => CloseReason::Drained,
         }
     }
 
     /// Waits until [`CLOSE_GRACE`] after a halt. Never returns during shutdown, which has its own
     /// timeout.
-    pub(super) async fn overdue(&self) {
+    pub(super) async fn grace_expired(&self) {
         self.halted().await;
         match self.shared.stopping.stage() {
             Stage::Draining | Stage::Cut => pending().await,
-            _ => sleep(LAST_WORDS).await,
+            _ => sleep(CLOSE_GRACE).await,
         }
     }
 }
@@ -209,13 +210,13 @@ impl Session {
 #[derive(Debug)]
 pub(super) struct ProtocolError {
     /// A metric label: the detected protocol, or the kind of error.
-    pub(super) guess: &'static str,
+    pub(super) label: &'static str,
     /// The error message for the log.
     pub(super) detail: String,
 }
 
 /// Waits until the target differs from `address`. Never returns if the endpoint table is dropped.
-async fn moved(target: &mut watch::Receiver<Option<String>>, address: &str) {
+async fn address_changed(target: &mut watch::Receiver<Option<String>>, address: &str) {
     if target.wait_for(|now| now.as_deref() != Some(address)).await.is_err() {
         pending().await
     }

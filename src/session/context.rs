@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::Shared;
-use super::broker_port::Port;
-use super::response_queue::{Answer, Outbox, Permit, Reservation};
+use super::SessionShared;
+use super::broker_port::BrokerPort;
+use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
 use super::sequencer::Sequencer;
 use crate::admission::{Admission, Rejection};
-use crate::intercept::hold::Pending;
+use crate::intercept::hold::PendingResponse;
 use crate::metrics::Why;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
@@ -20,23 +20,23 @@ use crate::upstream::config_cache::ConfigState;
 
 /// The part of a session that its requests' tasks share.
 pub(super) struct RequestContext {
-    pub(super) shared: Arc<Shared>,
-    pub(super) door: Arc<Port>,
+    pub(super) shared: Arc<SessionShared>,
+    pub(super) port: Arc<BrokerPort>,
     /// The IP address in the ids of held messages.
     pub(super) host: IpAddr,
-    pub(super) outbox: Arc<Outbox>,
+    pub(super) responses: Arc<ResponseQueue>,
     pub(super) admission: Arc<Admission>,
     pub(super) sequencer: Sequencer,
 }
 
 /// A response, and a permit to keep until it is written.
-pub(super) type Response = (Option<Command>, Option<OwnedSemaphorePermit>);
+pub(super) type LocalResponse = (Option<Command>, Option<OwnedSemaphorePermit>);
 
 impl RequestContext {
-    pub(super) fn respond(&self, (response, _lookup): Response, permit: Permit) {
+    pub(super) fn respond(&self, (response, _lookup): LocalResponse, permit: ResponsePermit) {
         // An empty frame returns the permit, and wakes a session that is waiting for it to close.
         let frame = response.map_or_else(Bytes::new, |response| response.encode());
-        self.outbox.push(Answer::Frame { frame, _lookup }, permit);
+        self.responses.push(ResponseContent::Frame { frame, _lookup }, permit);
     }
 
     /// Runs a task that a graceful shutdown waits for.
@@ -58,8 +58,8 @@ impl RequestContext {
         reservation: Reservation,
     ) {
         let Rejection { code, why, remark } = rejection;
-        let Shared { metrics, log, clock, .. } = &*self.shared;
-        let (counter, what) = match request.is_oneway() {
+        let SessionShared { metrics, log, clock, .. } = &*self.shared;
+        let (counter, message) = match request.is_oneway() {
             _ if crate::session::local_requests::CODES.contains(&request.header.code) => {
                 (None, "request rejected")
             }
@@ -70,11 +70,12 @@ impl RequestContext {
             counter.get_or_create(&Why { why }).inc();
         }
         if let Some(unlogged) = log.may_log(why, clock.monotonic()) {
-            tracing::warn!(client = self.admission.client, code, remark, unlogged, "{what}");
+            tracing::warn!(client = self.admission.client, code, remark, unlogged, "{message}");
         }
         let response = if is_send(request) {
             let config = self.admission.state.as_ref().map(|state| state.config.peek());
-            self.pending(request, &config.unwrap_or(ConfigState::Unknown)).refused(*code, remark)
+            self.pending_response(request, &config.unwrap_or(ConfigState::Unknown))
+                .error_response(*code, remark)
         } else {
             (!request.is_oneway()).then(|| request.reply(*code, Some(remark)))
         };
@@ -82,8 +83,8 @@ impl RequestContext {
     }
 
     /// Captures the data needed to respond to a send as its broker would.
-    pub(super) fn pending(&self, send: &Command, config: &ConfigState) -> Pending {
-        let pending = Pending::of(send, self.host, self.door.port);
+    pub(super) fn pending_response(&self, send: &Command, config: &ConfigState) -> PendingResponse {
+        let pending = PendingResponse::of(send, self.host, self.port.port);
         match config.value() {
             Some(config) => pending.stamped(Arc::clone(&config.stamp)),
             None => pending,

@@ -1,93 +1,97 @@
 //! Tracks frame boundaries in a relayed stream, and peeks at each header's code, opaque and flag.
 
-use super::buffer_pool::CHUNK;
+use super::buffer_pool::CHUNK_BYTES;
 use crate::remoting::frame::{PREFIX_LEN, Prefix, SerializeType};
-use crate::remoting::header_peek::Numbers;
+use crate::remoting::header_peek::HeaderPeek;
 
 /// The position within the current frame.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(super) struct FrameTracker {
     /// Bytes of the current frame that have not arrived yet.
-    left: u64,
+    remaining: u64,
     /// The start of a frame whose header is incomplete.
-    begun: Vec<u8>,
+    partial: Vec<u8>,
 }
 
 /// The result of parsing the start of a frame.
-enum Start<'a> {
+enum FrameStart<'a> {
     /// At least this many bytes are needed in total.
-    Short(usize),
-    Known {
+    Incomplete(usize),
+    Parsed {
         frame_len: u64,
-        seen: Option<(Numbers, Head<'a>)>,
+        peeked: Option<(HeaderPeek, RawHeader<'a>)>,
     },
 }
 
 /// The undecoded header of a relayed frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Head<'a> {
+pub(super) struct RawHeader<'a> {
     pub(super) serialize: SerializeType,
     pub(super) bytes: &'a [u8],
 }
 
-impl Frames {
+impl FrameTracker {
     /// Whether the stream is between two frames.
-    pub(super) fn between(&self) -> bool {
-        self.left == 0 && self.begun.is_empty()
+    pub(super) fn is_at_boundary(&self) -> bool {
+        self.remaining == 0 && self.partial.is_empty()
     }
 
     /// Consumes `bytes`, and returns the offset of the last frame boundary in them.
-    pub(super) fn pass(
+    pub(super) fn advance(
         &mut self,
         bytes: &[u8],
-        mut seen: impl FnMut(Numbers, Head<'_>),
+        mut on_header: impl FnMut(HeaderPeek, RawHeader<'_>),
     ) -> Option<usize> {
-        let mut last_end = None;
+        let mut last_boundary = None;
         let mut at = 0;
         while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
-            at += match self.left {
-                0 => self.begin(rest, &mut seen),
+            at += match self.remaining {
+                0 => self.consume_start(rest, &mut on_header),
                 _ => self.skip(rest.len()),
             };
-            if self.between() {
-                last_end = Some(at);
+            if self.is_at_boundary() {
+                last_boundary = Some(at);
             }
         }
-        last_end
+        last_boundary
     }
 
     /// Consumes up to `max` bytes of the current frame, and returns the count.
-    fn skip(&mut self, most: usize) -> usize {
-        let here = usize::try_from(self.left).map_or(most, |left| left.min(most));
-        self.left -= here as u64;
-        here
+    fn skip(&mut self, max: usize) -> usize {
+        let count = usize::try_from(self.remaining).map_or(max, |remaining| remaining.min(max));
+        self.remaining -= count as u64;
+        count
     }
 
     /// Consumes the start of a frame, buffering an incomplete header. Returns the bytes consumed.
-    fn begin(&mut self, bytes: &[u8], see: &mut impl FnMut(Numbers, Head<'_>)) -> usize {
-        if self.begun.is_empty()
-            && let Start::Known { frame_len, seen } = start(bytes)
+    fn consume_start(
+        &mut self,
+        bytes: &[u8],
+        on_header: &mut impl FnMut(HeaderPeek, RawHeader<'_>),
+    ) -> usize {
+        if self.partial.is_empty()
+            && let FrameStart::Parsed { frame_len, peeked } = parse_start(bytes)
         {
-            seen.into_iter().for_each(|(numbers, head)| see(numbers, head));
-            self.left = frame_len;
+            peeked.into_iter().for_each(|(peek, head)| on_header(peek, head));
+            self.remaining = frame_len;
             return self.skip(bytes.len());
         }
         let mut taken = 0;
         loop {
-            match start(&self.begun) {
-                Start::Known { frame_len, seen } => {
-                    seen.into_iter().for_each(|(numbers, head)| see(numbers, head));
-                    self.left = frame_len - self.begun.len() as u64;
-                    self.begun = Vec::new();
+            match parse_start(&self.partial) {
+                FrameStart::Parsed { frame_len, peeked } => {
+                    peeked.into_iter().for_each(|(peek, head)| on_header(peek, head));
+                    self.remaining = frame_len - self.partial.len() as u64;
+                    self.partial = Vec::new();
                     return taken;
                 }
-                Start::Short(len) => {
-                    let missing = taken..taken + len - self.begun.len();
+                FrameStart::Incomplete(len) => {
+                    let missing = taken..taken + len - self.partial.len();
                     let more = bytes.get(missing).or(bytes.get(taken..)).unwrap_or_default();
                     if more.is_empty() {
                         return taken;
                     }
-                    self.begun.extend_from_slice(more);
+                    self.partial.extend_from_slice(more);
                     taken += more.len();
                 }
             }
@@ -95,25 +99,25 @@ impl Frames {
     }
 }
 
-fn start(bytes: &[u8]) -> Start<'_> {
-    let Some(word) = bytes.first_chunk() else {
-        return Start::Short(size_of::<u32>());
+fn parse_start(bytes: &[u8]) -> FrameStart<'_> {
+    let Some(length_bytes) = bytes.first_chunk() else {
+        return FrameStart::Incomplete(size_of::<u32>());
     };
-    let frame_len = size_of::<u32>() as u64 + u64::from(u32::from_be_bytes(*word));
+    let frame_len = size_of::<u32>() as u64 + u64::from(u32::from_be_bytes(*length_bytes));
     // Invalid frames are relayed too; the client decides how to handle them.
-    let seen = match Prefix::parse(bytes) {
-        Ok(None) => return Start::Short(PREFIX_LEN),
-        Ok(Some(prefix)) if PREFIX_LEN + prefix.header_len <= CHUNK => {
+    let peeked = match Prefix::parse(bytes) {
+        Ok(None) => return FrameStart::Incomplete(PREFIX_LEN),
+        Ok(Some(prefix)) if PREFIX_LEN + prefix.header_len <= CHUNK_BYTES => {
             let head = PREFIX_LEN + prefix.header_len;
             let Some(header) = bytes.get(PREFIX_LEN..head) else {
-                return Start::Short(head);
+                return FrameStart::Incomplete(head);
             };
-            let head = Head { serialize: prefix.serialize, bytes: header };
-            Numbers::of(prefix.serialize, header).map(|numbers| (numbers, head))
+            let head = RawHeader { serialize: prefix.serialize, bytes: header };
+            HeaderPeek::parse(prefix.serialize, header).map(|peek| (peek, head))
         }
         _ => None,
     };
-    Start::Known { frame_len, seen }
+    FrameStart::Parsed { frame_len, peeked }
 }
 
 #[cfg(test)]
@@ -124,50 +128,50 @@ mod tests {
     use crate::remoting::command::Command;
 
     #[test]
-    fn ends_and_numbers_are_found_however_the_stream_is_cut() {
-        let foreign = |len: u32| {
+    fn finds_boundaries_and_headers_at_any_read_size() {
+        let invalid_frame = |len: u32| {
             let mut bytes = len.to_be_bytes().to_vec();
             bytes.resize(4 + len as usize, 0xff);
             bytes
         };
-        let answer = |opaque: i32, body: usize| {
+        let response = |opaque: i32, body: usize| {
             let mut request = Command::request(10, &[], Bytes::new());
             request.header.opaque = opaque;
-            let mut answer = request.reply(0, None);
-            answer.body = vec![7; body].into();
-            answer.encode().to_vec()
+            let mut response = request.reply(0, None);
+            response.body = vec![7; body].into();
+            response.encode().to_vec()
         };
         let frames = [
-            answer(1, 0),
-            foreign(300),
-            answer(2, 70_000),
-            foreign(0),
-            answer(3, 0),
-            foreign(70_000),
-            foreign(4),
+            response(1, 0),
+            invalid_frame(300),
+            response(2, 70_000),
+            invalid_frame(0),
+            response(3, 0),
+            invalid_frame(70_000),
+            invalid_frame(4),
         ];
         let stream = frames.concat();
-        let mut ends = vec![];
+        let mut boundaries = vec![];
         for frame in &frames {
-            ends.push(ends.last().unwrap_or(&0) + frame.len());
+            boundaries.push(boundaries.last().unwrap_or(&0) + frame.len());
         }
-        for cut in [1, 2, 3, 5, 7, 64, 1024, 65_536, stream.len()] {
-            let mut frames = Frames::default();
+        for read_size in [1, 2, 3, 5, 7, 64, 1024, 65_536, stream.len()] {
+            let mut frames = FrameTracker::default();
             let mut opaques = vec![];
             let mut at = 0;
-            for piece in stream.chunks(cut) {
-                let found = frames.pass(piece, |numbers, head| {
-                    assert_eq!(Numbers::of(head.serialize, head.bytes), Some(numbers));
-                    opaques.push(numbers.opaque);
+            for piece in stream.chunks(read_size) {
+                let found = frames.advance(piece, |peek, head| {
+                    assert_eq!(HeaderPeek::parse(head.serialize, head.bytes), Some(peek));
+                    opaques.push(peek.opaque);
                 });
                 let found = found.map(|end| at + end);
-                let within = at + 1..=at + piece.len();
-                let expected = ends.iter().rev().find(|end| within.contains(end));
-                assert_eq!(found.as_ref(), expected, "read size {cut}, offset {at}");
+                let read_range = at + 1..=at + piece.len();
+                let expected = boundaries.iter().rev().find(|end| read_range.contains(end));
+                assert_eq!(found.as_ref(), expected, "read size {read_size}, offset {at}");
                 at += piece.len();
-                assert_eq!(frames.between(), ends.contains(&at));
+                assert_eq!(frames.is_at_boundary(), boundaries.contains(&at));
             }
-            assert_eq!(opaques, [1, 2, 3], "read size {cut}");
+            assert_eq!(opaques, [1, 2, 3], "read size {read_size}");
         }
     }
 }

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use super::classify::{Class, Intent};
-use super::context::{RequestContext, Response};
+use super::classify::{Intent, RequestClass};
+use super::context::{LocalResponse, RequestContext};
 use super::response_queue::Reservation;
-use crate::admission::{Action, Admitted, Rejection, Scope, topic_of};
+use crate::admission::{AdmissionAction, Admitted, HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
-use crate::intercept::half_message::forwarded;
+use crate::intercept::half_message::rewrite_half;
 use crate::metrics::why;
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
-use crate::session::local_requests::{Origin, Requests};
+use crate::session::local_requests::{LocalRequests, RequestOrigin};
 use crate::upstream::config_cache::ConfigState;
 
 /// The frame to write to the broker for a request.
@@ -27,7 +27,7 @@ pub(super) enum Forward {
 }
 
 /// A request that has passed through admission.
-struct Decided {
+struct AdmissionDecision {
     request: Command,
     intent: Intent,
     /// `Ok(None)`: relay the request to the broker instead.
@@ -43,9 +43,9 @@ impl RequestContext {
         reservation: Reservation,
     ) -> Option<Forward> {
         let intent = match self.classify(&request, arrival) {
-            Ok(Class::Admit(intent)) => intent,
-            Ok(Class::Relay) => return Some(Forward::Unchanged),
-            Ok(Class::EndTransaction) => {
+            Ok(RequestClass::Admit(intent)) => intent,
+            Ok(RequestClass::Relay) => return Some(Forward::Unchanged),
+            Ok(RequestClass::EndTransaction) => {
                 self.end_transaction(request, reservation);
                 return None;
             }
@@ -79,9 +79,9 @@ impl RequestContext {
         None
     }
 
-    async fn decide(self: Arc<Self>, request: Command, intent: Intent) -> Decided {
+    async fn decide(self: Arc<Self>, request: Command, intent: Intent) -> AdmissionDecision {
         let result = self.admit(&request, &intent).await;
-        Decided { request, intent, result }
+        AdmissionDecision { request, intent, result }
     }
 
     async fn admit(
@@ -91,10 +91,10 @@ impl RequestContext {
     ) -> Result<Option<Admitted>, Rejection> {
         let action = match intent {
             Intent::Hold(messages) | Intent::HoldForOrder(messages) => messages.action(request),
-            Intent::Prepare { .. } => self.check_store().map(|()| Action::Prepare)?,
-            Intent::Read => Action::Read,
+            Intent::Prepare { .. } => self.check_store().map(|()| AdmissionAction::Prepare)?,
+            Intent::Read => AdmissionAction::Read,
             Intent::Cancel => {
-                if self.admission.scope(topic_of(request)) != Scope::Held
+                if self.admission.scope(topic_of(request)) != HoldScope::Held
                     && let Some(requests) = &self.shared.requests
                     && !Box::pin(requests.holds_target(request))
                         .await
@@ -102,7 +102,7 @@ impl RequestContext {
                 {
                     return Ok(None);
                 }
-                Action::Cancel
+                AdmissionAction::Cancel
             }
         };
         match self.admission.admit(request, action).await {
@@ -118,7 +118,7 @@ impl RequestContext {
     fn check_store(&self) -> Result<(), Rejection> {
         let index_failed =
             self.shared.requests.as_ref().is_some_and(|it| it.store().key_index_failed());
-        let remark = match self.shared.refusal(&self.door.broker.cluster) {
+        let remark = match self.shared.hold_error(&self.port.broker.cluster) {
             Some(err) => err.to_string(),
             None if index_failed => "delayed transactions are unavailable while the proxy rebuilds its key index; retry later".to_owned(),
             None => return Ok(()),
@@ -129,7 +129,7 @@ impl RequestContext {
     /// Acts on a decision. Hands the request back if it goes to the broker.
     fn execute(
         self: &Arc<Self>,
-        Decided { request, intent, result }: Decided,
+        AdmissionDecision { request, intent, result }: AdmissionDecision,
         reservation: Reservation,
     ) -> Option<(Forward, Command, Reservation)> {
         match (result, intent) {
@@ -139,10 +139,11 @@ impl RequestContext {
                 self.hold(&request, messages, &admitted, reservation);
             }
             (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
-                let is_4 = matches!(&config, ConfigState::Current(config) if config.is_4());
+                let is_v4 = matches!(&config, ConfigState::Current(config) if config.is_v4());
                 self.shared.requests.iter().for_each(|it| it.note_delayed_half(&request));
-                let mut half = forwarded(&request, kind, due_ms, is_4);
-                if let (Some(account), Some(grant)) = (&self.admission.acl.own, signer.grant()) {
+                let mut half = rewrite_half(&request, kind, due_ms, is_v4);
+                if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())
+                {
                     account.sign(half.get_or_insert_with(|| request.clone()), grant);
                 }
                 return Some((Forward::DelayedHalf(half), request, reservation));
@@ -154,7 +155,7 @@ impl RequestContext {
             }
             (Ok(Some(admitted)), Intent::Read) => {
                 self.respond_later(request, reservation, |requests, request, origin| async move {
-                    let (response, permit) = requests.read(&request, &origin, &admitted).await;
+                    let (response, permit) = requests.lookup(&request, &origin, &admitted).await;
                     (Some(response), permit)
                 });
             }
@@ -183,17 +184,17 @@ async move { (Some(requests.end_transaction(&request, &origin, pending).await), 
     }
 
     /// `None` while the broker has no address, which also ends the session.
-    fn origin(&self) -> Option<Origin> {
+    fn origin(&self) -> Option<RequestOrigin> {
         let (address, admission) =
-            (self.door.target.borrow().clone()?, Arc::clone(&self.admission));
-        Some(Origin { admission, address, host: self.host, port: self.door.port })
+            (self.port.target.borrow().clone()?, Arc::clone(&self.admission));
+        Some(RequestOrigin { admission, address, host: self.host, port: self.port.port })
     }
 
-    fn respond_later<F: Future<Output = Response> + Send + 'static>(
+    fn respond_later<F: Future<Output = LocalResponse> + Send + 'static>(
         self: &Arc<Self>,
         request: Command,
         reservation: Reservation,
-        work: impl FnOnce(Arc<Requests>, Command, Origin) -> F,
+        work: impl FnOnce(Arc<LocalRequests>, Command, RequestOrigin) -> F,
     ) {
         let Some((requests, origin)) = self.shared.requests.clone().zip(self.origin()) else {
             let rejection = Rejection::unavailable("the broker has no address");
@@ -203,7 +204,7 @@ async move { (Some(requests.end_transaction(&request, &origin, pending).await), 
         let work = work(requests, request, origin);
         self.spawn(async move {
             let (response, lookup_permit) = work.await;
-            drop(reservation.spent);
+            drop(reservation.budget);
             this.respond((response.filter(|_| !is_oneway), lookup_permit), reservation.permit);
         });
     }

@@ -8,76 +8,76 @@ use std::collections::VecDeque;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::remoting::code::request;
-use crate::remoting::header_peek::Numbers;
+use crate::remoting::header_peek::HeaderPeek;
 use crate::session::local_requests::relayed_half_cache::KeyHash;
 
 /// The longest default client timeout: Java and Go wait 3 s, the ONS SDK 5 s.
-const PATIENCE_MS: u64 = 5_000;
+const CLIENT_TIMEOUT_MS: u64 = 5_000;
 /// The limit per connection. Beyond it, the oldest requests are dropped from the list.
-const MOST: usize = 4096;
+const MAX_TRACKED_REQUESTS: usize = 4096;
 /// The capacity retained while the list is empty.
-const KEPT: usize = 32;
+const IDLE_CAPACITY: usize = 32;
 
 /// Requests in relay order. Times are milliseconds since the session started.
 #[derive(Debug, Default)]
-pub(super) struct Awaited(Mutex<VecDeque<Request>>);
+pub(super) struct InFlightRequests(Mutex<VecDeque<InFlightRequest>>);
 
 #[derive(Debug, Clone, Copy)]
-struct Request {
+struct InFlightRequest {
     opaque: i32,
     relayed_ms: u64,
-    plain_half: Option<KeyHash>,
+    half_key: Option<KeyHash>,
 }
 
-impl Awaited {
+impl InFlightRequests {
     /// Records a relayed client frame. `half_key` is its key if it is a half message.
-    pub(super) fn asked(&self, numbers: Numbers, now_ms: u64, plain_half: Option<KeyHash>) {
-        if !numbers.wants_answer() || request::LONG_POLLS.contains(&numbers.code) {
+    pub(super) fn on_request(&self, peek: HeaderPeek, now_ms: u64, half_key: Option<KeyHash>) {
+        if !peek.expects_response() || request::LONG_POLLS.contains(&peek.code) {
             return;
         }
         let mut requests = self.lock();
-        forget_old(&mut requests, now_ms);
-        if requests.len() == MOST {
+        remove_expired(&mut requests, now_ms);
+        if requests.len() == MAX_TRACKED_REQUESTS {
             requests.pop_front();
         }
-        requests.push_back(Request { opaque: numbers.opaque, relayed_ms: now_ms, plain_half });
+        requests.push_back(InFlightRequest { opaque: peek.opaque, relayed_ms: now_ms, half_key });
     }
 
     /// Records a relayed broker frame. Returns the key if it responds to a relayed half message.
-    pub(super) fn answered(&self, numbers: Numbers) -> Option<KeyHash> {
-        if !numbers.is_answer() {
+    pub(super) fn on_response(&self, peek: HeaderPeek) -> Option<KeyHash> {
+        if !peek.is_response() {
             return None;
         }
         let mut requests = self.lock();
         // Usually the first, since brokers respond to sends in order.
-        let at = requests.iter().position(|request| request.opaque == numbers.opaque);
-        let answered = at.and_then(|at| requests.remove(at));
+        let at = requests.iter().position(|request| request.opaque == peek.opaque);
+        let completed = at.and_then(|at| requests.remove(at));
         if requests.is_empty() {
-            requests.shrink_to(KEPT);
+            requests.shrink_to(IDLE_CAPACITY);
         }
-        answered?.plain_half
+        completed?.half_key
     }
 
     /// When the newest request times out; `None` if none is in flight.
-    pub(super) fn until(&self, now_ms: u64) -> Option<u64> {
+    pub(super) fn last_deadline(&self, now_ms: u64) -> Option<u64> {
         let mut requests = self.lock();
-        forget_old(&mut requests, now_ms);
-        requests.back().map(|request| request.relayed_ms + PATIENCE_MS)
+        remove_expired(&mut requests, now_ms);
+        requests.back().map(|request| request.relayed_ms + CLIENT_TIMEOUT_MS)
     }
 
-    pub(super) fn forget(&self) {
+    pub(super) fn clear(&self) {
         self.lock().clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Request>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<InFlightRequest>> {
         self.0.lock()
     }
 }
 
-fn forget_old(requests: &mut VecDeque<Request>, now_ms: u64) {
+fn remove_expired(requests: &mut VecDeque<InFlightRequest>, now_ms: u64) {
     while requests
         .front()
-        .is_some_and(|oldest| now_ms.saturating_sub(oldest.relayed_ms) >= PATIENCE_MS)
+        .is_some_and(|oldest| now_ms.saturating_sub(oldest.relayed_ms) >= CLIENT_TIMEOUT_MS)
     {
         requests.pop_front();
     }

@@ -14,8 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
 
-use super::buffer_pool::{CHUNK, Chunk, read_now};
-use super::connection::{Ended, ProtocolError, Session};
+use super::buffer_pool::{CHUNK_BYTES, Chunk, read_now};
+use super::connection::{CloseReason, ProtocolError, Session};
 use super::handler::Forward;
 use super::response_queue::Reservation;
 use crate::admission::Rejection;
@@ -28,13 +28,13 @@ use crate::remoting::frame::{
     self, Frame, FrameError, PREFIX_LEN, Prefix, SerializeType, foreign_protocol,
 };
 use crate::remoting::header::{FLAG_ONEWAY, HeaderError};
-use crate::remoting::header_peek::Numbers;
+use crate::remoting::header_peek::HeaderPeek;
 use crate::remoting::scan;
 use crate::session::local_requests;
 
 /// The total time limit for receiving a frame that has reserved memory budget. By then its client
 /// has timed out, and other frames may be waiting for the budget.
-const STALLED: Duration = Duration::from_secs(30);
+const FRAME_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The direction from client to broker.
 pub(super) struct Inbound<'a> {
@@ -42,44 +42,44 @@ pub(super) struct Inbound<'a> {
     client: ReadSide<'a>,
     broker: WriteSide<'a>,
     /// Remaining bytes of the frame being relayed.
-    body_left: usize,
+    relay_remaining: usize,
     /// Remaining bytes of an oversized frame being discarded.
-    dropped_left: usize,
+    discard_remaining: usize,
     /// The start of a frame whose header is not complete; shorter than a chunk.
-    begun: Vec<u8>,
+    partial: Vec<u8>,
     /// Whether this connection has sent a valid frame prefix.
-    spoke: bool,
+    has_valid_prefix: bool,
 }
 
 /// The next action for the buffered bytes.
-enum Step {
+enum InboundStep {
     /// Relay this many bytes to the broker.
-    Pass(usize),
+    Relay(usize),
     /// The buffer is empty or has an incomplete header.
-    More,
+    NeedMore,
     /// Decode and handle a complete frame.
-    Judge(Prefix),
+    Decode(Prefix),
     /// Read the rest of the frame into its own buffer.
-    Collect(Prefix),
+    Buffer(Prefix),
     /// Reject an oversized request.
-    Refuse(Prefix, Numbers),
+    Reject(Prefix, HeaderPeek),
     /// Discard this many bytes of an oversized request.
-    Drop(usize),
+    Discard(usize),
 }
 
 /// The part of a frame that may request a delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Doubt {
+enum DelayCandidate {
     Header,
     Body,
 }
 
 /// The result of handling a decoded frame.
-enum Fate {
+enum FrameOutcome {
     Relay(Frame),
     /// Send these bytes to the broker instead.
     Replaced(Bytes),
-    Taken,
+    Intercepted,
 }
 
 impl<'a> Inbound<'a> {
@@ -88,78 +88,82 @@ impl<'a> Inbound<'a> {
             session,
             client,
             broker,
-            body_left: 0,
-            dropped_left: 0,
-            begun: Vec::new(),
-            spoke: false,
+            relay_remaining: 0,
+            discard_remaining: 0,
+            partial: Vec::new(),
+            has_valid_prefix: false,
         }
     }
 
     /// Returns `Err` if either side disconnects or the client sends invalid data. After a halt,
     /// returns `Ok` at the next frame boundary.
-    pub(super) async fn run(mut self) -> Result<(), Ended> {
+    pub(super) async fn run(mut self) -> Result<(), CloseReason> {
         let mut halted = pin!(self.session.halted());
-        let mut halts = false;
+        let mut is_halting = false;
         loop {
-            if halts && self.between_frames() {
+            if is_halting && self.is_at_boundary() {
                 return Ok(());
             }
             tokio::select! {
                 biased;
                 () = self.client.readable() => {}
-                () = &mut halted, if !halts => {
-                    halts = true;
+                () = &mut halted, if !is_halting => {
+                    is_halting = true;
                     continue;
                 }
             }
-            self.read(halts).await?;
+            self.read(is_halting).await?;
         }
     }
 
-    fn between_frames(&self) -> bool {
-        self.body_left + self.dropped_left == 0 && self.begun.is_empty()
+    fn is_at_boundary(&self) -> bool {
+        self.relay_remaining + self.discard_remaining == 0 && self.partial.is_empty()
     }
 
-    async fn read(&mut self, halts: bool) -> Result<(), Ended> {
+    async fn read(&mut self, is_halting: bool) -> Result<(), CloseReason> {
         let mut chunk = Chunk::take();
-        let begun = self.begun.len();
-        let end = if halts { (begun + self.missing()).min(CHUNK) } else { CHUNK };
-        let into = chunk.get_mut(begun..end).unwrap_or_default();
+        let partial_len = self.partial.len();
+        let end = if is_halting {
+            (partial_len + self.bytes_needed()).min(CHUNK_BYTES)
+        } else {
+            CHUNK_BYTES
+        };
+        let into = chunk.get_mut(partial_len..end).unwrap_or_default();
         let n = match read_now(&mut self.client, into).await {
             None => return Ok(()),
-            Some(read) => received(read)?,
+            Some(read) => check_client_read(read)?,
         };
-        self.session.heard();
-        if let Some(start) = chunk.get_mut(..begun) {
-            start.copy_from_slice(&self.begun);
+        self.session.record_activity();
+        if let Some(start) = chunk.get_mut(..partial_len) {
+            start.copy_from_slice(&self.partial);
         }
-        self.begun = Vec::new();
-        self.walk(&mut chunk, begun + n).await
+        self.partial = Vec::new();
+        self.process_chunk(&mut chunk, partial_len + n).await
     }
 
     /// Bytes to the end of the current prefix, header or body. After a halt, this limits each read
     /// so that it cannot reach into the next frame.
-    fn missing(&self) -> usize {
-        if self.body_left + self.dropped_left > 0 {
-            return self.body_left + self.dropped_left;
+    fn bytes_needed(&self) -> usize {
+        if self.relay_remaining + self.discard_remaining > 0 {
+            return self.relay_remaining + self.discard_remaining;
         }
-        match Prefix::parse(&self.begun) {
+        match Prefix::parse(&self.partial) {
             Ok(Some(prefix)) => PREFIX_LEN + prefix.header_len,
             _ => PREFIX_LEN,
         }
-        .saturating_sub(self.begun.len())
+        .saturating_sub(self.partial.len())
         .max(1)
     }
 
     /// Processes the first `filled` bytes of the chunk. Relayed frames are compacted at its front,
     /// so they go out in one write even with held frames in between.
-    async fn walk(&mut self, chunk: &mut Chunk, filled: usize) -> Result<(), Ended> {
+    async fn process_chunk(&mut self, chunk: &mut Chunk, filled: usize) -> Result<(), CloseReason> {
         let mut relayed = 0;
         let mut at = 0;
         let mut arrival = None;
         loop {
             let rest = chunk.get(at..filled).unwrap_or_default();
-            let step = match self.step(rest) {
+            let step = match self.next_step(rest) {
                 Ok(step) => step,
                 Err(rejected) => {
                     self.flush(chunk, &mut relayed).await?;
@@ -167,48 +171,48 @@ impl<'a> Inbound<'a> {
                 }
             };
             let len = match step {
-                Step::More => {
-                    self.begun = rest.to_vec();
+                InboundStep::NeedMore => {
+                    self.partial = rest.to_vec();
                     return self.flush(chunk, &mut relayed).await;
                 }
-                Step::Collect(prefix) => {
+                InboundStep::Buffer(prefix) => {
                     self.flush(chunk, &mut relayed).await?;
-                    let begun = chunk.get(at..filled).unwrap_or_default();
-                    return self.collect(prefix, begun).await;
+                    let partial = chunk.get(at..filled).unwrap_or_default();
+                    return self.buffer_frame(prefix, partial).await;
                 }
-                Step::Judge(prefix) => {
+                InboundStep::Decode(prefix) => {
                     let len = prefix.frame_len();
                     let arrival = *arrival.get_or_insert_with(|| self.session.wall_ms());
-                    let reservation = self.reserved(len, chunk, &mut relayed).await?;
-                    let whole = BytesMut::from(chunk.get(at..at + len).unwrap_or_default());
-                    match self.judge(whole, arrival, reservation) {
-                        Ok(Fate::Relay(_)) => len,
-                        Ok(Fate::Taken) => {
+                    let reservation = self.reserve_or_flush(len, chunk, &mut relayed).await?;
+                    let frame_bytes = BytesMut::from(chunk.get(at..at + len).unwrap_or_default());
+                    match self.handle_frame(frame_bytes, arrival, reservation) {
+                        Ok(FrameOutcome::Relay(_)) => len,
+                        Ok(FrameOutcome::Intercepted) => {
                             at += len;
                             continue;
                         }
-                        Ok(Fate::Replaced(frame)) => {
+                        Ok(FrameOutcome::Replaced(frame)) => {
                             self.flush(chunk, &mut relayed).await?;
                             self.write(&frame).await?;
                             at += len;
                             continue;
                         }
-                        Err(ended) => {
+                        Err(reason) => {
                             self.flush(chunk, &mut relayed).await?;
-                            return Err(ended);
+                            return Err(reason);
                         }
                     }
                 }
-                Step::Refuse(prefix, numbers) => {
-                    let reservation = self.reserved(0, chunk, &mut relayed).await?;
-                    self.refuse_too_long(prefix, numbers, reservation);
+                InboundStep::Reject(prefix, peek) => {
+                    let reservation = self.reserve_or_flush(0, chunk, &mut relayed).await?;
+                    self.reject_oversized(prefix, peek, reservation);
                     continue;
                 }
-                Step::Drop(len) => {
+                InboundStep::Discard(len) => {
                     at += len;
                     continue;
                 }
-                Step::Pass(len) => len,
+                InboundStep::Relay(len) => len,
             };
             if at > relayed {
                 chunk.copy_within(at..at + len, relayed);
@@ -218,62 +222,64 @@ impl<'a> Inbound<'a> {
         }
     }
 
-    fn step(&mut self, bytes: &[u8]) -> Result<Step, Ended> {
-        if self.body_left > 0 {
-            let len = self.body_left.min(bytes.len());
-            self.body_left -= len;
-            return Ok(if len == 0 { Step::More } else { Step::Pass(len) });
+    fn next_step(&mut self, bytes: &[u8]) -> Result<InboundStep, CloseReason> {
+        if self.relay_remaining > 0 {
+            let len = self.relay_remaining.min(bytes.len());
+            self.relay_remaining -= len;
+            return Ok(if len == 0 { InboundStep::NeedMore } else { InboundStep::Relay(len) });
         }
-        if self.dropped_left > 0 {
-            let len = self.dropped_left.min(bytes.len());
-            self.dropped_left -= len;
-            return Ok(if len == 0 { Step::More } else { Step::Drop(len) });
+        if self.discard_remaining > 0 {
+            let len = self.discard_remaining.min(bytes.len());
+            self.discard_remaining -= len;
+            return Ok(if len == 0 { InboundStep::NeedMore } else { InboundStep::Discard(len) });
         }
         let prefix = match Prefix::parse(bytes) {
             Ok(Some(prefix)) => prefix,
-            Ok(None) => return Ok(Step::More),
-            Err(err) => return too_long(bytes).ok_or_else(|| self.reject(err, bytes)),
+            Ok(None) => return Ok(InboundStep::NeedMore),
+            Err(err) => {
+                return oversized_step(bytes).ok_or_else(|| self.protocol_error(err, bytes));
+            }
         };
-        self.spoke = true;
-        let head = PREFIX_LEN + prefix.header_len;
-        if head > CHUNK {
-            return Ok(Step::Collect(prefix));
+        self.has_valid_prefix = true;
+        let header_end = PREFIX_LEN + prefix.header_len;
+        if header_end > CHUNK_BYTES {
+            return Ok(InboundStep::Buffer(prefix));
         }
-        let Some(header) = bytes.get(PREFIX_LEN..head) else {
-            return Ok(Step::More);
+        let Some(header) = bytes.get(PREFIX_LEN..header_end) else {
+            return Ok(InboundStep::NeedMore);
         };
         let len = prefix.frame_len();
-        let here = len.min(bytes.len());
-        let numbers = Numbers::of(prefix.serialize, header);
-        match doubt(prefix.serialize, header, numbers) {
-            None => self.body_left = len - here,
-            Some(_) if here < len => return Ok(Step::Collect(prefix)),
-            Some(Doubt::Body) if !body_names_a_delay(bytes, head, len) => {}
-            Some(_) => return Ok(Step::Judge(prefix)),
+        let available = len.min(bytes.len());
+        let peek = HeaderPeek::parse(prefix.serialize, header);
+        match delay_candidate(prefix.serialize, header, peek) {
+            None => self.relay_remaining = len - available,
+            Some(_) if available < len => return Ok(InboundStep::Buffer(prefix)),
+            Some(DelayCandidate::Body) if !body_has_delay(bytes, header_end, len) => {}
+            Some(_) => return Ok(InboundStep::Decode(prefix)),
         }
-        self.session.relays(numbers, header);
-        Ok(Step::Pass(here))
+        self.session.track_relayed(peek, header);
+        Ok(InboundStep::Relay(available))
     }
 
-    async fn flush(&mut self, chunk: &Chunk, relayed: &mut usize) -> Result<(), Ended> {
+    async fn flush(&mut self, chunk: &Chunk, relayed: &mut usize) -> Result<(), CloseReason> {
         let len = std::mem::take(relayed);
         self.write(chunk.get(..len).unwrap_or_default()).await
     }
 
-    async fn write(&mut self, bytes: &[u8]) -> Result<(), Ended> {
-        self.broker.write_all(bytes).await.map_err(|err| Ended::Broker(Some(err)))
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
+        self.broker.write_all(bytes).await.map_err(|err| CloseReason::Broker(Some(err)))
     }
 
     /// Reserves capacity to decode a frame. If that has to wait, flushes the relayed bytes first.
-    async fn reserved(
+    async fn reserve_or_flush(
         &mut self,
         len: usize,
         chunk: &Chunk,
         relayed: &mut usize,
-    ) -> Result<Reservation, Ended> {
+    ) -> Result<Reservation, CloseReason> {
         let mut reservation = pin!(reserve(self.session, len));
-        if let Some(at_once) = poll_once(reservation.as_mut()).await {
-            return Ok(at_once);
+        if let Some(ready) = poll_once(reservation.as_mut()).await {
+            return Ok(ready);
         }
         self.flush(chunk, relayed).await?;
         Ok(reservation.await)
@@ -282,32 +288,32 @@ impl<'a> Inbound<'a> {
     /// Reads a frame that extends beyond the chunk. The body is only buffered if the frame may
     /// request a delay. Budget is reserved for the whole frame at once, since partial reservations
     /// could deadlock.
-    async fn collect(&mut self, prefix: Prefix, begun: &[u8]) -> Result<(), Ended> {
+    async fn buffer_frame(&mut self, prefix: Prefix, partial: &[u8]) -> Result<(), CloseReason> {
         let reservation = reserve(self.session, prefix.frame_len()).await;
-        let whole_by = Instant::now() + STALLED;
-        let head = PREFIX_LEN + prefix.header_len;
+        let deadline = Instant::now() + FRAME_READ_TIMEOUT;
+        let header_end = PREFIX_LEN + prefix.header_len;
         let len = prefix.frame_len();
-        let mut bytes = BytesMut::from(begun);
-        self.read_up_to(&mut bytes, head, whole_by).await?;
-        let header = bytes.get(PREFIX_LEN..head).unwrap_or_default();
-        let numbers = Numbers::of(prefix.serialize, header);
-        let Some(doubt) = doubt(prefix.serialize, header, numbers) else {
-            self.session.relays(numbers, header);
-            self.body_left = len - bytes.len();
+        let mut bytes = BytesMut::from(partial);
+        self.read_up_to(&mut bytes, header_end, deadline).await?;
+        let header = bytes.get(PREFIX_LEN..header_end).unwrap_or_default();
+        let peek = HeaderPeek::parse(prefix.serialize, header);
+        let Some(candidate) = delay_candidate(prefix.serialize, header, peek) else {
+            self.session.track_relayed(peek, header);
+            self.relay_remaining = len - bytes.len();
             return self.write(&bytes).await;
         };
         bytes.reserve(len - bytes.len());
-        self.read_up_to(&mut bytes, len, whole_by).await?;
+        self.read_up_to(&mut bytes, len, deadline).await?;
         let arrival = self.session.wall_ms();
-        if doubt == Doubt::Body && !body_names_a_delay(&bytes, head, len) {
-            let header = bytes.get(PREFIX_LEN..head).unwrap_or_default();
-            self.session.relays(numbers, header);
+        if candidate == DelayCandidate::Body && !body_has_delay(&bytes, header_end, len) {
+            let header = bytes.get(PREFIX_LEN..header_end).unwrap_or_default();
+            self.session.track_relayed(peek, header);
             return self.write(&bytes).await;
         }
-        match self.judge(bytes, arrival, reservation)? {
-            Fate::Relay(frame) => self.write(frame.bytes()).await,
-            Fate::Replaced(frame) => self.write(&frame).await,
-            Fate::Taken => Ok(()),
+        match self.handle_frame(bytes, arrival, reservation)? {
+            FrameOutcome::Relay(frame) => self.write(frame.bytes()).await,
+            FrameOutcome::Replaced(frame) => self.write(&frame).await,
+            FrameOutcome::Intercepted => Ok(()),
         }
     }
 
@@ -315,77 +321,83 @@ impl<'a> Inbound<'a> {
         &mut self,
         frame: &mut BytesMut,
         len: usize,
-        whole_by: Instant,
-    ) -> Result<(), Ended> {
+        deadline: Instant,
+    ) -> Result<(), CloseReason> {
         while frame.len() < len {
-            let left = len - frame.len();
-            let mut rest = (&mut *frame).limit(left);
+            let remaining = len - frame.len();
+            let mut rest = (&mut *frame).limit(remaining);
             let read = self.client.read_buf(&mut rest);
-            received(timeout_at(whole_by, read).await.map_err(|_| Ended::Stalled)?)?;
-            self.session.heard();
+            check_client_read(timeout_at(deadline, read).await.map_err(|_| CloseReason::Stalled)?)?;
+            self.session.record_activity();
         }
         Ok(())
     }
 
     /// Decodes a complete frame and passes it to the request handler.
-    fn judge(
+    fn handle_frame(
         &mut self,
         mut bytes: BytesMut,
         arrival: EpochMs,
         reservation: Reservation,
-    ) -> Result<Fate, Ended> {
+    ) -> Result<FrameOutcome, CloseReason> {
         let frame = match Frame::take(&mut bytes) {
             Ok(Some(frame)) => frame,
-            Ok(None) => return Err(unreadable("incomplete frame")),
-            Err(err) => return Err(unreadable(err)),
+            Ok(None) => return Err(unreadable_error("incomplete frame")),
+            Err(err) => return Err(unreadable_error(err)),
         };
-        let numbers = Numbers::of(frame.serialize(), frame.header());
+        let peek = HeaderPeek::parse(frame.serialize(), frame.header());
         let command = match Command::decode(&frame) {
             Ok(command) => command,
             // A query is safe to relay: it cannot cause an early delivery.
-            Err(_) if numbers.is_some_and(|numbers| local_requests::only_looks(numbers.code)) => {
-                self.session.relays(numbers, frame.header());
-                return Ok(Fate::Relay(frame));
+            Err(_) if peek.is_some_and(|peek| local_requests::is_lookup(peek.code)) => {
+                self.session.track_relayed(peek, frame.header());
+                return Ok(FrameOutcome::Relay(frame));
             }
-            Err(_) if self.session.context.admission.only_observes() => {
-                self.session.relays(numbers, frame.header());
-                return Ok(Fate::Relay(frame));
+            Err(_) if self.session.context.admission.is_observe_mode() => {
+                self.session.track_relayed(peek, frame.header());
+                return Ok(FrameOutcome::Relay(frame));
             }
-            Err(err) => return self.unread(&frame, &err, reservation).map(|()| Fate::Taken),
+            Err(err) => {
+                return self
+                    .reject_unreadable(&frame, &err, reservation)
+                    .map(|()| FrameOutcome::Intercepted);
+            }
         };
         Ok(match self.session.context.handle(command, arrival, reservation) {
-            None => Fate::Taken,
+            None => FrameOutcome::Intercepted,
             Some(Forward::Unchanged) => {
-                self.session.relays(numbers, frame.header());
-                Fate::Relay(frame)
+                self.session.track_relayed(peek, frame.header());
+                FrameOutcome::Relay(frame)
             }
             Some(Forward::DelayedHalf(changed)) => {
-                if let Some(numbers) = numbers {
-                    self.session.awaits(numbers, None);
+                if let Some(peek) = peek {
+                    self.session.track_request(peek, None);
                 }
-                changed.map_or(Fate::Relay(frame), |half| Fate::Replaced(half.encode()))
+                changed.map_or(FrameOutcome::Relay(frame), |half| {
+                    FrameOutcome::Replaced(half.encode())
+                })
             }
         })
     }
 
     /// Rejects a frame that mentions a delay but has an invalid or ambiguous header, since relaying
     /// it could deliver it early. Closes the connection if no response can be addressed.
-    fn unread(
+    fn reject_unreadable(
         &self,
         frame: &Frame,
         err: &HeaderError,
         reservation: Reservation,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), CloseReason> {
         let (serialize, header) = (frame.serialize(), frame.header());
-        let numbers = Numbers::of(serialize, header).or_else(|| {
+        let peek = HeaderPeek::parse(serialize, header).or_else(|| {
             // Brokers also accept uppercase keys such as `CODE`.
             let is_text = serialize == SerializeType::Json;
-            is_text.then(|| Numbers::of(serialize, &header.to_ascii_lowercase())).flatten()
+            is_text.then(|| HeaderPeek::parse(serialize, &header.to_ascii_lowercase())).flatten()
         });
-        let Some(numbers) = numbers.filter(|numbers| !numbers.is_answer()) else {
-            return Err(unreadable(err));
+        let Some(peek) = peek.filter(|peek| !peek.is_response()) else {
+            return Err(unreadable_error(err));
         };
-        let request = bare(numbers, serialize);
+        let request = stub_request(peek, serialize);
         let remark = format!("{err}: cannot determine the requested delay; nothing was stored");
         let rejection = Rejection { code: MESSAGE_ILLEGAL, remark, why: why::UNREADABLE };
         self.session.context.reject(&request, &rejection, reservation);
@@ -393,55 +405,59 @@ impl<'a> Inbound<'a> {
     }
 
     /// Responds with an error, because closing the connection would make the client retry.
-    fn refuse_too_long(&mut self, prefix: Prefix, numbers: Numbers, reservation: Reservation) {
-        self.dropped_left = prefix.frame_len();
+    fn reject_oversized(&mut self, prefix: Prefix, peek: HeaderPeek, reservation: Reservation) {
+        self.discard_remaining = prefix.frame_len();
         let remark = format!(
             "request of {} bytes exceeds the limit of {} (--max-frame); nothing was stored",
             prefix.frame_len(),
-            frame::largest(),
+            frame::max_frame_size(),
         );
         let rejection = Rejection { code: MESSAGE_ILLEGAL, remark, why: why::ILLEGAL };
-        self.session.context.reject(&bare(numbers, prefix.serialize), &rejection, reservation);
+        self.session.context.reject(&stub_request(peek, prefix.serialize), &rejection, reservation);
     }
 
-    fn reject(&self, err: FrameError, bytes: &[u8]) -> Ended {
-        let foreign = (!self.spoke).then(|| foreign_protocol(bytes)).flatten();
-        let guess = foreign.unwrap_or(match err {
+    fn protocol_error(&self, err: FrameError, bytes: &[u8]) -> CloseReason {
+        let foreign = (!self.has_valid_prefix).then(|| foreign_protocol(bytes)).flatten();
+        let label = foreign.unwrap_or(match err {
             FrameError::TooLong(_) => "frame too long",
             FrameError::TooShort(_) => "frame too short",
             FrameError::HeaderTooLong { .. } => "header longer than its frame",
             FrameError::SerializeType(_) => "unknown serialize type",
         });
-        Ended::Rejected(ProtocolError { guess, detail: err.to_string() })
+        CloseReason::Rejected(ProtocolError { label, detail: err.to_string() })
     }
 }
 
 /// The next step for an oversized request; `None` if no response can be addressed.
-fn too_long(bytes: &[u8]) -> Option<Step> {
-    let Some(prefix) = Prefix::parse_too_long(bytes).ok()? else { return Some(Step::More) };
-    let head = PREFIX_LEN + prefix.header_len;
-    if head > CHUNK {
+fn oversized_step(bytes: &[u8]) -> Option<InboundStep> {
+    let Some(prefix) = Prefix::parse_oversized(bytes).ok()? else {
+        return Some(InboundStep::NeedMore);
+    };
+    let header_end = PREFIX_LEN + prefix.header_len;
+    if header_end > CHUNK_BYTES {
         return None;
     }
-    let Some(header) = bytes.get(PREFIX_LEN..head) else { return Some(Step::More) };
-    let numbers = Numbers::of(prefix.serialize, header).filter(|numbers| !numbers.is_answer())?;
-    Some(Step::Refuse(prefix, numbers))
+    let Some(header) = bytes.get(PREFIX_LEN..header_end) else {
+        return Some(InboundStep::NeedMore);
+    };
+    let peek = HeaderPeek::parse(prefix.serialize, header).filter(|peek| !peek.is_response())?;
+    Some(InboundStep::Reject(prefix, peek))
 }
 
 /// A request with just enough fields to build a response.
-fn bare(numbers: Numbers, serialize: SerializeType) -> Command {
-    let mut request = Command::request(numbers.code, &[], Bytes::new());
+fn stub_request(peek: HeaderPeek, serialize: SerializeType) -> Command {
+    let mut request = Command::request(peek.code, &[], Bytes::new());
     request.serialize = serialize;
-    request.header.opaque = numbers.opaque;
-    request.header.flag = if numbers.wants_answer() { 0 } else { FLAG_ONEWAY };
+    request.header.opaque = peek.opaque;
+    request.header.flag = if peek.expects_response() { 0 } else { FLAG_ONEWAY };
     request
 }
 
 /// Takes the permit first, so that a client that does not read its responses holds no budget.
 async fn reserve(session: &Session, len: usize) -> Reservation {
-    let permit = session.outbox.permit().await;
-    let spent = session.shared.budget.take(len).await;
-    Reservation { spent, permit }
+    let permit = session.responses.permit().await;
+    let budget = session.shared.budget.take(len).await;
+    Reservation { budget, permit }
 }
 
 /// Returns the future's output if it is ready now.
@@ -455,31 +471,38 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
 
 /// The part of the frame that may request a delay or refer to held messages. `None` means that the
 /// frame is certainly safe to relay.
-fn doubt(serialize: SerializeType, header: &[u8], numbers: Option<Numbers>) -> Option<Doubt> {
-    let asks = match numbers {
-        Some(numbers) => local_requests::CODES.contains(&numbers.code) && !numbers.is_answer(),
+fn delay_candidate(
+    serialize: SerializeType,
+    header: &[u8],
+    peek: Option<HeaderPeek>,
+) -> Option<DelayCandidate> {
+    let is_local_request = match peek {
+        Some(peek) => local_requests::CODES.contains(&peek.code) && !peek.is_response(),
         None => scan::may_end_transaction(header),
     };
-    if asks || scan::may_ask_for_delay(serialize, header) {
-        Some(Doubt::Header)
+    if is_local_request || scan::may_ask_for_delay(serialize, header) {
+        Some(DelayCandidate::Header)
     } else {
-        scan::may_be_batch(serialize, header).then_some(Doubt::Body)
+        scan::may_be_batch(serialize, header).then_some(DelayCandidate::Body)
     }
 }
 
-fn body_names_a_delay(frame: &[u8], head: usize, len: usize) -> bool {
-    scan::body_names_a_delay(frame.get(head..len).unwrap_or_default())
+fn body_has_delay(frame: &[u8], header_end: usize, len: usize) -> bool {
+    scan::body_names_a_delay(frame.get(header_end..len).unwrap_or_default())
 }
 
 /// The close reason for a possibly delayed send that can be neither decoded nor responded to.
-fn unreadable(why: impl ToString) -> Ended {
-    Ended::Rejected(ProtocolError { guess: "unreadable delayed send", detail: why.to_string() })
+fn unreadable_error(why: impl ToString) -> CloseReason {
+    CloseReason::Rejected(ProtocolError {
+        label: "unreadable delayed send",
+        detail: why.to_string(),
+    })
 }
 
-fn received(read: io::Result<usize>) -> Result<usize, Ended> {
+fn check_client_read(read: io::Result<usize>) -> Result<usize, CloseReason> {
     match read {
-        Ok(0) => Err(Ended::Client(None)),
+        Ok(0) => Err(CloseReason::Client(None)),
         Ok(n) => Ok(n),
-        Err(err) => Err(Ended::Client(Some(err))),
+        Err(err) => Err(CloseReason::Client(Some(err))),
     }
 }

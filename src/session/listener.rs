@@ -10,22 +10,22 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use super::broker_port::Port;
-use super::{Door, Shared, relay};
+use super::broker_port::BrokerPort;
+use super::{BrokerEndpoint, SessionShared, relay};
 use crate::metrics::Why;
 use crate::namesrv::endpoints::{EndpointListener, NewEndpoint};
 use crate::net::accept;
-use crate::net::reset::Client;
-use crate::net::tls::Unwelcome;
+use crate::net::reset::ClientStream;
+use crate::net::tls::AcceptError;
 use crate::shutdown::Stage;
 
-const PAUSE: Duration = Duration::from_secs(1);
+const REOPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves both ports of an endpoint. `host` is the advertised IP for the ids of held messages. Pass
 /// `None` if a host name is advertised; the ids then use the address each client connected to.
-pub fn open(endpoint: NewEndpoint, host: Option<IpAddr>, shared: &Arc<Shared>) {
+pub fn open(endpoint: NewEndpoint, host: Option<IpAddr>, shared: &Arc<SessionShared>) {
     for EndpointListener { listener, vip, .. } in endpoint.listeners {
-        let door = Door {
+        let broker_endpoint = BrokerEndpoint {
             broker: endpoint.broker.clone(),
             host,
             port: endpoint.port,
@@ -33,15 +33,15 @@ pub fn open(endpoint: NewEndpoint, host: Option<IpAddr>, shared: &Arc<Shared>) {
             lease: endpoint.lease.clone(),
             target: endpoint.target.clone(),
         };
-        spawn(listener, door, Arc::clone(shared));
+        spawn(listener, broker_endpoint, Arc::clone(shared));
     }
 }
 
 /// Spawns a task that accepts clients until [`Stage::Draining`], or until the port is freed.
-pub fn spawn(listener: TcpListener, door: Door, shared: Arc<Shared>) {
+pub fn spawn(listener: TcpListener, endpoint: BrokerEndpoint, shared: Arc<SessionShared>) {
     let tasks = shared.tasks.clone();
     tasks.spawn(async move {
-        let port = Arc::new(Port::new(door));
+        let port = Arc::new(BrokerPort::new(endpoint));
         let mut stopping = shared.stopping.clone();
         tokio::select! {
             biased;
@@ -49,71 +49,76 @@ pub fn spawn(listener: TcpListener, door: Door, shared: Arc<Shared>) {
             () = port.lease.freed() => {}
             () = serve(listener, &port, &shared) => {}
         }
-        shared.note_port(&port, false);
+        shared.set_port_closed(&port, false);
     });
 }
 
 /// Accepts clients forever, closing the port while the broker refuses connections.
-async fn serve(mut listener: TcpListener, port: &Arc<Port>, shared: &Arc<Shared>) {
+async fn serve(mut listener: TcpListener, port: &Arc<BrokerPort>, shared: &Arc<SessionShared>) {
     let Ok(address) = listener.local_addr() else { return };
     let broker = port.broker.name.as_str();
     loop {
         tokio::select! {
             () = accept(&listener, port, shared) => {}
-            () = port.refused() => {}
+            () = port.wait_until_refused() => {}
         }
         drop(listener);
-        shared.note_port(port, true);
+        shared.set_port_closed(port, true);
         tracing::warn!(broker, %address, "broker refuses connections; closed its proxy port");
         listener = loop {
             match port.reopen(address).await {
                 Ok(listener) => break listener,
                 Err(err) => tracing::error!(broker, %address, %err, "cannot reopen the proxy port"),
             }
-            sleep(PAUSE).await;
+            sleep(REOPEN_RETRY_DELAY).await;
         };
-        shared.note_port(port, false);
+        shared.set_port_closed(port, false);
         tracing::info!(broker, %address, "broker accepts connections again; reopened its proxy port");
     }
 }
 
-async fn accept(listener: &TcpListener, port: &Arc<Port>, shared: &Arc<Shared>) {
-    let failed = |err| {
+async fn accept(listener: &TcpListener, port: &Arc<BrokerPort>, shared: &Arc<SessionShared>) {
+    let on_error = |err| {
         if let Some(unlogged) = shared.log.may_log("accept", shared.clock.monotonic()) {
             tracing::error!(port = port.port, %err, unlogged, "cannot accept connections");
         }
     };
     loop {
-        let (client, peer) = accept::accept(listener, failed).await;
-        admit(Client::new(client), peer, port, shared);
+        let (client, peer) = accept::accept(listener, on_error).await;
+        admit(ClientStream::new(client), peer, port, shared);
     }
 }
 
-pub(super) async fn serve_one(
-    client: Client,
+pub(super) async fn serve_client(
+    client: ClientStream,
     peer: SocketAddr,
-    port: Arc<Port>,
-    shared: Arc<Shared>,
+    port: Arc<BrokerPort>,
+    shared: Arc<SessionShared>,
 ) {
     let mut stopping = shared.stopping.clone();
     let client = match &shared.tls.clients {
         None => client,
-        Some(doorman) => {
-            let welcomed = tokio::select! {
+        Some(acceptor) => {
+            let negotiated = tokio::select! {
                 biased;
                 () = stopping.reached(Stage::Draining) => return,
-                welcomed = client.welcomed(doorman) => welcomed,
+                negotiated = client.negotiate_tls(acceptor) => negotiated,
             };
-            match welcomed {
+            match negotiated {
                 Ok(client) => client,
-                Err(why) => return turn_away(peer, &port, &shared, &why),
+                Err(why) => return report_tls_rejection(peer, &port, &shared, &why),
             }
         }
     };
     relay::serve(client, peer, port, shared).await;
 }
 
-fn turn_away(peer: SocketAddr, port: &Port, shared: &Shared, why: &Unwelcome) {
+fn report_tls_rejection(
+    peer: SocketAddr,
+    port: &BrokerPort,
+    shared: &SessionShared,
+    why: &AcceptError,
+) {
     let Some(kind) = why.kind() else { return };
     shared.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
     if let Some(unlogged) = shared.log.may_log(kind, shared.clock.monotonic()) {
@@ -122,8 +127,13 @@ fn turn_away(peer: SocketAddr, port: &Port, shared: &Shared, why: &Unwelcome) {
     }
 }
 
-fn admit(client: Client, peer: SocketAddr, port: &Arc<Port>, shared: &Arc<Shared>) {
-    let Ok(place) = Arc::clone(&shared.connections).try_acquire_owned() else {
+fn admit(
+    client: ClientStream,
+    peer: SocketAddr,
+    port: &Arc<BrokerPort>,
+    shared: &Arc<SessionShared>,
+) {
+    let Ok(permit) = Arc::clone(&shared.connections).try_acquire_owned() else {
         if let Some(unlogged) = shared.log.may_log("full", shared.clock.monotonic()) {
             let broker = &port.broker.name;
             tracing::error!(%peer, %broker, unlogged, "client rejected: too many connections");
@@ -133,12 +143,12 @@ fn admit(client: Client, peer: SocketAddr, port: &Arc<Port>, shared: &Arc<Shared
     shared.metrics.session_opened.inc();
     shared.metrics.session_open.inc();
     let in_use = port.lease.connected();
-    let session = serve_one(client, peer, Arc::clone(port), Arc::clone(shared));
+    let session = serve_client(client, peer, Arc::clone(port), Arc::clone(shared));
     let open = shared.metrics.session_open.clone();
     shared.tasks.spawn(async move {
         session.await;
         open.dec();
         drop(in_use);
-        drop(place);
+        drop(permit);
     });
 }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::commit::Commits;
-use self::relayed_half_cache::PlainHalves;
+use self::relayed_half_cache::RelayedHalfCache;
 use crate::acl::Grant;
 use crate::admission::{Admission, Admitted};
 use crate::clock::{Clock, EpochMs};
@@ -36,18 +36,18 @@ use crate::shutdown::Stopping;
 use crate::store::Store;
 use crate::timers::TimerService;
 use crate::upstream::cluster::Cluster;
-use crate::upstream::cluster_binding::Bound;
+use crate::upstream::cluster_binding::ClusterBinding;
 use crate::upstream::order::OrderTopics;
 use crate::upstream::pool::Pool;
 use crate::util::budget::Budget;
-use crate::util::log_limit::Quiet;
+use crate::util::log_limit::LogLimiter;
 
 /// How long to wait for a broker's response. Shorter than the client's own timeout.
-const ANSWER_WITHIN: Duration = Duration::from_millis(2_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// A lookup counts until its response is written.
-const LOOK_UPS: usize = 32;
+const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// Longer, because the broker searches its index. Clients also wait longer for queries.
-const SEARCHED_WITHIN: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Codes of requests that may concern held messages.
 pub(crate) const CODES: [i32; 4] = [
@@ -58,43 +58,45 @@ pub(crate) const CODES: [i32; 4] = [
 ];
 
 /// Whether the request is a lookup by key or by id.
-pub(crate) fn only_looks(code: i32) -> bool {
+pub(crate) fn is_lookup(code: i32) -> bool {
     matches!(code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID)
 }
 
 /// Whether a request is a lookup that may find held messages. `may_hold` returns whether the
 /// request's topic can have any.
-pub(crate) fn looks_at_held(
+pub(crate) fn may_find_held(
     request: &Command,
     broker: &BrokerId,
     may_hold: impl Fn() -> bool,
 ) -> bool {
     match request.header.code {
-        request::QUERY_MESSAGE => broker.id == 0 && !text(request, "key").is_empty() && may_hold(),
+        request::QUERY_MESSAGE => {
+            broker.id == 0 && !ext_bytes(request, "key").is_empty() && may_hold()
+        }
         request::VIEW_MESSAGE_BY_ID => {
-            number(request, "offset").is_some_and(|offset| offset & TIMER_BIT != 0)
+            ext_number(request, "offset").is_some_and(|offset| offset & TIMER_BIT != 0)
         }
         _ => false,
     }
 }
 
 /// The handler for commits, recalls and queries, shared by all sessions.
-pub(crate) struct Requests {
-    parts: Parts,
-    pub(crate) plain_halves: PlainHalves,
+pub(crate) struct LocalRequests {
+    parts: LocalRequestParts,
+    pub(crate) relayed_halves: RelayedHalfCache,
     commits: Commits,
     /// Limits concurrent lookups, whose responses may be large.
-    look_ups: Arc<Semaphore>,
-    log: Quiet,
+    lookup_permits: Arc<Semaphore>,
+    log: LogLimiter,
 }
 
 /// The dependencies of [`LocalRequests`].
-pub(crate) struct Parts {
+pub(crate) struct LocalRequestParts {
     pub(crate) store: Store,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) policy: Policy,
-    pub(crate) ordered: watch::Receiver<Arc<OrderTopics>>,
-    pub(crate) bound: watch::Receiver<Bound>,
+    pub(crate) order_topics: watch::Receiver<Arc<OrderTopics>>,
+    pub(crate) bound: watch::Receiver<ClusterBinding>,
     pub(crate) cluster: Cluster,
     pub(crate) pool: Pool,
     pub(crate) budget: Budget,
@@ -105,7 +107,7 @@ pub(crate) struct Parts {
 }
 
 /// The connection on which a request arrived.
-pub(crate) struct Origin {
+pub(crate) struct RequestOrigin {
     pub(crate) admission: Arc<Admission>,
     /// The broker's address.
     pub(crate) address: String,
@@ -116,14 +118,14 @@ pub(crate) struct Origin {
 
 // === impl LocalRequests ===
 
-impl Requests {
-    pub(crate) fn new(parts: Parts) -> Self {
+impl LocalRequests {
+    pub(crate) fn new(parts: LocalRequestParts) -> Self {
         Self {
-            plain_halves: PlainHalves::default(),
+            relayed_halves: RelayedHalfCache::default(),
             commits: Commits::new(&parts.metrics),
             parts,
-            look_ups: Arc::new(Semaphore::new(LOOK_UPS)),
-            log: Quiet::default(),
+            lookup_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS)),
+            log: LogLimiter::default(),
         }
     }
 
@@ -132,14 +134,14 @@ impl Requests {
     }
 
     /// The response to a query or a view, and a permit to keep until it is written.
-    pub(crate) async fn read(
+    pub(crate) async fn lookup(
         &self,
         request: &Command,
-        origin: &Origin,
+        origin: &RequestOrigin,
         admitted: &Admitted,
     ) -> (Command, Option<OwnedSemaphorePermit>) {
         // The semaphore is never closed.
-        let permit = Arc::clone(&self.look_ups).acquire_owned().await.ok();
+        let permit = Arc::clone(&self.lookup_permits).acquire_owned().await.ok();
         let response = match request.header.code {
             request::QUERY_MESSAGE => self.query(request, origin, admitted).await,
             _ => self.view(request, origin, admitted.signer.grant()).await,
@@ -149,28 +151,32 @@ impl Requests {
 
     /// Sends a client's request to its broker. If the broker does not respond, neither does the
     /// proxy: an error would claim that the request had no effect.
-    pub(crate) async fn forward(&self, request: Command, origin: &Origin) -> Option<Command> {
-        self.ask(&origin.address, request, None, SEARCHED_WITHIN).await
+    pub(crate) async fn forward(
+        &self,
+        request: Command,
+        origin: &RequestOrigin,
+    ) -> Option<Command> {
+        self.call_broker(&origin.address, request, None, QUERY_TIMEOUT).await
     }
 
     /// Calls a broker on behalf of a client. Returns `None` if there is no response.
-    async fn ask(
+    async fn call_broker(
         &self,
         broker: &str,
         request: Command,
         grant: Option<Grant>,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<Command> {
-        let asked = async {
+        let call = async {
             let client = match request.header.code {
                 // Use a dedicated connection, because an oversized response closes it.
                 request::QUERY_MESSAGE => self.parts.pool.own(broker).await?,
                 _ => self.parts.pool.client(broker).await?,
             };
-            client.call(client.signed(request, grant), within).await
+            client.call(client.sign(request, grant), timeout).await
         };
-        match asked.await {
-            Ok(answer) => Some(answer),
+        match call.await {
+            Ok(response) => Some(response),
             Err(err) => {
                 if let Some(unlogged) = self.log.may_log("ask", self.parts.clock.monotonic()) {
                     tracing::warn!(broker, %err, unlogged, "no response to a forwarded request");
@@ -187,29 +193,29 @@ impl Requests {
 
 // === impl RequestOrigin ===
 
-impl Origin {
-    fn door(&self) -> SocketAddr {
+impl RequestOrigin {
+    fn store_host(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.port)
     }
 }
 
 /// Parses an ext field as a non-negative Java `long`.
-fn number(request: &Command, key: &str) -> Option<u64> {
+fn ext_number(request: &Command, key: &str) -> Option<u64> {
     let text = std::str::from_utf8(request.header.ext.get(key)?).ok()?;
     text.parse::<i64>().ok()?.try_into().ok()
 }
 
 /// The value of an ext field; empty if it is absent.
-fn text<'a>(request: &'a Command, key: &str) -> &'a [u8] {
+fn ext_bytes<'a>(request: &'a Command, key: &str) -> &'a [u8] {
     request.header.ext.get(key).map_or(&[], |text| text)
 }
 
 /// Builds a response with ext fields.
-fn reply(request: &Command, code: i32, ext: &[(&'static str, &str)]) -> Command {
-    let mut answer = request.reply(code, None);
+fn reply_with_ext(request: &Command, code: i32, ext: &[(&'static str, &str)]) -> Command {
+    let mut response = request.reply(code, None);
     for (key, value) in ext {
         let value = Bytes::copy_from_slice(value.as_bytes());
-        answer.header.ext.set(Bytes::from_static(key.as_bytes()), value);
+        response.header.ext.set(Bytes::from_static(key.as_bytes()), value);
     }
-    answer
+    response
 }

@@ -12,32 +12,32 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::context::RequestContext;
-use super::response_queue::{Answer, Reservation};
+use super::response_queue::{Reservation, ResponseContent};
 use crate::api::changes::Recall;
-use crate::intercept::hold::Pending;
+use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SUCCESS, SYSTEM_BUSY};
-use crate::session::local_requests::Requests;
-use crate::store::{Completion, Hold, HoldError, Outcome, Tell};
+use crate::session::local_requests::LocalRequests;
+use crate::store::{DeliverySubscription, Hold, HoldCallback, HoldError, Outcome};
 
 /// Clients time out after 3 s.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-const UNCONFIRMED: &str = "the batch is stored, but its cancels or the delivery of its messages without a delay \
+const UNCONFIRMED_REMARK: &str = "the batch is stored, but its cancels or the delivery of its messages without a delay \
                            are not confirmed yet";
 
 impl RequestContext {
     pub(super) fn hold_mixed_batch(
         self: &Arc<Self>,
-        requests: &Arc<Requests>,
+        requests: &Arc<LocalRequests>,
         holds: Vec<Hold>,
         cancels: Vec<Recall>,
-        pending: Pending,
+        pending: PendingResponse,
         reservation: Reservation,
     ) {
         let with_callback = |hold: Hold| {
             let (sender, receiver) = oneshot::channel();
             let is_due = hold.due_ms <= hold.accepted_ms;
             let subscribe = requests.store().delivery_subscriber();
-            let callback: Tell = Box::new(move |outcome| {
+            let callback: HoldCallback = Box::new(move |outcome| {
                 let delivery = match outcome {
                     Outcome::Held(id) if is_due => Some(subscribe(id)),
                     _ => None,
@@ -47,29 +47,31 @@ impl RequestContext {
             ((hold, callback), receiver)
         };
         let (holds, receivers): (Vec<_>, Vec<_>) = holds.into_iter().map(with_callback).unzip();
-        self.shared.hold_all(&self.door.broker.cluster, holds);
+        self.shared.hold_all(&self.port.broker.cluster, holds);
 
         let (this, requests) = (Arc::clone(self), Arc::clone(requests));
         self.spawn(async move {
             let stored = join_all(receivers).await.into_iter();
             let (outcomes, deliveries): (Vec<_>, Vec<_>) =
                 stored.map(|it| it.unwrap_or((Outcome::Refused(HoldError::Closed), None))).unzip();
-            let Reservation { spent, permit } = reservation;
+            let Reservation { budget: spent, permit } = reservation;
             drop(spent);
             if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))) {
-                return this.outbox.push(Answer::AllHeld { pending, outcomes }, permit);
+                return this
+                    .responses
+                    .push(ResponseContent::BatchHeld { pending, outcomes }, permit);
             }
             let cancelled = this.start_cancels(requests, cancels);
             let confirmed = async {
-                join_all(deliveries.into_iter().flatten().map(Completion::wait)).await;
+                join_all(deliveries.into_iter().flatten().map(DeliverySubscription::wait)).await;
                 cancelled.await == Ok(true)
             };
-            let mut response = pending.answer_to_all(&outcomes);
+            let mut response = pending.batch_response(&outcomes);
             if let Some(success) = response.as_mut().filter(|it| it.header.code == SUCCESS)
                 && timeout(CONFIRM_TIMEOUT, confirmed).await != Ok(true)
             {
                 success.header.code = FLUSH_DISK_TIMEOUT;
-                success.header.remark = Some(UNCONFIRMED.into());
+                success.header.remark = Some(UNCONFIRMED_REMARK.into());
             }
             this.respond((response, None), permit);
         });
@@ -79,14 +81,14 @@ impl RequestContext {
     /// decided. One that comes too late is only logged, since a batch has a single response code.
     fn start_cancels(
         self: &Arc<Self>,
-        requests: Arc<Requests>,
+        requests: Arc<LocalRequests>,
         cancels: Vec<Recall>,
     ) -> oneshot::Receiver<bool> {
         let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
             let mut all_decided = true;
-            for named in cancels {
-                let Err(rejection) = requests.recall(&named).await else { continue };
+            for recall in cancels {
+                let Err(rejection) = requests.recall(&recall).await else { continue };
                 let (code, cause) = (rejection.code, rejection.remark);
                 all_decided &= code != SYSTEM_BUSY;
                 if let Some(unlogged) =

@@ -9,107 +9,107 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::buffer_pool::{Chunk, read_now};
-use super::connection::{Ended, Session};
-use super::frame_tracker::Frames;
-use super::response_queue::{Answer, Owed};
+use super::connection::{CloseReason, Session};
+use super::frame_tracker::FrameTracker;
+use super::response_queue::{QueuedResponse, ResponseContent};
 use crate::metrics::Why;
 use crate::net::stream::{ReadSide, WriteSide};
 use crate::store::Outcome;
 
 /// Responses are combined into writes of about this size.
-const GATHER: usize = 64 * 1024;
+const WRITE_BATCH_BYTES: usize = 64 * 1024;
 
 /// The direction from broker to client.
 pub(super) struct Outbound<'a> {
     session: &'a Session,
     broker: ReadSide<'a>,
     client: WriteSide<'a>,
-    frames: Frames,
+    tracker: FrameTracker,
 }
 
 impl<'a> Outbound<'a> {
     pub(super) fn new(session: &'a Session, broker: ReadSide<'a>, client: WriteSide<'a>) -> Self {
-        Self { session, broker, client, frames: Frames::default() }
+        Self { session, broker, client, tracker: FrameTracker::default() }
     }
 
     /// Runs until the client disconnects, or until reading has stopped and the client has all its
     /// responses: the proxy's, and the broker's while it is still connected.
-    pub(super) async fn run(mut self) -> Ended {
-        let mut broker_gone = None;
+    pub(super) async fn run(mut self) -> CloseReason {
+        let mut broker_closed = None;
         loop {
-            let mut given_up = None;
-            if self.session.outbox.is_drained() {
-                if let Some(ended) = broker_gone {
-                    return ended;
+            let mut wait_limit = None;
+            if self.session.responses.is_drained() {
+                if let Some(reason) = broker_closed {
+                    return reason;
                 }
-                given_up = self.session.awaits_for();
-                if given_up.is_none() && self.frames.between() {
-                    return Ended::Drained;
+                wait_limit = self.session.remaining_wait();
+                if wait_limit.is_none() && self.tracker.is_at_boundary() {
+                    return CloseReason::Drained;
                 }
             }
             // Biased, so that a broker response wins over a timeout that is ready at the same time.
             // The proxy's own responses are written below in every case.
             tokio::select! {
                 biased;
-                () = self.broker.readable(), if broker_gone.is_none() => {
+                () = self.broker.readable(), if broker_closed.is_none() => {
                     match self.relay().await {
                         Ok(()) => {}
-                        Err(ended @ Ended::Broker(_)) if self.frames.between() => {
-                            broker_gone = Some(ended);
+                        Err(reason @ CloseReason::Broker(_)) if self.tracker.is_at_boundary() => {
+                            broker_closed = Some(reason);
                             self.session.halt();
                         }
-                        Err(ended) => return ended,
+                        Err(reason) => return reason,
                     }
                 }
-                () = self.session.outbox.rung() => {}
-                () = after(given_up) => {}
+                () = self.session.responses.notified() => {}
+                () = sleep_or_pending(wait_limit) => {}
             }
-            if self.session.outbox.any()
-                && self.frames.between()
-                && let Err(ended) = self.answer().await
+            if self.session.responses.has_queued()
+                && self.tracker.is_at_boundary()
+                && let Err(reason) = self.write_responses().await
             {
-                return ended;
+                return reason;
             }
         }
     }
 
     /// Relays the available bytes, inserting queued responses at the last frame boundary.
-    async fn relay(&mut self) -> Result<(), Ended> {
+    async fn relay(&mut self) -> Result<(), CloseReason> {
         let mut chunk = Chunk::take();
         let n = match read_now(&mut self.broker, &mut chunk).await {
             None => return Ok(()),
-            Some(Ok(0)) => return Err(Ended::Broker(None)),
+            Some(Ok(0)) => return Err(CloseReason::Broker(None)),
             Some(Ok(n)) => n,
-            Some(Err(err)) => return Err(Ended::Broker(Some(err))),
+            Some(Err(err)) => return Err(CloseReason::Broker(Some(err))),
         };
-        self.session.heard();
+        self.session.record_activity();
         let bytes = chunk.get(..n).unwrap_or_default();
         let session = self.session;
-        let last_end = self.frames.pass(bytes, |numbers, head| {
-            if let Some(key) = session.awaited.answered(numbers) {
-                session.note_plain_half(key, head);
+        let last_boundary = self.tracker.advance(bytes, |peek, head| {
+            if let Some(key) = session.in_flight.on_response(peek) {
+                session.cache_relayed_half(key, head);
             }
         });
-        match last_end {
-            Some(at) if at < n && self.session.outbox.any() => {
-                let (whole, begun) = bytes.split_at(at);
-                self.write(whole).await?;
-                self.answer().await?;
-                self.write(begun).await
+        match last_boundary {
+            Some(at) if at < n && self.session.responses.has_queued() => {
+                let (complete, partial) = bytes.split_at(at);
+                self.write(complete).await?;
+                self.write_responses().await?;
+                self.write(partial).await
             }
             _ => self.write(bytes).await,
         }
     }
 
     /// Writes all queued responses, in batches.
-    async fn answer(&mut self) -> Result<(), Ended> {
+    async fn write_responses(&mut self) -> Result<(), CloseReason> {
         let mut frames = Vec::new();
         // Keep the permits until the write completes, as backpressure on a slow client.
         let mut unwritten = Vec::new();
-        for owed in self.session.outbox.take() {
-            self.encode(&owed, &mut frames);
-            unwritten.push(owed);
-            if frames.len() >= GATHER {
+        for response in self.session.responses.take() {
+            self.encode(&response, &mut frames);
+            unwritten.push(response);
+            if frames.len() >= WRITE_BATCH_BYTES {
                 self.write(&frames).await?;
                 frames.clear();
                 unwritten.clear();
@@ -118,13 +118,13 @@ impl<'a> Outbound<'a> {
         self.write(&frames).await
     }
 
-    fn encode(&self, owed: &Owed, frames: &mut Vec<u8>) {
-        let (pending, outcomes) = match &owed.answer {
-            Answer::Frame { frame, .. } => {
+    fn encode(&self, response: &QueuedResponse, frames: &mut Vec<u8>) {
+        let (pending, outcomes) = match &response.content {
+            ResponseContent::Frame { frame, .. } => {
                 return frames.extend_from_slice(frame);
             }
-            Answer::Held { pending, outcome } => (pending, std::slice::from_ref(outcome)),
-            Answer::AllHeld { pending, outcomes } => (pending, &outcomes[..]),
+            ResponseContent::Held { pending, outcome } => (pending, std::slice::from_ref(outcome)),
+            ResponseContent::BatchHeld { pending, outcomes } => (pending, &outcomes[..]),
         };
         if !pending.write_answer(outcomes, frames)
             && let Some(Outcome::Refused(err)) = outcomes.first()
@@ -139,14 +139,14 @@ impl<'a> Outbound<'a> {
         }
     }
 
-    async fn write(&mut self, bytes: &[u8]) -> Result<(), Ended> {
-        self.client.write_all(bytes).await.map_err(|err| Ended::Client(Some(err)))
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
+        self.client.write_all(bytes).await.map_err(|err| CloseReason::Client(Some(err)))
     }
 }
 
-async fn after(pause: Option<Duration>) {
-    match pause {
-        Some(pause) => sleep(pause).await,
+async fn sleep_or_pending(duration: Option<Duration>) {
+    match duration {
+        Some(duration) => sleep(duration).await,
         None => pending().await,
     }
 }

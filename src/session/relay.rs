@@ -12,26 +12,26 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use super::Shared;
-use super::broker_port::{Port, connect};
+use super::SessionShared;
+use super::broker_port::{BrokerPort, connect};
 use super::buffer_pool::Chunk;
-use super::connection::{Ended, LAST_WORDS, Session};
+use super::connection::{CLOSE_GRACE, CloseReason, Session};
 use super::inbound::Inbound;
 use super::outbound::Outbound;
 use crate::metrics::Why;
-use crate::net::reset::Client;
-use crate::net::stream::Wire;
+use crate::net::reset::ClientStream;
+use crate::net::stream::MaybeTlsStream;
 use crate::shutdown::Stage;
 
 /// How much unread data is discarded before a close, to avoid a TCP reset.
-const UNREAD: usize = 1024 * 1024;
+const MAX_DISCARD_BYTES: usize = 1024 * 1024;
 
 /// Serves an accepted connection until it closes.
 pub(super) async fn serve(
-    mut client: Client,
+    mut client: ClientStream,
     peer: SocketAddr,
-    door: Arc<Port>,
-    shared: Arc<Shared>,
+    port: Arc<BrokerPort>,
+    shared: Arc<SessionShared>,
 ) {
     let Ok(local) = client.socket().local_addr() else {
         return;
@@ -39,134 +39,141 @@ pub(super) async fn serve(
     if let Err(err) = client.socket().set_nodelay(true) {
         tracing::debug!(%err, "TCP_NODELAY");
     }
-    let mut outlived = false;
+    let mut is_reconnect = false;
     loop {
-        let session = Session::new(Arc::clone(&shared), Arc::clone(&door), peer, local.ip());
-        let ended = with_a_twin(&session, &mut client, outlived).await;
-        report(&session, &ended);
-        match ended {
-            Ended::Outlived => outlived = true,
-            Ended::Client(_) => return,
+        let session = Session::new(Arc::clone(&shared), Arc::clone(&port), peer, local.ip());
+        let reason = connect_and_relay(&session, &mut client, is_reconnect).await;
+        report_close(&session, &reason);
+        match reason {
+            CloseReason::VipUpstreamClosed => is_reconnect = true,
+            CloseReason::Client(_) => return,
             // No request is in flight, so no retry is imminent and no probe is needed.
-            Ended::Broker(_) if session.awaits_for().is_none() => break,
-            Ended::Broker(_) | Ended::Down => break door.look().await,
+            CloseReason::Broker(_) if session.remaining_wait().is_none() => break,
+            CloseReason::Broker(_) | CloseReason::BrokerDown => break port.request_probe().await,
             _ => break,
         }
     }
-    client.end().await;
+    client.close().await;
 }
 
 /// Connects to the broker and relays until either side closes. With `is_reconnect`, first waits for
 /// the client to send data.
-async fn with_a_twin(session: &Session, client: &mut Wire, outlived: bool) -> Ended {
-    let mut target = session.door.target.clone();
+async fn connect_and_relay(
+    session: &Session,
+    client: &mut MaybeTlsStream,
+    is_reconnect: bool,
+) -> CloseReason {
+    let mut target = session.port.target.clone();
     let Some(address) = target.borrow_and_update().clone() else {
-        tracing::debug!(client = session.client, broker = %session.door.broker.name, "broker has no address");
-        return Ended::Down;
+        tracing::debug!(client = session.client, broker = %session.port.broker.name, "broker has no address");
+        return CloseReason::BrokerDown;
     };
-    let mut called_off = pin!(session.called_off(target, &address));
+    let mut interrupted = pin!(session.interrupted(target, &address));
     let opened = async {
-        if outlived {
-            match client.has_spoken().await {
+        if is_reconnect {
+            match client.wait_for_data().await {
                 Ok(true) => {}
-                Ok(false) => return Err(Ended::Client(None)),
-                Err(err) => return Err(Ended::Client(Some(err))),
+                Ok(false) => return Err(CloseReason::Client(None)),
+                Err(err) => return Err(CloseReason::Client(Some(err))),
             }
         }
         let upstream = session.shared.tls.upstream.as_deref();
-        connect(&address, session.door.vip, upstream).await.map_err(|err| {
+        connect(&address, session.port.vip, upstream).await.map_err(|err| {
             if let Some(unlogged) = session.may_log("unreachable") {
-                let broker = &session.door.broker.name;
+                let broker = &session.port.broker.name;
                 tracing::warn!(%broker, address, %err, unlogged, "cannot reach broker; closing client");
             }
-            Ended::Down
+            CloseReason::BrokerDown
         })
     };
     let opened = tokio::select! {
         biased;
         opened = opened => opened,
-        ended = &mut called_off => return ended,
+        reason = &mut interrupted => return reason,
     };
     let mut broker = match opened {
         Ok(broker) => broker,
-        Err(ended) => return ended,
+        Err(reason) => return reason,
     };
-    let ended = relay(session, client, &mut broker, called_off).await;
+    let reason = relay(session, client, &mut broker, interrupted).await;
     // Close the upstream connection as the client closed its own: with a reset or normally.
-    match &ended {
-        Ended::Client(Some(_)) => drop(broker.socket().set_zero_linger()),
-        Ended::Broker(Some(_)) => {}
+    match &reason {
+        CloseReason::Client(Some(_)) => drop(broker.socket().set_zero_linger()),
+        CloseReason::Broker(Some(_)) => {}
         _ => close(&mut broker).await,
     }
-    ended
+    reason
 }
 
 /// Relays until either side closes or the session is interrupted. Then stops reading from the
 /// client and writes its outstanding responses.
 async fn relay(
     session: &Session,
-    client: &mut Wire,
-    broker: &mut Wire,
-    mut called_off: Pin<&mut impl Future<Output = Ended>>,
-) -> Ended {
+    client: &mut MaybeTlsStream,
+    broker: &mut MaybeTlsStream,
+    mut interrupted: Pin<&mut impl Future<Output = CloseReason>>,
+) -> CloseReason {
     let mut stopping = session.shared.stopping.clone();
     let (client_read, client_write) = client.split();
     let (broker_read, broker_write) = broker.split();
     let mut inbound = pin!(Inbound::new(session, client_read, broker_write).run());
     let mut outbound = pin!(Outbound::new(session, broker_read, client_write).run());
-    let mut overdue = pin!(session.overdue());
+    let mut grace_expired = pin!(session.grace_expired());
     let mut reading = true;
-    let mut why = None;
-    let ended = loop {
+    let mut first_reason = None;
+    let reason = loop {
         tokio::select! {
             biased;
             read = &mut inbound, if reading => {
                 reading = false;
                 match read {
                     Ok(()) => {}
-                    Err(ended @ Ended::Client(_)) => return ended,
+                    Err(reason @ CloseReason::Client(_)) => return reason,
                     // The broker may have responded before it disconnected.
-                    Err(ended @ Ended::Broker(_)) => why = Some(ended),
-                    Err(ended) => {
-                        session.awaited.forget();
-                        why = Some(ended);
+                    Err(reason @ CloseReason::Broker(_)) => first_reason = Some(reason),
+                    Err(reason) => {
+                        session.in_flight.clear();
+                        first_reason = Some(reason);
                     }
                 }
                 session.halt();
-                session.outbox.drain();
+                session.responses.drain();
             }
-            ended = &mut outbound => break ended,
-            ended = &mut called_off, if why.is_none() => {
-                why = Some(ended);
+            reason = &mut outbound => break reason,
+            reason = &mut interrupted, if first_reason.is_none() => {
+                first_reason = Some(reason);
                 session.halt();
             }
-            () = &mut overdue => return why.unwrap_or(Ended::Broker(None)),
-            () = stopping.reached(Stage::Cut) => return Ended::Cut,
+            () = &mut grace_expired => return first_reason.unwrap_or(CloseReason::Broker(None)),
+            () = stopping.reached(Stage::Cut) => return CloseReason::ShutdownTimeout,
         }
     };
-    match ended {
+    match reason {
         // The client may have sent more before it disconnected.
-        Ended::Client(_) if reading => {
-            timeout(LAST_WORDS, inbound).await.ok().and_then(Result::err).unwrap_or(ended)
+        CloseReason::Client(_) if reading => {
+            timeout(CLOSE_GRACE, inbound).await.ok().and_then(Result::err).unwrap_or(reason)
         }
         // Nothing is in flight, and the broker keeps no client state for a VIP connection.
-        Ended::Broker(_)
-            if !reading && why.is_none() && session.door.vip && session.awaits_for().is_none() =>
+        CloseReason::Broker(_)
+            if !reading
+                && first_reason.is_none()
+                && session.port.vip
+                && session.remaining_wait().is_none() =>
         {
-            Ended::Outlived
+            CloseReason::VipUpstreamClosed
         }
-        _ => why.unwrap_or(ended),
+        _ => first_reason.unwrap_or(reason),
     }
 }
 
 /// Closes a connection without losing written data. Unread input would make the kernel send a
 /// reset, which discards data that the peer has not received.
-async fn close(broker: &mut Wire) {
+async fn close(broker: &mut MaybeTlsStream) {
     // This fails if the peer has already disconnected.
     drop(broker.shutdown().await);
     let mut chunk = Chunk::take();
     let mut unread = 0;
-    while unread < UNREAD {
+    while unread < MAX_DISCARD_BYTES {
         match broker.socket().try_read(&mut chunk) {
             Ok(n) if n > 0 => unread += n,
             _ => return,
@@ -174,12 +181,12 @@ async fn close(broker: &mut Wire) {
     }
 }
 
-fn report(session: &Session, ended: &Ended) {
+fn report_close(session: &Session, reason: &CloseReason) {
     let client = session.client.as_str();
-    let broker = session.door.broker.name.as_str();
-    match ended {
-        Ended::Rejected(rejection) => {
-            let why = rejection.guess;
+    let broker = session.port.broker.name.as_str();
+    match reason {
+        CloseReason::Rejected(rejection) => {
+            let why = rejection.label;
             let rejected = &session.shared.metrics.session_rejected;
             rejected.get_or_create(&Why { why }).inc();
             if let Some(unlogged) = session.may_log(why) {
@@ -187,12 +194,14 @@ fn report(session: &Session, ended: &Ended) {
                 tracing::warn!(client, broker, detail, unlogged, "connection closed: {why}");
             }
         }
-        Ended::Stalled | Ended::Silent => {
+        CloseReason::Stalled | CloseReason::Idle => {
             if let Some(unlogged) = session.may_log("silent") {
-                tracing::info!(client, broker, unlogged, "connection closed: {ended:?}");
+                tracing::info!(client, broker, unlogged, "connection closed: {reason:?}");
             }
         }
-        Ended::Moved => tracing::info!(client, broker, "connection closed: broker address changed"),
-        _ => tracing::debug!(client, broker, "connection closed: {ended:?}"),
+        CloseReason::BrokerMoved => {
+            tracing::info!(client, broker, "connection closed: broker address changed")
+        }
+        _ => tracing::debug!(client, broker, "connection closed: {reason:?}"),
     }
 }

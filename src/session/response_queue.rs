@@ -10,192 +10,196 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use crate::intercept::hold::Pending;
-use crate::store::{HoldError, Outcome, Tell};
-use crate::util::budget::Spent;
+use crate::intercept::hold::PendingResponse;
+use crate::store::{HoldCallback, HoldError, Outcome};
+use crate::util::budget::BudgetPermit;
 
 /// The limit per connection. When it is reached, reading stops until responses are written.
-pub(super) const MAX_OWED: usize = 4096;
+pub(super) const MAX_PENDING_RESPONSES: usize = 4096;
 
 /// Responses waiting to be written.
 #[derive(Debug)]
-pub(super) struct Outbox {
-    answers: Mutex<Vec<Owed>>,
-    any: AtomicBool,
+pub(super) struct ResponseQueue {
+    responses: Mutex<Vec<QueuedResponse>>,
+    has_queued: AtomicBool,
     drained: AtomicBool,
-    bell: Notify,
+    notify: Notify,
     permits: Arc<Semaphore>,
 }
 
 /// A response and its permit, which is released on drop.
 #[derive(Debug)]
-pub(super) struct Owed {
-    pub(super) answer: Answer,
-    _permit: Permit,
+pub(super) struct QueuedResponse {
+    pub(super) content: ResponseContent,
+    _permit: ResponsePermit,
 }
 
 /// The content of a queued response.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum ResponseContent {
     /// The outcome of holding one message.
-    Held { pending: Pending, outcome: Outcome },
+    Held { pending: PendingResponse, outcome: Outcome },
     /// The outcomes of holding a batch.
-    AllHeld { pending: Pending, outcomes: Vec<Outcome> },
+    BatchHeld { pending: PendingResponse, outcomes: Vec<Outcome> },
     /// A complete frame. The permit limits how many large lookup results are in memory.
     Frame { frame: Bytes, _lookup: Option<OwnedSemaphorePermit> },
 }
 
 /// Capacity for one response in the queue.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(super) struct ResponsePermit {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// What decoding a frame reserves: its bytes in the memory budget, and a permit for its response.
 pub(super) struct Reservation {
-    pub(super) spent: Spent,
-    pub(super) permit: Permit,
+    pub(super) budget: BudgetPermit,
+    pub(super) permit: ResponsePermit,
 }
 
-impl Outbox {
+impl ResponseQueue {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
-            answers: Mutex::default(),
-            any: AtomicBool::new(false),
+            responses: Mutex::default(),
+            has_queued: AtomicBool::new(false),
             drained: AtomicBool::new(false),
-            bell: Notify::new(),
-            permits: Arc::new(Semaphore::new(MAX_OWED)),
+            notify: Notify::new(),
+            permits: Arc::new(Semaphore::new(MAX_PENDING_RESPONSES)),
         })
     }
 
     /// Waits until fewer than [`MAX_PENDING_RESPONSES`] responses are outstanding.
-    pub(super) async fn permit(&self) -> Permit {
+    pub(super) async fn permit(&self) -> ResponsePermit {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         // The semaphore is never closed.
-        Permit { _permit: permit.ok() }
+        ResponsePermit { _permit: permit.ok() }
     }
 
     /// Queues a response. May be called from any thread.
-    pub(super) fn push(&self, answer: Answer, permit: Permit) {
-        let owed = Owed { answer, _permit: permit };
-        let mut answers = self.answers.lock();
-        answers.push(owed);
-        let first = answers.len() == 1;
-        drop(answers);
-        if first {
-            self.any.store(true, Ordering::Release);
-            self.bell.notify_one();
+    pub(super) fn push(&self, content: ResponseContent, permit: ResponsePermit) {
+        let queued = QueuedResponse { content, _permit: permit };
+        let mut responses = self.responses.lock();
+        responses.push(queued);
+        let is_first = responses.len() == 1;
+        drop(responses);
+        if is_first {
+            self.has_queued.store(true, Ordering::Release);
+            self.notify.notify_one();
         }
     }
 
     /// A callback that queues the response to a hold. If it is dropped without being called, it
     /// reports that the store is closed, so every request gets exactly one response. The memory
     /// budget stays reserved until then.
-    pub(super) fn receipt(
+    pub(super) fn hold_callback(
         self: &Arc<Self>,
-        pending: Pending,
-        permit: Permit,
-        spent: Spent,
-    ) -> Tell {
-        let mut ticket =
-            Ticket { outbox: Arc::clone(self), owed: Some((pending, permit)), _spent: spent };
-        Box::new(move |outcome| ticket.settle(outcome))
+        pending: PendingResponse,
+        permit: ResponsePermit,
+        budget: BudgetPermit,
+    ) -> HoldCallback {
+        let mut responder = HoldResponder {
+            queue: Arc::clone(self),
+            unsent: Some((pending, permit)),
+            _budget: budget,
+        };
+        Box::new(move |outcome| responder.complete(outcome))
     }
 
     /// Like [`Self::hold_callback`], for a batch of `count` holds with a single response.
-    pub(super) fn receipts(
+    pub(super) fn batch_callbacks(
         self: &Arc<Self>,
-        pending: Pending,
-        permit: Permit,
-        spent: Spent,
+        pending: PendingResponse,
+        permit: ResponsePermit,
+        budget: BudgetPermit,
         count: usize,
-    ) -> Vec<Tell> {
+    ) -> Vec<HoldCallback> {
         let outcomes = vec![Outcome::Refused(HoldError::Closed); count];
-        let joint = Arc::new(Joint {
-            outbox: Arc::clone(self),
-            owed: Some((pending, permit)),
+        let responder = Arc::new(BatchResponder {
+            queue: Arc::clone(self),
+            unsent: Some((pending, permit)),
             outcomes: Mutex::new(outcomes),
-            _spent: spent,
+            _budget: budget,
         });
-        let receipt = |at| -> Tell {
-            let joint = Arc::clone(&joint);
-            Box::new(move |outcome| joint.note(at, outcome))
+        let callback = |at| -> HoldCallback {
+            let responder = Arc::clone(&responder);
+            Box::new(move |outcome| responder.record(at, outcome))
         };
-        (0..count).map(receipt).collect()
+        (0..count).map(callback).collect()
     }
 
     /// Removes and returns all queued responses.
-    pub(super) fn take(&self) -> Vec<Owed> {
-        self.any.store(false, Ordering::Release);
-        let mut answers = self.answers.lock();
-        std::mem::take(&mut *answers)
+    pub(super) fn take(&self) -> Vec<QueuedResponse> {
+        self.has_queued.store(false, Ordering::Release);
+        let mut responses = self.responses.lock();
+        std::mem::take(&mut *responses)
     }
 
     /// A lock-free hint that responses are queued.
-    pub(super) fn any(&self) -> bool {
-        self.any.load(Ordering::Acquire)
+    pub(super) fn has_queued(&self) -> bool {
+        self.has_queued.load(Ordering::Acquire)
     }
 
     /// Waits until a response is queued or [`Self::drain`] is called.
-    pub(super) async fn rung(&self) {
-        self.bell.notified().await;
+    pub(super) async fn notified(&self) {
+        self.notify.notified().await;
     }
 
     /// Signals that reading has stopped, so no further requests will arrive.
     pub(super) fn drain(&self) {
         self.drained.store(true, Ordering::Release);
-        self.bell.notify_one();
+        self.notify.notify_one();
     }
 
     /// Whether [`Self::drain`] was called and every response has been written.
     pub(super) fn is_drained(&self) -> bool {
-        self.drained.load(Ordering::Acquire) && self.permits.available_permits() == MAX_OWED
+        self.drained.load(Ordering::Acquire)
+            && self.permits.available_permits() == MAX_PENDING_RESPONSES
     }
 }
 
-struct Ticket {
-    outbox: Arc<Outbox>,
-    owed: Option<(Pending, Permit)>,
-    _spent: Spent,
+struct HoldResponder {
+    queue: Arc<ResponseQueue>,
+    unsent: Option<(PendingResponse, ResponsePermit)>,
+    _budget: BudgetPermit,
 }
 
-impl Ticket {
-    fn settle(&mut self, outcome: Outcome) {
-        if let Some((pending, permit)) = self.owed.take() {
-            self.outbox.push(Answer::Held { pending, outcome }, permit);
+impl HoldResponder {
+    fn complete(&mut self, outcome: Outcome) {
+        if let Some((pending, permit)) = self.unsent.take() {
+            self.queue.push(ResponseContent::Held { pending, outcome }, permit);
         }
     }
 }
 
 /// Collects a batch's outcomes, and queues its response when the last callback is dropped.
-struct Joint {
-    outbox: Arc<Outbox>,
-    owed: Option<(Pending, Permit)>,
+struct BatchResponder {
+    queue: Arc<ResponseQueue>,
+    unsent: Option<(PendingResponse, ResponsePermit)>,
     outcomes: Mutex<Vec<Outcome>>,
-    _spent: Spent,
+    _budget: BudgetPermit,
 }
 
-impl Joint {
-    fn note(&self, at: usize, outcome: Outcome) {
+impl BatchResponder {
+    fn record(&self, at: usize, outcome: Outcome) {
         let mut outcomes = self.outcomes.lock();
-        if let Some(place) = outcomes.get_mut(at) {
-            *place = outcome;
+        if let Some(slot) = outcomes.get_mut(at) {
+            *slot = outcome;
         }
     }
 }
 
-impl Drop for Joint {
+impl Drop for BatchResponder {
     fn drop(&mut self) {
         let outcomes = self.outcomes.get_mut();
         let outcomes = std::mem::take(outcomes);
-        if let Some((pending, permit)) = self.owed.take() {
-            self.outbox.push(Answer::AllHeld { pending, outcomes }, permit);
+        if let Some((pending, permit)) = self.unsent.take() {
+            self.queue.push(ResponseContent::BatchHeld { pending, outcomes }, permit);
         }
     }
 }
 
-impl Drop for Ticket {
+impl Drop for HoldResponder {
     fn drop(&mut self) {
-        self.settle(Outcome::Refused(HoldError::Closed));
+        self.complete(Outcome::Refused(HoldError::Closed));
     }
 }

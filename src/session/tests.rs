@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
-use super::{Door, Holder, Parts, Shared, listener};
+use super::{BrokerEndpoint, Holder, SessionParts, SessionShared, listener};
 use crate::clock::{Clock, ManualClock};
 use crate::config::Policy;
 use crate::metrics::Metrics;
@@ -26,52 +26,52 @@ use crate::remoting::frame::Frame;
 use crate::remoting::header::FLAG_ONEWAY;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::{Stop, stop};
-use crate::store::{Hold, HoldError, Outcome, Receipt, Tell, TimerId};
+use crate::store::{Hold, HoldCallback, HoldError, Outcome, Receipt, TimerId};
 use crate::util::budget::Budget;
 
 const NOW: i64 = 1_700_000_000_000;
 
 /// Forwards every hold to the test.
-struct ToTest(mpsc::UnboundedSender<(Hold, Tell)>);
+struct ChannelHolder(mpsc::UnboundedSender<(Hold, HoldCallback)>);
 
-impl Holder for ToTest {
+impl Holder for ChannelHolder {
     fn hold(&self, hold: Hold, receipt: Receipt) {
         self.submit(hold, Box::new(move |outcome| receipt(outcome.into())));
     }
 
-    fn submit(&self, hold: Hold, tell: Tell) {
-        drop(self.0.send((hold, tell)));
+    fn submit(&self, hold: Hold, callback: HoldCallback) {
+        drop(self.0.send((hold, callback)));
     }
 }
 
-struct Rig {
+struct Harness {
     address: SocketAddr,
     broker: TcpListener,
     target: watch::Sender<Option<String>>,
-    holds: mpsc::UnboundedReceiver<(Hold, Tell)>,
+    holds: mpsc::UnboundedReceiver<(Hold, HoldCallback)>,
     stop: Stop,
     budget: Budget,
     metrics: Metrics,
     clock: ManualClock,
-    shared: Arc<Shared>,
-    door: Door,
+    shared: Arc<SessionShared>,
+    endpoint: BrokerEndpoint,
 }
 
-struct Setup {
+struct HarnessOptions {
     budget: usize,
     connections: usize,
     broker_id: i64,
     vip: bool,
 }
 
-impl Default for Setup {
+impl Default for HarnessOptions {
     fn default() -> Self {
         Self { budget: 64 * 1024 * 1024, connections: 10_000, broker_id: 0, vip: false }
     }
 }
 
 /// Panics instead of hanging. The timeout is generous and does not test speed.
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(Duration::from_secs(20), future).await {
         Ok(value) => value,
         Err(_) => panic!("timed out waiting for {what}"),
@@ -82,67 +82,71 @@ async fn loopback() -> TcpListener {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap()
 }
 
-impl Rig {
+impl Harness {
     async fn new() -> Self {
-        Self::with(Setup::default()).await
+        Self::with_options(HarnessOptions::default()).await
     }
 
-    async fn with(setup: Setup) -> Self {
+    async fn with_options(options: HarnessOptions) -> Self {
         // A separate IP ensures that no other test listens on the broker's VIP port.
-        let ip = if setup.vip { [127, 0, 80, 1] } else { [127, 0, 0, 1] };
+        let ip = if options.vip { [127, 0, 80, 1] } else { [127, 0, 0, 1] };
         let broker = TcpListener::bind((IpAddr::from(ip), 0)).await.unwrap();
-        let (target, seen) = watch::channel(Some(broker.local_addr().unwrap().to_string()));
-        let (to_test, holds) = mpsc::unbounded_channel();
+        let (target, target_rx) = watch::channel(Some(broker.local_addr().unwrap().to_string()));
+        let (holds_tx, holds) = mpsc::unbounded_channel();
         let (stop, stopping) = stop();
-        let budget = Budget::new(setup.budget);
+        let budget = Budget::new(options.budget);
         let metrics = Metrics::new();
         let clock = ManualClock::new(NOW);
-        let shared = Shared::new(Parts {
+        let shared = SessionShared::new(SessionParts {
             clock: Arc::new(clock.clone()),
             policy: Policy::default(),
             ordered: watch::Sender::default().subscribe(),
             bound: watch::Sender::default().subscribe(),
-            holder: Arc::new(ToTest(to_test)),
+            holder: Arc::new(ChannelHolder(holds_tx)),
             budget: budget.clone(),
             metrics: metrics.clone(),
             stopping,
-            max_connections: setup.connections,
+            max_connections: options.connections,
         });
         let listener = loopback().await;
         let address = listener.local_addr().unwrap();
-        let door = Door {
-            broker: BrokerId { cluster: "c".into(), name: "broker-a".into(), id: setup.broker_id },
+        let endpoint = BrokerEndpoint {
+            broker: BrokerId {
+                cluster: "c".into(),
+                name: "broker-a".into(),
+                id: options.broker_id,
+            },
             host: Some(IpAddr::V4(Ipv4Addr::new(10, 1, 2, 3))),
             port: 20_000,
-            vip: setup.vip,
+            vip: options.vip,
             lease: Lease::default(),
-            target: seen,
+            target: target_rx,
         };
-        listener::spawn(listener, door.clone(), Arc::clone(&shared));
-        Self { address, broker, target, holds, stop, budget, metrics, clock, shared, door }
+        listener::spawn(listener, endpoint.clone(), Arc::clone(&shared));
+        Self { address, broker, target, holds, stop, budget, metrics, clock, shared, endpoint }
     }
 
     /// Returns a new client and the broker's side of its upstream connection.
-    async fn pair(&self) -> (TcpStream, TcpStream) {
+    async fn connect_pair(&self) -> (TcpStream, TcpStream) {
         let client = TcpStream::connect(self.address).await.unwrap();
         let (broker, _) = self.broker.accept().await.unwrap();
         (client, broker)
     }
 
-    async fn hold(&mut self) -> (Hold, Receipt) {
-        let (hold, tell) = self.submitted().await;
-        (hold, Box::new(move |outcome| tell(outcome.into())))
+    async fn next_hold(&mut self) -> (Hold, Receipt) {
+        let (hold, callback) = self.next_submission().await;
+        (hold, Box::new(move |outcome| callback(outcome.into())))
     }
 
-    async fn submitted(&mut self) -> (Hold, Tell) {
-        soon("a hold", self.holds.recv()).await.unwrap()
+    async fn next_submission(&mut self) -> (Hold, HoldCallback) {
+        with_timeout("a hold", self.holds.recv()).await.unwrap()
     }
 }
 
 /// A deterministic pseudorandom number generator.
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     /// Picks a new seed and prints it. Set `SEED` to reproduce a failure.
     fn new() -> Self {
         static CALLS: AtomicU64 = AtomicU64::new(0);
@@ -169,7 +173,7 @@ impl Dice {
 }
 
 /// A frame with an arbitrary header and body.
-fn raw(serialize: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
+fn raw_frame(serialize: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     let mut frame = u32::try_from(4 + header.len() + body.len()).unwrap().to_be_bytes().to_vec();
     let [_, a, b, c] = u32::try_from(header.len()).unwrap().to_be_bytes();
     frame.extend([serialize, a, b, c]);
@@ -196,17 +200,17 @@ fn send(opaque: i32, properties: &str, body: &[u8]) -> Command {
     send
 }
 
-fn plain(opaque: i32, body: &[u8]) -> Bytes {
+fn plain_send(opaque: i32, body: &[u8]) -> Bytes {
     send(opaque, "KEYS\u{1}k\u{2}", body).encode()
 }
 
-/// The broker's response to [`plain`].
-fn answer(opaque: i32) -> Bytes {
+/// The broker's response to [`plain_send`].
+fn broker_response(opaque: i32) -> Bytes {
     send(opaque, "", b"").reply(0, None).encode()
 }
 
 /// Due 5 s after it arrives.
-fn delayed(opaque: i32, body: &[u8]) -> Bytes {
+fn delayed_send(opaque: i32, body: &[u8]) -> Bytes {
     send(opaque, "DELAY\u{1}2\u{2}", body).encode()
 }
 
@@ -216,15 +220,15 @@ fn oneway(mut command: Command) -> Bytes {
 }
 
 /// A send with an invalid delivery time.
-fn refused(opaque: i32) -> Command {
+fn invalid_send(opaque: i32) -> Command {
     send(opaque, "__STARTDELIVERTIME\u{1}bad\u{2}", b"x")
 }
 
-async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
+async fn expect_bytes(stream: &mut TcpStream, bytes: &[u8]) {
     let mut got = vec![0; bytes.len()];
-    soon("bytes", stream.read_exact(&mut got)).await.unwrap();
-    let differs = got.iter().zip(bytes).position(|(a, b)| a != b);
-    assert_eq!(differs, None, "first byte that differs");
+    with_timeout("bytes", stream.read_exact(&mut got)).await.unwrap();
+    let first_difference = got.iter().zip(bytes).position(|(a, b)| a != b);
+    assert_eq!(first_difference, None, "first byte that differs");
 }
 
 /// Expects EOF or a reset.
@@ -238,8 +242,8 @@ async fn expect_closed(stream: &mut TcpStream) {
 
 /// Expects a reset, since real clients wait for their timeout after a normal close.
 async fn expect_reset(client: &mut TcpStream) {
-    let end = client.read(&mut [0]).await;
-    assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    let result = client.read(&mut [0]).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
 /// Expects the connection to be refused, or to be reset during or after the connect.
@@ -252,13 +256,13 @@ async fn expect_refusal(address: SocketAddr) {
     }
 }
 
-struct Commands {
+struct CommandReader {
     stream: TcpStream,
     buffer: BytesMut,
 }
 
-impl Commands {
-    fn of(stream: TcpStream) -> Self {
+impl CommandReader {
+    fn new(stream: TcpStream) -> Self {
         Self { stream, buffer: BytesMut::new() }
     }
 
@@ -268,7 +272,7 @@ impl Commands {
                 return Command::decode(&frame).unwrap();
             }
             let read = self.stream.read_buf(&mut self.buffer);
-            let n = soon("a frame", read).await.unwrap();
+            let n = with_timeout("a frame", read).await.unwrap();
             assert_ne!(n, 0, "closed");
         }
     }

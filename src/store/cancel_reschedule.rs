@@ -19,13 +19,13 @@ use tokio::sync::oneshot;
 
 use super::error::HoldError;
 use super::handle::Store;
-use super::log::record::{self, FORMER_LEN};
+use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
 use super::message::{Due, Hold, Place, TimerId};
 use super::near::order_gate::{Withdrawal, Withdrawn};
 use super::query::history::{End, Identity};
 use super::query::key_index::NotReady;
 use super::query::{Found, LookupError};
-use super::queues::to_writer::{CommitQueue, Ended, Rescheduled};
+use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
 use crate::clock::EpochMs;
 
 /// The outcome of a cancel or reschedule.
@@ -70,11 +70,11 @@ impl Rewrite {
     pub(super) fn new(hold: Hold, limit: u64) -> Result<Self, HoldError> {
         let mut marked = hold.clone();
         marked.set_maybe_sent();
-        let marked_len = record::hold_len(&marked)? + FORMER_LEN;
+        let marked_len = record::hold_len(&marked)? + RESCHEDULE_TRAILER_LEN;
         if marked_len > limit {
             return Err(HoldError::TooLarge { len: marked_len, limit });
         }
-        Ok(Self { len: record::hold_len(&hold)? + FORMER_LEN, hold, marked_len })
+        Ok(Self { len: record::hold_len(&hold)? + RESCHEDULE_TRAILER_LEN, hold, marked_len })
     }
 
     /// The record and its length. It remembers an unconfirmed delivery for a later cancel.
@@ -86,7 +86,7 @@ impl Rewrite {
     }
 }
 
-type Outcome = BoxFuture<'static, Result<Changed, HoldError>>;
+type ChangeFuture = BoxFuture<'static, Result<Changed, HoldError>>;
 
 impl Store {
     /// Cancels a message. If a delivery attempt is in flight, waits for its outcome first.
@@ -97,7 +97,7 @@ impl Store {
     pub async fn cancel(&self, id: TimerId) -> Result<Changed, ChangeError> {
         match self.find(id).await? {
             Some(found) => Ok(self.cancel_found(&found, false).await?),
-            None => self.ended_or_unknown(id).await,
+            None => self.completed_or_unknown(id).await,
         }
     }
 
@@ -133,57 +133,64 @@ impl Store {
         self.reschedule_with(id, due_ms, false).await
     }
 
-    /// `maybe_sent`: the caller knows that a broker may have the message already.
+    /// `set_maybe_sent`: the caller knows that a broker may have the message already.
     pub(crate) async fn reschedule_with(
         &self,
         id: TimerId,
         due_ms: EpochMs,
         maybe_sent: bool,
     ) -> Result<Changed, ChangeError> {
-        let Some((lsn, held)) = self.shared.finder.held(id).await? else {
-            return self.ended_or_unknown(id).await;
+        let Some((lsn, held)) = self.shared.finder.find_with_body(id).await? else {
+            return self.completed_or_unknown(id).await;
         };
-        let (place, topic) = ((held.hold.due_ms, lsn), held.hold.lane.topic.clone());
+        let (position, topic) = ((held.hold.due_ms, lsn), held.hold.lane.topic.clone());
         let maybe_sent = maybe_sent || held.hold.is_maybe_sent();
-        let rewrite = Rewrite::new(Hold { due_ms, ..held.hold }, self.shared.largest_record)?;
-        let anew = move |queue: &CommitQueue, due, maybe_sent, ended| {
+        let rewrite = Rewrite::new(Hold { due_ms, ..held.hold }, self.shared.max_record_bytes)?;
+        let write_record = move |queue: &CommitQueue, due, maybe_sent, on_durable| {
             let (hold, len) = rewrite.finish(maybe_sent);
-            queue.reschedule(Rescheduled { id, due, hold, len, ended });
+            queue.reschedule(QueuedReschedule { id, due, hold, len, on_durable });
         };
-        Ok(self.take_back((id, place), topic, maybe_sent, anew).await?)
+        Ok(self.withdraw_then((id, position), topic, maybe_sent, write_record).await?)
     }
 
-    async fn ended_or_unknown(&self, id: TimerId) -> Result<Changed, ChangeError> {
+    async fn completed_or_unknown(&self, id: TimerId) -> Result<Changed, ChangeError> {
         Ok(self.ended(id).await?.map_or(Changed::Unknown, |_| Changed::TooLate))
     }
 
     /// Cancels a message that was already looked up. The request is queued when this returns.
-    pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> Outcome {
+    pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
         let (history, mut identity) = (Arc::clone(&self.shared.history), Identity::of(&found.held));
-        let end = move |queue: &CommitQueue, due, maybe_sent, told: Ended| {
+        let complete = move |queue: &CommitQueue, due, maybe_sent, reply: DurableCallback| {
             // Record this in the history, so that a repeated cancel reports it too.
             if maybe_sent {
-                identity.maybe_sent();
+                identity.set_maybe_sent();
             }
-            let ended = move |outcome: Result<(), HoldError>| {
+            let on_durable = move |outcome: Result<(), HoldError>| {
                 if outcome.is_ok() {
-                    history.note(&identity, End::Cancelled);
+                    history.record(&identity, End::Cancelled);
                 }
-                told(outcome);
+                reply(outcome);
             };
-            queue.end(due, Box::new(ended));
+            queue.complete_durably(due, Box::new(on_durable));
         };
         let hold = &found.held.hold;
         let target = (found.held.id, (hold.due_ms, found.lsn));
-        self.take_back(target, hold.lane.topic.clone(), maybe_sent || hold.is_maybe_sent(), end)
+        self.withdraw_then(
+            target,
+            hold.lane.topic.clone(),
+            maybe_sent || hold.is_maybe_sent(),
+            complete,
+        )
     }
 
     /// Whether a record is waiting for delivery. If not, its message has completed, has a newer
     /// record, or [`Store::is_withdrawn`]. The request is queued when this returns.
     pub(crate) fn is_pending(&self, found: &Found) -> BoxFuture<'static, Result<bool, HoldError>> {
         self.request(|reply| {
-            let place = (found.held.hold.due_ms, found.lsn);
-            self.route(Withdrawal::probe(place, |is_pending| drop(reply.send(Ok(is_pending)))));
+            let position = (found.held.hold.due_ms, found.lsn);
+            self.route_withdrawal(Withdrawal::probe(position, |is_pending| {
+                drop(reply.send(Ok(is_pending)))
+            }));
         })
     }
 
@@ -197,13 +204,13 @@ impl Store {
         self.request(|reply| self.shared.queue.sync(Box::new(|done| drop(reply.send(done))))).await
     }
 
-    pub(super) fn take_back(
+    pub(super) fn withdraw_then(
         &self,
-        (id, place): (TimerId, Place),
+        (id, position): (TimerId, Place),
         topic: Bytes,
         maybe_sent_earlier: bool,
-        then: impl FnOnce(&CommitQueue, Due, bool, Ended) + Send + 'static,
-    ) -> Outcome {
+        then: impl FnOnce(&CommitQueue, Due, bool, DurableCallback) + Send + 'static,
+    ) -> ChangeFuture {
         let (queue, withdrawn) =
             (Arc::clone(&self.shared.queue), Arc::clone(&self.shared.withdrawn));
         self.request(|reply| {
@@ -220,15 +227,15 @@ impl Store {
                     then(&queue, due, maybe_sent, ended);
                 }
             };
-            self.route(Withdrawal::new(place, found).of_topic(topic));
+            self.route_withdrawal(Withdrawal::new(position, found).with_topic(topic));
         })
     }
 
-    fn route(&self, wanted: Withdrawal) {
+    fn route_withdrawal(&self, withdrawal: Withdrawal) {
         match self.shared.far.upgrade() {
             // Skip the writer, which may be blocked on the disk.
-            Some(far) if far.knows(wanted.place.1) => far.withdraw(wanted),
-            _ => self.shared.queue.withdraw(wanted),
+            Some(far) if far.has_received(withdrawal.place.1) => far.withdraw(withdrawal),
+            _ => self.shared.queue.withdraw(withdrawal),
         }
     }
 
@@ -237,18 +244,18 @@ impl Store {
         &self,
         start: impl FnOnce(oneshot::Sender<Result<T, HoldError>>),
     ) -> BoxFuture<'static, Result<T, HoldError>> {
-        if let Err(why) = self.shared.queue.takes_changes() {
+        if let Err(why) = self.shared.queue.check_writable() {
             return ready(Err(why)).boxed();
         }
         let (reply, outcome) = oneshot::channel();
         start(reply);
-        let mut ended = self.shared.ended.clone();
+        let mut closed = self.shared.closed.clone();
         let outcome = async move {
             tokio::select! {
                 biased;
                 outcome = outcome => outcome.unwrap_or(Err(HoldError::Closed)),
                 // The store has shut down and will never reply.
-                _ = ended.wait_for(|ended| *ended) => Err(HoldError::Closed),
+                _ = closed.wait_for(|closed| *closed) => Err(HoldError::Closed),
             }
         };
         outcome.boxed()

@@ -13,28 +13,28 @@ type Waiters = HashMap<Lsn, oneshot::Sender<()>>;
 
 /// The messages whose delivery a caller is waiting for.
 #[derive(Default)]
-pub(super) struct Completions {
+pub(super) struct DeliveryWaiters {
     waiters: Mutex<Waiters>,
     /// The size of `waiters`, so that deliveries take no lock while it is empty.
     count: AtomicUsize,
 }
 
 /// A subscription to one message's delivery. Dropping it unsubscribes.
-pub(crate) struct Completion {
-    completions: Arc<Completions>,
+pub(crate) struct DeliverySubscription {
+    registry: Arc<DeliveryWaiters>,
     lsn: Lsn,
     delivered: oneshot::Receiver<()>,
 }
 
-impl Completions {
-    pub(super) fn subscribe(self: &Arc<Self>, lsn: Lsn) -> Completion {
+impl DeliveryWaiters {
+    pub(super) fn subscribe(self: &Arc<Self>, lsn: Lsn) -> DeliverySubscription {
         let (sender, delivered) = oneshot::channel();
         self.update(|waiters| drop(waiters.insert(lsn, sender)));
-        Completion { completions: Arc::clone(self), lsn, delivered }
+        DeliverySubscription { registry: Arc::clone(self), lsn, delivered }
     }
 
     /// Ends the subscription to this message, which wakes the subscriber.
-    pub(super) fn finish(&self, lsn: Lsn) {
+    pub(super) fn notify(&self, lsn: Lsn) {
         if self.count.load(Ordering::Acquire) > 0 {
             self.update(|waiters| drop(waiters.remove(&lsn)));
         }
@@ -47,15 +47,15 @@ impl Completions {
     }
 }
 
-impl Completion {
+impl DeliverySubscription {
     /// Never returns for a message that is cancelled or rescheduled instead.
     pub(crate) async fn wait(mut self) {
         let _sender_dropped = (&mut self.delivered).await;
     }
 }
 
-impl Drop for Completion {
+impl Drop for DeliverySubscription {
     fn drop(&mut self) {
-        self.completions.finish(self.lsn);
+        self.registry.notify(self.lsn);
     }
 }

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::error::HoldError;
-use super::topic_counts::Tally;
+use super::topic_counts::TopicCounter;
 use crate::metrics::Metrics;
 
 /// Pending messages in memory, which count against the budget, and those only in slot files.
-pub(super) struct Counts {
+pub(super) struct PendingCounts {
     pending: AtomicU64,
     pub(super) limit: u64,
     far: AtomicU64,
@@ -22,10 +22,10 @@ pub(super) struct Counts {
     /// Pending messages in memory.
     near_gauge: Gauge,
     /// Pending messages by topic and due time.
-    pub(super) tally: Tally,
+    pub(super) by_topic: TopicCounter,
 }
 
-impl Counts {
+impl PendingCounts {
     /// `limit` is the maximum number of messages in memory.
     pub(super) fn new(limit: u64, metrics: &Metrics) -> Self {
         Self {
@@ -36,7 +36,7 @@ impl Counts {
             disk_full: AtomicBool::new(false),
             gauge: metrics.store_pending.clone(),
             near_gauge: metrics.store_near.clone(),
-            tally: Tally::default(),
+            by_topic: TopicCounter::default(),
         }
     }
 
@@ -57,22 +57,22 @@ impl Counts {
     }
 
     /// Whether memory and disk appear to have space for another message.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.pending() < self.limit && !self.disk_full.load(Ordering::Relaxed)
     }
 
     /// Returns the rejection for a new hold if the memory budget is exhausted.
-    pub(super) fn full(&self) -> Option<HoldError> {
+    pub(super) fn rejection(&self) -> Option<HoldError> {
         let (pending, limit) = (self.pending(), self.limit);
         (pending >= limit).then_some(HoldError::Full { pending, limit })
     }
 
-    pub(super) fn note_disk(&self, full: bool) {
+    pub(super) fn set_disk_full(&self, full: bool) {
         self.disk_full.store(full, Ordering::Relaxed);
     }
 
     /// Adds the messages found by recovery, even if they exceed the budget.
-    pub(super) fn found(&self, count: u64) {
+    pub(super) fn add_recovered(&self, count: u64) {
         self.pending.fetch_add(count, Ordering::Relaxed);
         self.gauge.inc_by(signed(count));
         self.near_gauge.inc_by(signed(count));
@@ -84,55 +84,55 @@ impl Counts {
 
     /// Sets the number of messages that are only in slot files. Between calls, the same thread
     /// keeps it current as it loads and unloads messages.
-    pub(super) fn files_have(&self, count: u64) {
+    pub(super) fn set_far(&self, count: u64) {
         let before = self.far.swap(count, Ordering::Relaxed);
         self.gauge.inc_by(signed(count) - signed(before));
     }
 
     /// Accounts for messages that left memory because they are now in slot files.
-    pub(super) fn written_out(&self, count: u64) {
+    pub(super) fn record_unloaded(&self, count: u64) {
         self.far.fetch_add(count, Ordering::Relaxed);
         self.pending.fetch_sub(count, Ordering::Relaxed);
         self.near_gauge.dec_by(signed(count));
     }
 
     /// Accounts for messages loaded from slot files into memory.
-    pub(super) fn taken_in(&self, count: u64) {
+    pub(super) fn record_loaded(&self, count: u64) {
         self.pending.fetch_add(count, Ordering::Relaxed);
-        let less = |far: u64| Some(far.saturating_sub(count));
-        let _always = self.far.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let subtract = |far: u64| Some(far.saturating_sub(count));
+        let _always = self.far.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         self.near_gauge.inc_by(signed(count));
     }
 
     /// How many messages may be loaded before they are due. Half of the budget is reserved for new
     /// and overdue messages.
-    pub(super) fn room_to_feed(&self) -> u64 {
+    pub(super) fn load_capacity(&self) -> u64 {
         (self.limit / 2).saturating_sub(self.pending())
     }
 
     /// Whether usage has reached the last quarter of the budget, which is reserved for new holds.
-    pub(super) fn is_tight(&self) -> bool {
+    pub(super) fn is_memory_low(&self) -> bool {
         self.pending() >= self.limit - self.limit / 4
     }
 
     /// Whether memory is low because brokers are not accepting due messages.
-    pub(super) fn is_jammed(&self) -> bool {
-        self.is_tight() && self.overdue.load(Ordering::Relaxed) >= self.limit / 4
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.is_memory_low() && self.overdue.load(Ordering::Relaxed) >= self.limit / 4
     }
 
     /// Accounts for messages that became due or were withdrawn.
-    pub(super) fn handed_over(&self, count: u64) {
+    pub(super) fn add_overdue(&self, count: u64) {
         self.overdue.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Accounts for handed-over messages that were returned to the store.
-    pub(super) fn taken_back(&self, count: u64) {
+    pub(super) fn sub_overdue(&self, count: u64) {
         self.overdue.fetch_sub(count, Ordering::Relaxed);
     }
 
     /// Accounts for the completion of a handed-over message.
-    pub(super) fn ended(&self) {
-        self.taken_back(1);
+    pub(super) fn record_completion(&self) {
+        self.sub_overdue(1);
         self.release(1);
     }
 

@@ -19,7 +19,7 @@ pub(super) struct FileKind {
 
 impl FileKind {
     /// Encodes the common header fields.
-    pub(super) fn begin(&self, store_id: u64) -> Vec<u8> {
+    pub(super) fn encode_header(&self, store_id: u64) -> Vec<u8> {
         let mut out = self.magic.to_vec();
         out.put_u32s([self.version, u32_of(self.header_len)]);
         out.put_u64s([store_id]);
@@ -27,21 +27,21 @@ impl FileKind {
     }
 
     /// Whether `bytes` start with the header for this file kind, version and store.
-    pub(super) fn begins(&self, bytes: &[u8], store_id: u64) -> bool {
-        bytes.starts_with(&self.begin(store_id))
+    pub(super) fn has_header(&self, bytes: &[u8], store_id: u64) -> bool {
+        bytes.starts_with(&self.encode_header(store_id))
     }
 }
 
 /// Appends little-endian fields to a buffer.
-pub(super) trait Put {
+pub(super) trait PutFields {
     fn put_u32s<const N: usize>(&mut self, fields: [u32; N]);
     fn put_u64s<const N: usize>(&mut self, fields: [u64; N]);
     fn put_i64(&mut self, field: i64);
     /// Appends the CRC-32 of the buffer's contents.
-    fn seal(&mut self);
+    fn append_crc(&mut self);
 }
 
-impl Put for Vec<u8> {
+impl PutFields for Vec<u8> {
     fn put_u32s<const N: usize>(&mut self, fields: [u32; N]) {
         self.extend(fields.into_iter().flat_map(u32::to_le_bytes));
     }
@@ -54,32 +54,32 @@ impl Put for Vec<u8> {
         self.extend(field.to_le_bytes());
     }
 
-    fn seal(&mut self) {
+    fn append_crc(&mut self) {
         let crc = crc32fast::hash(self);
         self.put_u32s([crc]);
     }
 }
 
 /// Verifies the trailing CRC-32 and returns the bytes before it.
-pub(super) fn unseal(bytes: &[u8]) -> Option<&[u8]> {
+pub(super) fn verify_crc(bytes: &[u8]) -> Option<&[u8]> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     (u32::from_le_bytes(*crc) == crc32fast::hash(body)).then_some(body)
 }
 
-pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    bytes.get(at..)?.first_chunk().map(|b| u16::from_le_bytes(*b))
+pub(super) fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
+    bytes.get(offset..)?.first_chunk().map(|b| u16::from_le_bytes(*b))
 }
 
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    bytes.get(at..)?.first_chunk().map(|b| u32::from_le_bytes(*b))
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    bytes.get(offset..)?.first_chunk().map(|b| u32::from_le_bytes(*b))
 }
 
-pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    bytes.get(at..)?.first_chunk().map(|b| u64::from_le_bytes(*b))
+pub(super) fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    bytes.get(offset..)?.first_chunk().map(|b| u64::from_le_bytes(*b))
 }
 
-pub(super) fn i64_at(bytes: &[u8], at: usize) -> Option<i64> {
-    bytes.get(at..)?.first_chunk().map(|b| i64::from_le_bytes(*b))
+pub(super) fn i64_at(bytes: &[u8], offset: usize) -> Option<i64> {
+    bytes.get(offset..)?.first_chunk().map(|b| i64::from_le_bytes(*b))
 }
 
 /// Converts a length or offset within a segment, which always fits 32 bits.

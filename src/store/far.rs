@@ -41,38 +41,38 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::corruption::{Damage, SET_ASIDE};
-use super::counts::Counts;
-use super::far::backlog::Backlog;
+use super::corruption::{ACTION_SKIPPED, Corruption};
+use super::counts::PendingCounts;
+use super::far::backlog::DiskBacklog;
 use super::far::catalog::Catalog;
-pub(super) use super::far::checkpoint::{Checkpoint, FileState, unnamed};
-use super::far::checkpoint_delta::Changes;
-use super::far::compact::Emptied;
-use super::far::copy_from_log::{PASS_BYTES, PIECE_BYTES, Written, fitting};
-pub(super) use super::far::index_entry::Entry;
-pub(super) use super::far::pending_reader::Unended;
+pub(super) use super::far::checkpoint::{Checkpoint, FileState, unreferenced_files};
+use super::far::checkpoint_delta::CheckpointDelta;
+use super::far::compact::CompactionResult;
+use super::far::copy_from_log::{CopyStats, DISK_FULL_PASS_BYTES, MAX_PASS_BYTES, count_fitting};
+pub(super) use super::far::index_entry::SlotEntry;
+pub(super) use super::far::pending_reader::PendingReader;
 pub(super) use super::far::slot_file::{SlotFile, slot_path};
-pub(super) use super::far::stale_checkpoint::unknown;
-pub(super) use super::far::verify::{Auditor, Finding};
-use super::far::wheel_loader::Feed;
-use super::level::{Boundaries, Fresh, Level};
+pub(super) use super::far::stale_checkpoint::find_uncovered_file;
+pub(super) use super::far::verify::{SlotFinding, SlotVerifier};
+use super::far::wheel_loader::WheelLoader;
+use super::level::{Boundaries, Level, UncopiedMessage};
 use super::log::lock_and_format::Format;
 use super::log::segments::Segments;
 use super::message::Lsn;
-use super::near::lane_ids::Lanes;
+use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
-use super::near::relocated::Moved;
-use super::queues::to_far::Inbox;
-use super::queues::to_wheel::Timer;
+use super::near::relocated::Relocations;
+use super::queues::to_far::FarInbox;
+use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::{Disk, is_full};
 use crate::metrics::Metrics;
 
 /// Maximum time that updates wait in the inbox before a round starts.
-const ROUND_WITHIN_MS: i64 = 15_000;
+const MAX_ROUND_DELAY_MS: i64 = 15_000;
 /// Retry interval while the disk is full. Holds are rejected until a round finds free space.
-const TRY_FULL_AFTER_MS: i64 = 3_000;
+const DISK_FULL_RETRY_MS: i64 = 3_000;
 
 /// Returns the directory that contains the slot files.
 pub(super) fn dir_of(data_dir: &Path) -> PathBuf {
@@ -81,14 +81,14 @@ pub(super) fn dir_of(data_dir: &Path) -> PathBuf {
 
 /// The state of the far levels as found by recovery.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct RecoveredFar {
     pub(super) checkpoint: Checkpoint,
     /// Pending far messages not yet copied to a slot file, in LSN order.
-    pub(super) fresh: Vec<Fresh>,
+    pub(super) uncopied: Vec<UncopiedMessage>,
     /// Completions that may be missing from the completed sets.
-    pub(super) ended: Vec<(EpochMs, Lsn)>,
+    pub(super) completions: Vec<(EpochMs, Lsn)>,
     /// Far messages that completed before they were copied to a slot file.
-    pub(super) unfiled: Vec<Lsn>,
+    pub(super) completed_uncopied: Vec<Lsn>,
     /// The end of the timerlog.
     pub(super) position: Lsn,
     /// The start of the timerlog.
@@ -96,7 +96,7 @@ pub(super) struct Found {
 }
 
 /// Dependencies of the far thread.
-pub(super) struct Parts {
+pub(super) struct FarContext {
     pub(super) dir: PathBuf,
     pub(super) log_dir: PathBuf,
     pub(super) format: Format,
@@ -104,84 +104,84 @@ pub(super) struct Parts {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) metrics: Metrics,
     pub(super) queue: Arc<CommitQueue>,
-    pub(super) inbox: Arc<Inbox>,
-    pub(super) timer: Arc<Timer>,
-    pub(super) lanes: Arc<Lanes>,
-    pub(super) counts: Arc<Counts>,
+    pub(super) inbox: Arc<FarInbox>,
+    pub(super) timer: Arc<WheelHandle>,
+    pub(super) lanes: Arc<LaneIds>,
+    pub(super) counts: Arc<PendingCounts>,
     pub(super) segments: Arc<Segments>,
-    pub(super) moved: Arc<Moved>,
+    pub(super) relocations: Arc<Relocations>,
     /// Called with each checkpoint, before the messages it covers are removed from the timerlog.
-    pub(super) follower: Box<dyn Fn(&Checkpoint) + Send>,
+    pub(super) on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
     pub(super) boundaries: Boundaries,
 }
 
 /// State of the far thread.
 pub(super) struct Far {
-    parts: Parts,
+    ctx: FarContext,
     catalog: Catalog,
-    feed: Feed,
+    loader: WheelLoader,
     boundaries: Boundaries,
     /// The loader knows every file with messages due before this time.
-    reached: EpochMs,
+    opened_until: EpochMs,
     /// The last value sent as [`Notice::Horizon`].
     horizon: EpochMs,
     /// Far messages not yet copied to a slot file.
-    fresh: Vec<Fresh>,
+    uncopied: Vec<UncopiedMessage>,
     position: Lsn,
     oldest: Lsn,
     /// When to run the next round if nothing triggers one earlier.
     round_at: Option<EpochMs>,
     /// Whether the last round failed because the disk was full.
-    full: bool,
+    disk_full: bool,
     /// Whether a write or sync of the far levels has failed.
     failed: bool,
     /// The earliest time for the next spill.
-    relieve_at: EpochMs,
+    next_spill_at: EpochMs,
     /// Whether a spill request to the dispatcher is in flight.
-    sheds: bool,
+    spill_in_flight: bool,
     /// Whether the on-disk message count has changed other than by loading or spilling.
-    recount: bool,
+    needs_recount: bool,
     /// Compacted segments that the next checkpoint releases.
-    emptied: Option<Emptied>,
+    compaction: Option<CompactionResult>,
 }
 
 // === impl Far ===
 
 impl Far {
     /// Resumes from the recovered state and removes files that the checkpoint does not reference.
-    pub(super) fn new(parts: Parts, found: Found) -> io::Result<Self> {
+    pub(super) fn new(ctx: FarContext, recovered: RecoveredFar) -> io::Result<Self> {
         let mut catalog =
-            Catalog::open(parts.dir.clone(), parts.format, parts.disk.clone(), found.checkpoint)?;
-        (parts.follower)(&catalog.checkpoint);
-        let mut note = noting(&parts.metrics);
-        catalog.reopen(&mut note)?;
-        catalog.note_ends(&found.ended);
+            Catalog::open(ctx.dir.clone(), ctx.format, ctx.disk.clone(), recovered.checkpoint)?;
+        (ctx.on_checkpoint)(&catalog.checkpoint);
+        let mut on_corruption = corruption_reporter(&ctx.metrics);
+        catalog.load_indexes(&mut on_corruption)?;
+        catalog.record_completions(&recovered.completions);
         // Otherwise they would be assumed to be in the slot files for their due times.
-        catalog.keep(found.unfiled);
+        catalog.retain_in_log(recovered.completed_uncopied);
         // Completed messages must not be loaded.
-        catalog.mark()?;
-        let mut feed = Feed::new(Backlog::new(&parts));
-        feed.start(&catalog);
+        catalog.apply_completions()?;
+        let mut loader = WheelLoader::new(DiskBacklog::new(&ctx));
+        loader.add_sealed_files(&catalog);
         let mut far = Self {
-            boundaries: parts.boundaries,
-            reached: EpochMs::MIN,
+            boundaries: ctx.boundaries,
+            opened_until: EpochMs::MIN,
             horizon: EpochMs::MAX,
             catalog,
-            feed,
-            fresh: found.fresh,
-            position: found.position,
-            oldest: found.oldest,
+            loader,
+            uncopied: recovered.uncopied,
+            position: recovered.position,
+            oldest: recovered.oldest,
             // The first round reports to the timerlog which messages are in slot files.
             round_at: Some(EpochMs::MIN),
-            full: false,
+            disk_full: false,
             failed: false,
-            relieve_at: EpochMs::MIN,
-            sheds: false,
-            recount: true,
-            emptied: None,
-            parts,
+            next_spill_at: EpochMs::MIN,
+            spill_in_flight: false,
+            needs_recount: true,
+            compaction: None,
+            ctx,
         };
-        far.count();
+        far.update_disk_count();
         Ok(far)
     }
 
@@ -189,12 +189,12 @@ impl Far {
     /// returns, so that overdue messages from all levels are delivered in due order.
     pub(super) fn catch_up(&mut self) {
         // Copying recently accepted messages can be slow, so leave it to the first round.
-        self.keep_due();
+        self.schedule_uncopied();
         let outcome = self.pass(0);
         if outcome.is_ok() {
-            self.reached = self.boundaries.near;
+            self.opened_until = self.boundaries.near;
         }
-        self.take(outcome);
+        self.finish_job(outcome);
         self.round_at = Some(EpochMs::MIN);
     }
 
@@ -202,30 +202,34 @@ impl Far {
     /// but messages in slot files are still delivered.
     pub(super) fn run(mut self) {
         loop {
-            if self.failed || self.parts.queue.poisoned().is_some() {
+            if self.failed || self.ctx.queue.poisoned().is_some() {
                 return self.deliver_only();
             }
-            let news = self.parts.inbox.glance();
-            if news.stopped {
+            let status = self.ctx.inbox.status();
+            if status.stopped {
                 return;
             }
-            self.withdraw();
-            let now = self.parts.clock.wall_ms();
-            let outcome = self.work(self.next_job(now, news), now);
-            self.take(outcome);
-            if self.failed || self.parts.queue.poisoned().is_some() {
+            self.handle_withdrawals();
+            let now = self.ctx.clock.wall_ms();
+            let outcome = self.run_job(self.next_job(now, status), now);
+            self.finish_job(outcome);
+            if self.failed || self.ctx.queue.poisoned().is_some() {
                 continue;
             }
-            let news = self.parts.inbox.glance();
-            if news.are_enough && !self.full {
+            let status = self.ctx.inbox.status();
+            if status.should_flush && !self.disk_full {
                 continue;
             }
-            let round = news.since_ms.map(|since| since.saturating_add(ROUND_WITHIN_MS));
-            let jammed = self.is_jammed().then_some(self.relieve_at);
-            let deadlines =
-                [round.filter(|_| !self.full), self.round_at, self.feed.next_ms(), jammed];
-            let moves = self.boundaries.next_move_ms();
-            self.parts.inbox.wait(deadlines.into_iter().flatten().chain([moves]).min());
+            let round = status.since_ms.map(|since| since.saturating_add(MAX_ROUND_DELAY_MS));
+            let spill_at = self.should_spill().then_some(self.next_spill_at);
+            let deadlines = [
+                round.filter(|_| !self.disk_full),
+                self.round_at,
+                self.loader.deadline(),
+                spill_at,
+            ];
+            let boundary_at = self.boundaries.next_advance_ms();
+            self.ctx.inbox.wait(deadlines.into_iter().flatten().chain([boundary_at]).min());
         }
     }
 
@@ -235,7 +239,7 @@ impl Far {
             self.round()?;
             self.load_wheel();
             if !self.split()? {
-                self.reached = self.boundaries.near;
+                self.opened_until = self.boundaries.near;
                 return Ok(());
             }
             while self.split()? {
@@ -246,204 +250,207 @@ impl Far {
     }
 
     /// Handles the result of a job, then loads the wheel.
-    fn take(&mut self, outcome: io::Result<()>) {
+    fn finish_job(&mut self, outcome: io::Result<()>) {
         match outcome {
             Ok(()) => {}
-            Err(err) if is_full(&err) => self.note_full(&err),
+            Err(err) if is_full(&err) => self.handle_disk_full(&err),
             Err(err) => {
                 self.failed = true;
-                self.parts.queue.fail(&format!("cannot update slot files: {err}"));
-                self.keep_near();
+                self.ctx.queue.fail(&format!("cannot update slot files: {err}"));
+                self.load_without_writing();
             }
         }
         self.load_wheel();
     }
 
     fn load_wheel(&mut self) {
-        if let Some(dues) = self.parts.inbox.take_given() {
-            self.sheds = false;
-            self.put_back(dues);
+        if let Some(dues) = self.ctx.inbox.take_spilled() {
+            self.spill_in_flight = false;
+            self.unload_spilled(dues);
         }
         // No refill during a spill: a lane's stop must not advance while the spill may lower it.
         let near = self.boundaries.near;
-        self.feed.run(&self.parts, &mut self.catalog, near, !self.sheds);
-        self.count();
-        let next = self.feed.next_ahead(&mut self.catalog).map(|(due_ms, _)| due_ms);
-        let horizon = next.map_or(self.reached, |next| next.min(self.reached));
+        self.loader.run(&self.ctx, &mut self.catalog, near, !self.spill_in_flight);
+        self.update_disk_count();
+        let next = self.loader.next_unscanned(&mut self.catalog).map(|(due_ms, _)| due_ms);
+        let horizon = next.map_or(self.opened_until, |next| next.min(self.opened_until));
         if horizon != self.horizon {
             self.horizon = horizon;
-            self.parts.timer.tell(Notice::Horizon(horizon));
+            self.ctx.timer.notify(Notice::Horizon(horizon));
         }
     }
 
     /// Copies new messages, seals the files that the near boundary has reached, and commits both.
     fn round(&mut self) -> io::Result<()> {
-        self.take_news();
+        self.drain_inbox();
         loop {
             // A disk that was just full probably has little free space.
-            let most = if self.full { PIECE_BYTES } else { PASS_BYTES };
-            let count = fitting(&self.fresh, most).min(self.parts.inbox.enough()).max(1);
-            let count = count.min(self.fresh.len());
+            let max_bytes = if self.disk_full { DISK_FULL_PASS_BYTES } else { MAX_PASS_BYTES };
+            let count = count_fitting(&self.uncopied, max_bytes)
+                .min(self.ctx.inbox.flush_threshold())
+                .max(1);
+            let count = count.min(self.uncopied.len());
             self.pass(count)?;
-            if self.fresh.is_empty() {
+            if self.uncopied.is_empty() {
                 break;
             }
             // Withdrawals should not have to wait for the whole round.
-            self.withdraw();
+            self.handle_withdrawals();
         }
         // Release the capacity left over from a burst.
-        self.fresh.shrink_to_fit();
-        self.full = false;
+        self.uncopied.shrink_to_fit();
+        self.disk_full = false;
         Ok(())
     }
 
     /// Like [`Far::round`], but copies only the first `count` uncopied messages.
     fn pass(&mut self, count: usize) -> io::Result<()> {
-        let position = self.fresh.get(count).map_or(self.position, Fresh::lsn);
-        let mut new = Vec::new();
-        let written = self.refile(position, |far, changes| {
-            let written = far.copy(changes, &far.fresh[..count])?;
-            let reached = far.files_to_seal(changes);
-            new.extend(reached.iter().filter(|number| !far.catalog.is_closed(**number)));
-            Ok((reached, written))
+        let position = self.uncopied.get(count).map_or(self.position, UncopiedMessage::lsn);
+        let mut newly_sealed = Vec::new();
+        let stats = self.write_and_commit(position, |far, delta| {
+            let stats = far.copy(delta, &far.uncopied[..count])?;
+            let to_seal = far.files_to_seal(delta);
+            newly_sealed.extend(to_seal.iter().filter(|number| !far.catalog.is_sealed(**number)));
+            Ok((to_seal, stats))
         })?;
-        self.hand_to_files(written);
-        new.into_iter().for_each(|number| self.feed.open(&self.catalog, number));
+        self.release_copied(stats);
+        newly_sealed.into_iter().for_each(|number| self.loader.add_file(&self.catalog, number));
         Ok(())
     }
 
     /// Returns the unsealed files that the near boundary has reached.
-    fn files_to_seal(&self, changes: &Changes) -> Vec<u32> {
+    fn files_to_seal(&self, delta: &CheckpointDelta) -> Vec<u32> {
         let is_reached =
-            |state: &FileState| !state.closed && state.slot.start_ms < self.boundaries.near;
-        self.catalog.all(changes).iter().filter(|s| is_reached(s)).map(|s| s.number).collect()
+            |state: &FileState| !state.sealed && state.slot.start_ms < self.boundaries.near;
+        self.catalog.all_states(delta).iter().filter(|s| is_reached(s)).map(|s| s.number).collect()
     }
 
     /// Releases checkpointed messages from memory and from their timerlog segments.
-    fn hand_to_files(&mut self, written: Written) {
-        let (unread, taken): (Vec<_>, Vec<_>) = self
-            .fresh
-            .drain(..written.taken)
-            .map(|one| one.due)
-            .partition(|due| written.unread.contains(&due.lsn));
-        for due in taken {
-            self.parts.lanes.give_back(due.lane, 1);
+    fn release_copied(&mut self, stats: CopyStats) {
+        let (unreadable, copied): (Vec<_>, Vec<_>) = self
+            .uncopied
+            .drain(..stats.processed)
+            .map(|message| message.due)
+            .partition(|due| stats.unreadable.contains(&due.lsn));
+        for due in copied {
+            self.ctx.lanes.release(due.lane, 1);
         }
-        self.parts.timer.insert(unread);
-        self.parts.counts.written_out(written.by_segment.values().sum());
-        self.parts.queue.materialised(written.by_segment);
+        self.ctx.timer.insert(unreadable);
+        self.ctx.counts.record_unloaded(stats.by_segment.values().sum());
+        self.ctx.queue.report_copied(stats.by_segment);
     }
 
     /// Updates the on-disk message count. Unreadable messages no longer count as pending.
-    fn count(&mut self) {
+    fn update_disk_count(&mut self) {
         let lost = self.catalog.take_lost();
         if lost > 0 {
             tracing::error!(lost, "cannot read messages from corrupt slot files");
         }
-        if std::mem::take(&mut self.recount) || lost > 0 {
-            self.parts.counts.files_have(self.catalog.waiting());
+        if std::mem::take(&mut self.needs_recount) || lost > 0 {
+            self.ctx.counts.set_far(self.catalog.count_on_disk());
         }
     }
 
-    fn take_news(&mut self) {
-        let news = self.parts.inbox.take();
-        self.fresh.extend(news.fresh);
-        self.catalog.note_ends(&news.ended);
-        if news.position > self.position {
-            (self.position, self.oldest) = (news.position, news.oldest);
+    fn drain_inbox(&mut self) {
+        let updates = self.ctx.inbox.take();
+        self.uncopied.extend(updates.uncopied);
+        self.catalog.record_completions(&updates.completions);
+        if updates.position > self.position {
+            (self.position, self.oldest) = (updates.position, updates.oldest);
         }
     }
 
     /// Handles a full disk: messages due soon are delivered from the timerlog, the rest wait there.
-    fn note_full(&mut self, err: &io::Error) {
-        if !self.full {
+    fn handle_disk_full(&mut self, err: &io::Error) {
+        if !self.disk_full {
             tracing::error!(%err, "no disk space for slot files; messages stay in the timerlog");
         }
-        self.full = true;
-        self.keep_near();
-        match self.make_room() {
+        self.disk_full = true;
+        self.load_without_writing();
+        match self.reclaim_space() {
             Err(err) if is_full(&err) => {}
-            outcome => self.take(outcome),
+            outcome => self.finish_job(outcome),
         }
-        self.round_at = Some(self.parts.clock.wall_ms().saturating_add(TRY_FULL_AFTER_MS));
+        self.round_at = Some(self.ctx.clock.wall_ms().saturating_add(DISK_FULL_RETRY_MS));
     }
 
     /// Puts uncopied messages due before the near boundary into the wheel. Their records are
     /// retained in the timerlog.
-    fn keep_due(&mut self) {
+    fn schedule_uncopied(&mut self) {
         let near = self.boundaries.near;
-        let kept: Vec<_> = self.fresh.extract_if(.., |one| one.due.due_ms < near).collect();
-        self.catalog.keep(kept.iter().map(Fresh::lsn));
-        self.parts.timer.insert(kept.into_iter().map(|one| one.due).collect());
+        let retained: Vec<_> =
+            self.uncopied.extract_if(.., |message| message.due.due_ms < near).collect();
+        self.catalog.retain_in_log(retained.iter().map(UncopiedMessage::lsn));
+        self.ctx.timer.insert(retained.into_iter().map(|message| message.due).collect());
     }
 
     /// Makes everything before the near boundary deliverable without writing to disk. Uncopied
     /// messages stay in the timerlog, and slot files are indexed in memory.
-    fn keep_near(&mut self) {
-        self.keep_due();
+    fn load_without_writing(&mut self) {
+        self.schedule_uncopied();
         let near = self.boundaries.near;
         for state in self.catalog.files().copied().collect::<Vec<_>>() {
             let number = state.number;
-            if state.slot.start_ms < near && !self.catalog.is_closed(number) {
-                let mut note = noting(&self.parts.metrics);
-                match self.catalog.close_in_memory(number, &mut note) {
+            if state.slot.start_ms < near && !self.catalog.is_sealed(number) {
+                let mut on_corruption = corruption_reporter(&self.ctx.metrics);
+                match self.catalog.seal_in_memory(number, &mut on_corruption) {
                     Ok(()) => {
-                        self.recount = true;
-                        self.feed.open(&self.catalog, number);
+                        self.needs_recount = true;
+                        self.loader.add_file(&self.catalog, number);
                     }
                     Err(err) => tracing::error!(%err, number, "cannot read slot file"),
                 }
             }
         }
-        self.reached = near;
+        self.opened_until = near;
     }
 
     /// Runs after a disk failure: keeps delivering messages but writes nothing.
     fn deliver_only(mut self) {
         loop {
-            self.withdraw();
-            self.take_news();
-            if self.parts.inbox.glance().stopped {
+            self.handle_withdrawals();
+            self.drain_inbox();
+            if self.ctx.inbox.status().stopped {
                 return;
             }
-            let now = self.parts.clock.wall_ms();
-            self.boundaries = self.boundaries.moved_to(now);
-            self.keep_near();
+            let now = self.ctx.clock.wall_ms();
+            self.boundaries = self.boundaries.advanced_to(now);
+            self.load_without_writing();
             self.load_wheel();
-            let next = self.fresh.iter().map(|one| one.due.due_ms).min();
-            let moves = self.boundaries.next_move_ms();
-            let deadlines = [next.map(|_| moves), self.feed.next_ms()];
-            self.parts.inbox.wait(deadlines.into_iter().flatten().min());
+            let next = self.uncopied.iter().map(|message| message.due.due_ms).min();
+            let boundary_at = self.boundaries.next_advance_ms();
+            let deadlines = [next.map(|_| boundary_at), self.loader.deadline()];
+            self.ctx.inbox.wait(deadlines.into_iter().flatten().min());
         }
     }
 
     fn days_to_split(&self) -> impl Iterator<Item = &FileState> {
-        let ripe = |state: &&FileState| {
+        let is_ready = |state: &&FileState| {
             state.slot.level == Level::Day
-                && !state.closed
+                && !state.sealed
                 && state.slot.start_ms < self.boundaries.days
         };
-        self.catalog.files().filter(ripe)
+        self.catalog.files().filter(is_ready)
     }
 
     /// Yields the disk to timerlog commits by sleeping as long as the last syncs took, up to 20 ms.
     /// Does not sleep while messages arrive faster than they are copied, because that would
     /// eventually block producers. `remaining` is the number of messages taken from the inbox but
     /// not yet copied.
-    fn pace(parts: &Parts, left: usize, since: &mut Duration) {
-        if !parts.inbox.piles_up(left) {
-            let took = parts.clock.monotonic().saturating_sub(*since);
+    fn throttle(ctx: &FarContext, remaining: usize, since: &mut Duration) {
+        if !ctx.inbox.is_falling_behind(remaining) {
+            let took = ctx.clock.monotonic().saturating_sub(*since);
             std::thread::sleep(took.min(Duration::from_millis(20)));
         }
-        *since = parts.clock.monotonic();
+        *since = ctx.clock.monotonic();
     }
 }
 
 /// Returns a callback that logs corruption and counts it in the metrics.
-fn noting(metrics: &Metrics) -> impl FnMut(&Path, Damage) + use<> {
-    let damaged = metrics.store_damaged.clone();
-    move |path, bad| {
-        damaged.inc();
-        bad.log(path, SET_ASIDE);
+fn corruption_reporter(metrics: &Metrics) -> impl FnMut(&Path, Corruption) + use<> {
+    let counter = metrics.store_damaged.clone();
+    move |path, corruption| {
+        counter.inc();
+        corruption.log(path, ACTION_SKIPPED);
     }
 }

@@ -14,28 +14,28 @@ use crate::metrics::Metrics;
 
 /// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
 /// this time.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Hysteresis: holds resume once free space exceeds the threshold by 1/16 of it.
-const MORE_TO_RESUME: u64 = 16;
+const HYSTERESIS_DIVISOR: u64 = 16;
 
 /// The last known free space of the data directory's file system.
-pub(super) struct Space {
+pub(super) struct FreeSpace {
     disk: Disk,
     dir: PathBuf,
     min_free: u64,
     gauge: Gauge,
-    last: Mutex<Last>,
+    last: Mutex<LastCheck>,
 }
 
 #[derive(Default)]
-struct Last {
-    asked: Option<Duration>,
+struct LastCheck {
+    checked_at: Option<Duration>,
     free: u64,
     low: bool,
 }
 
-impl Space {
-    pub(super) fn of(options: &Options, disk: Disk, metrics: &Metrics) -> Self {
+impl FreeSpace {
+    pub(super) fn from_options(options: &Options, disk: Disk, metrics: &Metrics) -> Self {
         Self::new(disk, options.dir.clone(), options.min_free, metrics.store_free_bytes.clone())
     }
 
@@ -45,18 +45,19 @@ impl Space {
     }
 
     /// Checks the free space, unless it was checked recently. `now` is monotonic time.
-    pub(super) fn look(&self, now: Duration) {
+    pub(super) fn check(&self, now: Duration) {
         let mut last = self.last();
-        if last.asked.is_some_and(|asked| now.saturating_sub(asked) < ASK_EVERY) {
+        if last.checked_at.is_some_and(|checked_at| now.saturating_sub(checked_at) < CHECK_INTERVAL)
+        {
             return;
         }
-        last.asked = Some(now);
+        last.checked_at = Some(now);
         match self.disk.free(&self.dir) {
             Ok(free) => {
                 last.free = free;
                 self.gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
-                let resumed = self.min_free.saturating_add(self.min_free / MORE_TO_RESUME);
-                last.low = free < if last.low { resumed } else { self.min_free };
+                let resume_at = self.min_free.saturating_add(self.min_free / HYSTERESIS_DIVISOR);
+                last.low = free < if last.low { resume_at } else { self.min_free };
             }
             // Keep accepting holds. If the disk is really full, segment allocation rejects them.
             Err(err) => {
@@ -67,12 +68,12 @@ impl Space {
     }
 
     /// Returns the rejection for a new hold if free space is low.
-    pub(super) fn refusal(&self) -> Option<HoldError> {
+    pub(super) fn rejection(&self) -> Option<HoldError> {
         let last = self.last();
         last.low.then_some(HoldError::LowSpace { free: last.free, min_free: self.min_free })
     }
 
-    fn last(&self) -> MutexGuard<'_, Last> {
+    fn last(&self) -> MutexGuard<'_, LastCheck> {
         self.last.lock()
     }
 }
@@ -88,9 +89,9 @@ mod tests {
     use crate::disk::{DiskOp, Fault};
 
     /// Reports the free space set by the test. `u64::MAX` injects an error.
-    struct Room(AtomicU64);
+    struct FakeFreeSpace(AtomicU64);
 
-    impl Fault for Room {
+    impl Fault for FakeFreeSpace {
         fn before(&self, _: DiskOp, _: &Path) -> io::Result<()> {
             Ok(())
         }
@@ -104,18 +105,18 @@ mod tests {
     }
 
     #[test]
-    fn holds_are_refused_below_the_watermark_and_accepted_again_well_above_it() {
-        let room = Arc::new(Room(AtomicU64::new(1_600)));
-        let (disk, gauge) = (Disk::new(room.clone()), Gauge::default());
-        let space = Space::new(disk, "/".into(), 1_600, gauge.clone());
+    fn rejects_holds_below_min_free_with_hysteresis() {
+        let fake = Arc::new(FakeFreeSpace(AtomicU64::new(1_600)));
+        let (disk, gauge) = (Disk::new(fake.clone()), Gauge::default());
+        let space = FreeSpace::new(disk, "/".into(), 1_600, gauge.clone());
         let mut second = 0;
         let mut at = |free| {
-            room.0.store(free, Ordering::Relaxed);
+            fake.0.store(free, Ordering::Relaxed);
             second += 1;
             // Within the check interval, so this has no effect.
-            space.look(Duration::from_millis(second * 1_000 - 1));
-            space.look(Duration::from_secs(second));
-            space.refusal()
+            space.check(Duration::from_millis(second * 1_000 - 1));
+            space.check(Duration::from_secs(second));
+            space.rejection()
         };
         assert_eq!(at(1_600), None);
         assert_eq!(at(1_599), Some(HoldError::LowSpace { free: 1_599, min_free: 1_600 }));

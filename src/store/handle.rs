@@ -8,26 +8,26 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{oneshot, watch};
 
-use super::completion_waiters::{Completion, Completions};
-use super::counts::Counts;
+use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
+use super::counts::PendingCounts;
 use super::error::{HoldError, OpenError, ReadError};
-use super::free_space::Space;
-use super::hold_outcome::{self, Outcome, Tell};
+use super::free_space::FreeSpace;
+use super::hold_outcome::{self, HoldCallback, Outcome};
 use super::log::record;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId};
-use super::near::lane_ids::Lanes;
+use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
-use super::query::history::{End, Ending, History, Identity, Life, Wanted};
+use super::query::history::{End, Ending, History, HistoryQuery, HistoryRecord, Identity};
 use super::query::key_index::NotReady;
 use super::query::list::Filter;
-use super::query::list::with_bodies::Whole;
-use super::query::{Finder, Found, LookupError, unreadable};
-use super::queues::to_far::Inbox;
-use super::queues::to_wheel::Timer;
+use super::query::list::with_bodies::MessagePage;
+use super::query::{Finder, Found, LookupError, lookup_io_error};
+use super::queues::to_far::FarInbox;
+use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use super::reader::Reader;
 use super::recovery::Recovery;
-use super::topic_counts::Sums;
+use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 
@@ -49,62 +49,64 @@ pub struct Store {
 
 pub(super) struct Inner {
     pub(super) queue: Arc<CommitQueue>,
-    pub(super) timer: Arc<Timer>,
+    pub(super) timer: Arc<WheelHandle>,
     /// Weak, so that queued requests are dropped when the store's threads exit.
-    pub(super) far: Weak<Inbox>,
-    pub(super) lanes: Arc<Lanes>,
-    pub(super) counts: Arc<Counts>,
+    pub(super) far: Weak<FarInbox>,
+    pub(super) lanes: Arc<LaneIds>,
+    pub(super) counts: Arc<PendingCounts>,
     pub(super) reader: Reader,
     pub(super) finder: Finder,
     pub(super) history: Arc<History>,
-    pub(super) largest_record: u64,
-    pub(super) space: Arc<Space>,
-    pub(super) ended: watch::Receiver<bool>,
-    pub(super) completions: Arc<Completions>,
+    pub(super) max_record_bytes: u64,
+    pub(super) space: Arc<FreeSpace>,
+    pub(super) closed: watch::Receiver<bool>,
+    pub(super) delivery_waiters: Arc<DeliveryWaiters>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.finder.keys.stop();
+        self.finder.key_index.stop();
     }
 }
 
 impl Store {
     /// Queues a message for the next commit. Calls `receipt` with the result after the sync.
     pub fn hold(&self, hold: Hold, receipt: Receipt) {
-        self.submit(hold, hold_outcome::tell(receipt));
+        self.submit(hold, hold_outcome::from_receipt(receipt));
     }
 
     /// Like [`Store::hold`], but distinguishes a rejected message from an unconfirmed one that may
     /// have been stored.
-    pub fn submit(&self, hold: Hold, tell: Tell) {
-        let limit = self.shared.largest_record;
+    pub fn submit(&self, hold: Hold, callback: HoldCallback) {
+        let limit = self.shared.max_record_bytes;
         match record::hold_len(&hold) {
-            Ok(len) if len <= limit => self.shared.queue.push(std::iter::once((hold, len, tell))),
-            Ok(len) => tell(Outcome::Refused(HoldError::TooLarge { len, limit })),
-            Err(refusal) => tell(Outcome::Refused(refusal)),
+            Ok(len) if len <= limit => {
+                self.shared.queue.push(std::iter::once((hold, len, callback)))
+            }
+            Ok(len) => callback(Outcome::Refused(HoldError::TooLarge { len, limit })),
+            Err(rejection) => callback(Outcome::Refused(rejection)),
         }
     }
 
     /// Like [`Store::submit`] for a group of messages: all are committed together, or none.
-    pub(crate) fn submit_all(&self, holds: Vec<(Hold, Tell)>) {
-        let limit = self.shared.largest_record;
+    pub(crate) fn submit_all(&self, holds: Vec<(Hold, HoldCallback)>) {
+        let limit = self.shared.max_record_bytes;
         let lens: Result<Vec<_>, _> =
             holds.iter().map(|(hold, _)| record::hold_len(hold)).collect();
-        let refusal = match lens {
+        let rejection = match lens {
             Ok(lens) => {
                 let len = lens.iter().sum();
                 if len <= limit {
-                    let offered = holds.into_iter().zip(lens);
-                    let offered = offered.map(|((hold, tell), len)| (hold, len, tell));
-                    return self.shared.queue.push(offered);
+                    let entries = holds.into_iter().zip(lens);
+                    let entries = entries.map(|((hold, callback), len)| (hold, len, callback));
+                    return self.shared.queue.push(entries);
                 }
                 HoldError::TooLarge { len, limit }
             }
-            Err(refusal) => refusal,
+            Err(rejection) => rejection,
         };
-        holds.into_iter().for_each(|(_, tell)| tell(Outcome::Refused(refusal.clone())));
+        holds.into_iter().for_each(|(_, callback)| callback(Outcome::Refused(rejection.clone())));
     }
 
     /// Reads records in file order on the reader threads. Results are in the order of `due`.
@@ -141,14 +143,14 @@ impl Store {
     }
 
     /// Returns the message with this id, or else the messages with this unique key.
-    pub(crate) async fn find_named(
+    pub(crate) async fn find_by_id_or_key(
         &self,
         id: Option<TimerId>,
         topic: Option<&[u8]>,
         key: &[u8],
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.shared.finder.find_named(id, topic, key, limit).await
+        self.shared.finder.find_by_id_or_key(id, topic, key, limit).await
     }
 
     /// Looks up many keys or ids. Returns each message with the indexes of the `names` it matches.
@@ -158,14 +160,14 @@ impl Store {
         topic: Option<&[u8]>,
         names: &[&[u8]],
         ids: &[Option<TimerId>],
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        self.shared.finder.find_all(topic, names, ids, most).await
+        self.shared.finder.find_all(topic, names, ids, limit).await
     }
 
     /// Like [`Store::find`], but includes the body.
-    pub(crate) async fn whole(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
-        Ok(self.shared.finder.held(id).await?.map(|(_, held)| held))
+    pub(crate) async fn find_with_body(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
+        Ok(self.shared.finder.find_with_body(id).await?.map(|(_, held)| held))
     }
 
     /// Every later record has at least this position. Valid after recovery.
@@ -180,22 +182,22 @@ impl Store {
     }
 
     /// The random id that identifies this data directory.
-    pub(crate) fn number(&self) -> u64 {
+    pub(crate) fn store_id(&self) -> u64 {
         self.shared.finder.store_id()
     }
 
     /// Whether this store's timer ids are unique across stores. False if its log starts at 0.
-    pub(crate) fn has_own_ids(&self) -> bool {
-        self.shared.finder.has_own_ids()
+    pub(crate) fn has_unique_ids(&self) -> bool {
+        self.shared.finder.has_unique_ids()
     }
 
     /// Returns the reason why holds are currently rejected, if any.
-    pub(crate) fn refusal(&self) -> Option<HoldError> {
+    pub(crate) fn rejection(&self) -> Option<HoldError> {
         let Inner { space, counts, .. } = &*self.shared;
         self.poisoned()
             .map(HoldError::Poisoned)
-            .or_else(|| space.refusal())
-            .or_else(|| counts.full())
+            .or_else(|| space.rejection())
+            .or_else(|| counts.rejection())
     }
 
     /// Lists up to `limit` pending messages in (due, LSN) order, starting after the cursor `after`.
@@ -231,14 +233,17 @@ impl Store {
 
     /// Like [`Store::list`], but includes the bodies and also limits the page's size in bytes.
     /// `convert` runs on the same low-priority thread as the listing.
-    pub(crate) async fn list_whole<T: Send + 'static>(
+    pub(crate) async fn list_with_bodies<T: Send + 'static>(
         &self,
         filter: &Filter,
         after: Option<Place>,
         limit: usize,
-        make: impl FnOnce(Whole) -> T + Send + 'static,
+        convert: impl FnOnce(MessagePage) -> T + Send + 'static,
     ) -> Result<T, LookupError> {
-        self.shared.finder.list_whole(&self.shared.queue, filter, (after, limit), make).await
+        self.shared
+            .finder
+            .list_with_bodies(&self.shared.queue, filter, (after, limit), convert)
+            .await
     }
 
     /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost
@@ -256,49 +261,54 @@ impl Store {
 
     /// Initializes [`Store::due_histogram`] after recovery by scanning all pending messages, which
     /// takes up to 0.4 s per million. Requires a runtime.
-    pub(crate) async fn count(&self) -> Result<(), LookupError> {
-        self.shared.finder.count(&self.shared.queue, &self.shared.counts).await
+    pub(crate) async fn init_due_histogram(&self) -> Result<(), LookupError> {
+        self.shared.finder.init_due_histogram(&self.shared.queue, &self.shared.counts).await
     }
 
     /// Calls `read` with the pending counts by topic and due time. Blocks the writer meanwhile.
-    pub(crate) fn sums<T>(&self, look: impl FnOnce(&Sums) -> T) -> Result<T, NotReady> {
-        self.shared.counts.tally.read(look).ok_or(NotReady)
+    pub(crate) fn due_histogram<T>(
+        &self,
+        read: impl FnOnce(&DueHistogram) -> T,
+    ) -> Result<T, NotReady> {
+        self.shared.counts.by_topic.read(read).ok_or(NotReady)
     }
 
     /// Marks a message as delivered; call it only once. A COMPLETE record is written within 5 ms.
     pub fn complete(&self, due: Due) {
         self.shared.queue.complete(due);
-        self.shared.completions.finish(due.lsn);
+        self.shared.delivery_waiters.notify(due.lsn);
     }
 
     /// Returns a function that subscribes to the delivery of a new message. Call it from the
     /// message's [`HoldCallback`], which runs before the message can be delivered.
-    pub(crate) fn delivery_subscriber(&self) -> impl FnOnce(TimerId) -> Completion + use<> {
-        let completions = Arc::clone(&self.shared.completions);
-        move |id| completions.subscribe(Lsn(id.0))
+    pub(crate) fn delivery_subscriber(
+        &self,
+    ) -> impl FnOnce(TimerId) -> DeliverySubscription + use<> {
+        let waiters = Arc::clone(&self.shared.delivery_waiters);
+        move |id| waiters.subscribe(Lsn(id.0))
     }
 
     /// Whether recovery is complete and no message is pending.
     pub(crate) fn is_known_empty(&self) -> bool {
-        self.shared.finder.keys.latest().is_ok() && self.pending() == 0
+        self.shared.finder.key_index.latest().is_ok() && self.pending() == 0
     }
 
     /// Whether lookups by key fail until the index is rebuilt.
     pub(crate) fn key_index_failed(&self) -> bool {
-        self.shared.finder.keys.has_failed()
+        self.shared.finder.key_index.has_failed()
     }
 
-    /// Records a delivery in the history, for [`Store::ended`].
+    /// Records a delivery in the history, for [`Store::closed`].
     pub fn delivered(&self, identity: &Identity) {
-        self.shared.history.note(identity, End::Delivered);
+        self.shared.history.record(identity, End::Delivered);
     }
 
     /// Returns how a message completed, if it is still in the history.
     pub async fn ended(&self, id: TimerId) -> Result<Option<Ending>, NotReady> {
-        Ok(self.lives(Wanted::ids([id]), 1).await?.pop().map(|life| life.ending))
+        Ok(self.query_history(HistoryQuery::ids([id]), 1).await?.pop().map(|record| record.ending))
     }
 
-    /// Like [`Store::ended`] for up to `limit` messages, most recently completed first. `key` is
+    /// Like [`Store::closed`] for up to `limit` messages, most recently completed first. `key` is
     /// matched against the unique key and, within `topic`, against the message keys.
     pub async fn ended_key(
         &self,
@@ -306,19 +316,20 @@ impl Store {
         key: &[u8],
         limit: usize,
     ) -> Result<Vec<Ending>, NotReady> {
-        let lives = self.lives(Wanted::default().or_key(topic, key), limit).await?;
-        Ok(lives.into_iter().map(|life| life.ending).collect())
+        let records = self.query_history(HistoryQuery::default().or_key(topic, key), limit).await?;
+        Ok(records.into_iter().map(|record| record.ending).collect())
     }
 
     /// Returns up to `limit` matching history records with all their details.
-    pub(crate) async fn lives(
+    pub(crate) async fn query_history(
         &self,
-        wanted: Wanted,
+        query: HistoryQuery,
         limit: usize,
-    ) -> Result<Vec<Life>, LookupError> {
+    ) -> Result<Vec<HistoryRecord>, LookupError> {
         let history = Arc::clone(&self.shared.history);
-        let look = move |_: &Finder| history.find(&wanted, limit).map_err(|err| unreadable(&err));
-        self.shared.finder.in_history(look).await
+        let run =
+            move |_: &Finder| history.find(&query, limit).map_err(|err| lookup_io_error(&err));
+        self.shared.finder.run_history_query(run).await
     }
 
     /// Resolves the lane id of a pending message.
@@ -333,23 +344,23 @@ impl Store {
 
     /// Whether the lane may have messages due by `by_ms` that have not reached the broker yet.
     /// Always false while the store cannot accept another message.
-    pub(crate) fn is_leaving(&self, lane: &LaneKey, by_ms: EpochMs) -> bool {
+    pub(crate) fn is_delivering(&self, lane: &LaneKey, by_ms: EpochMs) -> bool {
         let Inner { timer, lanes, counts, .. } = &*self.shared;
         // Check the stages in the order a message passes through them, so none is missed.
-        let may_be = timer.expects(by_ms)
-            || (timer.may_owe(by_ms) && lanes.is_leaving(lane).is_some())
-            || lanes.is_leaving(lane) == Some(true);
-        may_be && counts.has_room() && self.poisoned().is_none()
+        let may_have_due = timer.expects(by_ms)
+            || (timer.may_have_unseen(by_ms) && lanes.is_delivering(lane).is_some())
+            || lanes.is_delivering(lane) == Some(true);
+        may_have_due && counts.has_capacity() && self.poisoned().is_none()
     }
 
     /// Records whether the dispatcher is currently delivering messages of this lane.
-    pub(crate) fn set_leaving(&self, lane: LaneId, leaving: bool) {
-        self.shared.lanes.set_leaving(lane, leaving);
+    pub(crate) fn set_delivering(&self, lane: LaneId, delivering: bool) {
+        self.shared.lanes.set_delivering(lane, delivering);
     }
 
     /// Acknowledges that the dispatcher has processed a [`Notice::Due`].
-    pub(crate) fn heard(&self) {
-        self.shared.timer.heard();
+    pub(crate) fn ack_due_notice(&self) {
+        self.shared.timer.ack_due();
     }
 
     /// The earliest due time not yet handed to the dispatcher. Long past if the wheel is stuck.
@@ -363,9 +374,9 @@ impl Store {
     }
 
     /// Returns the rejection for a new hold if free space is low. May block on the disk.
-    pub(crate) fn no_space(&self, now: Duration) -> Option<HoldError> {
-        self.shared.space.look(now);
-        self.shared.space.refusal()
+    pub(crate) fn check_free_space(&self, now: Duration) -> Option<HoldError> {
+        self.shared.space.check(now);
+        self.shared.space.rejection()
     }
 
     /// Waits until a write or sync fails, after which holds are rejected until a restart.
@@ -383,9 +394,9 @@ impl Store {
     pub async fn close(&self) {
         self.shared.queue.close();
         self.shared.timer.stop();
-        let mut ended = self.shared.ended.clone();
+        let mut closed = self.shared.closed.clone();
         // An error means that the threads have already exited.
-        drop(ended.wait_for(|ended| *ended).await);
+        drop(closed.wait_for(|closed| *closed).await);
     }
 }
 

@@ -23,7 +23,7 @@ pub enum Outcome {
 }
 
 /// Receives the outcome of a hold. Called once, possibly on a store thread; must not block.
-pub type Tell = Box<dyn FnOnce(Outcome) + Send>;
+pub type HoldCallback = Box<dyn FnOnce(Outcome) + Send>;
 
 impl From<Outcome> for Result<TimerId, HoldError> {
     fn from(outcome: Outcome) -> Self {
@@ -41,6 +41,6 @@ impl From<Result<TimerId, HoldError>> for Outcome {
 }
 
 /// Adapts a [`Receipt`], which treats an unconfirmed hold as an error.
-pub(super) fn tell(receipt: Receipt) -> Tell {
+pub(super) fn from_receipt(receipt: Receipt) -> HoldCallback {
     Box::new(move |outcome| receipt(outcome.into()))
 }

@@ -34,13 +34,14 @@ impl Held {
 
 impl Hold {
     pub(crate) fn original_id(&self) -> Option<TimerId> {
-        self.words().find_map(original_id)
+        self.split_keys().find_map(original_id)
     }
 
     /// An id that is not unique is not kept: it could name another message here.
     pub(crate) fn set_original_id(&mut self, id: Option<TimerId>) {
         if self.original_id().is_some() {
-            let others: Vec<_> = self.words().filter(|word| original_id(word).is_none()).collect();
+            let others: Vec<_> =
+                self.split_keys().filter(|word| original_id(word).is_none()).collect();
             self.keys = others.join(&b' ').into();
         }
         if let Some(id) = id.filter(|id| id.is_unique()) {
@@ -50,7 +51,7 @@ impl Hold {
     }
 
     pub(super) fn is_maybe_sent(&self) -> bool {
-        self.words().any(|word| word == MAYBE_SENT)
+        self.split_keys().any(|word| word == MAYBE_SENT)
     }
 
     pub(super) fn set_maybe_sent(&mut self) {
@@ -59,7 +60,7 @@ impl Hold {
         }
     }
 
-    fn words(&self) -> impl Iterator<Item = &[u8]> {
+    fn split_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.split(|byte| *byte == b' ')
     }
 }

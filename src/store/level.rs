@@ -17,14 +17,14 @@ const DAY: i64 = 24 * HOUR;
 
 /// The near boundary advances when it is closer than this, which leaves time to write, sort and
 /// load the next slot.
-const NEAR_AHEAD: i64 = 5 * MINUTE;
+const NEAR_LEAD_MS: i64 = 5 * MINUTE;
 /// Messages due within this time use ten-minute slots.
-const TEN_MINUTES_WITHIN: i64 = 24 * HOUR;
+const TEN_MINUTE_RANGE_MS: i64 = 24 * HOUR;
 /// Messages due within this time use hour slots. Day slots are split when they get this close.
-const HOURS_WITHIN: i64 = 8 * DAY;
+const HOUR_RANGE_MS: i64 = 8 * DAY;
 
 /// Boundaries follow a backward clock step only above this size. Smaller ones cost little memory.
-const SET_BACK: i64 = HOUR;
+const MAX_IGNORED_STEP_MS: i64 = HOUR;
 
 /// A level of the timing wheel. The discriminant is stored in records and files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -59,7 +59,7 @@ pub(super) struct Boundaries {
 
 /// A far message that has not been copied to a slot file yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fresh {
+pub(super) struct UncopiedMessage {
     pub(super) due: crate::store::message::Due,
     pub(super) level: Level,
 }
@@ -108,30 +108,30 @@ impl Slot {
 impl Boundaries {
     /// Computes the boundaries for the time `now_ms`.
     pub(super) fn at(now_ms: EpochMs) -> Self {
-        let near = next(now_ms.saturating_add(NEAR_AHEAD), TEN_MINUTES);
-        Self { near, days: next(now_ms.saturating_add(HOURS_WITHIN), DAY) }
+        let near = next_multiple(now_ms.saturating_add(NEAR_LEAD_MS), TEN_MINUTES);
+        Self { near, days: next_multiple(now_ms.saturating_add(HOUR_RANGE_MS), DAY) }
     }
 
     /// Updates the boundaries for `now_ms`. Earlier slots are already loaded, so boundaries go back
     /// only after a large clock step. New messages for a sealed slot then get a new file.
-    pub(super) fn moved_to(self, now_ms: EpochMs) -> Self {
+    pub(super) fn advanced_to(self, now_ms: EpochMs) -> Self {
         let now = Self::at(now_ms);
-        if now.near.saturating_add(SET_BACK) < self.near {
+        if now.near.saturating_add(MAX_IGNORED_STEP_MS) < self.near {
             return now;
         }
         Self { near: self.near.max(now.near), days: self.days.max(now.days) }
     }
 
     /// The time at which [`Boundaries::advanced_to`] next changes a boundary.
-    pub(super) fn next_move_ms(self) -> EpochMs {
-        (self.near - NEAR_AHEAD).min(self.days - HOURS_WITHIN)
+    pub(super) fn next_advance_ms(self) -> EpochMs {
+        (self.near - NEAR_LEAD_MS).min(self.days - HOUR_RANGE_MS)
     }
 
     /// Chooses the level for a message accepted at `now_ms`.
     pub(super) fn level_of(self, due_ms: EpochMs, now_ms: EpochMs) -> Level {
         // Never add to an hour slot that is already being loaded.
         let hours =
-            floor(now_ms.saturating_add(TEN_MINUTES_WITHIN), HOUR).max(ceil(self.near, HOUR));
+            floor(now_ms.saturating_add(TEN_MINUTE_RANGE_MS), HOUR).max(ceil(self.near, HOUR));
         if due_ms < self.near {
             Level::Near
         } else if due_ms < hours {
@@ -144,7 +144,7 @@ impl Boundaries {
     }
 }
 
-impl Fresh {
+impl UncopiedMessage {
     pub(super) fn slot(&self) -> Slot {
         Slot::of(self.level, self.due.due_ms)
     }
@@ -158,12 +158,12 @@ fn floor(ms: EpochMs, width: i64) -> EpochMs {
     ms.saturating_sub(ms.rem_euclid(width))
 }
 
-fn next(ms: EpochMs, width: i64) -> EpochMs {
+fn next_multiple(ms: EpochMs, width: i64) -> EpochMs {
     floor(ms, width).saturating_add(width)
 }
 
 fn ceil(ms: EpochMs, width: i64) -> EpochMs {
-    next(ms.saturating_sub(1), width)
+    next_multiple(ms.saturating_sub(1), width)
 }
 
 #[cfg(test)]
@@ -184,12 +184,12 @@ mod tests {
             assert!((5 * MINUTE..=15 * MINUTE).contains(&(near - now)), "{minute}");
         }
         let at = Boundaries::at(NOW);
-        let moves = at.next_move_ms();
-        assert_eq!(at.moved_to(moves - 1), at);
-        assert_ne!(at.moved_to(moves), at);
+        let advance_ms = at.next_advance_ms();
+        assert_eq!(at.advanced_to(advance_ms - 1), at);
+        assert_ne!(at.advanced_to(advance_ms), at);
         // A backward step of an hour is ignored; a step of a day is followed.
-        assert_eq!(at.moved_to(NOW - HOUR), at);
-        assert_eq!(at.moved_to(NOW - DAY), Boundaries::at(NOW - DAY));
+        assert_eq!(at.advanced_to(NOW - HOUR), at);
+        assert_eq!(at.advanced_to(NOW - DAY), Boundaries::at(NOW - DAY));
     }
 
     #[test]
@@ -213,16 +213,16 @@ mod tests {
     proptest! {
         /// No clock change can put a message into a slot that is already loaded or split.
         #[test]
-        fn no_slot_behind_a_boundary_gets_anything(
-            starts in -3_000 * DAY..40_000 * DAY,
+        fn never_assigns_a_slot_behind_a_boundary(
+            start in -3_000 * DAY..40_000 * DAY,
             steps in prop::collection::vec(-10 * DAY..400 * DAY, 1..20),
             delay in -DAY..4_000 * DAY,
         ) {
-            let mut at = Boundaries::at(starts);
-            let mut now = starts;
+            let mut at = Boundaries::at(start);
+            let mut now = start;
             for step in steps {
                 now += step;
-                at = at.moved_to(now);
+                at = at.advanced_to(now);
                 prop_assert!(at.days >= at.near);
                 let due = now + delay;
                 let level = at.level_of(due, now);

@@ -87,12 +87,12 @@ pub struct Home {
     /// Number of the slot file, from 1; 0 is the timerlog.
     pub(super) file: u32,
     /// Offset in the slot file, in units of 8 bytes.
-    pub(super) at: u32,
+    pub(super) scaled_offset: u32,
 }
 
 impl Home {
-    pub(super) fn slot(file: u32, at: u32) -> Self {
-        Self { file, at }
+    pub(super) fn slot(file: u32, scaled_offset: u32) -> Self {
+        Self { file, scaled_offset }
     }
 
     pub(super) fn is_log(self) -> bool {
@@ -124,7 +124,7 @@ impl Pending {
     /// Adds these totals to the entry for `lane`.
     pub(super) fn add_to(self, lanes: &mut BTreeMap<LaneKey, Self>, lane: &LaneKey) {
         match lanes.get_mut(lane) {
-            Some(all) => *all = all.and(self),
+            Some(total) => *total = total.and(self),
             None => drop(lanes.insert(lane.clone(), self)),
         }
     }

@@ -11,29 +11,29 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{oneshot, watch};
 
-use super::check::scrub::{Scrubber, Stop};
-use super::counts::Counts;
+use super::check::scrub::{ScrubStop, Scrubber};
+use super::counts::PendingCounts;
 use super::error::OpenError;
 use super::far;
-use super::free_space::Space;
+use super::free_space::FreeSpace;
 use super::handle::{Inner, Opening, Store};
 use super::level::Boundaries;
-use super::log::lock_and_format::{self, Format, Lock};
-use super::log::segment_allocator::Keeper;
+use super::log::lock_and_format::{self, DirLock, Format};
+use super::log::segment_allocator::SegmentAllocator;
 use super::log::segments::Segments;
 use super::log::timerlog::Timerlog;
-use super::near::lane_ids::Lanes;
+use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
-use super::near::relocated::Moved;
+use super::near::relocated::Relocations;
 use super::options::{NEAR_BYTES, Options};
 use super::query::Finder;
-use super::query::history::{Chronicler, History};
-use super::query::key_index::{self, Follower, Keys};
-use super::queues::to_far::Inbox;
-use super::queues::to_wheel::Timer;
+use super::query::history::{History, HistoryWriter};
+use super::query::key_index::{self, KeyIndex, KeyIndexer};
+use super::queues::to_far::FarInbox;
+use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
-use super::reader::{Reader, Source};
-use super::recovery::{Found, Recoverer, Recovery};
+use super::reader::{Reader, RecordFiles};
+use super::recovery::{RecoveredStore, Recoverer, Recovery};
 use super::thread::spawn;
 use super::writer::Writer;
 use crate::clock::{Clock, EpochMs};
@@ -51,20 +51,20 @@ struct Engine {
     clock: Arc<dyn Clock>,
     metrics: Metrics,
     queue: Arc<CommitQueue>,
-    timer: Arc<Timer>,
-    lanes: Arc<Lanes>,
-    counts: Arc<Counts>,
+    timer: Arc<WheelHandle>,
+    lanes: Arc<LaneIds>,
+    counts: Arc<PendingCounts>,
     segments: Arc<Segments>,
-    moved: Arc<Moved>,
-    keys: Arc<Keys>,
+    relocations: Arc<Relocations>,
+    keys: Arc<KeyIndex>,
     history: Arc<History>,
-    scrub: Arc<Stop>,
-    space: Arc<Space>,
+    scrub: Arc<ScrubStop>,
+    space: Arc<FreeSpace>,
     due: UnboundedSender<Notice>,
-    far: Arc<Inbox>,
-    source: Source,
+    far: Arc<FarInbox>,
+    source: RecordFiles,
     /// Held until the last write is done.
-    _lock: Lock,
+    _lock: DirLock,
 }
 
 impl Store {
@@ -81,13 +81,13 @@ impl Store {
 
 fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Opening, OpenError> {
     let dir = options.dir.clone();
-    lock_and_format::refuse_unusable(&dir)?;
+    lock_and_format::check_format(&dir)?;
     let lock = lock_and_format::lock(&dir)?;
     let disk = Disk::new(Arc::clone(&options.fault));
     let format = lock_and_format::read_or_create(&dir, options.segment_bytes, &disk)?;
     let (log_dir, far_dir) = (lock_and_format::dir_of(&dir), far::dir_of(&dir));
-    make(&[&log_dir, &far_dir], &dir, &disk)?;
-    let counts = Arc::new(Counts::new(options.near_memory / NEAR_BYTES, metrics));
+    create_dirs(&[&log_dir, &far_dir], &dir, &disk)?;
+    let counts = Arc::new(PendingCounts::new(options.near_memory / NEAR_BYTES, metrics));
     let cannot_start =
         |source| OpenError::Io { what: "cannot start threads for", path: dir, source };
     let history = Arc::new(History::new(&options.dir, format.store_id, Arc::clone(&clock)));
@@ -96,29 +96,30 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
         let (due, due_receiver) = unbounded_channel();
         let (recovered, recovered_receiver) = oneshot::channel();
         let (ended, ended_receiver) = watch::channel(false);
-        let (segments, moved, keys) = <(Arc<Segments>, Arc<Moved>, Arc<Keys>)>::default();
-        let source = Source {
+        let (segments, relocations, keys) =
+            <(Arc<Segments>, Arc<Relocations>, Arc<KeyIndex>)>::default();
+        let source = RecordFiles {
             log_dir,
             far_dir,
             format,
             segments: Arc::clone(&segments),
-            moved: Arc::clone(&moved),
-            damaged: metrics.store_damaged.clone(),
+            relocated: Arc::clone(&relocations),
+            corrupt_count: metrics.store_damaged.clone(),
         };
-        let far = Arc::new(Inbox::new(clock.alarm()?, Arc::clone(&counts)));
+        let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts)));
         let shared = Inner {
             far: Arc::downgrade(&far),
             queue: Arc::new(queue),
-            timer: Arc::new(Timer::new(clock.alarm()?, Arc::clone(&counts))),
-            lanes: Arc::new(Lanes::default()),
+            timer: Arc::new(WheelHandle::new(clock.alarm()?, Arc::clone(&counts))),
+            lanes: Arc::new(LaneIds::default()),
             counts: Arc::clone(&counts),
             reader: Reader::start(&source)?,
             finder: Finder::new(source.clone(), Arc::clone(&keys)),
             history: Arc::clone(&history),
-            largest_record: format.largest_record(),
-            space: Arc::new(Space::of(&options, disk.clone(), metrics)),
-            ended: ended_receiver,
-            completions: Arc::default(),
+            max_record_bytes: format.largest_record(),
+            space: Arc::new(FreeSpace::from_options(&options, disk.clone(), metrics)),
+            closed: ended_receiver,
+            delivery_waiters: Arc::default(),
             withdrawn: Arc::default(),
         };
         let engine = Engine {
@@ -133,7 +134,7 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
             lanes: Arc::clone(&shared.lanes),
             counts,
             segments,
-            moved,
+            relocations,
             keys,
             history,
             scrub: Arc::default(),
@@ -152,9 +153,9 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
     start().map_err(cannot_start)
 }
 
-fn make(folders: &[&Path], dir: &Path, disk: &Disk) -> Result<(), OpenError> {
-    for made in folders {
-        std::fs::create_dir_all(made).map_err(OpenError::io("cannot create", made))?;
+fn create_dirs(folders: &[&Path], dir: &Path, disk: &Disk) -> Result<(), OpenError> {
+    for folder in folders {
+        std::fs::create_dir_all(folder).map_err(OpenError::io("cannot create", folder))?;
     }
     disk.sync_dir(dir).map_err(OpenError::io("cannot sync", dir))
 }
@@ -164,11 +165,11 @@ impl Engine {
         let path = &self.options.dir;
         let queue = Arc::clone(&self.queue);
         // Started first, so that holds also time out during recovery.
-        let watched = spawn("store-watch", move || queue.watch());
-        let watched = watched.map_err(OpenError::io("cannot start threads for", path));
-        let outcome = watched.and_then(|_| self.recover()).and_then(|found| {
-            let mut report = found.report.clone();
-            let start = self.start(found);
+        let watchdog = spawn("store-watch", move || queue.run_watchdog());
+        let watchdog = watchdog.map_err(OpenError::io("cannot start threads for", path));
+        let outcome = watchdog.and_then(|_| self.recover()).and_then(|initial| {
+            let mut report = initial.report.clone();
+            let start = self.start(initial);
             let start = start.map_err(OpenError::io("cannot start threads for", path))?;
             report.pending = self.counts.pending() + self.counts.far();
             Ok((start.0, start.1, report))
@@ -196,7 +197,7 @@ impl Engine {
         }
     }
 
-    fn recover(&self) -> Result<Found, OpenError> {
+    fn recover(&self) -> Result<RecoveredStore, OpenError> {
         let far_dir = far::dir_of(&self.options.dir);
         let recoverer = Recoverer {
             log_dir: &lock_and_format::dir_of(&self.options.dir),
@@ -207,23 +208,27 @@ impl Engine {
             lanes: &self.lanes,
             was_used: key_index::dir_of(&self.options.dir).join("CURRENT").exists(),
         };
-        let found = recoverer.recover()?;
-        let far = &found.far;
-        let unknown = far::unknown(&far_dir, &far.checkpoint, &self.format, far.oldest)
-            .map_err(OpenError::io("cannot read", &far_dir))?;
-        match unknown {
+        let initial = recoverer.recover()?;
+        let far = &initial.far;
+        let uncovered =
+            far::find_uncovered_file(&far_dir, &far.checkpoint, &self.format, far.oldest)
+                .map_err(OpenError::io("cannot read", &far_dir))?;
+        match uncovered {
             Some(file) => Err(OpenError::OldCheckpoint(file)),
-            None => Ok(found),
+            None => Ok(initial),
         }
     }
 
     /// Starts the other threads and inserts the recovered messages into the wheel.
-    fn start(&self, found: Found) -> std::io::Result<(Writer, Vec<thread::JoinHandle<()>>)> {
-        found.segments.move_into(&self.segments);
-        self.counts.found(found.dues.len() as u64 + found.far.fresh.len() as u64);
-        self.metrics.store_damaged.inc_by(found.report.damaged);
-        warn_of_overdue(&found, self.clock.wall_ms());
-        let keeper = Keeper::start(
+    fn start(
+        &self,
+        initial: RecoveredStore,
+    ) -> std::io::Result<(Writer, Vec<thread::JoinHandle<()>>)> {
+        initial.segments.move_into(&self.segments);
+        self.counts.add_recovered(initial.dues.len() as u64 + initial.far.uncopied.len() as u64);
+        self.metrics.store_damaged.inc_by(initial.report.damaged);
+        warn_if_long_overdue(&initial, self.clock.wall_ms());
+        let allocator = SegmentAllocator::start(
             lock_and_format::dir_of(&self.options.dir),
             self.format,
             self.disk.clone(),
@@ -232,17 +237,17 @@ impl Engine {
         let log = Timerlog::new(
             self.format,
             self.disk.clone(),
-            keeper,
+            allocator,
             Arc::clone(&self.segments),
-            found.recovered,
+            initial.recovered,
         );
         let boundaries = Boundaries::at(self.clock.wall_ms());
-        let mut far = far::Far::new(self.far_parts(boundaries), found.far)?;
+        let mut far = far::Far::new(self.far_context(boundaries), initial.far)?;
         let mut writer = Writer {
             far: Arc::clone(&self.far),
             boundaries,
-            fresh: Vec::new(),
-            far_ended: Vec::new(),
+            uncopied: Vec::new(),
+            far_completions: Vec::new(),
             queue: Arc::clone(&self.queue),
             log,
             timer: Arc::clone(&self.timer),
@@ -252,35 +257,35 @@ impl Engine {
             clock: Arc::clone(&self.clock),
             flush: self.options.flush,
             dirty_since: None,
-            backlog: Vec::new(),
-            ended: Vec::new(),
+            completions: Vec::new(),
+            on_durable: Vec::new(),
             last_batch: 0,
             last_sync: Duration::ZERO,
-            refused: 0,
-            moved: Arc::clone(&self.moved),
+            rejected: 0,
+            relocations: Arc::clone(&self.relocations),
             space: Arc::clone(&self.space),
         };
         writer.begin();
         far.catch_up();
-        self.timer.insert(found.dues);
+        self.timer.insert(initial.dues);
         let (timer, clock, due) =
             (Arc::clone(&self.timer), Arc::clone(&self.clock), self.due.clone());
         // Queue one prefetch behind the running one; any more would be too late to help.
-        let (ahead, coming) = sync_channel(1);
+        let (prefetch_tx, prefetch_rx) = sync_channel(1);
         let source = self.source.clone();
-        spawn("store-ahead", move || source.read_ahead(&coming))?;
-        spawn("store-wheel", move || timer.run(&*clock, &due, &ahead))?;
+        spawn("store-ahead", move || source.read_ahead(&prefetch_rx))?;
+        spawn("store-wheel", move || timer.run(&*clock, &due, &prefetch_tx))?;
         let mut threads = vec![spawn("store-far", move || far.run())?];
-        let follower = self.follower();
-        threads.push(spawn("store-keys", move || follower.run())?);
+        let indexer = self.key_indexer();
+        threads.push(spawn("store-keys", move || indexer.run())?);
         threads.extend(self.start_scrubber()?);
         threads.extend(self.start_history()?);
         Ok((writer, threads))
     }
 
-    fn far_parts(&self, boundaries: Boundaries) -> far::Parts {
+    fn far_context(&self, boundaries: Boundaries) -> far::FarContext {
         let keys = Arc::clone(&self.keys);
-        far::Parts {
+        far::FarContext {
             dir: far::dir_of(&self.options.dir),
             log_dir: lock_and_format::dir_of(&self.options.dir),
             format: self.format,
@@ -293,35 +298,35 @@ impl Engine {
             lanes: Arc::clone(&self.lanes),
             counts: Arc::clone(&self.counts),
             segments: Arc::clone(&self.segments),
-            moved: Arc::clone(&self.moved),
-            follower: Box::new(move |checkpoint| keys.follow(checkpoint)),
+            relocations: Arc::clone(&self.relocations),
+            on_checkpoint: Box::new(move |checkpoint| keys.publish(checkpoint)),
             boundaries,
         }
     }
 
-    fn follower(&self) -> Follower {
-        Follower {
+    fn key_indexer(&self) -> KeyIndexer {
+        KeyIndexer {
             dir: key_index::dir_of(&self.options.dir),
             far_dir: far::dir_of(&self.options.dir),
             format: self.format,
-            keys: Arc::clone(&self.keys),
+            key_index: Arc::clone(&self.keys),
             metrics: self.metrics.clone(),
         }
     }
 
     fn start_history(&self) -> std::io::Result<Option<thread::JoinHandle<()>>> {
-        let chronicler = Chronicler {
+        let writer = HistoryWriter {
             history: Arc::clone(&self.history),
             disk: self.disk.clone(),
-            keep: self.options.history,
+            retention: self.options.history,
             min_free: self.options.min_free,
             gauge: self.metrics.store_history_bytes.clone(),
         };
-        let wanted = !chronicler.keep.is_zero();
-        if wanted {
+        let enabled = !writer.retention.is_zero();
+        if enabled {
             self.history.start();
         }
-        wanted.then(|| spawn("store-history", move || chronicler.run())).transpose()
+        enabled.then(|| spawn("store-history", move || writer.run())).transpose()
     }
 
     fn start_scrubber(&self) -> std::io::Result<Option<thread::JoinHandle<()>>> {
@@ -333,18 +338,18 @@ impl Engine {
             metrics: self.metrics.clone(),
             rate: self.options.scrub_rate,
             stop: Arc::clone(&self.scrub),
-            told: HashSet::new(),
-            owed: Cell::default(),
+            reported: HashSet::new(),
+            unthrottled_bytes: Cell::default(),
         };
-        let wanted = scrubber.rate > 0;
-        wanted.then(|| spawn("store-scrub", move || scrubber.run())).transpose()
+        let enabled = scrubber.rate > 0;
+        enabled.then(|| spawn("store-scrub", move || scrubber.run())).transpose()
     }
 }
 
 /// A restored backup is indistinguishable from a long downtime, so this can only warn.
-fn warn_of_overdue(found: &Found, now_ms: EpochMs) {
-    let in_memory = found.dues.iter().map(|due| due.due_ms);
-    let in_files = found.far.checkpoint.files.iter().map(|state| state.slot.end_ms());
+fn warn_if_long_overdue(initial: &RecoveredStore, now_ms: EpochMs) {
+    let in_memory = initial.dues.iter().map(|due| due.due_ms);
+    let in_files = initial.far.checkpoint.files.iter().map(|state| state.slot.end_ms());
     let earliest = in_memory.chain(in_files).min().unwrap_or(now_ms);
     let overdue_ms = now_ms.saturating_sub(earliest);
     if overdue_ms >= LONG_OVERDUE_MS {

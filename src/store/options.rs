@@ -40,7 +40,7 @@ impl Options {
             dir,
             flush,
             near_memory,
-            segment_bytes: lock_and_format::SEGMENT_BYTES,
+            segment_bytes: lock_and_format::DEFAULT_SEGMENT_BYTES,
             scrub_rate: 0,
             min_free: 0,
             history: Duration::ZERO,

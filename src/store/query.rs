@@ -19,18 +19,18 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use self::bulk_lookup::Many;
-use self::key_index::{Keys, NotReady};
-use self::log_key_index::{Full, Growing, Names};
+use self::bulk_lookup::BulkQuery;
+use self::key_index::{KeyIndex, NotReady};
+use self::log_key_index::{ActiveKeyIndex, SealedIndexCache, SealedKeyIndex};
 use super::encoding::u32_at;
-use super::log::key_hash::{unique_hash, word_hash, words};
-use super::log::record::{Codec, HEADER_LEN};
+use super::log::key_hash::{key_hash, split_keys, unique_key_hash};
+use super::log::record::{HEADER_LEN, RecordCodec};
 use super::log::scan::contents_of;
 use super::log::segment::Segment;
 use super::message::{Held, Lsn, TimerId};
-use super::reader::Source;
+use super::reader::RecordFiles;
 
-const LOOKUPS: usize = 8;
+const MAX_CONCURRENT_LOOKUPS: usize = 8;
 
 /// Why a lookup has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -79,54 +79,56 @@ impl Found {
 
 /// The criteria of a lookup.
 #[derive(Debug, Clone)]
-enum Wanted {
+enum LookupQuery {
     Id(TimerId),
     /// A unique key or one of the message keys, in the given topic or in all topics.
     Key(Option<Bytes>, Bytes),
     /// An id, with a unique key as fallback.
-    Named(Option<TimerId>, Option<Bytes>, Bytes),
+    IdOrKey(Option<TimerId>, Option<Bytes>, Bytes),
     /// Any of a set of ids and keys.
-    Many(Arc<Many>),
+    Bulk(Arc<BulkQuery>),
 }
 
-impl Wanted {
+impl LookupQuery {
     /// Returns the hashes to search the indexes for. Message keys are hashed with their topic.
-    fn names<'a>(&self, topics: impl Iterator<Item = &'a [u8]>) -> BTreeSet<u64> {
+    fn hashes<'a>(&self, topics: impl Iterator<Item = &'a [u8]>) -> BTreeSet<u64> {
         match self {
             Self::Id(id) => BTreeSet::from([id.0]),
-            Self::Named(id, _, key) => id.iter().map(|id| id.0).chain([unique_hash(key)]).collect(),
-            Self::Key(Some(topic), key) => [unique_hash(key), word_hash(topic, key)].into(),
-            Self::Key(None, key) => {
-                topics.map(|topic| word_hash(topic, key)).chain([unique_hash(key)]).collect()
+            Self::IdOrKey(id, _, key) => {
+                id.iter().map(|id| id.0).chain([unique_key_hash(key)]).collect()
             }
-            Self::Many(many) => many.names().collect(),
+            Self::Key(Some(topic), key) => [unique_key_hash(key), key_hash(topic, key)].into(),
+            Self::Key(None, key) => {
+                topics.map(|topic| key_hash(topic, key)).chain([unique_key_hash(key)]).collect()
+            }
+            Self::Bulk(bulk) => bulk.hashes().collect(),
         }
     }
 
     fn ids(&self) -> BTreeSet<TimerId> {
         match self {
             Self::Id(id) => BTreeSet::from([*id]),
-            Self::Named(id, ..) => id.iter().copied().collect(),
+            Self::IdOrKey(id, ..) => id.iter().copied().collect(),
             Self::Key(..) => BTreeSet::new(),
-            Self::Many(many) => many.ids.keys().copied().collect(),
+            Self::Bulk(bulk) => bulk.ids.keys().copied().collect(),
         }
     }
 
     /// Compares the actual ids and keys, because hashes can collide.
-    fn is(&self, held: &Held) -> bool {
+    fn matches(&self, held: &Held) -> bool {
         let hold = &held.hold;
-        let is_of =
+        let has_topic =
             |topic: &Option<Bytes>| topic.as_ref().is_none_or(|topic| *topic == hold.lane.topic);
         match self {
             Self::Id(id) => held.id == *id,
-            Self::Named(id, topic, key) => {
-                id.is_some_and(|id| held.has_id(id)) || (hold.unique_key == key && is_of(topic))
+            Self::IdOrKey(id, topic, key) => {
+                id.is_some_and(|id| held.has_id(id)) || (hold.unique_key == key && has_topic(topic))
             }
             Self::Key(topic, key) => {
-                (hold.unique_key == key || words(&hold.keys).any(|word| word == key))
-                    && is_of(topic)
+                (hold.unique_key == key || split_keys(&hold.keys).any(|word| word == key))
+                    && has_topic(topic)
             }
-            Self::Many(many) => !many.positions(held).is_empty(),
+            Self::Bulk(bulk) => !bulk.positions(held).is_empty(),
         }
     }
 }
@@ -135,49 +137,52 @@ impl Wanted {
 /// queries and listings can take seconds, so each of these kinds runs one at a time.
 #[derive(Clone)]
 pub(super) struct Finder {
-    files: Source,
-    growing: Arc<Growing>,
-    full: Arc<Full>,
-    pub(super) keys: Arc<Keys>,
-    turn: Arc<Semaphore>,
-    turn_of_lists: Arc<Semaphore>,
-    turn_of_history: Arc<Semaphore>,
+    files: RecordFiles,
+    active_index: Arc<ActiveKeyIndex>,
+    sealed_indexes: Arc<SealedIndexCache>,
+    pub(super) key_index: Arc<KeyIndex>,
+    lookup_permits: Arc<Semaphore>,
+    list_permits: Arc<Semaphore>,
+    history_permits: Arc<Semaphore>,
 }
 
 // === impl Finder ===
 
 impl Finder {
-    pub(super) fn new(files: Source, keys: Arc<Keys>) -> Self {
-        let turns = |count| Arc::new(Semaphore::new(count));
+    pub(super) fn new(files: RecordFiles, key_index: Arc<KeyIndex>) -> Self {
+        let semaphore = |count| Arc::new(Semaphore::new(count));
         Self {
             files,
-            growing: Arc::default(),
-            full: Arc::default(),
-            keys,
-            turn: turns(LOOKUPS),
-            turn_of_lists: turns(1),
-            turn_of_history: turns(1),
+            active_index: Arc::default(),
+            sealed_indexes: Arc::default(),
+            key_index,
+            lookup_permits: semaphore(MAX_CONCURRENT_LOOKUPS),
+            list_permits: semaphore(1),
+            history_permits: semaphore(1),
         }
     }
 
     pub(super) async fn find(&self, id: TimerId) -> Result<Option<Found>, LookupError> {
-        Ok(self.held(id).await?.map(|(lsn, held)| Found::new(held, lsn)))
+        Ok(self.find_with_body(id).await?.map(|(lsn, held)| Found::new(held, lsn)))
     }
 
     /// Returns a message, including its body, and its LSN.
-    pub(super) async fn held(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
+    pub(super) async fn find_with_body(
+        &self,
+        id: TimerId,
+    ) -> Result<Option<(Lsn, Held)>, LookupError> {
         // Try the timerlog first, which does not need the key index.
-        let in_log = self.blocking(move |finder| finder.by_id(id)).await?;
+        let in_log = self.run_lookup(move |finder| finder.find_in_log(id)).await?;
         if in_log.is_some() {
             return Ok(in_log);
         }
-        self.keys.caught_up().await?;
+        self.key_index.wait_caught_up().await?;
         // The record with the highest LSN is the current one.
-        self.blocking(move |finder| {
-            let wanted = Wanted::Id(id);
-            let names = wanted.names(std::iter::empty());
-            let places = finder.keys.places_of_all(&names, &wanted.ids(), usize::MAX)?;
-            let found = finder.read_places(places, |held, _| held)?;
+        self.run_lookup(move |finder| {
+            let query = LookupQuery::Id(id);
+            let hashes = query.hashes(std::iter::empty());
+            let locations = finder.key_index.locate_all(&hashes, &query.ids(), usize::MAX)?;
+            let found = finder.read_locations(locations, |held, _| held)?;
             Ok(found.into_iter().rfind(|(_, held)| held.id == id))
         })
         .await
@@ -191,11 +196,11 @@ impl Finder {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         let key = Bytes::copy_from_slice(key);
-        self.look(Wanted::Key(topic.map(Bytes::copy_from_slice), key), limit).await
+        self.lookup(LookupQuery::Key(topic.map(Bytes::copy_from_slice), key), limit).await
     }
 
-    /// See [`super::Store::find_named`].
-    pub(super) async fn find_named(
+    /// See [`super::Store::find_by_id_or_key`].
+    pub(super) async fn find_by_id_or_key(
         &self,
         id: Option<TimerId>,
         topic: Option<&[u8]>,
@@ -203,47 +208,47 @@ impl Finder {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         let (topic, key) = (topic.map(Bytes::copy_from_slice), Bytes::copy_from_slice(key));
-        let found = self.look(Wanted::Named(id, topic, key), limit).await?;
+        let found = self.lookup(LookupQuery::IdOrKey(id, topic, key), limit).await?;
         let (by_id, by_key): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(|one| id.is_some_and(|id| one.held.has_id(id)));
+            found.into_iter().partition(|candidate| id.is_some_and(|id| candidate.held.has_id(id)));
         Ok(if by_id.is_empty() { by_key } else { by_id })
     }
 
-    async fn look(&self, wanted: Wanted, limit: usize) -> Result<Vec<Found>, LookupError> {
+    async fn lookup(&self, query: LookupQuery, limit: usize) -> Result<Vec<Found>, LookupError> {
         // Fails until recovery has published the first checkpoint.
-        self.keys.latest()?;
-        let everywhere = wanted.clone();
+        self.key_index.latest()?;
+        let log_query = query.clone();
         let (mut found, in_files) = self
-            .blocking(move |finder| {
-                let mut in_log = finder.in_log(&everywhere, limit)?;
-                if let Wanted::Named(Some(id), ..) = everywhere
-                    && let Some((lsn, held)) = finder.by_id(id)?
+            .run_lookup(move |finder| {
+                let mut in_log = finder.search_log(&log_query, limit)?;
+                if let LookupQuery::IdOrKey(Some(id), ..) = log_query
+                    && let Some((lsn, held)) = finder.find_in_log(id)?
                 {
-                    add(&mut in_log, Found::new(held, lsn));
+                    insert_latest(&mut in_log, Found::new(held, lsn));
                     // Slot files can only add a copy transferred back from another proxy.
-                    if !finder.keys.has_caught_up() {
+                    if !finder.key_index.has_caught_up() {
                         return Ok((in_log, Some(BTreeMap::new())));
                     }
                 }
                 // Messages removed from the timerlog during the search are in slot files.
-                let is_there = finder.keys.has_caught_up();
-                let in_files = is_there.then(|| finder.in_files(&everywhere, limit));
+                let is_indexed = finder.key_index.has_caught_up();
+                let in_files = is_indexed.then(|| finder.search_slots(&log_query, limit));
                 Ok((in_log, in_files.transpose()?))
             })
             .await?;
         let in_files = match in_files {
             Some(in_files) => in_files,
             None => {
-                self.keys.caught_up().await?;
-                self.blocking(move |finder| finder.in_files(&wanted, limit)).await?
+                self.key_index.wait_caught_up().await?;
+                self.run_lookup(move |finder| finder.search_slots(&query, limit)).await?
             }
         };
-        in_files.into_values().for_each(|one| add(&mut found, one));
+        in_files.into_values().for_each(|candidate| insert_latest(&mut found, candidate));
         Ok(found.into_values().take(limit).collect())
     }
 
     pub(super) fn log_end(&self) -> Lsn {
-        let cut = self.files.segments.cut();
+        let cut = self.files.segments.snapshot();
         self.files.format.lsn(cut.seq, cut.end)
     }
 
@@ -252,49 +257,49 @@ impl Finder {
     }
 
     /// Whether this store's ids are distinct from those of other stores.
-    pub(super) fn has_own_ids(&self) -> bool {
+    pub(super) fn has_unique_ids(&self) -> bool {
         self.files.format.first.0 > 0
     }
 
     /// Runs `query` on the blocking pool once a lookup permit is available.
-    pub(super) async fn blocking<T: Send + 'static>(
+    pub(super) async fn run_lookup<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+        query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
-        self.in_turn(&self.turn, look).await
+        self.run_with_permit(&self.lookup_permits, query).await
     }
 
-    /// Like [`Finder::blocking`], but with a separate permit, so history queries never delay
+    /// Like [`Finder::run_lookup`], but with a separate permit, so history queries never delay
     /// lookups.
-    pub(super) async fn in_history<T: Send + 'static>(
+    pub(super) async fn run_history_query<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+        query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
-        self.in_turn(&self.turn_of_history, look).await
+        self.run_with_permit(&self.history_permits, query).await
     }
 
-    async fn in_turn<T: Send + 'static>(
+    async fn run_with_permit<T: Send + 'static>(
         &self,
-        turn: &Arc<Semaphore>,
-        look: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+        permit: &Arc<Semaphore>,
+        query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
         let finder = self.clone();
         // The semaphore is never closed, and the task is only cancelled at runtime shutdown.
-        let turn = Arc::clone(turn).acquire_owned().await.map_err(|_| LookupError::Busy)?;
-        let looked = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            look(&finder)
+        let permit = Arc::clone(permit).acquire_owned().await.map_err(|_| LookupError::Busy)?;
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            query(&finder)
         });
-        looked.await.unwrap_or(Err(LookupError::Busy))
+        task.await.unwrap_or(Err(LookupError::Busy))
     }
 
     // === the timerlog ===
 
     /// Returns the latest timerlog record of a message. Its id is the LSN of its first record.
-    fn by_id(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
+    fn find_in_log(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
         let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
-        let mut last = self.at(Lsn(id.0)).map(|held| (Lsn(id.0), held));
-        self.each_hit(&Wanted::Id(id), &is_rescheduled, &mut |lsn, held| {
+        let mut last = self.read_at_lsn(Lsn(id.0)).map(|held| (Lsn(id.0), held));
+        self.for_each_match(&LookupQuery::Id(id), &is_rescheduled, &mut |lsn, held| {
             last = Some((lsn, held));
             true
         })?;
@@ -302,8 +307,8 @@ impl Finder {
     }
 
     /// Reads the message whose record starts at `lsn`.
-    fn at(&self, lsn: Lsn) -> Option<Held> {
-        let (seq, offset) = self.files.format.place(lsn);
+    fn read_at_lsn(&self, lsn: Lsn) -> Option<Held> {
+        let (seq, offset) = self.files.format.locate(lsn);
         let segment = self.files.segments.get(seq)?;
         let mut start = [0; HEADER_LEN];
         segment.read_at(&mut start, offset).ok()?;
@@ -314,20 +319,20 @@ impl Finder {
 
     fn read(&self, segment: &Segment, lsn: Lsn, len: u32) -> Option<Held> {
         let mut bytes = vec![0; len as usize];
-        segment.read_at(&mut bytes, self.files.format.place(lsn).1).ok()?;
+        segment.read_at(&mut bytes, self.files.format.locate(lsn).1).ok()?;
         let bytes = Bytes::from(bytes);
-        let record = Codec::new(self.files.format.store_id).check(&bytes, lsn).ok()?;
-        record.is_message().then(|| record.held(&bytes).ok())?
+        let record = RecordCodec::new(self.files.format.store_id).check(&bytes, lsn).ok()?;
+        record.is_message().then(|| record.decode_message(&bytes).ok())?
     }
 
-    fn in_log(
+    fn search_log(
         &self,
-        wanted: &Wanted,
+        query: &LookupQuery,
         limit: usize,
     ) -> Result<BTreeMap<TimerId, Found>, LookupError> {
         let mut found = BTreeMap::new();
-        self.each_hit(wanted, &|_| true, &mut |lsn, held| {
-            add(&mut found, Found::new(held, lsn));
+        self.for_each_match(query, &|_| true, &mut |lsn, held| {
+            insert_latest(&mut found, Found::new(held, lsn));
             found.len() < limit
         })?;
         Ok(found)
@@ -335,31 +340,33 @@ impl Finder {
 
     /// Calls `visit` with the matches in the segments selected by `include`, in LSN order, until it
     /// returns `false`.
-    fn each_hit(
+    fn for_each_match(
         &self,
-        wanted: &Wanted,
-        are: &dyn Fn(&Segment) -> bool,
-        each: &mut dyn FnMut(Lsn, Held) -> bool,
+        query: &LookupQuery,
+        include: &dyn Fn(&Segment) -> bool,
+        visit: &mut dyn FnMut(Lsn, Held) -> bool,
     ) -> Result<(), LookupError> {
         // Search the active segment first, so that a concurrent rollover hides no message.
-        let names = |topics: &[Bytes]| wanted.names(topics.iter().map(|topic| &topic[..]));
-        let (open, last) =
-            self.growing.find(&self.files.segments, |topics| names(topics).into_iter().collect());
-        for seq in self.files.segments.numbers().into_iter().filter(|seq| *seq <= open) {
+        let hashes = |topics: &[Bytes]| query.hashes(topics.iter().map(|topic| &topic[..]));
+        let (active, active_offsets) = self
+            .active_index
+            .find(&self.files.segments, |topics| hashes(topics).into_iter().collect());
+        for seq in self.files.segments.numbers().into_iter().filter(|seq| *seq <= active) {
             // If the segment has just been removed, its pending messages are in slot files.
-            let Some(segment) = self.files.segments.get(seq).filter(|segment| are(segment)) else {
+            let Some(segment) = self.files.segments.get(seq).filter(|segment| include(segment))
+            else {
                 continue;
             };
-            let here = if seq == open {
-                last.clone()
+            let offsets = if seq == active {
+                active_offsets.clone()
             } else {
-                let known = self.names_in(&segment)?;
-                known.find(names(&known.topics).into_iter())
+                let index = self.sealed_index(&segment)?;
+                index.find(hashes(&index.topics).into_iter())
             };
-            for offset in here {
+            for offset in offsets {
                 let lsn = self.files.format.lsn(seq, offset.into());
-                let held = self.at(lsn).filter(|held| wanted.is(held));
-                if held.is_some_and(|held| !each(lsn, held)) {
+                let held = self.read_at_lsn(lsn).filter(|held| query.matches(held));
+                if held.is_some_and(|held| !visit(lsn, held)) {
                     return Ok(());
                 }
             }
@@ -368,26 +375,26 @@ impl Finder {
     }
 
     /// Returns the key hashes of a sealed segment.
-    fn names_in(&self, segment: &Segment) -> Result<Arc<Names>, LookupError> {
-        if let Some(names) = self.full.get(segment.seq) {
-            return Ok(names);
+    fn sealed_index(&self, segment: &Segment) -> Result<Arc<SealedKeyIndex>, LookupError> {
+        if let Some(index) = self.sealed_indexes.get(segment.seq) {
+            return Ok(index);
         }
         let contents = contents_of(&self.files.log_dir, segment, None, &self.files.format);
-        let names = Names::of(&contents.map_err(|err| unreadable(&err))?);
-        let is_there = |seq| self.files.segments.get(seq).is_some();
-        Ok(self.full.keep(segment.seq, names, is_there))
+        let index = SealedKeyIndex::of(&contents.map_err(|err| lookup_io_error(&err))?);
+        let exists = |seq| self.files.segments.get(seq).is_some();
+        Ok(self.sealed_indexes.insert(segment.seq, index, exists))
     }
 }
 
 /// Inserts a match, keeping only the latest record of each message.
-fn add(found: &mut BTreeMap<TimerId, Found>, one: Found) {
-    let known = found.get(&one.held.id).is_some_and(|known| known.lsn >= one.lsn);
+fn insert_latest(found: &mut BTreeMap<TimerId, Found>, candidate: Found) {
+    let known = found.get(&candidate.held.id).is_some_and(|known| known.lsn >= candidate.lsn);
     if !known {
-        found.insert(one.held.id, one);
+        found.insert(candidate.held.id, candidate);
     }
 }
 
-pub(super) fn unreadable(err: &io::Error) -> LookupError {
+pub(super) fn lookup_io_error(err: &io::Error) -> LookupError {
     tracing::error!(%err, "message lookup failed");
     LookupError::Io(err.to_string())
 }

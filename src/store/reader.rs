@@ -19,96 +19,96 @@ use tokio::sync::oneshot;
 use super::error::ReadError;
 use super::far::slot_path;
 use super::log::lock_and_format::Format;
-use super::log::record::{ALIGN, Codec};
+use super::log::record::{ALIGN, RecordCodec};
 use super::log::segment::{Segment, SegmentSeq, log_path};
 use super::log::segments::Segments;
 use super::message::{Due, Held};
-use super::near::relocated::Moved;
+use super::near::relocated::Relocations;
 use super::thread::spawn;
-use crate::disk::want;
+use crate::disk::prefetch;
 
 /// Up to this many cached records are read on the calling thread, which is cheaper than waking a
 /// reader. Larger requests are offloaded, because the caller is busy then.
-const FEW: usize = 4;
+const MAX_INLINE_READS: usize = 4;
 /// One thread can wait for the disk while the other serves cached reads.
-const THREADS: usize = 2;
+const READER_THREADS: usize = 2;
 /// Records at most this far apart are read with one system call.
-const GAP: u64 = 4 << 10;
+const MAX_GAP_BYTES: u64 = 4 << 10;
 /// Size limit of one read, unless a single record is larger.
-const RUN: u64 = 256 << 10;
+const MAX_RUN_BYTES: u64 = 256 << 10;
 
 /// The result for each entry, in request order.
-pub(super) type Outcome = Vec<(Due, Result<Held, ReadError>)>;
+pub(super) type ReadResults = Vec<(Due, Result<Held, ReadError>)>;
 
-struct Job {
+struct ReadJob {
     dues: Vec<Due>,
-    reply: oneshot::Sender<Outcome>,
+    reply: oneshot::Sender<ReadResults>,
 }
 
 /// The handle to the reader threads, which exit when it is dropped.
 pub(super) struct Reader {
-    source: Source,
-    jobs: Arc<Jobs>,
+    source: RecordFiles,
+    jobs: Arc<ReadQueue>,
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.jobs.waiting.lock().ended = true;
-        self.jobs.bell.notify_all();
+        self.jobs.state.lock().closed = true;
+        self.jobs.available.notify_all();
     }
 }
 
 /// Queued reads. This wakes one thread per job; a shared channel receiver would wake two, one for
 /// the job and one for the receiver's lock.
 #[derive(Default)]
-struct Jobs {
-    waiting: Mutex<Queue>,
-    bell: Condvar,
+struct ReadQueue {
+    state: Mutex<QueueState>,
+    available: Condvar,
 }
 
 #[derive(Default)]
-struct Queue {
-    jobs: VecDeque<Job>,
-    ended: bool,
+struct QueueState {
+    jobs: VecDeque<ReadJob>,
+    closed: bool,
 }
 
-impl Jobs {
-    fn push(&self, job: Job) {
-        self.waiting.lock().jobs.push_back(job);
-        self.bell.notify_one();
+impl ReadQueue {
+    fn push(&self, job: ReadJob) {
+        self.state.lock().jobs.push_back(job);
+        self.available.notify_one();
     }
 
     /// Waits for the next job. Returns `None` once the queue is closed and empty.
-    fn pop(&self) -> Option<Job> {
-        let mut waiting = self.waiting.lock();
+    fn pop(&self) -> Option<ReadJob> {
+        let mut state = self.state.lock();
         loop {
-            if let Some(job) = waiting.jobs.pop_front() {
+            if let Some(job) = state.jobs.pop_front() {
                 return Some(job);
             }
-            if waiting.ended {
+            if state.closed {
                 return None;
             }
-            self.bell.wait(&mut waiting);
+            self.available.wait(&mut state);
         }
     }
 }
 
 /// Locates and reads records in segments and slot files.
 #[derive(Clone)]
-pub(super) struct Source {
+pub(super) struct RecordFiles {
     pub(super) log_dir: PathBuf,
     pub(super) far_dir: PathBuf,
     pub(super) format: Format,
     pub(super) segments: Arc<Segments>,
-    pub(super) moved: Arc<Moved>,
+    pub(super) relocated: Arc<Relocations>,
     /// Counts corrupt records.
-    pub(super) damaged: Counter,
+    pub(super) corrupt_count: Counter,
 }
 
 impl Reader {
-    pub(super) fn start(source: &Source) -> io::Result<Self> {
-        let jobs = Arc::new(Jobs::default());
-        for _ in 0..THREADS {
+    pub(super) fn start(source: &RecordFiles) -> io::Result<Self> {
+        let jobs = Arc::new(ReadQueue::default());
+        for _ in 0..READER_THREADS {
             let (source, jobs) = (source.clone(), Arc::clone(&jobs));
             spawn("store-reader", move || source.run(&jobs))?;
         }
@@ -116,18 +116,18 @@ impl Reader {
     }
 
     /// Reads all of `dues`. Returns `None` if the threads have exited.
-    pub(super) async fn read(&self, dues: Vec<Due>) -> Option<Outcome> {
-        if let Some(cached) = self.source.read_few(&dues) {
+    pub(super) async fn read(&self, dues: Vec<Due>) -> Option<ReadResults> {
+        if let Some(cached) = self.source.read_inline(&dues) {
             return Some(cached);
         }
         let (reply, outcome) = oneshot::channel();
-        self.jobs.push(Job { dues, reply });
+        self.jobs.push(ReadJob { dues, reply });
         outcome.await.ok()
     }
 }
 
-impl Source {
-    fn run(&self, jobs: &Jobs) {
+impl RecordFiles {
+    fn run(&self, jobs: &ReadQueue) {
         while let Some(job) = jobs.pop() {
             // The caller may have stopped waiting.
             drop(job.reply.send(self.read(job.dues)));
@@ -135,38 +135,41 @@ impl Source {
     }
 
     /// Prefetches the records of messages that are due soon into the page cache.
-    pub(super) fn read_ahead(&self, coming: &Receiver<Vec<Due>>) {
-        for dues in coming {
-            let dues: Vec<_> = dues.into_iter().map(|due| self.moved.find(due)).collect();
+    pub(super) fn read_ahead(&self, upcoming: &Receiver<Vec<Due>>) {
+        for dues in upcoming {
+            let dues: Vec<_> = dues.into_iter().map(|due| self.relocated.resolve(due)).collect();
             let (_, runs) = self.plan(&dues);
             for runs in runs.chunk_by(|a, b| a.file == b.file) {
                 if let Some(open) = self.open(runs[0].file) {
-                    runs.iter().for_each(|run| open.want(run.start, run.len));
+                    runs.iter().for_each(|run| open.prefetch(run.start, run.len));
                 }
             }
         }
     }
 
     /// Reads a few timerlog records without blocking. Returns `None` unless all are cached.
-    fn read_few(&self, dues: &[Due]) -> Option<Outcome> {
-        let read = |asked: &Due| {
-            let due = self.moved.find(*asked);
-            let (Body::Segment(seq), start) = self.place(due) else { return None };
+    fn read_inline(&self, dues: &[Due]) -> Option<ReadResults> {
+        let read = |requested: &Due| {
+            let due = self.relocated.resolve(*requested);
+            let (RecordFileId::Segment(seq), start) = self.locate(due) else { return None };
             let record =
-                Open::Segment(self.segments.get(seq)?).read_cached(start, due.len.into())?;
-            Some((*asked, self.held(&Codec::new(self.format.store_id), &record, 0, due)))
+                OpenFile::Segment(self.segments.get(seq)?).read_cached(start, due.len.into())?;
+            Some((
+                *requested,
+                self.decode(&RecordCodec::new(self.format.store_id), &record, 0, due),
+            ))
         };
-        if dues.len() <= FEW { dues.iter().map(read).collect() } else { None }
+        if dues.len() <= MAX_INLINE_READS { dues.iter().map(read).collect() } else { None }
     }
 
-    fn read(&self, dues: Vec<Due>) -> Outcome {
-        let asked = dues;
-        let dues: Vec<_> = asked.iter().map(|due| self.moved.find(*due)).collect();
+    fn read(&self, dues: Vec<Due>) -> ReadResults {
+        let requested = dues;
+        let dues: Vec<_> = requested.iter().map(|due| self.relocated.resolve(*due)).collect();
         let (order, runs) = self.plan(&dues);
         let mut outcome: Vec<_> = dues.iter().map(|_| None).collect();
-        let mut take = |run: &Run, open: &Open, bytes: io::Result<Bytes>| {
-            for &i in &order[run.of.clone()] {
-                outcome[i] = Some(self.take(dues[i], run, open, &bytes));
+        let mut take = |run: &ReadRun, open: &OpenFile, bytes: io::Result<Bytes>| {
+            for &i in &order[run.indexes.clone()] {
+                outcome[i] = Some(self.decode_from_run(dues[i], run, open, &bytes));
             }
         };
         let mut cold = Vec::new();
@@ -184,131 +187,141 @@ impl Source {
             take(&run, &open, open.read(run.start, run.len));
         }
         let read = dues.iter().zip(outcome);
-        let read = read.map(|(due, read)| read.unwrap_or_else(|| Err(self.gone(*due))));
-        asked.into_iter().zip(read).collect()
+        let read = read.map(|(due, read)| read.unwrap_or_else(|| Err(self.missing_error(*due))));
+        requested.into_iter().zip(read).collect()
     }
 
     /// Returns the indexes of `dues` in file order, and merges neighboring records into runs.
-    fn plan(&self, dues: &[Due]) -> (Vec<usize>, Vec<Run>) {
+    fn plan(&self, dues: &[Due]) -> (Vec<usize>, Vec<ReadRun>) {
         let mut order: Vec<usize> = (0..dues.len()).collect();
-        order.sort_unstable_by_key(|i| self.place(dues[*i]));
-        let mut runs: Vec<Run> = Vec::new();
+        order.sort_unstable_by_key(|i| self.locate(dues[*i]));
+        let mut runs: Vec<ReadRun> = Vec::new();
         for (at, i) in order.iter().enumerate() {
-            let (file, start) = self.place(dues[*i]);
+            let (file, start) = self.locate(dues[*i]);
             let end = start + u64::from(dues[*i].len);
             match runs.last_mut() {
-                Some(run) if run.takes(file, start, end) => {
+                Some(run) if run.can_extend(file, start, end) => {
                     run.len = end - run.start;
-                    run.of.end = at + 1;
+                    run.indexes.end = at + 1;
                 }
-                _ => runs.push(Run { file, start, len: end - start, of: at..at + 1 }),
+                _ => runs.push(ReadRun { file, start, len: end - start, indexes: at..at + 1 }),
             }
         }
         (order, runs)
     }
 
     /// File and offset of a record.
-    fn place(&self, due: Due) -> (Body, u64) {
+    fn locate(&self, due: Due) -> (RecordFileId, u64) {
         if due.home.is_log() {
-            let (seq, offset) = self.format.place(due.lsn);
-            (Body::Segment(seq), offset)
+            let (seq, offset) = self.format.locate(due.lsn);
+            (RecordFileId::Segment(seq), offset)
         } else {
-            (Body::Slot(due.home.file), u64::from(due.home.at) * ALIGN as u64)
+            (RecordFileId::Slot(due.home.file), u64::from(due.home.scaled_offset) * ALIGN as u64)
         }
     }
 
     /// Decodes one record from the result of reading its run.
-    fn take(
+    fn decode_from_run(
         &self,
         due: Due,
-        run: &Run,
-        open: &Open,
+        run: &ReadRun,
+        open: &OpenFile,
         bytes: &io::Result<Bytes>,
     ) -> Result<Held, ReadError> {
-        let codec = Codec::new(self.format.store_id);
-        let at = self.place(due).1;
+        let codec = RecordCodec::new(self.format.store_id);
+        let at = self.locate(due).1;
         match bytes {
-            Ok(bytes) => self.held(&codec, bytes, at - run.start, due),
+            Ok(bytes) => self.decode(&codec, bytes, at - run.start, due),
             // Retry this record alone, so that a bad sector does not fail its neighbors.
             Err(_) => match open.read(at, due.len.into()) {
-                Ok(bytes) => self.held(&codec, &bytes, 0, due),
-                Err(err) => Err(self.io(due, &err)),
+                Ok(bytes) => self.decode(&codec, &bytes, 0, due),
+                Err(err) => Err(self.io_error(due, &err)),
             },
         }
     }
 
-    fn open(&self, file: Body) -> Option<Open> {
+    fn open(&self, file: RecordFileId) -> Option<OpenFile> {
         match file {
-            Body::Segment(seq) => self.segments.get(seq).map(Open::Segment),
+            RecordFileId::Segment(seq) => self.segments.get(seq).map(OpenFile::Segment),
             // Not cached: few are read at a time, and an open handle would delay freeing the file.
-            Body::Slot(number) => File::open(slot_path(&self.far_dir, number)).ok().map(Open::Slot),
+            RecordFileId::Slot(number) => {
+                File::open(slot_path(&self.far_dir, number)).ok().map(OpenFile::Slot)
+            }
         }
     }
 
-    fn held(&self, codec: &Codec, bytes: &Bytes, at: u64, due: Due) -> Result<Held, ReadError> {
+    fn decode(
+        &self,
+        codec: &RecordCodec,
+        bytes: &Bytes,
+        at: u64,
+        due: Due,
+    ) -> Result<Held, ReadError> {
         let start = usize::try_from(at).unwrap_or(usize::MAX);
         let record = bytes.get(start..).unwrap_or_default();
         codec
             .check(record, due.lsn)
-            .and_then(|record| record.held(bytes))
-            .map_err(|invalid| self.damaged(due, invalid.why()))
+            .and_then(|record| record.decode_message(bytes))
+            .map_err(|invalid| self.corrupt_error(due, invalid.reason()))
     }
 
-    fn damaged(&self, due: Due, why: &'static str) -> ReadError {
-        self.damaged.inc();
-        let (file, offset) = self.place(due);
+    fn corrupt_error(&self, due: Due, why: &'static str) -> ReadError {
+        self.corrupt_count.inc();
+        let (file, offset) = self.locate(due);
         ReadError::Damaged { file: self.path(file), offset, why }
     }
 
-    fn io(&self, due: Due, err: &io::Error) -> ReadError {
+    fn io_error(&self, due: Due, err: &io::Error) -> ReadError {
         if err.kind() == io::ErrorKind::UnexpectedEof {
-            return self.damaged(due, "the file is truncated");
+            return self.corrupt_error(due, "the file is truncated");
         }
-        let (file, offset) = self.place(due);
+        let (file, offset) = self.locate(due);
         ReadError::Io { file: self.path(file), offset, why: err.to_string() }
     }
 
-    fn gone(&self, due: Due) -> ReadError {
-        self.damaged(due, "the file is missing or cannot be opened")
+    fn missing_error(&self, due: Due) -> ReadError {
+        self.corrupt_error(due, "the file is missing or cannot be opened")
     }
 
-    fn path(&self, file: Body) -> PathBuf {
+    fn path(&self, file: RecordFileId) -> PathBuf {
         match file {
-            Body::Segment(seq) => log_path(&self.log_dir, seq),
-            Body::Slot(number) => slot_path(&self.far_dir, number),
+            RecordFileId::Segment(seq) => log_path(&self.log_dir, seq),
+            RecordFileId::Slot(number) => slot_path(&self.far_dir, number),
         }
     }
 }
 
 /// Neighboring records that are read with one system call.
-struct Run {
-    file: Body,
+struct ReadRun {
+    file: RecordFileId,
     start: u64,
     len: u64,
     /// Their indexes in the list sorted by file order.
-    of: Range<usize>,
+    indexes: Range<usize>,
 }
 
-impl Run {
+impl ReadRun {
     /// Whether the next record in file order can join this run.
-    fn takes(&self, file: Body, start: u64, end: u64) -> bool {
-        file == self.file && start <= self.start + self.len + GAP && end - self.start <= RUN
+    fn can_extend(&self, file: RecordFileId, start: u64, end: u64) -> bool {
+        file == self.file
+            && start <= self.start + self.len + MAX_GAP_BYTES
+            && end - self.start <= MAX_RUN_BYTES
     }
 }
 
 /// Identifies a file that contains records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Body {
+enum RecordFileId {
     Segment(SegmentSeq),
     Slot(u32),
 }
 
-enum Open {
+enum OpenFile {
     Segment(Arc<Segment>),
     Slot(File),
 }
 
-impl Open {
+impl OpenFile {
     fn file(&self) -> &File {
         match self {
             Self::Segment(segment) => &segment.file,
@@ -324,12 +337,12 @@ impl Open {
         if read.is_ok_and(|read| read == bytes.len()) {
             return Some(bytes.freeze());
         }
-        self.want(offset, len);
+        self.prefetch(offset, len);
         None
     }
 
-    fn want(&self, offset: u64, len: u64) {
-        want(self.file(), offset, len);
+    fn prefetch(&self, offset: u64, len: u64) {
+        prefetch(self.file(), offset, len);
     }
 
     fn read(&self, offset: u64, len: u64) -> io::Result<Bytes> {
@@ -347,13 +360,13 @@ mod tests {
 
     /// On a file system without `RWF_NOWAIT`, every cached read is a miss.
     #[test]
-    fn what_has_left_memory_is_read_from_disk() {
+    fn reads_uncached_data_from_disk() {
         let file = tempfile::tempfile().unwrap();
         let bytes: Vec<u8> = (0..1u32 << 16).flat_map(u32::to_le_bytes).collect();
         file.write_all_at(&bytes, 0).unwrap();
         file.sync_all().unwrap();
         fadvise(&file, 0, None, Advice::DontNeed).unwrap();
-        let open = Open::Slot(file);
+        let open = OpenFile::Slot(file);
         for (start, len) in [(0, 100), (70_001, 9_000), (200_000, 62_144)] {
             let expected = &bytes[start..start + len];
             let (start, len) = (start as u64, len as u64);

@@ -12,20 +12,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::corruption::SET_ASIDE;
+use super::corruption::ACTION_SKIPPED;
 use super::error::OpenError;
 use super::far::{self, Checkpoint};
-use super::level::{Fresh, Level};
-use super::log::completions::{Ends, Told};
+use super::level::{Level, UncopiedMessage};
+use super::log::completions::{CompletionTracker, SegmentMessages};
 use super::log::lock_and_format::Format;
-use super::log::record::Codec;
-use super::log::scan::{Scan, scan};
+use super::log::record::RecordCodec;
+use super::log::scan::{SegmentScan, scan};
 use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
-use super::log::segment_index::{Contents, Entry};
+use super::log::segment_index::{SegmentContents, SegmentEntry};
 use super::log::segments::Segments;
-use super::log::timerlog::{Live, Recovered};
+use super::log::timerlog::{RecoveredLog, SegmentUsage};
 use super::message::{Due, Home, Lsn};
-use super::near::lane_ids::Lanes;
+use super::near::lane_ids::LaneIds;
 use crate::clock::Clock;
 use crate::disk::Disk;
 
@@ -45,11 +45,11 @@ pub struct Recovery {
 }
 
 /// The store's initial state after recovery.
-pub(super) struct Found {
-    pub(super) recovered: Recovered,
+pub(super) struct RecoveredStore {
+    pub(super) recovered: RecoveredLog,
     pub(super) segments: Segments,
     pub(super) dues: Vec<Due>,
-    pub(super) far: far::Found,
+    pub(super) far: far::RecoveredFar,
     pub(super) report: Recovery,
 }
 
@@ -60,31 +60,31 @@ pub(super) struct Recoverer<'a> {
     pub(super) format: Format,
     pub(super) disk: &'a Disk,
     pub(super) clock: &'a dyn Clock,
-    pub(super) lanes: &'a Lanes,
+    pub(super) lanes: &'a LaneIds,
     /// Whether an earlier startup completed in this directory.
     pub(super) was_used: bool,
 }
 
 /// The state accumulated from the segments read so far.
 #[derive(Default)]
-struct Progress {
+struct RecoveryProgress {
     segments: Segments,
-    live: BTreeMap<SegmentSeq, Live>,
+    usage: BTreeMap<SegmentSeq, SegmentUsage>,
     dues: Vec<Due>,
-    far: far::Found,
+    far: far::RecoveredFar,
     report: Recovery,
 }
 
 impl Recoverer<'_> {
-    pub(super) fn recover(&self) -> Result<Found, OpenError> {
+    pub(super) fn recover(&self) -> Result<RecoveredStore, OpenError> {
         let start = self.clock.monotonic();
         let mut seqs =
             segment::list(self.log_dir).map_err(OpenError::io("cannot list", self.log_dir))?;
-        let mut progress = Progress::default();
+        let mut progress = RecoveryProgress::default();
         if seqs.is_empty() && self.was_used {
             self.report_missing(self.log_dir, &mut progress);
         }
-        self.look_beside(&seqs, &mut progress)?;
+        self.check_stray_files(&seqs, &mut progress)?;
         self.read_checkpoint(&seqs, &mut progress)?;
         let mut open = self.open_segment(&mut seqs, &mut progress)?;
         let used = !seqs.is_empty() || !open.1.is_empty();
@@ -92,17 +92,17 @@ impl Recoverer<'_> {
             self.report_missing(&log_path(self.log_dir, last), &mut progress);
         }
         if self.format.lsn(open.0.seq, open.1.end) < progress.far.checkpoint.position {
-            open = self.behind_checkpoint(&open.0, &mut seqs, &mut progress)?;
+            open = self.skip_past_checkpoint(&open.0, &mut seqs, &mut progress)?;
         }
         let (open, contents) = open;
         open.rescheduled.store(contents.rescheduled, Ordering::Release);
         self.report_gaps(&seqs, open.seq, &mut progress);
         let oldest = seqs.first().copied().unwrap_or(open.seq);
-        let mut ends = Ends::new(self.format, oldest);
-        self.take_pending(open.seq, &contents, &mut ends, &mut progress);
+        let mut tracker = CompletionTracker::new(self.format, oldest);
+        self.add_pending(open.seq, &contents, &mut tracker, &mut progress);
         for (done, seq) in seqs.iter().rev().enumerate() {
-            let (segment, contents) = self.sealed(*seq, &mut progress)?;
-            self.take_pending(*seq, &contents, &mut ends, &mut progress);
+            let (segment, contents) = self.open_sealed(*seq, &mut progress)?;
+            self.add_pending(*seq, &contents, &mut tracker, &mut progress);
             segment.rescheduled.store(contents.rescheduled, Ordering::Release);
             progress.segments.insert(Arc::new(segment));
             if done % 64 == 63 {
@@ -111,12 +111,12 @@ impl Recoverer<'_> {
         }
         progress.segments.insert(Arc::clone(&open));
         progress.report.segments = progress.segments.len() as u64;
-        progress.far.fresh.sort_unstable_by_key(Fresh::lsn);
+        progress.far.uncopied.sort_unstable_by_key(UncopiedMessage::lsn);
         progress.far.position = self.format.lsn(open.seq, contents.end);
         progress.far.oldest = self.format.lsn(oldest, 0);
         progress.report.took = self.clock.monotonic().saturating_sub(start);
-        Ok(Found {
-            recovered: Recovered { open, contents, live: progress.live },
+        Ok(RecoveredStore {
+            recovered: RecoveredLog { open, contents, usage: progress.usage },
             segments: progress.segments,
             dues: progress.dues,
             far: progress.far,
@@ -127,17 +127,17 @@ impl Recoverer<'_> {
     fn read_checkpoint(
         &self,
         seqs: &[SegmentSeq],
-        progress: &mut Progress,
+        progress: &mut RecoveryProgress,
     ) -> Result<(), OpenError> {
-        let mut bad = |path: &Path, reason: &str| {
+        let mut on_corruption = |path: &Path, reason: &str| {
             progress.report.damaged += 1;
             tracing::error!(file = %path.display(), reason, "ignoring a corrupt checkpoint");
         };
-        let checkpoint = Checkpoint::read(self.far_dir, &self.format, &mut bad)
+        let checkpoint = Checkpoint::read(self.far_dir, &self.format, &mut on_corruption)
             .map_err(OpenError::io("cannot read the checkpoints in", self.far_dir))?;
         progress.far.checkpoint = match checkpoint {
             Some(checkpoint) => checkpoint,
-            None if segment::are_all(seqs, &self.format) && !self.has_far_files()? => {
+            None if segment::has_first_segment(seqs, &self.format) && !self.has_far_files()? => {
                 Checkpoint::default()
             }
             None => return Err(OpenError::NoCheckpoint(self.far_dir.to_path_buf())),
@@ -147,7 +147,7 @@ impl Recoverer<'_> {
 
     /// Whether slot or checkpoint files exist, which proves that a checkpoint was once written.
     fn has_far_files(&self) -> Result<bool, OpenError> {
-        let slots = far::unnamed(self.far_dir, &Checkpoint::default())
+        let slots = far::unreferenced_files(self.far_dir, &Checkpoint::default())
             .map_err(OpenError::io("cannot list", self.far_dir))?;
         let slots = slots.iter().filter(|path| path.extension().is_some_and(|kind| kind == "slot"));
         let mut checkpoints = Checkpoint::paths(self.far_dir).into_iter();
@@ -155,19 +155,23 @@ impl Recoverer<'_> {
     }
 
     /// Reports indexes whose segment is missing, and removes leftover temporary files.
-    fn look_beside(&self, seqs: &[SegmentSeq], progress: &mut Progress) -> Result<(), OpenError> {
-        let beside = segment::beside(self.log_dir, seqs)
+    fn check_stray_files(
+        &self,
+        seqs: &[SegmentSeq],
+        progress: &mut RecoveryProgress,
+    ) -> Result<(), OpenError> {
+        let stray = segment::stray_files(self.log_dir, seqs)
             .map_err(OpenError::io("cannot list", self.log_dir))?;
-        for path in beside.unnamed {
+        for path in stray.temporary {
             self.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
         }
-        for index in beside.orphans {
+        for index in stray.orphans {
             self.report_missing(&index.with_extension("log"), progress);
         }
         Ok(())
     }
 
-    fn report_missing(&self, path: &Path, progress: &mut Progress) {
+    fn report_missing(&self, path: &Path, progress: &mut RecoveryProgress) {
         progress.report.damaged += 1;
         tracing::error!(
             file = %path.display(),
@@ -181,29 +185,29 @@ impl Recoverer<'_> {
     fn open_segment(
         &self,
         seqs: &mut Vec<SegmentSeq>,
-        progress: &mut Progress,
-    ) -> Result<(Arc<Segment>, Contents), OpenError> {
+        progress: &mut RecoveryProgress,
+    ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
         let mut blank = None;
         while let Some(last) = seqs.last().copied() {
             if self.index_of(last).is_some() {
                 break;
             }
             let segment = self.open(last)?;
-            let found = self.scan(&segment)?;
-            if found.is_blank() {
+            let scanned = self.scan(&segment)?;
+            if scanned.is_blank() {
                 // Preallocated and never used, or only partially created.
                 let path = log_path(self.log_dir, last);
                 self.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
                 blank = seqs.pop();
                 continue;
             }
-            if found.foreign.is_some() {
+            if scanned.header_error.is_some() {
                 break;
             }
             seqs.pop();
-            self.report_damage(&segment, &found, progress);
-            self.cut(&segment, &found, progress)?;
-            return Ok((Arc::new(segment), found.contents));
+            self.report_corruptions(&segment, &scanned, progress);
+            self.discard_torn_tail(&segment, &scanned, progress)?;
+            return Ok((Arc::new(segment), scanned.contents));
         }
         // Reuse the blank segment's number, so that a gap before it is still detected.
         let next = blank.or(seqs.last().map(|last| last.next())).unwrap_or(self.format.first);
@@ -211,18 +215,18 @@ impl Recoverer<'_> {
         let segment =
             Segment::create(self.log_dir, next, &self.format, self.clock.wall_ms(), self.disk)
                 .map_err(OpenError::io("cannot create", &path))?;
-        Ok((Arc::new(segment), Contents::empty()))
+        Ok((Arc::new(segment), SegmentContents::empty()))
     }
 
     /// Starts a new segment past the checkpoint when the log ends before it, because files are
     /// missing or come from an older backup. LSNs must never be reused: new messages would be
     /// mistaken for those in slot files.
-    fn behind_checkpoint(
+    fn skip_past_checkpoint(
         &self,
         last: &Segment,
         seqs: &mut Vec<SegmentSeq>,
-        progress: &mut Progress,
-    ) -> Result<(Arc<Segment>, Contents), OpenError> {
+        progress: &mut RecoveryProgress,
+    ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
         progress.report.damaged += 1;
         tracing::error!(
             file = %last.path.display(),
@@ -230,42 +234,42 @@ impl Recoverer<'_> {
              backup of the whole directory may still contain them"
         );
         seqs.push(last.seq);
-        let next = self.format.place(progress.far.checkpoint.position).0.next();
+        let next = self.format.locate(progress.far.checkpoint.position).0.next();
         let path = log_path(self.log_dir, next);
         let now_ms = self.clock.wall_ms();
         let segment = Segment::create(self.log_dir, next, &self.format, now_ms, self.disk)
             .map_err(OpenError::io("cannot create", &path))?;
-        Ok((Arc::new(segment), Contents::empty()))
+        Ok((Arc::new(segment), SegmentContents::empty()))
     }
 
     /// Opens a sealed segment and reads its index, rebuilding it if it is missing or corrupt.
-    fn sealed(
+    fn open_sealed(
         &self,
         seq: SegmentSeq,
-        progress: &mut Progress,
-    ) -> Result<(Segment, Contents), OpenError> {
+        progress: &mut RecoveryProgress,
+    ) -> Result<(Segment, SegmentContents), OpenError> {
         let segment = self.open(seq)?;
         if let Some(contents) = self.index_of(seq) {
             let checked = segment.check(&self.format);
             if let Err(why) = checked.map_err(OpenError::io("cannot read", &segment.path))? {
-                self.report_damage(&segment, &Scan::of_foreign(why), progress);
+                self.report_corruptions(&segment, &SegmentScan::from_header_error(why), progress);
             }
             return Ok((segment, contents));
         }
         tracing::warn!(segment = %segment.path.display(), "rebuilding a missing or corrupt index");
-        let mut found = self.scan(&segment)?;
-        found.nothing_is_torn();
-        self.report_damage(&segment, &found, progress);
-        found.contents.settle(seq, &self.format);
+        let mut scanned = self.scan(&segment)?;
+        scanned.treat_as_sealed();
+        self.report_corruptions(&segment, &scanned, progress);
+        scanned.contents.prune(seq, &self.format);
         let path = index_path(self.log_dir, seq);
-        if let Err(err) = self.disk.replace(&path, &found.contents.encode(seq, &self.format)) {
+        if let Err(err) = self.disk.replace(&path, &scanned.contents.encode(seq, &self.format)) {
             tracing::warn!(file = %path.display(), %err, "cannot write a segment's index");
         }
-        Ok((segment, found.contents))
+        Ok((segment, scanned.contents))
     }
 
-    fn index_of(&self, seq: SegmentSeq) -> Option<Contents> {
-        Contents::read(self.log_dir, seq, &self.format)
+    fn index_of(&self, seq: SegmentSeq) -> Option<SegmentContents> {
+        SegmentContents::read(self.log_dir, seq, &self.format)
     }
 
     fn open(&self, seq: SegmentSeq) -> Result<Segment, OpenError> {
@@ -273,23 +277,28 @@ impl Recoverer<'_> {
         Segment::open(self.log_dir, seq).map_err(OpenError::io("cannot open", &path))
     }
 
-    fn scan(&self, segment: &Segment) -> Result<Scan, OpenError> {
+    fn scan(&self, segment: &Segment) -> Result<SegmentScan, OpenError> {
         let bytes = fs::read(&segment.path).map_err(OpenError::io("cannot read", &segment.path))?;
-        let codec = Codec::new(self.format.store_id);
-        let mut found = scan(&Bytes::from(bytes), segment.seq, &self.format, &codec);
+        let codec = RecordCodec::new(self.format.store_id);
+        let mut scanned = scan(&Bytes::from(bytes), segment.seq, &self.format, &codec);
         let checked = segment.check(&self.format);
-        found.foreign = checked.map_err(OpenError::io("cannot read", &segment.path))?.err();
-        Ok(found)
+        scanned.header_error = checked.map_err(OpenError::io("cannot read", &segment.path))?.err();
+        Ok(scanned)
     }
 
-    fn report_damage(&self, segment: &Segment, found: &Scan, progress: &mut Progress) {
-        for damage in &found.damaged {
+    fn report_corruptions(
+        &self,
+        segment: &Segment,
+        scanned: &SegmentScan,
+        progress: &mut RecoveryProgress,
+    ) {
+        for corruption in &scanned.corruptions {
             progress.report.damaged += 1;
-            damage.log(&segment.path, SET_ASIDE);
+            corruption.log(&segment.path, ACTION_SKIPPED);
         }
     }
 
-    fn report_gaps(&self, seqs: &[SegmentSeq], open: SegmentSeq, progress: &mut Progress) {
+    fn report_gaps(&self, seqs: &[SegmentSeq], open: SegmentSeq, progress: &mut RecoveryProgress) {
         let following = seqs.iter().copied().skip(1).chain([open]);
         for (seq, following) in seqs.iter().zip(following) {
             // A missing segment whose index still exists has already been reported.
@@ -300,83 +309,86 @@ impl Recoverer<'_> {
     }
 
     /// Zeroes a torn tail, so that it can never be mistaken for a record.
-    fn cut(
+    fn discard_torn_tail(
         &self,
         segment: &Segment,
-        found: &Scan,
-        progress: &mut Progress,
+        scanned: &SegmentScan,
+        progress: &mut RecoveryProgress,
     ) -> Result<(), OpenError> {
-        if found.torn == 0 {
+        if scanned.torn == 0 {
             return Ok(());
         }
         let (file, path) = (&segment.file, &segment.path);
         tracing::warn!(
             file = %path.display(),
-            offset = found.contents.end,
-            bytes = found.torn,
+            offset = scanned.contents.end,
+            bytes = scanned.torn,
             "discarding an unfinished write at the end of the timerlog"
         );
-        progress.report.torn_bytes = found.torn;
+        progress.report.torn_bytes = scanned.torn;
         self.disk
-            .zero(file, path, found.contents.end, found.torn)
+            .zero(file, path, scanned.contents.end, scanned.torn)
             .and_then(|()| self.disk.sync(file, path))
             .map_err(OpenError::io("cannot discard the unfinished write in", path))
     }
 
     /// Adds a segment's pending messages. Must be called from the newest segment to the oldest.
-    fn take_pending(
+    fn add_pending(
         &self,
         seq: SegmentSeq,
-        contents: &Contents,
-        ends: &mut Ends,
-        progress: &mut Progress,
+        contents: &SegmentContents,
+        tracker: &mut CompletionTracker,
+        progress: &mut RecoveryProgress,
     ) {
-        let Told { mut pending, ended } = ends.tell(seq, contents);
+        let SegmentMessages { mut pending, completed } = tracker.classify(seq, contents);
         let lsn_of = |offset: u32| self.format.lsn(seq, u64::from(offset));
         let checkpoint = &progress.far.checkpoint;
         // The checkpoint covers the message and does not list it as impossible to copy.
-        let is_filed = |hold: &Entry| checkpoint.has(lsn_of(hold.offset), hold.level);
+        let is_copied = |hold: &SegmentEntry| checkpoint.covers(lsn_of(hold.offset), hold.level);
         let end = self.format.lsn(seq, contents.end);
-        pending.retain(|hold| !is_filed(hold));
-        let (filed, others): (Vec<_>, Vec<_>) =
-            ended.into_iter().partition(|(hold, _)| is_filed(hold));
-        let ended = filed.into_iter().map(|(hold, due_ms)| (due_ms, lsn_of(hold.offset)));
-        let ended: Vec<_> = ended.collect();
-        let unfiled = others.into_iter().filter(|(hold, _)| hold.level != Level::Near);
-        let unfiled: Vec<_> = unfiled.map(|(hold, _)| lsn_of(hold.offset)).collect();
+        pending.retain(|hold| !is_copied(hold));
+        let (copied, others): (Vec<_>, Vec<_>) =
+            completed.into_iter().partition(|(hold, _)| is_copied(hold));
+        let completed = copied.into_iter().map(|(hold, due_ms)| (due_ms, lsn_of(hold.offset)));
+        let completed: Vec<_> = completed.collect();
+        let completed_uncopied = others.into_iter().filter(|(hold, _)| hold.level != Level::Near);
+        let completed_uncopied: Vec<_> =
+            completed_uncopied.map(|(hold, _)| lsn_of(hold.offset)).collect();
         if end > checkpoint.position {
             // Completions before the checkpoint are already in the completed sets.
-            let gone = contents.ended.iter().filter(|(lsn, _)| ends.is_gone(*lsn));
-            progress.far.ended.extend(gone.map(|(lsn, due_ms)| (*due_ms, *lsn)));
+            let reclaimed =
+                contents.completions.iter().filter(|(lsn, _)| tracker.is_reclaimed(*lsn));
+            progress.far.completions.extend(reclaimed.map(|(lsn, due_ms)| (*due_ms, *lsn)));
         }
-        progress.far.ended.extend(ended);
-        progress.far.unfiled.extend(unfiled);
+        progress.far.completions.extend(completed);
+        progress.far.completed_uncopied.extend(completed_uncopied);
         let mut counts = vec![0; contents.lanes.len()];
         for hold in &pending {
             counts[hold.lane as usize] += 1;
         }
         let lanes = contents.lanes.iter().zip(&counts);
-        let ids: Vec<_> =
-            lanes.map(|(key, count)| (*count > 0).then(|| self.lanes.take(key, *count))).collect();
+        let ids: Vec<_> = lanes
+            .map(|(key, count)| (*count > 0).then(|| self.lanes.acquire(key, *count)))
+            .collect();
         for hold in &pending {
             let Some(lane) = ids[hold.lane as usize] else { continue };
             let (lsn, home) = (lsn_of(hold.offset), Home::default());
             let due = Due { due_ms: hold.due_ms, lsn, len: hold.len, lane, home };
-            let is_fresh = hold.level != Level::Near && lsn >= progress.far.checkpoint.position;
-            if is_fresh {
-                progress.far.fresh.push(Fresh { due, level: hold.level });
+            let is_uncopied = hold.level != Level::Near && lsn >= progress.far.checkpoint.position;
+            if is_uncopied {
+                progress.far.uncopied.push(UncopiedMessage { due, level: hold.level });
             } else {
                 progress.dues.push(due);
             }
         }
         let has_far = contents.holds.iter().any(|hold| hold.level != Level::Near);
-        let far_until = if has_far || !contents.ended.is_empty() { end } else { Lsn(0) };
-        let live = Live {
+        let far_until = if has_far || !contents.completions.is_empty() { end } else { Lsn(0) };
+        let usage = SegmentUsage {
             held: contents.held(),
             pending: pending.len() as u64,
             far_until,
-            ..Live::default()
+            ..SegmentUsage::default()
         };
-        progress.live.insert(seq, live);
+        progress.usage.insert(seq, usage);
     }
 }

@@ -63,16 +63,16 @@ fn options(dir: &Path) -> Options {
 }
 
 /// An open store with a manual clock. The test plays the dispatcher.
-struct Rig {
+struct StoreFixture {
     store: Store,
-    due: UnboundedReceiver<Notice>,
-    stops: Stops,
+    notices: UnboundedReceiver<Notice>,
+    stops: OrderGate,
     clock: ManualClock,
     metrics: Metrics,
     recovery: Recovery,
 }
 
-impl Rig {
+impl StoreFixture {
     fn open(options: Options) -> Self {
         Self::start(options, ManualClock::new(NOW))
     }
@@ -85,13 +85,13 @@ impl Rig {
         let metrics = Metrics::new();
         // Start at segment 0, so that ids and file names are predictable.
         let disk = Disk::new(Arc::clone(&options.fault));
-        Format::begin_at_0(&options.dir, options.segment_bytes, &disk);
+        Format::init_at_segment_0(&options.dir, options.segment_bytes, &disk);
         let opening = Store::open(options, Arc::new(clock.clone()), &metrics)?;
         let recovery = opening.recovered.blocking_recv().unwrap()?;
         Ok(Self {
             store: opening.store,
-            due: opening.due,
-            stops: Stops::default(),
+            notices: opening.due,
+            stops: OrderGate::default(),
             clock,
             metrics,
             recovery,
@@ -100,43 +100,43 @@ impl Rig {
 
     /// Holds a message and waits for the result.
     fn hold(&self, hold: Hold) -> Result<TimerId, HoldError> {
-        let (told, outcome) = std::sync::mpsc::channel();
-        self.store.hold(hold, Box::new(move |outcome| told.send(outcome).unwrap()));
+        let (sender, outcome) = std::sync::mpsc::channel();
+        self.store.hold(hold, Box::new(move |outcome| sender.send(outcome).unwrap()));
         outcome.recv().unwrap()
     }
 
     /// Like [`Self::hold`], but returns the detailed outcome.
     fn submit(&self, hold: Hold) -> Outcome {
-        let (told, outcome) = std::sync::mpsc::channel();
-        self.store.submit(hold, Box::new(move |outcome| told.send(outcome).unwrap()));
+        let (sender, outcome) = std::sync::mpsc::channel();
+        self.store.submit(hold, Box::new(move |outcome| sender.send(outcome).unwrap()));
         outcome.recv().unwrap()
     }
 
     /// Waits until the store has released at least `count` due messages.
-    fn due(&mut self, count: usize) -> Vec<Due> {
+    fn wait_due(&mut self, count: usize) -> Vec<Due> {
         let mut all = Vec::new();
         while all.len() < count {
-            let notice = self.due.blocking_recv().unwrap();
-            all.extend(self.told(notice));
+            let notice = self.notices.blocking_recv().unwrap();
+            all.extend(self.handle_notice(notice));
         }
         all
     }
 
     /// Returns the due messages released so far, without waiting.
-    fn has_come(&mut self) -> Vec<Due> {
+    fn poll_due(&mut self) -> Vec<Due> {
         let mut all = Vec::new();
-        while let Ok(notice) = self.due.try_recv() {
-            all.extend(self.told(notice));
+        while let Ok(notice) = self.notices.try_recv() {
+            all.extend(self.handle_notice(notice));
         }
         all
     }
 
-    fn told(&mut self, notice: Notice) -> Vec<Due> {
+    fn handle_notice(&mut self, notice: Notice) -> Vec<Due> {
         match notice {
             Notice::Due(dues) => return dues,
             Notice::Horizon(horizon) => self.stops.set_horizon(horizon),
             Notice::Stop(lane, from) => self.stops.set(lane, from),
-            Notice::Withdraw(wanted) => wanted.answer(Withdrawn::Gone),
+            Notice::Withdraw(withdrawal) => withdrawal.answer(Withdrawn::Gone),
             // Tests of spilling handle this notice themselves.
             Notice::Shed(shed) => shed.give(Vec::new()),
         }
@@ -167,205 +167,206 @@ fn files(dir: &Path, suffix: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_message_comes_back_at_its_time_as_it_was_held() {
+fn releases_a_message_unchanged_at_its_due_time() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
-    let wanted = hold(NOW + 5_000, b"hello");
-    let id = rig.hold(wanted.clone()).unwrap();
-    assert_eq!(rig.store.pending(), 1);
-    rig.clock.set_wall(NOW + 4_999);
-    assert_eq!(rig.has_come(), []);
-    rig.clock.set_wall(NOW + 5_000);
-    let due = rig.due(1)[0];
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let expected = hold(NOW + 5_000, b"hello");
+    let id = fixture.hold(expected.clone()).unwrap();
+    assert_eq!(fixture.store.pending(), 1);
+    fixture.clock.set_wall(NOW + 4_999);
+    assert_eq!(fixture.poll_due(), []);
+    fixture.clock.set_wall(NOW + 5_000);
+    let due = fixture.wait_due(1)[0];
     assert_eq!((due.due_ms, due.lsn.0), (NOW + 5_000, id.0));
-    assert_eq!(*rig.store.lane(due.lane).unwrap(), wanted.lane);
-    let (_, held) = rig.read(vec![due]).remove(0);
+    assert_eq!(*fixture.store.lane(due.lane).unwrap(), expected.lane);
+    let (_, held) = fixture.read(vec![due]).remove(0);
     let held = held.unwrap();
-    assert_eq!((held.id, held.hold), (id, wanted));
-    rig.store.complete(due);
-    rig.close();
+    assert_eq!((held.id, held.hold), (id, expected));
+    fixture.store.complete(due);
+    fixture.close();
 
-    let rig = Rig::open(options(dir.path()));
-    assert_eq!(rig.recovery.pending, 0);
-    assert_eq!(rig.metrics.store_pending.get(), 0);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    assert_eq!(fixture.recovery.pending, 0);
+    assert_eq!(fixture.metrics.store_pending.get(), 0);
+    fixture.close();
 }
 
 #[test]
-fn what_is_not_complete_survives_a_restart_with_its_id_and_time() {
+fn pending_messages_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut ids = BTreeMap::new();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     for i in 0..100 {
         let due_ms = NOW + 60_000 - i * 7;
-        ids.insert(rig.hold(hold(due_ms, &vec![i as u8; 400])).unwrap().0, due_ms);
+        ids.insert(fixture.hold(hold(due_ms, &vec![i as u8; 400])).unwrap().0, due_ms);
     }
-    rig.close();
+    fixture.close();
     assert!(files(dir.path(), ".log").len() > 3, "expected several segments");
 
-    let mut rig = Rig::open(options(dir.path()));
-    assert_eq!((rig.recovery.pending, rig.store.pending()), (100, 100));
-    assert_eq!((rig.recovery.damaged, rig.recovery.torn_bytes), (0, 0));
-    rig.clock.set_wall(NOW + 60_000);
-    let dues = rig.due(100);
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    assert_eq!((fixture.recovery.pending, fixture.store.pending()), (100, 100));
+    assert_eq!((fixture.recovery.damaged, fixture.recovery.torn_bytes), (0, 0));
+    fixture.clock.set_wall(NOW + 60_000);
+    let dues = fixture.wait_due(100);
     assert!(dues.is_sorted(), "expected order by due time, then acceptance");
     let found: BTreeMap<_, _> = dues.iter().map(|due| (due.lsn.0, due.due_ms)).collect();
     assert_eq!(found, ids);
-    for (due, held) in rig.read(dues) {
+    for (due, held) in fixture.read(dues) {
         assert_eq!(held.unwrap().hold.due_ms, due.due_ms);
     }
-    rig.close();
+    fixture.close();
 }
 
 /// Covers sealed segments, the active segment, and messages held after a restart.
 #[test]
-fn an_ordered_lane_is_ordered_after_a_restart_too() {
+fn ordered_lane_keeps_its_order_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let ordered = |due_ms, body: &[u8]| {
         let mut hold = hold(due_ms, body);
         hold.lane.ordered = true;
         hold
     };
-    let mut rig = Rig::open(options(dir.path()));
-    let mut wanted = Vec::new();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let mut expected = Vec::new();
     for i in 0..40u8 {
         let due_ms = NOW + 60_000 - i64::from(i / 10);
-        wanted.push((due_ms, rig.hold(ordered(due_ms, &[i; 900])).unwrap().0));
-        rig.hold(hold(due_ms, b"of the same queue, without an order")).unwrap();
+        expected.push((due_ms, fixture.hold(ordered(due_ms, &[i; 900])).unwrap().0));
+        fixture.hold(hold(due_ms, b"of the same queue, without an order")).unwrap();
         if i == 30 {
-            rig.close();
-            rig = Rig::open(options(dir.path()));
+            fixture.close();
+            fixture = StoreFixture::open(options(dir.path()));
         }
     }
-    rig.close();
+    fixture.close();
     assert!(files(dir.path(), ".idx").len() >= 2, "some messages must be recovered from indexes");
-    wanted.sort_unstable();
+    expected.sort_unstable();
 
-    let mut rig = Rig::open(options(dir.path()));
-    rig.clock.set_wall(NOW + 90_000);
-    let dues = rig.due(80);
-    let is_ordered = |due: &&Due| rig.store.lane(due.lane).unwrap().ordered;
-    let told: Vec<_> = dues.iter().filter(is_ordered).map(|due| (due.due_ms, due.lsn.0)).collect();
-    assert_eq!(told, wanted);
-    let read = rig.read(dues.clone());
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.clock.set_wall(NOW + 90_000);
+    let dues = fixture.wait_due(80);
+    let is_ordered = |due: &&Due| fixture.store.lane(due.lane).unwrap().ordered;
+    let released: Vec<_> =
+        dues.iter().filter(is_ordered).map(|due| (due.due_ms, due.lsn.0)).collect();
+    assert_eq!(released, expected);
+    let read = fixture.read(dues.clone());
     for (due, held) in read {
         let lane = held.unwrap().hold.lane;
-        assert_eq!(*rig.store.lane(due.lane).unwrap(), lane);
-        assert_eq!(lane.ordered, wanted.contains(&(due.due_ms, due.lsn.0)));
+        assert_eq!(*fixture.store.lane(due.lane).unwrap(), lane);
+        assert_eq!(lane.ordered, expected.contains(&(due.due_ms, due.lsn.0)));
     }
-    rig.close();
+    fixture.close();
 }
 
 /// Also checks that foreign files are left alone.
 #[test]
-fn a_directory_keeps_its_segment_size_whatever_a_start_asks_for() {
+fn existing_directory_keeps_its_segment_size() {
     let dir = tempfile::tempdir().unwrap();
     let log_dir = lock_and_format::dir_of(dir.path());
     let mut ids = Vec::new();
     for (start, segment_bytes) in [16 << 10, 1 << 20, 8 << 10].into_iter().enumerate() {
         let mut options = options(dir.path());
         options.segment_bytes = segment_bytes;
-        let rig = Rig::open(options);
-        assert_eq!((rig.recovery.pending, rig.recovery.damaged), (ids.len() as u64, 0));
-        ids.extend((0..40).map(|i| rig.hold(hold(NOW + 60_000, &[i; 900])).unwrap()));
-        rig.close();
+        let fixture = StoreFixture::open(options);
+        assert_eq!((fixture.recovery.pending, fixture.recovery.damaged), (ids.len() as u64, 0));
+        ids.extend((0..40).map(|i| fixture.hold(hold(NOW + 60_000, &[i; 900])).unwrap()));
+        fixture.close();
         std::fs::write(log_dir.join(format!("notes-{start}.txt")), "mine").unwrap();
         std::fs::create_dir(log_dir.join(format!("folder-{start}"))).unwrap();
     }
     for file in files(dir.path(), ".log") {
         assert_eq!(std::fs::metadata(log_dir.join(&file)).unwrap().len(), 16 << 10, "{file}");
     }
-    let mut rig = Rig::open(options(dir.path()));
-    rig.clock.set_wall(NOW + 60_000);
-    assert!(rig.due(ids.len()).iter().map(|due| due.lsn.0).eq(ids.iter().map(|id| id.0)));
-    rig.close();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.clock.set_wall(NOW + 60_000);
+    assert!(fixture.wait_due(ids.len()).iter().map(|due| due.lsn.0).eq(ids.iter().map(|id| id.0)));
+    fixture.close();
     assert_eq!(files(dir.path(), ".txt").len(), 3);
 }
 
 #[test]
-fn finished_segments_go_from_the_oldest_on() {
+fn removes_finished_segments_oldest_first() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
-    let straggler = rig.hold(hold(NOW + 300_000, b"straggler")).unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let straggler = fixture.hold(hold(NOW + 300_000, b"straggler")).unwrap();
     for _ in 0..100 {
-        rig.hold(hold(NOW + 1, &[7; 1000])).unwrap();
+        fixture.hold(hold(NOW + 1, &[7; 1000])).unwrap();
     }
-    rig.clock.set_wall(NOW + 1);
-    for due in rig.due(100) {
-        rig.store.complete(due);
+    fixture.clock.set_wall(NOW + 1);
+    for due in fixture.wait_due(100) {
+        fixture.store.complete(due);
     }
-    rig.close();
+    fixture.close();
     let kept = files(dir.path(), ".log");
     assert!(kept.contains(&"000000000000.log".to_owned()), "{kept:?}");
     assert!(kept.len() > 6, "the straggler must keep all newer segments: {kept:?}");
 
-    let mut rig = Rig::open(options(dir.path()));
-    assert_eq!(rig.recovery.pending, 1);
-    rig.clock.set_wall(NOW + 300_000);
-    let due = rig.due(1)[0];
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    assert_eq!(fixture.recovery.pending, 1);
+    fixture.clock.set_wall(NOW + 300_000);
+    let due = fixture.wait_due(1)[0];
     assert_eq!(due.lsn.0, straggler.0);
-    rig.store.complete(due);
-    rig.close();
+    fixture.store.complete(due);
+    fixture.close();
     // The remaining segment removals finish right after the store closes.
-    let rig = Rig::open(options(dir.path()));
-    assert_eq!(rig.recovery.pending, 0);
-    assert!(rig.recovery.segments <= 2, "{:?}", rig.recovery);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    assert_eq!(fixture.recovery.pending, 0);
+    assert!(fixture.recovery.segments <= 2, "{:?}", fixture.recovery);
+    fixture.close();
 }
 
 #[test]
-fn past_the_near_budget_holds_are_refused_until_some_are_done() {
+fn rejects_holds_while_the_near_budget_is_exhausted() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path());
     options.near_memory = 3 * NEAR_BYTES;
-    let mut rig = Rig::open(options);
+    let mut fixture = StoreFixture::open(options);
     for _ in 0..3 {
-        rig.hold(hold(NOW + 1, b"")).unwrap();
+        fixture.hold(hold(NOW + 1, b"")).unwrap();
     }
-    let refused = rig.hold(hold(NOW + 1, b""));
-    assert_eq!(refused, Err(HoldError::Full { pending: 3, limit: 3 }));
-    rig.clock.set_wall(NOW + 1);
-    for due in rig.due(3) {
-        rig.store.complete(due);
+    let rejected = fixture.hold(hold(NOW + 1, b""));
+    assert_eq!(rejected, Err(HoldError::Full { pending: 3, limit: 3 }));
+    fixture.clock.set_wall(NOW + 1);
+    for due in fixture.wait_due(3) {
+        fixture.store.complete(due);
     }
-    while rig.store.pending() > 0 {
+    while fixture.store.pending() > 0 {
         std::thread::yield_now();
         // Completions are written after 5 ms on the manual clock.
-        rig.clock.advance(Duration::from_millis(5));
+        fixture.clock.advance(Duration::from_millis(5));
     }
-    rig.hold(hold(NOW + 1, b"")).unwrap();
-    rig.close();
+    fixture.hold(hold(NOW + 1, b"")).unwrap();
+    fixture.close();
 }
 
 #[test]
-fn a_record_that_no_segment_could_take_is_refused() {
+fn rejects_a_record_larger_than_a_segment() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let err = rig.hold(hold(NOW + 1, &[0; 16 << 10])).unwrap_err();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let err = fixture.hold(hold(NOW + 1, &[0; 16 << 10])).unwrap_err();
     assert!(matches!(err, HoldError::TooLarge { len, limit } if len > limit), "{err:?}");
-    assert_eq!(rig.store.pending(), 0);
-    rig.hold(hold(NOW + 1, &[0; 15 << 10])).unwrap();
-    rig.hold(hold(NOW + 1, &[0; 15 << 10])).unwrap();
-    rig.close();
+    assert_eq!(fixture.store.pending(), 0);
+    fixture.hold(hold(NOW + 1, &[0; 15 << 10])).unwrap();
+    fixture.hold(hold(NOW + 1, &[0; 15 << 10])).unwrap();
+    fixture.close();
 }
 
 #[test]
-fn holds_are_refused_after_close() {
+fn rejects_holds_after_close() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let store = rig.store.clone();
-    rig.close();
-    let (told, outcome) = std::sync::mpsc::channel();
-    store.hold(hold(NOW, b""), Box::new(move |outcome| told.send(outcome).unwrap()));
+    let fixture = StoreFixture::open(options(dir.path()));
+    let store = fixture.store.clone();
+    fixture.close();
+    let (sender, outcome) = std::sync::mpsc::channel();
+    store.hold(hold(NOW, b""), Box::new(move |outcome| sender.send(outcome).unwrap()));
     assert_eq!(outcome.recv().unwrap(), Err(HoldError::Closed));
 }
 
 #[test]
-fn a_directory_in_use_or_of_a_newer_release_is_left_alone() {
+fn cannot_open_a_locked_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     let clock: Arc<dyn Clock> = Arc::new(ManualClock::new(NOW));
     let second = Store::open(options(dir.path()), Arc::clone(&clock), &Metrics::new());
     assert!(matches!(second.map(|_| ()), Err(OpenError::Locked(_))));
-    rig.close();
+    fixture.close();
 }

@@ -12,13 +12,13 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::clock::EpochMs;
 
 /// Bucket widths. The next larger one is used when there are too many buckets.
-const WIDTHS: [i64; 5] = [10_000, 60_000, 600_000, 3_600_000, 86_400_000];
+const BUCKET_WIDTHS_MS: [i64; 5] = [10_000, 60_000, 600_000, 3_600_000, 86_400_000];
 /// Scanning this many buckets blocks the writer for about 3 ms.
-const MOST: usize = 100_000;
+const MAX_BUCKETS: usize = 100_000;
 
 /// Pending messages by topic and due time.
 #[derive(Debug, Default)]
-pub(crate) struct Sums {
+pub(crate) struct DueHistogram {
     /// Index into [`BUCKET_WIDTHS_MS`].
     width: usize,
     topics: HashMap<Bytes, u32>,
@@ -39,7 +39,7 @@ pub(crate) struct TopicCount {
 
 // === impl DueHistogram ===
 
-impl Sums {
+impl DueHistogram {
     pub(crate) fn add(&mut self, topic: &Bytes, due_ms: EpochMs, count: i64) {
         let topic = match self.topics.get(topic) {
             Some(known) => *known,
@@ -51,32 +51,32 @@ impl Sums {
             }
         };
         self.add_at((topic, due_ms), count);
-        if self.counts.len() > MOST && self.width + 1 < WIDTHS.len() {
+        if self.counts.len() > MAX_BUCKETS && self.width + 1 < BUCKET_WIDTHS_MS.len() {
             self.width += 1;
             let fine = std::mem::take(&mut self.counts);
-            fine.into_iter().for_each(|(place, count)| self.add_at(place, count));
+            fine.into_iter().for_each(|(bucket, count)| self.add_at(bucket, count));
         }
     }
 
     fn add_at(&mut self, (topic, due_ms): (u32, EpochMs), count: i64) {
-        let place = (topic, due_ms - due_ms.rem_euclid(self.width_ms()));
-        let sum = self.counts.entry(place).or_default();
+        let bucket = (topic, due_ms - due_ms.rem_euclid(self.width_ms()));
+        let sum = self.counts.entry(bucket).or_default();
         *sum += count;
         if *sum == 0 {
-            self.counts.remove(&place);
+            self.counts.remove(&bucket);
         }
     }
 
     /// The current bucket width.
     pub(crate) fn width_ms(&self) -> i64 {
-        WIDTHS[self.width]
+        BUCKET_WIDTHS_MS[self.width]
     }
 
-    fn join(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self) {
         self.width = self.width.max(other.width);
-        let topics: HashMap<_, _> = other.topics.iter().map(|(topic, of)| (*of, topic)).collect();
-        for ((of, due_ms), count) in &other.counts {
-            if let Some(topic) = topics.get(of) {
+        let topics: HashMap<_, _> = other.topics.iter().map(|(topic, id)| (*id, topic)).collect();
+        for ((id, due_ms), count) in &other.counts {
+            if let Some(topic) = topics.get(id) {
                 self.add(topic, *due_ms, *count);
             }
         }
@@ -108,12 +108,12 @@ impl Sums {
 
     /// Counts the messages due in each of the consecutive ranges, for one topic or for all.
     pub(crate) fn forecast(&self, topic: Option<&[u8]>, times: &[Range<EpochMs>]) -> Vec<u64> {
-        let wanted = topic.map(|topic| self.topics.get(topic).copied().unwrap_or(u32::MAX));
+        let topic_id = topic.map(|topic| self.topics.get(topic).copied().unwrap_or(u32::MAX));
         let mut sums = vec![0i64; times.len()];
         for ((topic, due_ms), count) in &self.counts {
             let at = times.partition_point(|time| time.end <= *due_ms);
-            let within = times.get(at).is_some_and(|time| time.start < due_ms + self.width_ms());
-            if within && wanted.is_none_or(|wanted| wanted == *topic) {
+            let in_range = times.get(at).is_some_and(|time| time.start < due_ms + self.width_ms());
+            if in_range && topic_id.is_none_or(|topic_id| topic_id == *topic) {
                 sums[at] += count;
             }
         }
@@ -123,46 +123,46 @@ impl Sums {
 
 /// The thread-safe [`DueHistogram`] of a running store.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct TopicCounter {
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    sums: Sums,
+    histogram: DueHistogram,
     /// Whether the baseline has been added.
-    is_whole: bool,
+    has_baseline: bool,
 }
 
 // === impl TopicCounter ===
 
-impl Tally {
+impl TopicCounter {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
     /// Adds `count` at each due time: positive for holds, negative for completions.
-    pub(crate) fn note(&self, topic: &Bytes, dues: impl Iterator<Item = EpochMs>, count: i64) {
+    pub(crate) fn add(&self, topic: &Bytes, dues: impl Iterator<Item = EpochMs>, count: i64) {
         let mut state = self.lock();
-        dues.for_each(|due_ms| state.sums.add(topic, due_ms, count));
+        dues.for_each(|due_ms| state.histogram.add(topic, due_ms, count));
     }
 
     /// Clears the counts. Called when the baseline snapshot is taken.
-    pub(crate) fn begin(&self) {
+    pub(crate) fn reset(&self) {
         *self.lock() = State::default();
     }
 
     /// Adds the messages that were pending at [`TopicCounter::reset`].
-    pub(crate) fn found(&self, sums: &Sums) {
+    pub(crate) fn add_baseline(&self, histogram: &DueHistogram) {
         let mut state = self.lock();
-        state.sums.join(sums);
-        state.is_whole = true;
+        state.histogram.merge(histogram);
+        state.has_baseline = true;
     }
 
     /// Returns `None` until the baseline has been added.
-    pub(crate) fn read<T>(&self, look: impl FnOnce(&Sums) -> T) -> Option<T> {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&DueHistogram) -> T) -> Option<T> {
         let state = self.lock();
-        state.is_whole.then(|| look(&state.sums))
+        state.has_baseline.then(|| read(&state.histogram))
     }
 }
 
@@ -177,19 +177,19 @@ mod tests {
     }
 
     #[test]
-    fn what_has_changed_meanwhile_is_added_to_what_was_read() {
-        let tally = Tally::default();
-        tally.note(&topic("a"), [5 * S].into_iter(), 1);
-        assert_eq!(tally.read(|_| ()), None);
-        tally.begin();
+    fn adds_concurrent_changes_to_the_baseline() {
+        let counter = TopicCounter::default();
+        counter.add(&topic("a"), [5 * S].into_iter(), 1);
+        assert_eq!(counter.read(|_| ()), None);
+        counter.reset();
         // While the baseline is read, one of its messages completes and two new ones arrive.
-        tally.note(&topic("a"), [95 * S].into_iter(), -1);
-        tally.note(&topic("b"), [10 * S, 3 * S].into_iter(), 1);
-        let mut before = Sums::default();
+        counter.add(&topic("a"), [95 * S].into_iter(), -1);
+        counter.add(&topic("b"), [10 * S, 3 * S].into_iter(), 1);
+        let mut before = DueHistogram::default();
         before.add(&topic("a"), 95 * S, 1);
         before.add(&topic("a"), 99 * S, 1);
-        tally.found(&before);
-        let mut topics = tally.read(|sums| sums.topics(10 * S)).unwrap();
+        counter.add_baseline(&before);
+        let mut topics = counter.read(|histogram| histogram.topics(10 * S)).unwrap();
         topics.sort_by(|a, b| a.topic.cmp(&b.topic));
         let count = |name, pending, overdue, next_ms| TopicCount {
             topic: topic(name),
@@ -199,20 +199,26 @@ mod tests {
         };
         assert_eq!(topics, [count("a", 1, 0, 90 * S), count("b", 2, 1, 10 * S)]);
         let times = [0..10 * S, 10 * S..90 * S, 90 * S..200 * S];
-        assert_eq!(tally.read(|sums| sums.forecast(None, &times)), Some(vec![1, 1, 1]));
-        assert_eq!(tally.read(|sums| sums.forecast(Some(b"b"), &times)), Some(vec![1, 1, 0]));
-        assert_eq!(tally.read(|sums| sums.forecast(Some(b"c"), &times)), Some(vec![0, 0, 0]));
+        assert_eq!(counter.read(|histogram| histogram.forecast(None, &times)), Some(vec![1, 1, 1]));
+        assert_eq!(
+            counter.read(|histogram| histogram.forecast(Some(b"b"), &times)),
+            Some(vec![1, 1, 0])
+        );
+        assert_eq!(
+            counter.read(|histogram| histogram.forecast(Some(b"c"), &times)),
+            Some(vec![0, 0, 0])
+        );
     }
 
     #[test]
-    fn many_due_times_are_told_apart_less_finely() {
-        let mut sums = Sums::default();
-        let all = 2 * MOST as i64;
-        (0..all).for_each(|i| sums.add(&topic("a"), i * 10 * S, 1));
-        assert_eq!(sums.width_ms(), 60 * S);
-        assert!(sums.counts.len() <= MOST);
-        assert_eq!(sums.topics(0)[0].pending, all as u64);
-        (0..all).for_each(|i| sums.add(&topic("a"), i * 10 * S, -1));
-        assert_eq!((sums.counts.len(), sums.topics(0).len()), (0, 0));
+    fn widens_buckets_when_there_are_too_many() {
+        let mut histogram = DueHistogram::default();
+        let all = 2 * MAX_BUCKETS as i64;
+        (0..all).for_each(|i| histogram.add(&topic("a"), i * 10 * S, 1));
+        assert_eq!(histogram.width_ms(), 60 * S);
+        assert!(histogram.counts.len() <= MAX_BUCKETS);
+        assert_eq!(histogram.topics(0)[0].pending, all as u64);
+        (0..all).for_each(|i| histogram.add(&topic("a"), i * 10 * S, -1));
+        assert_eq!((histogram.counts.len(), histogram.topics(0).len()), (0, 0));
     }
 }

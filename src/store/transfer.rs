@@ -9,13 +9,13 @@ use super::error::HoldError;
 use super::handle::Store;
 use super::message::{Due, Held, Lsn};
 use super::query::history::{End, History, Identity};
-use super::queues::to_writer::{CommitQueue, Ended, Rescheduled};
+use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
 use super::withdrawn::WithdrawnGuard;
 
 /// A message that is not delivered until it is put back or the store is reopened. Dropping it does
 /// not put it back, because another proxy may have it by then.
 #[must_use]
-pub(crate) struct Taken {
+pub(crate) struct WithdrawnMessage {
     held: Held,
     due: Due,
     /// The length of the record that puts it back.
@@ -28,36 +28,38 @@ pub(crate) struct Taken {
 impl Store {
     /// Waits for the result of a delivery in flight. `None`: the message has completed, or another
     /// request is changing it. `maybe_sent`: a broker may have it already.
-    pub(crate) async fn take_out(
+    pub(crate) async fn withdraw_for_transfer(
         &self,
         lsn: Lsn,
         held: Held,
         maybe_sent: bool,
-    ) -> Result<Option<Taken>, HoldError> {
-        let (id, topic, place) = (held.id, held.hold.lane.topic.clone(), (held.hold.due_ms, lsn));
-        let rewrite = Rewrite::new(held.hold, self.shared.largest_record)?;
+    ) -> Result<Option<WithdrawnMessage>, HoldError> {
+        let (id, topic, position) =
+            (held.id, held.hold.lane.topic.clone(), (held.hold.due_ms, lsn));
+        let rewrite = Rewrite::new(held.hold, self.shared.max_record_bytes)?;
         let (sender, mut receiver) = oneshot::channel();
         let (queue, history) = (Arc::clone(&self.shared.queue), Arc::clone(&self.shared.history));
         let withdrawn = Arc::clone(&self.shared.withdrawn);
-        let then = move |_: &CommitQueue, due, maybe_sent, done: Ended| {
+        let then = move |_: &CommitQueue, due, maybe_sent, done: DurableCallback| {
             let ((hold, len), guard) = (rewrite.finish(maybe_sent), withdrawn.insert(id));
-            let taken = Taken { held: Held { id, hold }, due, len, guard, queue, history };
-            sender.send(taken).unwrap_or_else(Taken::put_back);
+            let message =
+                WithdrawnMessage { held: Held { id, hold }, due, len, guard, queue, history };
+            sender.send(message).unwrap_or_else(WithdrawnMessage::put_back);
             done(Ok(()));
         };
-        self.take_back((id, place), topic, maybe_sent, then).await?;
+        self.withdraw_then((id, position), topic, maybe_sent, then).await?;
         Ok(receiver.try_recv().ok())
     }
 
     /// Writes the history entry of [`WithdrawnMessage::transferred_to`] again.
-    pub(crate) fn note_transferred(&self, held: &Held, proxy: &str) {
+    pub(crate) fn record_transfer(&self, held: &Held, proxy: &str) {
         let mut identity = Identity::of(held);
-        identity.moved_to(proxy);
-        self.shared.history.note(&identity, End::Cancelled);
+        identity.set_transferred(proxy);
+        self.shared.history.record(&identity, End::Cancelled);
     }
 }
 
-impl Taken {
+impl WithdrawnMessage {
     pub(crate) fn held(&self) -> &Held {
         &self.held
     }
@@ -65,18 +67,24 @@ impl Taken {
     /// Completes the message here. It is durable after [`Store::sync`].
     pub(crate) fn transferred_to(self, proxy: &str) {
         let (mut identity, history, guard) = (Identity::of(&self.held), self.history, self.guard);
-        identity.moved_to(proxy);
+        identity.set_transferred(proxy);
         let done = move |result: Result<(), HoldError>| {
             if result.is_ok() {
-                history.note(&identity, End::Cancelled);
+                history.record(&identity, End::Cancelled);
             }
             drop(guard);
         };
-        self.queue.end(self.due, Box::new(done));
+        self.queue.complete_durably(self.due, Box::new(done));
     }
 
     pub(crate) fn put_back(self) {
         let Self { held: Held { id, hold }, due, len, guard, queue, .. } = self;
-        queue.reschedule(Rescheduled { id, due, hold, len, ended: Box::new(|_| drop(guard)) });
+        queue.reschedule(QueuedReschedule {
+            id,
+            due,
+            hold,
+            len,
+            on_durable: Box::new(|_| drop(guard)),
+        });
     }
 }

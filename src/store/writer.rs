@@ -7,66 +7,68 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::counts::Counts;
+use super::counts::PendingCounts;
 use super::error::HoldError;
-use super::free_space::Space;
+use super::free_space::FreeSpace;
 use super::hold_outcome::Outcome;
-use super::level::{Boundaries, Fresh, Level};
-use super::log::record::{COMPLETE_MAX, HEADER_LEN};
+use super::level::{Boundaries, Level, UncopiedMessage};
+use super::log::record::{HEADER_LEN, MAX_COMPLETIONS};
 use super::log::timerlog::{Timerlog, record_len};
 use super::message::{Due, Hold, Home, Lsn, TimerId};
-use super::near::lane_ids::Lanes;
-use super::near::relocated::Moved;
+use super::near::lane_ids::LaneIds;
+use super::near::relocated::Relocations;
 use super::queues::holds::QueuedHold;
-use super::queues::to_far::Inbox;
-use super::queues::to_wheel::Timer;
-use super::queues::to_writer::{CommitQueue, CutFor, Ended, Gather, Order, Work};
+use super::queues::to_far::FarInbox;
+use super::queues::to_wheel::WheelHandle;
+use super::queues::to_writer::{
+    CommitQueue, DurableCallback, Linger, SnapshotPurpose, WriterCommand, WriterWork,
+};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Flush;
 use crate::disk::is_full;
 use crate::metrics::Metrics;
 
 /// An idle log is synced this long after its last write.
-const IDLE_SYNC: Duration = Duration::from_secs(1);
+const IDLE_SYNC_DELAY: Duration = Duration::from_secs(1);
 /// `--flush async`: how long an acknowledged message may be unsynced.
-const ASYNC_SYNC: Duration = Duration::from_millis(500);
+const ASYNC_SYNC_DELAY: Duration = Duration::from_millis(500);
 
 /// The longest time a hold waits for others to share its sync.
-const GATHER: Duration = Duration::from_millis(1);
+const MAX_LINGER: Duration = Duration::from_millis(1);
 
 /// State of the writer thread.
 pub(super) struct Writer {
     pub(super) queue: Arc<CommitQueue>,
     pub(super) log: Timerlog,
-    pub(super) timer: Arc<Timer>,
-    pub(super) lanes: Arc<Lanes>,
-    pub(super) counts: Arc<Counts>,
+    pub(super) timer: Arc<WheelHandle>,
+    pub(super) lanes: Arc<LaneIds>,
+    pub(super) counts: Arc<PendingCounts>,
     pub(super) metrics: Metrics,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) flush: Flush,
-    pub(super) far: Arc<Inbox>,
+    pub(super) far: Arc<FarInbox>,
     pub(super) boundaries: Boundaries,
     /// Far messages and completions to pass to the far thread after the next sync.
-    pub(super) fresh: Vec<Fresh>,
-    pub(super) far_ended: Vec<Due>,
+    pub(super) uncopied: Vec<UncopiedMessage>,
+    pub(super) far_completions: Vec<Due>,
     /// Monotonic time of the oldest write that is not synced.
     pub(super) dirty_since: Option<Duration>,
     /// Completions not written yet. They accumulate here while the disk is full.
-    pub(super) backlog: Vec<Due>,
+    pub(super) completions: Vec<Due>,
     /// Callbacks waiting for completions to be durable.
-    pub(super) ended: Vec<Ended>,
+    pub(super) on_durable: Vec<DurableCallback>,
     /// Number of holds in the last commit.
     pub(super) last_batch: usize,
     /// How long the last sync took.
     pub(super) last_sync: Duration,
-    pub(super) space: Arc<Space>,
-    pub(super) moved: Arc<Moved>,
+    pub(super) space: Arc<FreeSpace>,
+    pub(super) relocations: Arc<Relocations>,
     /// Number of holds rejected since disk space ran low.
-    pub(super) refused: u64,
+    pub(super) rejected: u64,
 }
 
 /// A hold whose record is in the batch.
-struct Placed {
+struct EncodedHold {
     hold: Hold,
     len: u64,
     lsn: Lsn,
@@ -81,20 +83,20 @@ impl Writer {
             self.poison(&err);
         }
         self.metrics.store_segments.set(self.log.segments() as i64);
-        self.space.look(self.clock.monotonic());
+        self.space.check(self.clock.monotonic());
     }
 
     /// Runs until the queue closes; the log is synced when it returns.
     pub(super) fn run(mut self) {
         loop {
-            let work = self.queue.take(self.sync_in(), self.gather());
-            let last = work.last;
+            let work = self.queue.take(self.sync_in(), self.linger());
+            let closing = work.closed;
             if self.queue.poisoned().is_some() {
                 self.deliver_only(work);
-            } else if let Err(err) = self.round(work, last) {
+            } else if let Err(err) = self.round(work, closing) {
                 self.poison(&err);
             }
-            if last {
+            if closing {
                 return;
             }
         }
@@ -103,84 +105,89 @@ impl Writer {
     /// Time left until unsynced writes must be synced.
     fn sync_in(&self) -> Option<Duration> {
         let limit = match self.flush {
-            Flush::Sync => IDLE_SYNC,
-            Flush::Async => ASYNC_SYNC,
+            Flush::Sync => IDLE_SYNC_DELAY,
+            Flush::Async => ASYNC_SYNC_DELAY,
         };
         let waited = self.clock.monotonic().saturating_sub(self.dirty_since?);
         Some(limit.saturating_sub(waited))
     }
 
     /// Waits up to half the last sync's duration for a batch as large as the last one.
-    fn gather(&self) -> Gather {
-        Gather { holds: self.last_batch, within: (self.last_sync / 2).min(GATHER) }
+    fn linger(&self) -> Linger {
+        Linger { holds: self.last_batch, timeout: (self.last_sync / 2).min(MAX_LINGER) }
     }
 
-    fn round(&mut self, work: Work, last: bool) -> io::Result<()> {
-        self.space.look(self.clock.monotonic());
-        self.counts.note_disk(self.refused > 0 || self.space.refusal().is_some());
-        let idle = work.holds == 0 && work.completes.is_empty();
-        self.take_completes(work.completes);
-        self.ended.extend(work.ended);
-        for order in work.orders {
-            self.obey(order)?;
+    fn round(&mut self, work: WriterWork, closing: bool) -> io::Result<()> {
+        self.space.check(self.clock.monotonic());
+        self.counts.set_disk_full(self.rejected > 0 || self.space.rejection().is_some());
+        let idle = work.holds == 0 && work.completions.is_empty();
+        self.queue_completions(work.completions);
+        self.on_durable.extend(work.on_durable);
+        for command in work.commands {
+            self.handle_command(command)?;
         }
-        self.add_completes()?;
+        self.add_completions()?;
         self.reschedule(work.rescheduled)?;
         self.write_holds(work.holds)?;
         self.commit(Vec::new())?;
-        let overdue = self.sync_in().is_some_and(|left| left.is_zero());
-        if self.log.is_dirty() && (last || idle || overdue || !self.ended.is_empty()) {
+        let overdue = self.sync_in().is_some_and(|remaining| remaining.is_zero());
+        if self.log.is_dirty() && (closing || idle || overdue || !self.on_durable.is_empty()) {
             self.sync()?;
         }
-        if self.backlog.is_empty() {
-            self.ended.drain(..).for_each(|told| told(Ok(())));
+        if self.completions.is_empty() {
+            self.on_durable.drain(..).for_each(|callback| callback(Ok(())));
         }
         self.metrics.store_segments.set(self.log.segments() as i64);
         Ok(())
     }
 
-    fn obey(&mut self, order: Order) -> io::Result<()> {
-        match order {
-            Order::Boundaries(boundaries, done) => {
+    fn handle_command(&mut self, command: WriterCommand) -> io::Result<()> {
+        match command {
+            WriterCommand::Boundaries(boundaries, done) => {
                 if self.log.is_dirty() {
                     self.sync()?;
                 }
                 self.boundaries = boundaries;
                 drop(done);
             }
-            Order::Materialised(by_segment) => self.log.note_materialised(by_segment),
-            Order::Checkpointed(position) => self.log.note_checkpoint(position),
-            Order::Watch(jammed, tell) => {
+            WriterCommand::Copied(by_segment) => self.log.record_copied(by_segment),
+            WriterCommand::Checkpointed(position) => self.log.record_checkpoint(position),
+            WriterCommand::SelectOld(backlogged, reply) => {
                 if self.log.is_dirty() {
                     self.sync()?;
                 }
-                let mut old = self.log.watch_old(self.clock.wall_ms(), jammed);
-                if jammed && old.is_none() && self.log.pending_in_open() >= self.counts.limit / 8 {
+                let mut range = self.log.select_old(self.clock.wall_ms(), backlogged);
+                if backlogged
+                    && range.is_none()
+                    && self.log.pending_in_open() >= self.counts.limit / 8
+                {
                     // Memory can fill up before the open segment does, so seal it early.
                     if self.rotate(Timerlog::rotate)?.is_none() {
-                        old = self.log.watch_old(self.clock.wall_ms(), jammed);
+                        range = self.log.select_old(self.clock.wall_ms(), backlogged);
                     }
                 }
                 // The far thread is blocked on this reply.
-                let _told = tell.send(old);
+                let _sent = reply.send(range);
             }
-            Order::Fail(why) => return Err(io::Error::other(why)),
-            Order::Withdraw(withdrawal) => {
+            WriterCommand::Fail(why) => return Err(io::Error::other(why)),
+            WriterCommand::Withdraw(withdrawal) => {
                 // The far thread only receives messages after they are synced.
                 if withdrawal.place.1 >= self.log.synced() {
                     self.sync()?;
                 }
                 self.far.withdraw(withdrawal);
             }
-            Order::Moved(upto, unread) => self.log.note_moved(upto, &unread),
-            Order::Cut(what_for, tell) => {
-                self.add_completes()?;
+            WriterCommand::Compacted(upto, unreadable) => {
+                self.log.record_compacted(upto, &unreadable)
+            }
+            WriterCommand::Snapshot(purpose, reply) => {
+                self.add_completions()?;
                 self.commit(Vec::new())?;
-                if what_for == CutFor::Tally {
-                    self.counts.tally.begin();
+                if purpose == SnapshotPurpose::TopicCounts {
+                    self.counts.by_topic.reset();
                 }
                 // The caller may have timed out.
-                let _told = tell.send(self.log.cut());
+                let _sent = reply.send(self.log.snapshot());
             }
         }
         Ok(())
@@ -191,11 +198,11 @@ impl Writer {
     /// timeout can safely reject them.
     fn write_holds(&mut self, mut waiting: usize) -> io::Result<()> {
         while waiting > 0 {
-            if let Some(full) = self.no_room()? {
-                self.refuse(waiting, &full);
+            if let Some(full) = self.check_space()? {
+                self.reject(waiting, &full);
                 return Ok(());
             }
-            let Some(holds) = self.queue.take_holds(waiting, self.log.room()) else {
+            let Some(holds) = self.queue.take_holds(waiting, self.log.free_bytes()) else {
                 return Ok(());
             };
             // The count is approximate: holds may have timed out, and groups are taken whole.
@@ -206,7 +213,7 @@ impl Writer {
             }
             self.commit(Vec::new())?;
             if let Some(full) = self.rotate(Timerlog::rotate)? {
-                self.refuse(waiting, &full);
+                self.reject(waiting, &full);
                 return Ok(());
             }
         }
@@ -214,122 +221,123 @@ impl Writer {
     }
 
     /// Returns the rejection for new holds if there is not enough disk space.
-    fn no_room(&mut self) -> io::Result<Option<HoldError>> {
-        match self.space.refusal() {
-            None => unless_full(self.log.keep_spare()),
+    fn check_space(&mut self) -> io::Result<Option<HoldError>> {
+        match self.space.rejection() {
+            None => reject_if_full(self.log.ensure_spare()),
             low => Ok(low),
         }
     }
 
     /// Rejects the next `waiting` holds together, so that a full disk is checked only once.
-    fn refuse(&mut self, waiting: usize, reason: &HoldError) {
-        if self.refused == 0 {
+    fn reject(&mut self, waiting: usize, reason: &HoldError) {
+        if self.rejected == 0 {
             tracing::error!(%reason, "not enough disk space; rejecting new delayed messages");
         }
-        self.refused += self.queue.refuse(waiting, reason);
+        self.rejected += self.queue.reject(waiting, reason);
     }
 
-    fn take_completes(&mut self, completes: Vec<Due>) {
-        for due in completes {
-            let due = self.leave(due);
-            self.backlog.push(due);
+    fn queue_completions(&mut self, completions: Vec<Due>) {
+        for due in completions {
+            let due = self.untrack(due);
+            self.completions.push(due);
         }
     }
 
     /// Drops the message's loaded count and relocation. Returns it with its current location.
-    fn leave(&self, due: Due) -> Due {
+    fn untrack(&self, due: Due) -> Due {
         if !due.home.is_log() {
-            self.lanes.fed_ended(due.lane);
+            self.lanes.decrement_loaded(due.lane);
         }
-        self.moved.take(due)
+        self.relocations.take(due)
     }
 
     /// Adds the completions to the batch. On a full disk they wait for the next iteration.
-    fn add_completes(&mut self) -> io::Result<()> {
-        while !self.backlog.is_empty() {
-            let count = self.backlog.len().min(COMPLETE_MAX).min(self.complete_fits());
-            if self.log.add_complete(&self.backlog[..count]).is_none() {
+    fn add_completions(&mut self) -> io::Result<()> {
+        while !self.completions.is_empty() {
+            let count =
+                self.completions.len().min(MAX_COMPLETIONS).min(self.max_complete_entries());
+            if self.log.add_complete(&self.completions[..count]).is_none() {
                 self.commit(Vec::new())?;
                 if self.rotate(Timerlog::rotate_for_control)?.is_some() {
                     return Ok(());
                 }
                 continue;
             }
-            self.backlog[..count].iter().for_each(|due| self.uncount(*due));
-            for due in self.backlog.drain(..count) {
-                self.lanes.give_back(due.lane, 1);
-                self.counts.ended();
+            self.completions[..count].iter().for_each(|due| self.decrement_topic_count(*due));
+            for due in self.completions.drain(..count) {
+                self.lanes.release(due.lane, 1);
+                self.counts.record_completion();
                 if self.log.concerns_far(due) {
-                    self.far_ended.push(due);
+                    self.far_completions.push(due);
                 }
             }
-            self.far.released();
+            self.far.memory_released();
         }
         Ok(())
     }
 
     /// Must be called before the message's lane id is released.
-    fn uncount(&self, due: Due) {
+    fn decrement_topic_count(&self, due: Due) {
         if let Some(lane) = self.lanes.get(due.lane) {
-            self.counts.tally.note(&lane.topic, [due.due_ms].into_iter(), -1);
+            self.counts.by_topic.add(&lane.topic, [due.due_ms].into_iter(), -1);
         }
     }
 
     /// The number of entries in the largest COMPLETE record that fits a segment.
-    fn complete_fits(&self) -> usize {
-        let room = usize::try_from(self.log.largest_record()).unwrap_or(usize::MAX);
-        (room.saturating_sub(HEADER_LEN + 8) / 16).max(1)
+    fn max_complete_entries(&self) -> usize {
+        let max_bytes = usize::try_from(self.log.largest_record()).unwrap_or(usize::MAX);
+        (max_bytes.saturating_sub(HEADER_LEN + 8) / 16).max(1)
     }
 
     /// Adds `holds` to the batch, writes it, syncs it if the flush mode requires that, acknowledges
     /// the holds, and passes them to the wheel.
     fn commit(&mut self, holds: Vec<QueuedHold>) -> io::Result<()> {
-        let placed = self.place(holds)?;
+        let encoded = self.encode_holds(holds)?;
         if self.log.batch_len() == 0 {
             return Ok(());
         }
         if let Err(err) = self.log.write() {
             let why = HoldError::Poisoned(err.to_string());
-            self.queue.end_holds(|_| Outcome::Refused(why.clone()));
-            self.counts.release(placed.len() as u64);
+            self.queue.finish_holds(|_| Outcome::Refused(why.clone()));
+            self.counts.release(encoded.len() as u64);
             return Err(err);
         }
         self.dirty_since.get_or_insert_with(|| self.clock.monotonic());
-        if placed.is_empty() {
+        if encoded.is_empty() {
             return Ok(());
         }
         let synced = match self.flush {
             Flush::Sync => self.sync_log(),
             Flush::Async => Ok(()),
         };
-        self.last_batch = placed.len();
-        self.metrics.store_commit_records.observe(placed.len() as f64);
+        self.last_batch = encoded.len();
+        self.metrics.store_commit_records.observe(encoded.len() as f64);
         // An acknowledged producer may immediately send a message that must not overtake these.
-        self.timer.announce(placed.iter().map(|placed| placed.hold.due_ms).min());
+        self.timer.announce(encoded.iter().map(|encoded| encoded.hold.due_ms).min());
         // It may also look them up, so index them before acknowledging.
-        let near = self.note(&placed);
+        let near = self.register_holds(&encoded);
         if let Err(err) = &synced {
             let why = HoldError::Poisoned(err.to_string());
-            self.queue.end_holds(|id| Outcome::Unconfirmed { id, why: why.clone() });
+            self.queue.finish_holds(|id| Outcome::Unconfirmed { id, why: why.clone() });
         } else {
-            self.metrics.store_accepted.inc_by(self.queue.end_holds(Outcome::Held));
+            self.metrics.store_accepted.inc_by(self.queue.finish_holds(Outcome::Held));
         }
         self.timer.insert(near);
         self.timer.announce(None);
-        self.tell_far();
+        self.notify_far();
         synced
     }
 
     /// Encodes holds into the batch, where they must fit, and marks them as in flight.
-    fn place(&mut self, holds: Vec<QueuedHold>) -> io::Result<Vec<Placed>> {
+    fn encode_holds(&mut self, holds: Vec<QueuedHold>) -> io::Result<Vec<EncodedHold>> {
         if holds.is_empty() {
             return Ok(Vec::new());
         }
-        if self.refused > 0 {
-            let rejected = std::mem::take(&mut self.refused);
+        if self.rejected > 0 {
+            let rejected = std::mem::take(&mut self.rejected);
             tracing::info!(rejected, "disk space is available; accepting delayed messages again");
         }
-        let mut placed = Vec::with_capacity(holds.len());
+        let mut encoded = Vec::with_capacity(holds.len());
         let mut waiters = Vec::with_capacity(holds.len());
         for QueuedHold { hold, len, waiter, .. } in holds {
             let level = self.boundaries.level_of(hold.due_ms, self.clock.wall_ms());
@@ -337,28 +345,28 @@ impl Writer {
             let lsn =
                 lsn.ok_or_else(|| io::Error::other("a record unexpectedly exceeds its segment"))?;
             waiters.push((TimerId(lsn.0), waiter));
-            placed.push(Placed { hold, len, lsn, level });
+            encoded.push(EncodedHold { hold, len, lsn, level });
         }
-        self.queue.give_to_disk(waiters.into_iter());
-        Ok(placed)
+        self.queue.mark_in_flight(waiters.into_iter());
+        Ok(encoded)
     }
 
     /// Indexes and counts written holds, and buffers the far ones. Returns the near ones.
-    fn note(&mut self, placed: &[Placed]) -> Vec<Due> {
-        let mut dues = Vec::with_capacity(placed.len());
+    fn register_holds(&mut self, encoded: &[EncodedHold]) -> Vec<Due> {
+        let mut dues = Vec::with_capacity(encoded.len());
         // Consecutive messages often share a lane, so look up its id once per run.
-        for run in placed.chunk_by(|a, b| a.hold.lane == b.hold.lane) {
+        for run in encoded.chunk_by(|a, b| a.hold.lane == b.hold.lane) {
             let Some(first) = run.first() else { continue };
-            let lane = self.lanes.take(&first.hold.lane, run.len() as u64);
-            let dues_ms = run.iter().map(|placed| placed.hold.due_ms);
-            self.counts.tally.note(&first.hold.lane.topic, dues_ms, 1);
-            for Placed { hold, len, lsn, level } in run {
+            let lane = self.lanes.acquire(&first.hold.lane, run.len() as u64);
+            let dues_ms = run.iter().map(|encoded| encoded.hold.due_ms);
+            self.counts.by_topic.add(&first.hold.lane.topic, dues_ms, 1);
+            for EncodedHold { hold, len, lsn, level } in run {
                 let (lsn, len) = (*lsn, record_len(*len));
                 let due = Due { due_ms: hold.due_ms, lsn, len, lane, home: Home::default() };
-                self.log.note_hold(hold, None, *level, due);
+                self.log.register_hold(hold, None, *level, due);
                 match level {
                     Level::Near => dues.push(due),
-                    level => self.fresh.push(Fresh { due, level: *level }),
+                    level => self.uncopied.push(UncopiedMessage { due, level: *level }),
                 }
             }
         }
@@ -373,12 +381,12 @@ impl Writer {
         if self.log.is_dirty() {
             self.sync()?;
         }
-        unless_full(next(&mut self.log, self.clock.wall_ms()))
+        reject_if_full(next(&mut self.log, self.clock.wall_ms()))
     }
 
     fn sync(&mut self) -> io::Result<()> {
         self.sync_log()?;
-        self.tell_far();
+        self.notify_far();
         Ok(())
     }
 
@@ -395,11 +403,11 @@ impl Writer {
     /// Passes buffered updates to the far thread, but only if they are synced: an unsynced record
     /// may be lost and its LSN reused. All written far messages must be registered first, because
     /// the far thread assumes it has everything before the reported position.
-    fn tell_far(&mut self) {
+    fn notify_far(&mut self) {
         if !self.log.is_dirty() {
             let (position, oldest) = (self.log.end(), self.log.oldest());
             let now_ms = self.clock.wall_ms();
-            self.far.push(&mut self.fresh, &mut self.far_ended, position, oldest, now_ms);
+            self.far.push(&mut self.uncopied, &mut self.far_completions, position, oldest, now_ms);
         }
     }
 
@@ -415,28 +423,30 @@ impl Writer {
         self.dirty_since = None;
         self.queue.poison(&err.to_string());
         // These will never reach a slot file, so deliver them from the timerlog.
-        self.timer.insert(self.fresh.drain(..).map(|fresh| fresh.due).collect());
+        self.timer.insert(self.uncopied.drain(..).map(|message| message.due).collect());
     }
 
     /// Handles work after the store has failed: updates the counts, but writes nothing.
-    fn deliver_only(&mut self, work: Work) {
-        self.ended.extend(work.ended);
-        self.ended.extend(work.rescheduled.into_iter().map(|one| one.ended));
+    fn deliver_only(&mut self, work: WriterWork) {
+        self.on_durable.extend(work.on_durable);
+        self.on_durable.extend(work.rescheduled.into_iter().map(|request| request.on_durable));
         if let Some(why) = self.queue.poisoned() {
-            self.ended.drain(..).for_each(|told| told(Err(HoldError::Poisoned(why.clone()))));
+            self.on_durable
+                .drain(..)
+                .for_each(|callback| callback(Err(HoldError::Poisoned(why.clone()))));
         }
-        self.take_completes(work.completes);
-        self.backlog.iter().for_each(|due| self.uncount(*due));
-        for due in self.backlog.drain(..) {
-            self.lanes.give_back(due.lane, 1);
-            self.counts.ended();
+        self.queue_completions(work.completions);
+        self.completions.iter().for_each(|due| self.decrement_topic_count(*due));
+        for due in self.completions.drain(..) {
+            self.lanes.release(due.lane, 1);
+            self.counts.record_completion();
         }
-        self.far.released();
+        self.far.memory_released();
     }
 }
 
 /// Turns a disk-full error into a rejection, so that it does not poison the store.
-fn unless_full(outcome: io::Result<()>) -> io::Result<Option<HoldError>> {
+fn reject_if_full(outcome: io::Result<()>) -> io::Result<Option<HoldError>> {
     match outcome {
         Ok(()) => Ok(None),
         Err(err) if is_full(&err) => Ok(Some(HoldError::NoSpace(err.to_string()))),

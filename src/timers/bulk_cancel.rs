@@ -4,12 +4,12 @@ use std::collections::{BTreeSet, HashMap};
 
 use tokio::time::Instant;
 
-use super::resolve::{Operation, before};
+use super::resolve::{Operation, with_deadline};
 use super::select::is_ambiguous;
 use super::timer::Timer;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
-use crate::store::{LookupError, TimerId, WantedEnds};
+use crate::store::{HistoryQuery, LookupError, TimerId};
 
 /// The distinct names of a request.
 struct Names<'a> {
@@ -47,7 +47,7 @@ impl TimerService {
             }));
         }
         let committing = self.commits.wait(&names.keys).await;
-        let mut matches = before(deadline, self.match_all(&names)).await?;
+        let mut matches = with_deadline(deadline, self.match_all(&names)).await?;
         let mut too_many = matches.too_many(&names);
         if too_many.contains(&true) {
             self.inspect(&mut matches.timers).await;
@@ -91,16 +91,16 @@ impl TimerService {
         let has_transfers = self.has_recent_transfers();
         let wanted = (0..names.keys.len()).filter(|at| has_transfers || !has_record[*at]);
         let hashes = |at: usize| {
-            WantedEnds::names_of(names.topic, names.keys[at]).chain(names.ids[at].map(|id| id.0))
+            HistoryQuery::hashes_of(names.topic, names.keys[at]).chain(names.ids[at].map(|id| id.0))
         };
         let by_hash: HashMap<_, _> =
             wanted.clone().flat_map(|at| hashes(at).map(move |hash| (hash, at))).collect();
         let wanted =
-            WantedEnds::new(wanted.filter_map(|at| names.ids[at]), by_hash.keys().copied());
+            HistoryQuery::new(wanted.filter_map(|at| names.ids[at]), by_hash.keys().copied());
         let history = if by_hash.is_empty() {
             Vec::new()
         } else {
-            self.store.lives(wanted, MAX_BULK_RECORDS).await?
+            self.store.query_history(wanted, MAX_BULK_RECORDS).await?
         };
         if history.len() >= MAX_BULK_RECORDS {
             return Err(LookupError::TooMany);

@@ -3,59 +3,66 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::timer::{State, Timer};
+use super::timer::{Timer, TimerState};
 use crate::api::messages::{Delivered, Message, MessageState};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
-use crate::intercept::half_message::keys_of_producer;
+use crate::intercept::half_message::producer_keys;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
-use crate::store::{Hold, Story};
+use crate::store::{HistoryDetails, Hold};
 
 /// The bit of `sysFlag` for a body that the producer compressed.
 const COMPRESSED: i32 = 1;
 
 impl Timer {
     pub(crate) fn describe(&self, now_ms: EpochMs) -> Message {
-        let (hold, story) = (self.record.as_ref().map(|it| &it.held.hold), self.story());
+        let (hold, details) = (self.record.as_ref().map(|it| &it.held.hold), self.details());
         // The record may predate a reschedule.
-        let due_ms = story.map(|it| it.due_ms).or(hold.map(|it| it.due_ms));
+        let due_ms = details.map(|it| it.due_ms).or(hold.map(|it| it.due_ms));
         let state = match self.state {
-            State::Cancelled | State::MaybeDelivered => MessageState::Cancelled,
-            State::Delivered => MessageState::Delivered,
-            State::Transferred(_) => MessageState::Transferred,
-            State::Ended => MessageState::Ended,
-            State::InDoubt(_) => MessageState::InDoubt,
-            State::Held | State::Rescheduled | State::Changing | State::Unknown(_) => {
-                if due_ms > Some(now_ms) { MessageState::Pending } else { MessageState::Overdue }
+            TimerState::Cancelled | TimerState::MaybeDelivered => MessageState::Cancelled,
+            TimerState::Delivered => MessageState::Delivered,
+            TimerState::Transferred(_) => MessageState::Transferred,
+            TimerState::Ended => MessageState::Ended,
+            TimerState::InDoubt(_) => MessageState::InDoubt,
+            TimerState::Held
+            | TimerState::Rescheduled
+            | TimerState::Changing
+            | TimerState::Unknown(_) => {
+                if due_ms > Some(now_ms) {
+                    MessageState::Pending
+                } else {
+                    MessageState::Overdue
+                }
             }
         };
         let former_broker =
-            || story.map(|it| if it.moved { String::new() } else { text(&it.broker) });
+            || details.map(|it| if it.transferred { String::new() } else { text(&it.broker) });
         Message {
             id: message_id::short(self.id.0),
             state,
             ended: self.ended_at(),
             delivered: self.delivered(),
-            refusals: story.map_or(0, |it| it.refusals),
+            refusals: details.map_or(0, |it| it.rejections),
             why: self.state.explanation(),
             due: due_ms.map(stamp),
             due_ms,
             accepted: due_ms.map(|_| stamp(self.accepted_ms)),
-            client: hold.map(|it| it.client.clone()).or_else(|| story.map(|it| text(&it.client))),
+            client: hold.map(|it| it.client.clone()).or_else(|| details.map(|it| text(&it.client))),
             broker: hold.map(|it| it.lane.broker.clone()).or_else(former_broker),
-            topic: hold.map(|it| &it.lane.topic).or(story.map(|it| &it.topic)).map(|it| text(it)),
-            queue: hold.map(|it| it.lane.queue).or(story.map(|it| it.queue)),
+            topic: hold.map(|it| &it.lane.topic).or(details.map(|it| &it.topic)).map(|it| text(it)),
+            queue: hold.map(|it| it.lane.queue).or(details.map(|it| it.queue)),
             unique_key: hold.map(|it| text(&it.unique_key)),
-            keys: hold.map(|it| text(keys_of_producer(&it.keys))),
-            tag: hold.map(|it| tag_of(it).unwrap_or_default()),
+            keys: hold.map(|it| text(producer_keys(&it.keys))),
+            tag: hold.map(|it| message_tag(it).unwrap_or_default()),
             ..Message::default()
         }
     }
 
-    pub(super) fn story(&self) -> Option<&Story> {
-        self.history.as_ref()?.story.as_ref()
+    pub(super) fn details(&self) -> Option<&HistoryDetails> {
+        self.history.as_ref()?.details.as_ref()
     }
 
     pub(crate) fn ended_at(&self) -> Option<String> {
@@ -63,8 +70,12 @@ impl Timer {
     }
 
     pub(crate) fn delivered(&self) -> Option<Delivered> {
-        let story = self.story().filter(|_| self.state == State::Delivered)?;
-        Some(Delivered { broker: text(&story.broker), queue: story.queue, offset: story.offset })
+        let details = self.details().filter(|_| self.state == TimerState::Delivered)?;
+        Some(Delivered {
+            broker: text(&details.broker),
+            queue: details.queue,
+            offset: details.offset,
+        })
     }
 }
 
@@ -83,7 +94,7 @@ pub(crate) fn add_contents(message: &mut Message, hold: &Hold) {
     }
 }
 
-pub(super) fn tag_of(hold: &Hold) -> Option<String> {
+pub(super) fn message_tag(hold: &Hold) -> Option<String> {
     Send::of(&stored::decode(&hold.header).ok()?)?.properties().get(name::TAGS).map(text)
 }
 

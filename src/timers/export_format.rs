@@ -25,10 +25,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::json::{Line, TextMap};
-pub(crate) use self::record::{Entry, Record, TEMPLATE_TOPIC};
-use crate::acl::{Account, Signer, export_seal};
+pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
+use crate::acl::{ProxyAccount, Signer, export_seal};
 use crate::clock::EpochMs;
-use crate::intercept::half_message::MARK;
+use crate::intercept::half_message::MARK_PREFIX;
 use crate::intercept::hold;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::command::Command;
@@ -43,7 +43,7 @@ const MAX_ESCAPED_BODY_BYTES: usize = 1 << 20;
 
 /// A message parsed for import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Arrival {
+pub(crate) struct ImportedMessage {
     /// The message's id at the source proxy.
     pub(crate) id: String,
     /// One entry for each proxy that has held the message, oldest first.
@@ -54,52 +54,58 @@ pub(crate) struct Arrival {
 /// The identity of a message at a previous proxy. It is stored as a mark among the message's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Origin {
-    pub(crate) word: String,
+    pub(crate) mark: String,
     pub(crate) id: TimerId,
     pub(crate) accepted_ms: EpochMs,
     /// Distinguishes messages if two proxies have issued the same id.
-    sender: u64,
+    key_hash: u64,
 }
 
 impl Origin {
     fn new(id: u64, accepted_ms: EpochMs, unique_key: &[u8]) -> Self {
-        let sender = xxh3_64(unique_key);
-        let word = format!("{MARK}m{id:x}.{accepted_ms:x}.{sender:x}");
-        Self { word, id: TimerId(id), accepted_ms, sender }
+        let key_hash = xxh3_64(unique_key);
+        let mark = format!("{MARK_PREFIX}m{id:x}.{accepted_ms:x}.{key_hash:x}");
+        Self { mark, id: TimerId(id), accepted_ms, key_hash }
     }
 
-    pub(crate) fn read(word: &str) -> Option<Self> {
-        let mut parts = word.strip_prefix(MARK)?.strip_prefix('m')?.split('.');
+    pub(crate) fn read(mark: &str) -> Option<Self> {
+        let mut parts = mark.strip_prefix(MARK_PREFIX)?.strip_prefix('m')?.split('.');
         let mut next = || u64::from_str_radix(parts.next()?, 16).ok();
-        let (id, accepted_ms, sender) = (TimerId(next()?), next()?.cast_signed(), next()?);
-        Some(Self { word: word.to_owned(), id, accepted_ms, sender })
+        let (id, accepted_ms, key_hash) = (TimerId(next()?), next()?.cast_signed(), next()?);
+        Some(Self { mark: mark.to_owned(), id, accepted_ms, key_hash })
     }
 
     /// Whether `held` is the original message that this origin identifies.
-    pub(crate) fn is(&self, held: &Held) -> bool {
+    pub(crate) fn is_original(&self, held: &Held) -> bool {
         let Hold { accepted_ms, unique_key, .. } = &held.hold;
-        self.id == held.id && self.accepted_ms == *accepted_ms && self.sender == xxh3_64(unique_key)
+        self.id == held.id
+            && self.accepted_ms == *accepted_ms
+            && self.key_hash == xxh3_64(unique_key)
     }
 
     /// Whether a message with these keys is an imported copy of the original.
-    pub(crate) fn is_among(&self, keys: &[u8]) -> bool {
-        keys.split(|byte| *byte == b' ').any(|word| word == self.word.as_bytes())
+    pub(crate) fn is_in_keys(&self, keys: &[u8]) -> bool {
+        keys.split(|byte| *byte == b' ').any(|key| key == self.mark.as_bytes())
     }
 }
 
-/// Appends the export line of a message. `own` is the proxy's account.
-pub(crate) fn write(held: &Held, own: Option<&Account>, out: &mut Vec<u8>) -> Result<(), String> {
-    let (line, _) = to_line(held, own, body_text(&held.hold.body))?;
+/// Appends the export line of a message. `account` is the proxy's account.
+pub(crate) fn write(
+    held: &Held,
+    account: Option<&ProxyAccount>,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
+    let (line, _) = to_line(held, account, body_text(&held.hold.body))?;
     line.write(out)
 }
 
-/// Appends the backup line of a message. `own` is the proxy's account.
+/// Appends the backup line of a message. `account` is the proxy's account.
 pub(crate) fn write_backup(
     held: &Held,
-    own: Option<&Account>,
+    account: Option<&ProxyAccount>,
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
-    let (line, send) = to_line(held, own, None)?;
+    let (line, send) = to_line(held, account, None)?;
     let send = Send::of(&send.header).ok_or("the record is not a send request")?;
     let copy = Bytes::copy_from_slice;
     // For a duplicate property name this keeps the last value, as a broker does.
@@ -112,13 +118,13 @@ pub(crate) fn write_backup(
 /// The fields that exports and backups share, and the request. Without `body`, uses Base64.
 fn to_line<'a>(
     held: &Held,
-    own: Option<&Account>,
+    account: Option<&ProxyAccount>,
     body: Option<&'a str>,
 ) -> Result<(Line<'a>, Command), String> {
     let hold = &held.hold;
     let header = stored::decode(&hold.header).map_err(|err| err.to_string())?;
     let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
-    let seal = own.and_then(|own| export_seal::apply(&mut send, own));
+    let seal = account.and_then(|account| export_seal::apply(&mut send, account));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let line = Line {
         id: Some(message_id::short(held.id.0)),
@@ -152,19 +158,25 @@ fn body_text(body: &[u8]) -> Option<&str> {
     (body.len() <= MAX_ESCAPED_BODY_BYTES || !body.iter().any(has_long_escape)).then_some(text)
 }
 
-/// Reads a line of an export or a backup for import. `own` is the proxy's account.
-pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Result<Arrival, String> {
-    let (Entry::Export(record) | Entry::Backup(record)) = Entry::parse(line, now_ms)? else {
+/// Reads a line of an export or a backup for import. `account` is the proxy's account.
+pub(crate) fn read(
+    line: &[u8],
+    account: Option<&ProxyAccount>,
+    now_ms: EpochMs,
+) -> Result<ImportedMessage, String> {
+    let (ExportEntry::Export(record) | ExportEntry::Backup(record)) =
+        ExportEntry::parse(line, now_ms)?
+    else {
         return Err("this is the last line of an export, not a message".to_owned());
     };
-    let Record { mut send, due_ms: Some(due_ms), source: Some(source) } = record else {
+    let ExportRecord { mut send, due_ms: Some(due_ms), source: Some(source) } = record else {
         return Err("an old bulk-cancel backup has no `id`, `broker` or `fields` and cannot be \
                     imported: restore it with send --from FILE"
             .to_owned());
     };
     let id =
         message_id::decode(&source.id).ok_or("id: not a message id issued by a timer proxy")?;
-    let signer = signer_of(&mut send, source.seal.as_deref(), own)?;
+    let signer = signer_of(&mut send, source.seal.as_deref(), account)?;
     let accepted_ms = source.accepted_ms;
     let mut hold = hold::signed_record(
         &send,
@@ -176,24 +188,25 @@ pub(crate) fn read(line: &[u8], own: Option<&Account>, now_ms: EpochMs) -> Resul
         source.ordered,
     );
     let last = Origin::new(id, accepted_ms, &hold.unique_key);
-    let marks = source.marks.split(' ').filter(|mark| mark.starts_with(MARK)).chain([&*last.word]);
+    let marks =
+        source.marks.split(' ').filter(|mark| mark.starts_with(MARK_PREFIX)).chain([&*last.mark]);
     let keys =
         marks.fold(hold.keys.to_vec(), |keys, mark| [&keys, &b" "[..], mark.as_bytes()].concat());
     hold.keys = keys.into();
     let origins = source.marks.split(' ').filter_map(Origin::read).chain([last]);
-    Ok(Arrival { id: source.id, origins: origins.collect(), hold })
+    Ok(ImportedMessage { id: source.id, origins: origins.collect(), hold })
 }
 
 /// Determines who signs an imported send at delivery.
 fn signer_of(
     send: &mut Command,
     legacy_seal: Option<&str>,
-    own: Option<&Account>,
+    account: Option<&ProxyAccount>,
 ) -> Result<Signer, &'static str> {
-    match export_seal::verify(send, legacy_seal, own) {
+    match export_seal::verify(send, legacy_seal, account) {
         Some(signer) => Ok(signer),
         // The broker verifies the sender's signature, so accepting it grants no access.
-        None if SignatureStatus::of(send).is_valid_on_4() => Ok(Signer::Sender),
+        None if SignatureStatus::of(send).is_valid_on_v4() => Ok(Signer::Sender),
         None => Err(
             "the proxy signs this message for its sender: only its time and broker may be edited, and \
                      the importing proxy needs the --access-key and secret of the exporting one",
@@ -203,13 +216,13 @@ fn signer_of(
 
 /// The suffix of the keys that proxies have added.
 fn marks(keys: &str) -> &str {
-    keys.find(MARK).map_or("", |at| &keys[at..])
+    keys.find(MARK_PREFIX).map_or("", |at| &keys[at..])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::intercept::half_message::keys_of_producer;
+    use crate::intercept::half_message::producer_keys;
 
     const NOW: EpochMs = 1_800_000_000_000;
 
@@ -224,34 +237,37 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_the_same_elsewhere_but_for_its_id_and_known_again() {
+    fn round_trip_preserves_message_and_adds_origin() {
         for body in [&b"hello"[..], b"\xff\x00"] {
             let held = held(body);
             let mut line = Vec::new();
             write(&held, None, &mut line).unwrap();
-            let there = read(&line, None, NOW).unwrap();
-            assert_eq!(there.id, message_id::short(77));
-            assert_eq!(keys_of_producer(&there.hold.keys), b"k1 k2");
-            let as_it_was = Hold { keys: held.hold.keys.clone(), ..there.hold.clone() };
-            assert_eq!(as_it_was, held.hold);
+            let imported = read(&line, None, NOW).unwrap();
+            assert_eq!(imported.id, message_id::short(77));
+            assert_eq!(producer_keys(&imported.hold.keys), b"k1 k2");
+            let restored = Hold { keys: held.hold.keys.clone(), ..imported.hold.clone() };
+            assert_eq!(restored, held.hold);
 
             // Transfer it again, to a third proxy.
-            let mut further = Vec::new();
-            write(&Held { id: TimerId(3), hold: there.hold }, None, &mut further).unwrap();
-            let further = read(&further, None, NOW).unwrap();
-            let words: Vec<_> = further.hold.keys.split(|byte| *byte == b' ').collect();
-            assert!(there.origins[0].is(&held) && there.origins[0].is_among(&further.hold.keys));
-            assert_eq!((further.origins.len(), &further.origins[0]), (2, &there.origins[0]));
-            assert!(words.contains(&further.origins[1].word.as_bytes()));
+            let mut third_hop = Vec::new();
+            write(&Held { id: TimerId(3), hold: imported.hold }, None, &mut third_hop).unwrap();
+            let third_hop = read(&third_hop, None, NOW).unwrap();
+            let keys: Vec<_> = third_hop.hold.keys.split(|byte| *byte == b' ').collect();
+            assert!(
+                imported.origins[0].is_original(&held)
+                    && imported.origins[0].is_in_keys(&third_hop.hold.keys)
+            );
+            assert_eq!((third_hop.origins.len(), &third_hop.origins[0]), (2, &imported.origins[0]));
+            assert!(keys.contains(&third_hop.origins[1].mark.as_bytes()));
         }
     }
 
     #[test]
-    fn what_the_proxy_signs_for_a_sender_is_that_senders_message_still() {
+    fn seal_rejects_edits_and_other_accounts() {
         let dir = tempfile::tempdir().unwrap();
         let account = |secret: &str| {
             std::fs::write(dir.path().join("secret"), secret).unwrap();
-            Account::read("timer-proxy", &dir.path().join("secret")).unwrap()
+            ProxyAccount::read("timer-proxy", &dir.path().join("secret")).unwrap()
         };
         let (own, other) = (account("12345678"), account("87654321"));
         let mut held = held(b"x");
@@ -288,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_change_in_a_line_counts_and_what_makes_no_sense_is_said() {
+    fn applies_valid_edits_and_explains_invalid_ones() {
         let mut line = Vec::new();
         write(&held(b"x"), None, &mut line).unwrap();
         let line = String::from_utf8(line).unwrap();
@@ -318,8 +334,8 @@ mod tests {
             ("\"Orders\"", "\"bad topic!\"", "topic: "),
             ("\"Orders\"", &format!("\"{}\"", "t".repeat(200)), "200 characters"),
         ] {
-            let said = changed(from, to).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let error = changed(from, to).unwrap_err();
+            assert!(error.contains(why), "{error}");
         }
         assert!(read(&line.as_bytes()[..line.len() / 2], None, NOW).is_err());
     }
@@ -329,9 +345,10 @@ mod tests {
         let path = "/tests/suite/compat/89519ed/no-acl.export.jsonl";
         let file = std::fs::read_to_string([env!("CARGO_MANIFEST_DIR"), path].concat()).unwrap();
         for line in file.lines().take(15) {
-            let Arrival { mut hold, origins, .. } = read(line.as_bytes(), None, NOW).unwrap();
+            let ImportedMessage { mut hold, origins, .. } =
+                read(line.as_bytes(), None, NOW).unwrap();
             let origin = origins.last().unwrap();
-            hold.keys.truncate(hold.keys.len() - origin.word.len() - 1);
+            hold.keys.truncate(hold.keys.len() - origin.mark.len() - 1);
             let mut written = Vec::new();
             write(&Held { id: origin.id, hold }, None, &mut written).unwrap();
             assert_eq!(String::from_utf8(written).unwrap().trim_end(), line);
@@ -345,7 +362,7 @@ mod tests {
         let line = String::from_utf8(line).unwrap();
         let line = line.replace("\"queue\":3", "\"queue\":1").replace("\"k1 k2\"", "\"k3\"");
         let hold = read(line.as_bytes(), None, NOW).unwrap().hold;
-        assert_eq!((hold.lane.queue, keys_of_producer(&hold.keys)), (1, &b"k3"[..]));
+        assert_eq!((hold.lane.queue, producer_keys(&hold.keys)), (1, &b"k3"[..]));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 /// The capacity, in keys, of each of the two generations of half messages.
 const GENERATION_KEYS: usize = 100_000;
-const WAIT: Duration = Duration::from_millis(600);
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(crate) struct PendingCommits {
 #[derive(Default)]
 struct State {
     /// The keys of recent half messages by unique key: the current generation, then the previous.
-    halves: [HashMap<u64, Arc<[u64]>>; 2],
+    half_messages: [HashMap<u64, Arc<[u64]>>; 2],
     current_keys: usize,
     /// The number of pending commits with each key.
     pending: HashMap<u64, usize>,
@@ -35,21 +35,22 @@ pub(crate) struct PendingCommit(Arc<PendingCommits>, Arc<[u64]>);
 
 impl PendingCommits {
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
-    pub(crate) fn note_half(&self, unique_key: &[u8], keys: &[u8]) {
-        let words = keys.split(|byte| *byte == b' ').chain([unique_key]);
+    pub(crate) fn record_half_message(&self, unique_key: &[u8], keys: &[u8]) {
+        let all_keys = keys.split(|byte| *byte == b' ').chain([unique_key]);
         let (keys, mut state): (Arc<[_]>, _) =
-            (words.map(|it| self.hasher.hash_one(it)).collect(), self.lock());
+            (all_keys.map(|it| self.hasher.hash_one(it)).collect(), self.lock());
         if state.current_keys >= GENERATION_KEYS {
-            (state.halves[1], state.current_keys) = (std::mem::take(&mut state.halves[0]), 0);
+            (state.half_messages[1], state.current_keys) =
+                (std::mem::take(&mut state.half_messages[0]), 0);
         }
         state.current_keys += keys.len();
-        state.halves[0].insert(self.hasher.hash_one(unique_key), keys);
+        state.half_messages[0].insert(self.hasher.hash_one(unique_key), keys);
     }
 
     pub(crate) fn begin(self: &Arc<Self>, unique_key: &[u8]) -> PendingCommit {
         let (hash, mut state) = (self.hasher.hash_one(unique_key), self.lock());
         let keys = state
-            .halves
+            .half_messages
             .iter()
             .find_map(|it| it.get(&hash).cloned())
             .unwrap_or_else(|| [hash].into());
@@ -62,7 +63,8 @@ impl PendingCommits {
         if self.lock().pending.is_empty() {
             return Vec::new();
         }
-        let (deadline, mut open): (_, Vec<_>) = (Instant::now() + WAIT, (0..keys.len()).collect());
+        let (deadline, mut open): (_, Vec<_>) =
+            (Instant::now() + COMMIT_TIMEOUT, (0..keys.len()).collect());
         loop {
             open.retain(|at| self.lock().pending.contains_key(&self.hasher.hash_one(keys[*at])));
             if open.is_empty() || Instant::now() >= deadline {

@@ -11,18 +11,18 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::resolve::Operation;
-use super::timer::{State, Timer};
+use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
-use crate::acl::Account;
+use crate::acl::ProxyAccount;
 use crate::api::changes::{CancelRangeQuery, Changed, Results};
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{Filter, Held, LookupError, TimerId, WantedEnds};
+use crate::store::{Filter, Held, HistoryQuery, LookupError, TimerId};
 use crate::timers::export_format;
 
-const SAMPLES: usize = 10;
+const MAX_PREVIEW_SAMPLES: usize = 10;
 const MAX_PREVIEWS: usize = 64;
 
 /// Recent previews. They pin the message set, which changes for a range such as "the next hour".
@@ -83,7 +83,8 @@ impl TimerService {
         }
         let (count, confirm) = (timers.len(), set.token.clone());
         self.previews.add(set);
-        let samples = timers.iter().take(SAMPLES).map(|it| it.describe(self.now_ms())).collect();
+        let samples =
+            timers.iter().take(MAX_PREVIEW_SAMPLES).map(|it| it.describe(self.now_ms())).collect();
         Err(TimerError::Unconfirmed(Preview {
             count,
             samples,
@@ -97,7 +98,8 @@ impl TimerService {
         let wanted: Vec<_> = ids.iter().copied().map(Some).collect();
         let mut records = self.store.find_all(None, &[], &wanted, MAX_BULK_RECORDS).await?;
         records.sort_by_key(|(_, it)| (it.held.hold.due_ms, it.lsn));
-        let history = self.store.lives(WantedEnds::ids(ids.iter().copied()), usize::MAX).await?;
+        let history =
+            self.store.query_history(HistoryQuery::ids(ids.iter().copied()), usize::MAX).await?;
         let mut timers = Timer::join(records.into_iter().map(|(_, it)| it).collect(), history);
         let wanted: std::collections::HashSet<_> = ids.iter().collect();
         timers.retain(|it| wanted.contains(&it.local_id));
@@ -111,7 +113,8 @@ impl TimerService {
         token: String,
     ) -> Result<Changed, TimerError> {
         // Only what is in the backup may be cancelled.
-        let is_held = |it: &Timer| it.state.may_be_held() && !matches!(it.state, State::InDoubt(_));
+        let is_held =
+            |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
         let (mut held, others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
         let saved = if held.is_empty() { None } else { Some(self.save(&held, &token).await?) };
         self.apply(&mut held, Operation::Cancel, Instant::now() + BULK_TIMEOUT).await;
@@ -130,7 +133,7 @@ impl TimerService {
         let is_alive = Arc::downgrade(&request);
         let messages = ids.into_iter().map(move |id| match is_alive.strong_count() {
             0 => Err(io::Error::other("the request was abandoned")),
-            _ => runtime.block_on(store.whole(id)).map_err(io::Error::other),
+            _ => runtime.block_on(store.find_with_body(id)).map_err(io::Error::other),
         });
         tokio::task::spawn_blocking(move || write_backup(&path, account.as_deref(), messages))
             .await??;
@@ -141,7 +144,7 @@ impl TimerService {
 
 fn write_backup(
     path: &Path,
-    account: Option<&Account>,
+    account: Option<&ProxyAccount>,
     messages: impl Iterator<Item = io::Result<Option<Held>>>,
 ) -> io::Result<()> {
     let (disk, dir) = (Disk::default(), path.parent().unwrap_or(path));

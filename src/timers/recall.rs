@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::resolve::{Operation, before};
+use super::resolve::{Operation, with_deadline};
 use super::timer::Timer;
 use super::{MAX_MESSAGES, TimerError, TimerService};
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
 use crate::clock::EpochMs;
-use crate::store::{Found, LookupError, WantedEnds};
+use crate::store::{Found, HistoryQuery, LookupError};
 
 /// Shorter than the clients' timeout of 3 s.
-const TIMEOUT: Duration = Duration::from_millis(2_500);
+const RECALL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a client may keep retrying one send.
 const RETRY_WINDOW_MS: u64 = 120_000;
 
 impl TimerService {
     pub(crate) async fn recall(&self, recall: &Recall) -> Result<Recalled, TimerError> {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + RECALL_TIMEOUT;
         self.wait_for_commit(recall.key.as_bytes()).await?;
-        let mut timers = before(deadline, self.with_unique_key(recall)).await?;
+        let mut timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
         let if_empty = if timers.iter().any(|it| it.record.is_some()) {
             RecallOutcome::Mismatch
         } else {
@@ -56,9 +56,9 @@ impl TimerService {
         records.retain(|it| it.held.hold.unique_key == key);
         let mut history = self
             .store
-            .lives(WantedEnds::default().or_key(None, key.as_bytes()), MAX_MESSAGES)
+            .query_history(HistoryQuery::default().or_key(None, key.as_bytes()), MAX_MESSAGES)
             .await?;
-        history.retain(|it| it.story.as_ref().is_some_and(|story| story.topic == topic));
+        history.retain(|it| it.details.as_ref().is_some_and(|details| details.topic == topic));
         Ok(Timer::join(records, history))
     }
 }
@@ -68,19 +68,22 @@ fn may_be_rescheduled(timer: &Timer) -> bool {
     timer.history.is_some() || timer.record.as_ref().is_none_or(|record| record.lsn.0 != timer.id.0)
 }
 
-fn times(timer: &Timer) -> impl Iterator<Item = Times> {
-    let due =
-        timer.record.iter().map(|it| it.held.hold.due_ms).chain(timer.story().map(|it| it.due_ms));
-    due.map(|due_ms| Times { due_ms, accepted_ms: timer.accepted_ms })
+fn times(timer: &Timer) -> impl Iterator<Item = SendTimes> {
+    let due = timer
+        .record
+        .iter()
+        .map(|it| it.held.hold.due_ms)
+        .chain(timer.details().map(|it| it.due_ms));
+    due.map(|due_ms| SendTimes { due_ms, accepted_ms: timer.accepted_ms })
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Times {
+struct SendTimes {
     due_ms: EpochMs,
     accepted_ms: EpochMs,
 }
 
-impl Times {
+impl SendTimes {
     fn is_retried_as(self, other: Self) -> bool {
         let later = self.accepted_ms.saturating_sub(other.accepted_ms);
         let has_same_delay = self.due_ms.saturating_sub(other.due_ms) == later;

@@ -12,14 +12,14 @@ use futures_util::{FutureExt, TryFutureExt};
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::timer::{State, Timer};
+use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
-use crate::store::{ChangeError, Changed, Found, LookupError, WantedEnds};
+use crate::store::{ChangeError, Changed, Found, HistoryQuery, LookupError};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How many operations are started before yielding to other tasks.
-const CHUNK: usize = 500;
+const OPERATIONS_PER_YIELD: usize = 500;
 /// A lookup waits this long for the store's threads, plus a millisecond per message.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const TIMED_OUT: &str = "a delivery is in flight, or the disk is busy";
@@ -47,14 +47,18 @@ impl TimerService {
         let mut open: Vec<_> = timers.iter_mut().filter(|it| it.state.may_be_held()).collect();
         while !open.is_empty() {
             self.attempt(&mut open, operation, deadline).await;
-            let mut gone: Vec<_> =
-                open.iter_mut().filter(|it| it.state == State::Ended).map(|it| &mut **it).collect();
-            if let Err(err) = before(deadline, self.explain(&mut gone)).await {
-                gone.into_iter()
-                    .filter(|it| it.state == State::Ended)
-                    .for_each(|it| it.state = State::Unknown(err.to_string()));
+            let mut ended: Vec<_> = open
+                .iter_mut()
+                .filter(|it| it.state == TimerState::Ended)
+                .map(|it| &mut **it)
+                .collect();
+            if let Err(err) = with_deadline(deadline, self.resolve_ended(&mut ended)).await {
+                ended
+                    .into_iter()
+                    .filter(|it| it.state == TimerState::Ended)
+                    .for_each(|it| it.state = TimerState::Unknown(err.to_string()));
             }
-            open.retain(|it| it.state == State::Changing);
+            open.retain(|it| it.state == TimerState::Changing);
             if open.is_empty()
                 || operation == Operation::Inspect
                 || Instant::now() + RETRY_INTERVAL >= deadline
@@ -66,16 +70,16 @@ impl TimerService {
     }
 
     /// The state of a message that no operation may touch at the moment.
-    pub(crate) fn blocked_state(&self, timer: &Timer) -> Option<State> {
-        match &*self.doubt.load() {
+    pub(crate) fn blocked_state(&self, timer: &Timer) -> Option<TimerState> {
+        match &*self.in_doubt.load() {
             Some(doubt) if doubt.ids.contains(&timer.local_id) => {
-                Some(State::InDoubt(doubt.target.clone()))
+                Some(TimerState::InDoubt(doubt.target.clone()))
             }
-            _ => self.store.is_withdrawn(timer.local_id).then_some(State::Changing),
+            _ => self.store.is_withdrawn(timer.local_id).then_some(TimerState::Changing),
         }
     }
 
-    /// Runs the operation once. Sets [`State::Ended`] if the record was not pending.
+    /// Runs the operation once. Sets [`TimerState::Ended`] if the record was not pending.
     async fn attempt(
         &self,
         timers: &mut [&mut Timer],
@@ -93,13 +97,15 @@ impl TimerService {
                 let result = self.start(record, operation);
                 started.push(async move {
                     timer.state = match timeout_at(deadline, result).await {
-                        Ok(Ok(State::Ended)) => self.blocked_state(timer).unwrap_or(State::Ended),
+                        Ok(Ok(TimerState::Ended)) => {
+                            self.blocked_state(timer).unwrap_or(TimerState::Ended)
+                        }
                         Ok(Ok(state)) => state,
-                        Ok(Err(err)) => State::Unknown(err.to_string()),
-                        Err(_) => State::Unknown(TIMED_OUT.to_owned()),
+                        Ok(Err(err)) => TimerState::Unknown(err.to_string()),
+                        Err(_) => TimerState::Unknown(TIMED_OUT.to_owned()),
                     };
                 });
-                if started.len().is_multiple_of(CHUNK) {
+                if started.len().is_multiple_of(OPERATIONS_PER_YIELD) {
                     yield_now().await;
                 }
             }
@@ -118,52 +124,55 @@ impl TimerService {
         &'a self,
         record: &Found,
         operation: Operation,
-    ) -> BoxFuture<'a, Result<State, ChangeError>> {
+    ) -> BoxFuture<'a, Result<TimerState, ChangeError>> {
         let maybe_sent = self.maybe_sent_before_start(record.lsn, &record.held.hold);
         let state = |success| {
             move |changed| match changed {
                 Changed::Done { maybe_sent: false } => success,
-                Changed::Done { maybe_sent: true } => State::MaybeDelivered,
-                Changed::TooLate | Changed::Unknown => State::Ended,
+                Changed::Done { maybe_sent: true } => TimerState::MaybeDelivered,
+                Changed::TooLate | Changed::Unknown => TimerState::Ended,
             }
         };
         match operation {
             Operation::Inspect => {
-                let state = |is_pending| if is_pending { State::Held } else { State::Ended };
+                let state =
+                    |is_pending| if is_pending { TimerState::Held } else { TimerState::Ended };
                 self.store.is_pending(record).map_ok(state).err_into().boxed()
             }
             Operation::Cancel => self
                 .store
                 .cancel_found(record, maybe_sent)
-                .map_ok(state(State::Cancelled))
+                .map_ok(state(TimerState::Cancelled))
                 .err_into()
                 .boxed(),
             Operation::Reschedule(due_ms) => self
                 .store
                 .reschedule_with(record.held.id, due_ms, maybe_sent)
-                .map_ok(state(State::Rescheduled))
+                .map_ok(state(TimerState::Rescheduled))
                 .boxed(),
         }
     }
 
-    async fn explain(&self, gone: &mut [&mut Timer]) -> Result<(), LookupError> {
-        let mut gone: HashMap<_, _> = gone.iter_mut().map(|it| (it.local_id, it)).collect();
-        if gone.is_empty() {
+    async fn resolve_ended(&self, ended: &mut [&mut Timer]) -> Result<(), LookupError> {
+        let mut ended: HashMap<_, _> = ended.iter_mut().map(|it| (it.local_id, it)).collect();
+        if ended.is_empty() {
             return Ok(());
         }
-        for entry in self.store.lives(WantedEnds::ids(gone.keys().copied()), usize::MAX).await? {
-            gone.entry(entry.ending.id).and_modify(|timer| timer.complete(entry));
+        for entry in
+            self.store.query_history(HistoryQuery::ids(ended.keys().copied()), usize::MAX).await?
+        {
+            ended.entry(entry.ending.id).and_modify(|timer| timer.complete(entry));
         }
-        gone.retain(|_, timer| timer.history.is_none());
-        if gone.is_empty() {
+        ended.retain(|_, timer| timer.history.is_none());
+        if ended.is_empty() {
             return Ok(());
         }
-        let ids: Vec<_> = gone.keys().copied().map(Some).collect();
+        let ids: Vec<_> = ended.keys().copied().map(Some).collect();
         for (_, newest) in self.store.find_all(None, &[], &ids, MAX_BULK_RECORDS).await? {
-            if let Some(timer) = gone.get_mut(&newest.held.id)
+            if let Some(timer) = ended.get_mut(&newest.held.id)
                 && timer.record.as_ref().is_some_and(|record| record.lsn < newest.lsn)
             {
-                (timer.record, timer.state) = (Some(newest), State::Changing);
+                (timer.record, timer.state) = (Some(newest), TimerState::Changing);
             }
         }
         Ok(())
@@ -171,7 +180,7 @@ impl TimerService {
 }
 
 /// Bounds a lookup by a deadline.
-pub(super) async fn before<T, E: From<LookupError>>(
+pub(super) async fn with_deadline<T, E: From<LookupError>>(
     deadline: Instant,
     lookup: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {

@@ -1,7 +1,7 @@
 //! Turns the states of messages after a cancel or reschedule into the outcomes that users get.
 
 use super::TimerService;
-use super::timer::{State, Timer};
+use super::timer::{Timer, TimerState};
 use crate::api::changes::{MessageResult, Outcome, Results, Transferred};
 use crate::remoting::message_id;
 
@@ -15,14 +15,15 @@ impl TimerService {
     pub(super) fn add_result(&self, timer: &Timer, results: &mut Results) {
         let id = message_id::short(timer.id.0);
         let outcome = match &timer.state {
-            State::Cancelled => Outcome::Cancelled,
-            State::Rescheduled => Outcome::Rescheduled,
-            State::Delivered => Outcome::Delivered,
-            State::MaybeDelivered | State::Ended => Outcome::MaybeDelivered,
-            State::Held | State::InDoubt(_) | State::Changing | State::Unknown(_) => {
-                Outcome::Undecided
-            }
-            State::Transferred(to) => {
+            TimerState::Cancelled => Outcome::Cancelled,
+            TimerState::Rescheduled => Outcome::Rescheduled,
+            TimerState::Delivered => Outcome::Delivered,
+            TimerState::MaybeDelivered | TimerState::Ended => Outcome::MaybeDelivered,
+            TimerState::Held
+            | TimerState::InDoubt(_)
+            | TimerState::Changing
+            | TimerState::Unknown(_) => Outcome::Undecided,
+            TimerState::Transferred(to) => {
                 // History files outlive `--history`, and the new owner's entry may have expired.
                 if timer
                     .history
@@ -44,7 +45,7 @@ impl TimerService {
             delivered: timer.delivered(),
             why: timer.state.explanation(),
             accepted_ms: Some(timer.accepted_ms),
-            forgotten: timer.state == State::Ended,
+            forgotten: timer.state == TimerState::Ended,
             proxy: None,
         });
     }

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::describe::tag_of;
-use super::resolve::{Operation, before};
+use super::describe::message_tag;
+use super::resolve::{Operation, with_deadline};
 use super::timer::Timer;
 use super::{MAX_MESSAGES, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{Changed, Results};
 use crate::api::messages::MatchedBy;
 use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
-use crate::store::{Found, Life, LookupError, TimerId, WantedEnds};
+use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, TimerId};
 
 /// Outcomes that are still unknown after this time are reported as undecided.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(900);
@@ -44,7 +44,7 @@ impl TimerService {
     pub(super) fn parse_id(&self, name: &str, is_forwarded: bool) -> Option<TimerId> {
         message_id::decode(name)
             .map(TimerId)
-            .filter(|id| !is_forwarded || id.is_unique() || self.store.has_own_ids())
+            .filter(|id| !is_forwarded || id.is_unique() || self.store.has_unique_ids())
     }
 
     /// Finds held and completed messages.
@@ -79,12 +79,12 @@ impl TimerService {
     ) -> Result<Changed, TimerError> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         self.wait_for_commit(selector.topic_and_key().1).await?;
-        let mut timers = before(deadline, self.select_for_change(selector, expect)).await?;
+        let mut timers = with_deadline(deadline, self.select_for_change(selector, expect)).await?;
         let by = selector.matched_by(&timers);
         if by == MatchedBy::Id && is_ambiguous(&timers) {
             return Err(TimerError::AmbiguousId);
         }
-        let candidates = before(deadline, self.untagged_imports(selector)).await?;
+        let candidates = with_deadline(deadline, self.untagged_imports(selector)).await?;
         self.apply(&mut timers, operation, deadline).await;
         let results =
             Results { candidates: self.results(&candidates).messages, ..self.results(&timers) };
@@ -133,8 +133,10 @@ impl TimerService {
             return Ok(Vec::new());
         }
         let (topic, key) = selector.topic_and_key();
-        let history =
-            self.store.lives(WantedEnds::default().or_key(topic, key), MAX_MESSAGES).await?;
+        let history = self
+            .store
+            .query_history(HistoryQuery::default().or_key(topic, key), MAX_MESSAGES)
+            .await?;
         Ok(history.into_iter().map(Timer::from).filter(Timer::has_changed_owner).collect())
     }
 
@@ -143,7 +145,7 @@ impl TimerService {
         let (topic, key) = selector.topic_and_key();
         let mut records = match selector {
             Selector::Name { id, .. } => {
-                self.store.find_named(*id, topic, key, MAX_MESSAGES + 1).await?
+                self.store.find_by_id_or_key(*id, topic, key, MAX_MESSAGES + 1).await?
             }
             Selector::Key { .. } => self.store.lookup_key(topic, key, MAX_MESSAGES + 1).await?,
         };
@@ -151,7 +153,7 @@ impl TimerService {
             if records.len() > MAX_MESSAGES {
                 return Err(LookupError::TooMany);
             }
-            records.retain(|it| tag_of(&it.held.hold) == *tag);
+            records.retain(|it| message_tag(&it.held.hold) == *tag);
         }
         Ok(records)
     }
@@ -160,17 +162,17 @@ impl TimerService {
         &self,
         selector: &Selector,
         records: &[Found],
-    ) -> Result<Vec<Life>, LookupError> {
+    ) -> Result<Vec<HistoryRecord>, LookupError> {
         let (wanted, (topic, key)) =
-            (WantedEnds::ids(records.iter().map(|it| it.held.id)), selector.topic_and_key());
+            (HistoryQuery::ids(records.iter().map(|it| it.held.id)), selector.topic_and_key());
         let wanted = match selector {
             Selector::Name { id: Some(id), .. } => wanted.or_key(topic, key).or_id(*id),
             // The history has no tags.
             Selector::Key { tag: Some(_), .. } => wanted,
-            Selector::Key { topic: None, .. } => wanted.or_key(None, key).or_word(key),
+            Selector::Key { topic: None, .. } => wanted.or_key(None, key).or_key_in_any_topic(key),
             _ => wanted.or_key(topic, key),
         };
-        self.store.lives(wanted, MAX_MESSAGES).await
+        self.store.query_history(wanted, MAX_MESSAGES).await
     }
 }
 

@@ -1,10 +1,10 @@
 //! A message and its state at this proxy.
 
 use crate::clock::EpochMs;
-use crate::store::{End, Found, Life, TimerId};
+use crate::store::{End, Found, HistoryRecord, TimerId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum TimerState {
     Held,
     /// Held, with the due time that this request gave it.
     Rescheduled,
@@ -24,11 +24,11 @@ pub(crate) enum State {
     Unknown(String),
 }
 
-impl State {
-    pub(super) fn of(history: &Life) -> Self {
-        match (history.ending.end, &history.story) {
+impl TimerState {
+    pub(super) fn of(history: &HistoryRecord) -> Self {
+        match (history.ending.end, &history.details) {
             (End::Delivered, _) => Self::Delivered,
-            (End::Cancelled, Some(it)) if it.moved => {
+            (End::Cancelled, Some(it)) if it.transferred => {
                 Self::Transferred(String::from_utf8_lossy(&it.broker).into())
             }
             (End::Cancelled, Some(it)) if it.maybe_sent => Self::MaybeDelivered,
@@ -68,10 +68,10 @@ pub(crate) struct Timer {
     pub(crate) local_id: TimerId,
     /// 0 in the history of release 1e5166b.
     pub(crate) accepted_ms: EpochMs,
-    pub(crate) state: State,
+    pub(crate) state: TimerState,
     /// Records outlive their messages until the disk space is reclaimed.
     pub(crate) record: Option<Found>,
-    pub(crate) history: Option<Box<Life>>,
+    pub(crate) history: Option<Box<HistoryRecord>>,
 }
 
 impl From<Found> for Timer {
@@ -80,20 +80,20 @@ impl From<Found> for Timer {
             id: record.held.public_id(),
             local_id: record.held.id,
             accepted_ms: record.held.hold.accepted_ms,
-            state: State::Held,
+            state: TimerState::Held,
             record: Some(record),
             history: None,
         }
     }
 }
 
-impl From<Life> for Timer {
-    fn from(history: Life) -> Self {
+impl From<HistoryRecord> for Timer {
+    fn from(history: HistoryRecord) -> Self {
         Self {
             id: history.public_id(),
             local_id: history.ending.id,
-            accepted_ms: history.story.as_ref().map_or(0, |story| story.accepted_ms),
-            state: State::of(&history),
+            accepted_ms: history.details.as_ref().map_or(0, |details| details.accepted_ms),
+            state: TimerState::of(&history),
             record: None,
             history: Some(Box::new(history)),
         }
@@ -102,7 +102,7 @@ impl From<Life> for Timer {
 
 impl Timer {
     /// One timer per message: those with a record in their order, then those only in the history.
-    pub(crate) fn join(records: Vec<Found>, history: Vec<Life>) -> Vec<Self> {
+    pub(crate) fn join(records: Vec<Found>, history: Vec<HistoryRecord>) -> Vec<Self> {
         let mut timers: Vec<_> = records.into_iter().map(Self::from).collect();
         if history.is_empty() {
             return timers;
@@ -119,15 +119,15 @@ impl Timer {
     }
 
     /// A crash can make a delivered message pending again, so there may be several entries.
-    pub(super) fn complete(&mut self, history: Life) {
+    pub(super) fn complete(&mut self, history: HistoryRecord) {
         if self.history.is_none() || history.ending.end == End::Delivered {
-            self.state = State::of(&history);
+            self.state = TimerState::of(&history);
             self.history = Some(Box::new(history));
         }
     }
 
     /// Whether another proxy may report on the same message.
     pub(super) fn has_changed_owner(&self) -> bool {
-        self.id != self.local_id || matches!(self.state, State::Transferred(_))
+        self.id != self.local_id || matches!(self.state, TimerState::Transferred(_))
     }
 }

@@ -2,33 +2,33 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{LookupError, WantedEnds};
+use crate::store::{HistoryQuery, LookupError};
 use crate::timers::export_format::Origin;
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.
 #[derive(Clone)]
-pub(super) struct Match {
+pub(super) struct DuplicateMatch {
     pub(super) timer: Timer,
     /// False if the imported message has had another owner since.
     pub(super) is_latest: bool,
 }
 
 /// An origin, and the lines that have it: their position, and whether it is their last one.
-type Wanted<'a> = (&'a Origin, Vec<(usize, bool)>);
+type OriginLines<'a> = (&'a Origin, Vec<(usize, bool)>);
 
 /// The matches of each line, which is given as its topic and its origins.
 pub(super) async fn find(
     timers: &TimerService,
     lines: &[(&[u8], &[Origin])],
-) -> Result<Vec<Vec<Match>>, LookupError> {
-    let mut by_topic = BTreeMap::<_, HashMap<_, Wanted<'_>>>::new();
+) -> Result<Vec<Vec<DuplicateMatch>>, LookupError> {
+    let mut by_topic = BTreeMap::<_, HashMap<_, OriginLines<'_>>>::new();
     for (position, (topic, origins)) in lines.iter().enumerate() {
         for origin in *origins {
             let wanted = by_topic
                 .entry(*topic)
                 .or_default()
-                .entry(&origin.word)
+                .entry(&origin.mark)
                 .or_insert((origin, Vec::new()));
             wanted.1.push((position, Some(origin) == origins.last()));
         }
@@ -44,29 +44,28 @@ pub(super) async fn find(
 async fn find_in_topic(
     service: &TimerService,
     topic: &[u8],
-    wanted: &[Wanted<'_>],
-    matches: &mut [Vec<Match>],
+    wanted: &[OriginLines<'_>],
+    matches: &mut [Vec<DuplicateMatch>],
 ) -> Result<(), LookupError> {
-    let (words, ids): (Vec<_>, Vec<_>) =
-        wanted.iter().map(|(it, _)| (it.word.as_bytes(), Some(it.id))).unzip();
-    let records = service.store.find_all(Some(topic), &words, &ids, MAX_BULK_RECORDS).await?;
+    let (marks, ids): (Vec<_>, Vec<_>) =
+        wanted.iter().map(|(it, _)| (it.mark.as_bytes(), Some(it.id))).unzip();
+    let records = service.store.find_all(Some(topic), &marks, &ids, MAX_BULK_RECORDS).await?;
     let (named, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
 
     let by_id: HashMap<_, _> = wanted.iter().map(|it| ((it.0.id, it.0.accepted_ms), it)).collect();
-    let hashes = wanted
-        .iter()
-        .zip(words)
-        .flat_map(|(it, word)| WantedEnds::names_of(Some(topic), word).map(move |hash| (hash, it)));
+    let hashes = wanted.iter().zip(marks).flat_map(|(it, mark)| {
+        HistoryQuery::hashes_of(Some(topic), mark).map(move |hash| (hash, it))
+    });
     let by_hash: HashMap<_, _> = hashes.collect();
-    let ended = WantedEnds::new(ids.into_iter().flatten(), by_hash.keys().copied());
-    let mut timers = Timer::join(records, service.store.lives(ended, usize::MAX).await?);
+    let ended = HistoryQuery::new(ids.into_iter().flatten(), by_hash.keys().copied());
+    let mut timers = Timer::join(records, service.store.query_history(ended, usize::MAX).await?);
     service.inspect(&mut timers).await;
 
     for (position, timer) in timers.iter().enumerate() {
         let origins: Vec<_> = match (&timer.record, &timer.history) {
             (Some(record), _) => {
-                let is_same = |(it, _): &&Wanted<'_>| {
-                    it.is(&record.held) || it.is_among(&record.held.hold.keys)
+                let is_same = |(it, _): &&OriginLines<'_>| {
+                    it.is_original(&record.held) || it.is_in_keys(&record.held.hold.keys)
                 };
                 named[position].iter().map(|at| &wanted[*at]).filter(is_same).collect()
             }
@@ -77,7 +76,7 @@ async fn find_in_topic(
             }
         };
         for &(line, is_latest) in origins.into_iter().flat_map(|(_, lines)| lines) {
-            matches[line].push(Match { timer: timer.clone(), is_latest });
+            matches[line].push(DuplicateMatch { timer: timer.clone(), is_latest });
         }
     }
     Ok(())

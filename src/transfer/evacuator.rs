@@ -12,28 +12,28 @@ use tokio::time::{Instant, sleep};
 
 use super::TransferError;
 use super::export::encode;
-use super::handoff_files::{Files, Intent, Outgoing};
-use super::target::{Destination, Target};
+use super::handoff_files::{HandoffFiles, Intent, Outgoing};
+use super::target::{EvacuationTarget, TargetClient};
 use crate::api::changes::Transferred;
 use crate::api::client::ClientError;
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
-use crate::dispatch::override_store::Helm;
+use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
-use crate::store::{Filter, Held, HoldError, LookupError, Lsn, Place, Taken, TimerId};
-use crate::timers::{Doubt, MAX_MESSAGES, TimerService};
-use crate::util::background::aside;
+use crate::store::{Filter, Held, HoldError, LookupError, Lsn, Place, TimerId, WithdrawnMessage};
+use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
+use crate::util::background::run_in_background;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
 
 type Reply<T> = oneshot::Sender<Result<T, TransferError>>;
 
-enum Command {
+enum EvacuatorCommand {
     Page {
-        to: Destination,
+        to: EvacuationTarget,
         page: (Option<Place>, usize),
         is_stopping: bool,
         reply: Reply<Evacuated>,
@@ -44,33 +44,36 @@ enum Command {
 
 /// The handle of the [`Evacuator`]. A started command completes even if the caller gives up.
 #[derive(Clone)]
-pub(crate) struct Evacuation(mpsc::Sender<Command>);
+pub(crate) struct EvacuatorHandle(mpsc::Sender<EvacuatorCommand>);
 
-impl Evacuation {
-    /// Hands off one page. If the proxy `is_stopping`, [`Evacuation::finish`] uses the same target.
+impl EvacuatorHandle {
+    /// Hands off one page. If the proxy `is_stopping`, [`EvacuatorHandle::finish`] uses the same target.
     pub(crate) async fn page(
         &self,
-        to: Destination,
+        to: EvacuationTarget,
         page: (Option<Place>, usize),
         is_stopping: bool,
     ) -> Result<Evacuated, TransferError> {
-        self.call(|reply| Command::Page { to, page, is_stopping, reply }).await
+        self.call(|reply| EvacuatorCommand::Page { to, page, is_stopping, reply }).await
     }
 
     /// Applies the operator's decision on a handoff in doubt.
     pub(crate) async fn resolve(&self, owner: Owner) -> Result<HandoffResolved, TransferError> {
-        self.call(|reply| Command::Resolve(owner, reply)).await
+        self.call(|reply| EvacuatorCommand::Resolve(owner, reply)).await
     }
 
     /// At shutdown, hands off what was accepted since an evacuation. Starts no page after `limit`.
     pub(crate) async fn finish(&self, limit: Duration) {
-        if let Err(err) = self.call(|reply| Command::Finish(limit, reply)).await {
+        if let Err(err) = self.call(|reply| EvacuatorCommand::Finish(limit, reply)).await {
             tracing::warn!(%err, "evacuation is incomplete; restart this proxy on the same data directory and \
                  evacuate it again");
         }
     }
 
-    async fn call<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, TransferError> {
+    async fn call<T>(
+        &self,
+        command: impl FnOnce(Reply<T>) -> EvacuatorCommand,
+    ) -> Result<T, TransferError> {
         let (reply, result) = oneshot::channel();
         self.0.send(command(reply)).await.map_err(|_| HoldError::Closed)?;
         result.await.map_err(|_| HoldError::Closed)?
@@ -80,8 +83,8 @@ impl Evacuation {
 /// A handoff whose intent is on disk.
 struct Handoff {
     intent: Intent,
-    to: Destination,
-    messages: Vec<Taken>,
+    to: EvacuationTarget,
+    messages: Vec<WithdrawnMessage>,
     /// The outcomes of `messages`, if they are decided but could not be recorded yet.
     decided: Option<Vec<ImportOutcome>>,
 }
@@ -94,24 +97,24 @@ impl Handoff {
 
 pub(crate) struct Evacuator {
     timers: Arc<TimerService>,
-    files: Arc<Files>,
+    files: Arc<HandoffFiles>,
     peers: Arc<Peers>,
-    overrides: Arc<Helm>,
+    overrides: Arc<OverrideStore>,
     in_doubt: Gauge,
     sequence: i64,
     open: Option<Handoff>,
     /// Results that have not been returned to an operator yet.
     unreported: Evacuated,
-    final_target: Option<Destination>,
+    final_target: Option<EvacuationTarget>,
 }
 
 impl Evacuator {
     /// Loads the handoff state. Messages of an unresolved handoff are marked as in doubt.
     pub(crate) fn open(
         timers: Arc<TimerService>,
-        files: Arc<Files>,
+        files: Arc<HandoffFiles>,
         peers: Arc<Peers>,
-        overrides: Arc<Helm>,
+        overrides: Arc<OverrideStore>,
         in_doubt: Gauge,
     ) -> anyhow::Result<Self> {
         let Outgoing { sequence, intent } = files.read_outgoing().context(
@@ -131,8 +134,8 @@ impl Evacuator {
             final_target,
         };
         if let Some(intent) = intent {
-            let to = Destination { name: intent.target.clone(), token: None };
-            this.keep_open(
+            let to = EvacuationTarget { name: intent.target.clone(), token: None };
+            this.mark_in_doubt(
                 Handoff { intent, to, messages: Vec::new(), decided: None },
                 &anyhow!("this proxy was restarted"),
             );
@@ -141,19 +144,23 @@ impl Evacuator {
     }
 
     /// Returns the handle and the task. Nothing is delivered until messages in doubt are withdrawn.
-    pub(crate) fn start(self, guard: StartupGuard) -> (Evacuation, impl Future<Output = ()>) {
+    pub(crate) fn start(self, guard: StartupGuard) -> (EvacuatorHandle, impl Future<Output = ()>) {
         let (sender, commands) = mpsc::channel(4);
         let guard = self.open.is_some().then_some(guard);
-        (Evacuation(sender), self.run(commands, guard))
+        (EvacuatorHandle(sender), self.run(commands, guard))
     }
 
-    async fn run(mut self, mut commands: mpsc::Receiver<Command>, guard: Option<StartupGuard>) {
+    async fn run(
+        mut self,
+        mut commands: mpsc::Receiver<EvacuatorCommand>,
+        guard: Option<StartupGuard>,
+    ) {
         while let Some(mut handoff) = self.open.take() {
             let Err(err) = self.withdraw_again(&mut handoff).await else {
                 self.open = Some(handoff);
                 break;
             };
-            self.keep_open(
+            self.mark_in_doubt(
                 handoff,
                 &anyhow!("all delivery waits until the messages in doubt can be read: {err}"),
             );
@@ -170,7 +177,7 @@ impl Evacuator {
                 else => return,
             };
             match command {
-                Command::Page { to, page, is_stopping, reply } => {
+                EvacuatorCommand::Page { to, page, is_stopping, reply } => {
                     self.final_target = is_stopping.then(|| to.clone());
                     let next = self.page(&to, page).await;
                     drop(reply.send(next.map(|next| Evacuated {
@@ -180,8 +187,12 @@ impl Evacuator {
                         ..std::mem::take(&mut self.unreported)
                     })));
                 }
-                Command::Resolve(owner, reply) => drop(reply.send(self.resolve(owner).await)),
-                Command::Finish(limit, reply) => drop(reply.send(self.finish(limit).await)),
+                EvacuatorCommand::Resolve(owner, reply) => {
+                    drop(reply.send(self.resolve(owner).await))
+                }
+                EvacuatorCommand::Finish(limit, reply) => {
+                    drop(reply.send(self.finish(limit).await))
+                }
             }
         }
     }
@@ -194,8 +205,11 @@ impl Evacuator {
         let ids: HashSet<_> = intent.ids.iter().collect();
         let (filter, mut after) = (Filter { topic: None, due_ms: intent.due_ms.clone() }, None);
         loop {
-            let mut page =
-                self.timers.store.list_whole(&filter, after, MAX_MESSAGES, |page| page).await?;
+            let mut page = self
+                .timers
+                .store
+                .list_with_bodies(&filter, after, MAX_MESSAGES, |page| page)
+                .await?;
             page.messages.retain(|(_, held)| ids.contains(&held.id.0));
             // They have not been deliverable since the intent was written.
             self.withdraw(page.messages, intent.started_ms, messages).await?;
@@ -206,21 +220,21 @@ impl Evacuator {
         }
     }
 
-    /// Adds every successfully withdrawn message to `taken`, even if others fail.
+    /// Adds every successfully withdrawn message to `withdrawn_messages`, even if others fail.
     async fn withdraw(
         &self,
         messages: Vec<(Lsn, Held)>,
         as_of_ms: i64,
-        taken: &mut Vec<Taken>,
+        withdrawn_messages: &mut Vec<WithdrawnMessage>,
     ) -> Result<(), HoldError> {
         let withdrawals = messages.into_iter().map(|(lsn, held)| {
             let maybe_sent = held.hold.due_ms <= as_of_ms
                 && self.timers.maybe_sent_before_start(lsn, &held.hold);
-            self.timers.store.take_out(lsn, held, maybe_sent)
+            self.timers.store.withdraw_for_transfer(lsn, held, maybe_sent)
         });
         let mut result = Ok(());
         for withdrawn in join_all(withdrawals).await {
-            result = result.and(withdrawn.map(|it| taken.extend(it)));
+            result = result.and(withdrawn.map(|it| withdrawn_messages.extend(it)));
         }
         result
     }
@@ -228,7 +242,7 @@ impl Evacuator {
     /// Returns where the next page starts.
     async fn page(
         &mut self,
-        to: &Destination,
+        to: &EvacuationTarget,
         (after, limit): (Option<Place>, usize),
     ) -> Result<Option<Place>, TransferError> {
         self.retry(Some(to)).await?;
@@ -236,12 +250,15 @@ impl Evacuator {
             to: to.name.clone(),
             cause: format!("{err:#}"),
         };
-        let target = Target::connect(&self.peers, to, None).await.map_err(rejected)?;
+        let target = TargetClient::connect(&self.peers, to, None).await.map_err(rejected)?;
         // An empty import checks the token and the target's state before anything is withdrawn.
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
-        target.copy_overrides(&self.overrides.steering()).await.map_err(rejected)?;
-        let mut page =
-            self.timers.store.list_whole(&Filter::default(), after, limit, |page| page).await?;
+        target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
+        let mut page = self
+            .timers
+            .store
+            .list_with_bodies(&Filter::default(), after, limit, |page| page)
+            .await?;
         // An unreadable message is parked here at its due time.
         page.messages.retain(|(_, held)| stored::decode(&held.hold.header).is_ok());
         let Some(handoff) = self.begin(page.messages, to, &target).await? else {
@@ -257,15 +274,15 @@ impl Evacuator {
             }
             // Only on the first attempt does this prove that the target has nothing.
             Err(ClientError::NoEffect(err)) => self.close(handoff).await.and(Err(rejected(err))),
-            Err(err) => Err(self.keep_open(handoff, &err.into())),
+            Err(err) => Err(self.mark_in_doubt(handoff, &err.into())),
         }
     }
 
     async fn begin(
         &mut self,
         page: Vec<(Lsn, Held)>,
-        to: &Destination,
-        target: &Target,
+        to: &EvacuationTarget,
+        target: &TargetClient,
     ) -> Result<Option<Handoff>, TransferError> {
         let mut messages = Vec::with_capacity(page.len());
         let record = async {
@@ -292,7 +309,7 @@ impl Evacuator {
                 Ok(intent.map(|intent| Handoff { intent, to: to.clone(), messages, decided: None }))
             }
             Err(err) => {
-                messages.into_iter().for_each(Taken::put_back);
+                messages.into_iter().for_each(WithdrawnMessage::put_back);
                 Err(err)
             }
         }
@@ -302,11 +319,11 @@ impl Evacuator {
     async fn send(
         &self,
         handoff: &Handoff,
-        target: &Target,
+        target: &TargetClient,
     ) -> Result<Vec<ImportOutcome>, ClientError> {
         let messages: Vec<_> = handoff.messages.iter().map(|it| it.held().clone()).collect();
         let account = self.timers.settings.account.clone();
-        let lines = aside(move || encode(messages.iter(), account.as_deref())).await;
+        let lines = run_in_background(move || encode(messages.iter(), account.as_deref())).await;
         let results = target
             .import(lines.map_err(|err| ClientError::NoEffect(err.into()))?, Some(self.sequence))
             .await?;
@@ -329,20 +346,20 @@ impl Evacuator {
         }
         for timer in self.timers.by_local_ids(&completed).await? {
             if let (Some(record), None) = (timer.record, timer.history) {
-                store.note_transferred(&record.held, &handoff.owner());
+                store.record_transfer(&record.held, &handoff.owner());
             }
         }
         Ok(())
     }
 
     /// Tries to resolve the open handoff. `hint` may have a new address or token of its target.
-    async fn retry(&mut self, hint: Option<&Destination>) -> Result<(), TransferError> {
+    async fn retry(&mut self, hint: Option<&EvacuationTarget>) -> Result<(), TransferError> {
         let Some(mut handoff) = self.open.take() else { return Ok(()) };
         if let Some(outcomes) = handoff.decided.take() {
             return self.settle(handoff, outcomes).await;
         }
         if let Err(err) = self.restore_history(&handoff).await {
-            return Err(self.keep_open(handoff, &err.into()));
+            return Err(self.mark_in_doubt(handoff, &err.into()));
         }
         if handoff.messages.is_empty() {
             return self.close(handoff).await;
@@ -350,18 +367,18 @@ impl Evacuator {
         let store = handoff.intent.target_store.as_ref();
         if let Some(to) = hint
             && (to.name == handoff.to.name
-                || store.is_some() && Target::connect(&self.peers, to, store).await.is_ok())
+                || store.is_some() && TargetClient::connect(&self.peers, to, store).await.is_ok())
         {
             handoff.to = to.clone();
         }
         let attempt = async {
-            let target = Target::connect(&self.peers, &handoff.to, store).await?;
-            target.copy_overrides(&self.overrides.steering()).await?;
+            let target = TargetClient::connect(&self.peers, &handoff.to, store).await?;
+            target.copy_overrides(&self.overrides.current()).await?;
             anyhow::Ok(self.send(&handoff, &target).await?)
         };
         match attempt.await {
             Ok(outcomes) => self.settle(handoff, outcomes).await,
-            Err(err) => Err(self.keep_open(handoff, &err)),
+            Err(err) => Err(self.mark_in_doubt(handoff, &err)),
         }
     }
 
@@ -371,9 +388,9 @@ impl Evacuator {
         mut handoff: Handoff,
         outcomes: Vec<ImportOutcome>,
     ) -> Result<(), TransferError> {
-        if let Err(err) = self.files.note_activity().await {
+        if let Err(err) = self.files.record_activity().await {
             handoff.decided = Some(outcomes);
-            return Err(self.keep_open(handoff, &TransferError::Disk(err).into()));
+            return Err(self.mark_in_doubt(handoff, &TransferError::Disk(err).into()));
         }
         self.unreported.refused.clear();
         self.unreported.ids.truncate(MAX_MESSAGES);
@@ -409,28 +426,32 @@ impl Evacuator {
             let kept = ImportOutcome::Refused("the target did not accept it".to_owned());
             handoff.decided = Some(vec![kept; handoff.messages.len()]);
             return Err(
-                self.keep_open(handoff, &anyhow!("this proxy cannot record the result: {err}"))
+                self.mark_in_doubt(handoff, &anyhow!("this proxy cannot record the result: {err}"))
             );
         }
-        handoff.messages.into_iter().for_each(Taken::put_back);
+        handoff.messages.into_iter().for_each(WithdrawnMessage::put_back);
         self.in_doubt.set(0);
-        if self.timers.doubt.swap(None).is_some() {
+        if self.timers.in_doubt.swap(None).is_some() {
             tracing::info!(to = handoff.to.name, "the handoff in doubt is resolved");
         }
         Ok(store.sync().await?)
     }
 
-    fn keep_open(&mut self, handoff: Handoff, cause: &anyhow::Error) -> TransferError {
+    fn mark_in_doubt(&mut self, handoff: Handoff, cause: &anyhow::Error) -> TransferError {
         let (to, count, cause) =
             (handoff.to.name.clone(), handoff.intent.ids.len(), format!("{cause:#}"));
         let ids = handoff.intent.ids.iter().copied().map(TimerId).collect();
-        let doubt = Doubt {
+        let doubt = InDoubtHandoff {
             ids,
             target: to.clone(),
             since_ms: handoff.intent.started_ms,
             cause: cause.clone(),
         };
-        if self.timers.doubt.swap(Some(Arc::new(doubt))).is_none_or(|former| former.cause != cause)
+        if self
+            .timers
+            .in_doubt
+            .swap(Some(Arc::new(doubt)))
+            .is_none_or(|former| former.cause != cause)
         {
             tracing::warn!(
                 to,

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use tokio::time::{Instant, sleep};
 
-use crate::acl::Account;
+use crate::acl::ProxyAccount;
 use crate::metrics::Metrics;
-use crate::store::{Filter, Held, LookupError, Place, Whole};
+use crate::store::{Filter, Held, LookupError, MessagePage, Place};
 use crate::timers::TimerService;
 use crate::timers::export_format;
 
@@ -21,11 +21,11 @@ pub(crate) async fn export(
     (after, limit): (Option<Place>, usize),
 ) -> Result<(Vec<u8>, Option<Place>), LookupError> {
     let account = timers.settings.account.clone();
-    let encode = move |page: Whole| {
+    let encode = move |page: MessagePage| {
         (encode(page.messages.iter().map(|(_, held)| held), account.as_deref()), page.next)
     };
     let (started, accepted) = (Instant::now(), metrics.store_accepted.get());
-    let page = timers.store.list_whole(filter, after, limit, encode).await?;
+    let page = timers.store.list_with_bodies(filter, after, limit, encode).await?;
     let elapsed = started.elapsed();
     if (metrics.store_accepted.get() - accepted) as f64 > BUSY_RATE * elapsed.as_secs_f64() {
         sleep(2 * elapsed).await;
@@ -35,7 +35,7 @@ pub(crate) async fn export(
 
 pub(super) fn encode<'a>(
     messages: impl Iterator<Item = &'a Held>,
-    account: Option<&Account>,
+    account: Option<&ProxyAccount>,
 ) -> Vec<u8> {
     let mut lines = Vec::new();
     for mut held in messages.map(Cow::Borrowed) {

@@ -47,7 +47,7 @@ pub(super) struct Intent {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Receipt {
+pub(super) struct HandoffReceipt {
     pub(super) sequence: i64,
     /// Keyed by the message's id at the source.
     pub(super) outcomes: BTreeMap<String, ImportOutcome>,
@@ -62,13 +62,13 @@ struct Activity {
     until_ms: EpochMs,
 }
 
-pub(crate) struct Files {
+pub(crate) struct HandoffFiles {
     dir: PathBuf,
     timers: Arc<TimerService>,
     activity_writer: Semaphore,
 }
 
-impl Files {
+impl HandoffFiles {
     pub(crate) fn open(data_dir: &Path, timers: Arc<TimerService>) -> Self {
         let (dir, just_now) = (data_dir.join("handoffs"), Activity { until_ms: timers.now_ms() });
         if let Some(Activity { until_ms }) =
@@ -80,7 +80,7 @@ impl Files {
     }
 
     /// Call before messages change their owner.
-    pub(super) async fn note_activity(&self) -> io::Result<()> {
+    pub(super) async fn record_activity(&self) -> io::Result<()> {
         let (_permit, now_ms) = (self.activity_writer.acquire().await, self.timers.now_ms());
         if self.timers.transfers_until_ms.load(Ordering::Acquire) < now_ms + ACTIVITY_STEP_MS {
             let until_ms = now_ms + 2 * ACTIVITY_STEP_MS;
@@ -98,12 +98,16 @@ impl Files {
         self.write(OUTGOING, outgoing).await
     }
 
-    pub(super) async fn read_receipt(&self, source: u64) -> io::Result<Receipt> {
+    pub(super) async fn read_receipt(&self, source: u64) -> io::Result<HandoffReceipt> {
         let file = self.dir.join(receipt_name(source));
         Ok(spawn_blocking(move || json_file::try_read(&file)).await??.unwrap_or_default())
     }
 
-    pub(super) async fn write_receipt(&self, source: u64, receipt: Receipt) -> io::Result<()> {
+    pub(super) async fn write_receipt(
+        &self,
+        source: u64,
+        receipt: HandoffReceipt,
+    ) -> io::Result<()> {
         self.write(&receipt_name(source), receipt).await
     }
 

@@ -9,15 +9,15 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
-use super::dedup::{self, Match};
-use super::handoff_files::{Files, Receipt};
+use super::dedup::{self, DuplicateMatch};
+use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::remoting::message_id;
 use crate::store::{HoldError, LookupError, Outcome};
-use crate::timers::export_format::{self, Arrival, Origin};
-use crate::timers::{Operation, State, TimerService, text};
+use crate::timers::export_format::{self, ImportedMessage, Origin};
+use crate::timers::{Operation, TimerService, TimerState, text};
 use crate::upstream::cluster::Cluster;
-use crate::util::background::aside;
+use crate::util::background::run_in_background;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,7 +25,7 @@ const MAX_LINES: usize = 200_000;
 
 /// Where imported messages come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum ImportSource {
     /// `again`: also hold messages that were transferred from here.
     File {
         again: bool,
@@ -40,25 +40,25 @@ pub(crate) enum Source {
 
 pub(crate) struct Importer {
     timers: Arc<TimerService>,
-    files: Arc<Files>,
+    files: Arc<HandoffFiles>,
     cluster: Cluster,
     /// Whether the proxy runs with `--mode observe`.
-    observes: bool,
+    observe_mode: bool,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
     permit: Semaphore,
 }
 
 /// A message without an outcome yet, and the position of its line.
-type Line = (usize, Arrival);
+type ImportLine = (usize, ImportedMessage);
 
 impl Importer {
     pub(crate) fn new(
         timers: Arc<TimerService>,
-        files: Arc<Files>,
+        files: Arc<HandoffFiles>,
         cluster: Cluster,
-        observes: bool,
+        observe_mode: bool,
     ) -> Self {
-        Self { timers, files, cluster, observes, permit: Semaphore::new(1) }
+        Self { timers, files, cluster, observe_mode, permit: Semaphore::new(1) }
     }
 
     /// Settles the receipts that a crash interrupted, while their records still exist.
@@ -87,9 +87,9 @@ impl Importer {
     pub(crate) async fn import(
         self: Arc<Self>,
         body: Bytes,
-        source: Source,
+        source: ImportSource,
     ) -> Result<Vec<ImportResult>, TransferError> {
-        if self.observes {
+        if self.observe_mode {
             return Err(TransferError::Conflict(
                 "this proxy runs with --mode observe and cannot hold messages",
             ));
@@ -103,13 +103,13 @@ impl Importer {
             return Err(TransferError::Conflict("one request may have at most 200000 lines"));
         }
         let timers = Arc::clone(&self.timers);
-        let (mut results, lines) = aside(move || parse(&body, source, &timers)).await?;
+        let (mut results, lines) = run_in_background(move || parse(&body, source, &timers)).await?;
         let work = async move {
             let _permit = self.permit.acquire().await;
             // An earlier import's unconfirmed writes cannot be found yet.
             self.sync().await?;
             match source {
-                Source::Handoff { store, sequence } => {
+                ImportSource::Handoff { store, sequence } => {
                     self.receive(lines, (store, sequence), &mut results).await?
                 }
                 _ if lines.is_empty() => {}
@@ -122,7 +122,7 @@ impl Importer {
 
     async fn receive(
         &self,
-        mut lines: Vec<Line>,
+        mut lines: Vec<ImportLine>,
         (store, sequence): (u64, i64),
         results: &mut [ImportResult],
     ) -> Result<(), TransferError> {
@@ -132,7 +132,7 @@ impl Importer {
                 "a later handoff from the same data directory has been received",
             ));
         } else if sequence > receipt.sequence {
-            receipt = Receipt { sequence, ..Receipt::default() };
+            receipt = HandoffReceipt { sequence, ..HandoffReceipt::default() };
         }
         for result in &mut *results {
             receipt.outcomes.get(&result.id).inspect(|outcome| result.outcome.clone_from(outcome));
@@ -141,13 +141,15 @@ impl Importer {
         if results.iter().all(|it| receipt.outcomes.contains_key(&it.id)) {
             return Ok(());
         }
-        let entry = |(_, it): &Line| {
-            Some([it.id.clone(), text(&it.hold.lane.topic), it.origins.last()?.word.clone()])
+        let entry = |(_, it): &ImportLine| {
+            Some([it.id.clone(), text(&it.hold.lane.topic), it.origins.last()?.mark.clone()])
         };
         let (unsettled, position) =
             (lines.iter().filter_map(entry).collect(), self.timers.store.log_end().0);
-        self.files.write_receipt(store, Receipt { unsettled, position, ..receipt.clone() }).await?;
-        self.hold_new(lines, Source::Handoff { store, sequence }, results).await?;
+        self.files
+            .write_receipt(store, HandoffReceipt { unsettled, position, ..receipt.clone() })
+            .await?;
+        self.hold_new(lines, ImportSource::Handoff { store, sequence }, results).await?;
         if results.iter().all(|it| it.outcome != ImportOutcome::Undecided) {
             receipt.outcomes.extend(results.iter().map(|it| (it.id.clone(), it.outcome.clone())));
             self.files.write_receipt(store, receipt).await?;
@@ -156,14 +158,14 @@ impl Importer {
     }
 
     /// A source's receipt, with the messages that an interrupted attempt did write.
-    async fn settled_receipt(&self, source: u64) -> Result<Receipt, TransferError> {
+    async fn settled_receipt(&self, source: u64) -> Result<HandoffReceipt, TransferError> {
         let mut receipt = self.files.read_receipt(source).await?;
         let unsettled = std::mem::take(&mut receipt.unsettled);
         if unsettled.is_empty() {
             return Ok(receipt);
         }
         self.sync().await?;
-        let origins: Vec<_> = unsettled.iter().map(|[.., word]| Origin::read(word)).collect();
+        let origins: Vec<_> = unsettled.iter().map(|[.., mark]| Origin::read(mark)).collect();
         let lines: Vec<_> = unsettled
             .iter()
             .zip(&origins)
@@ -183,18 +185,18 @@ impl Importer {
 
     async fn hold_new(
         &self,
-        lines: Vec<Line>,
-        source: Source,
+        lines: Vec<ImportLine>,
+        source: ImportSource,
         results: &mut [ImportResult],
     ) -> Result<(), TransferError> {
-        self.files.note_activity().await?;
+        self.files.record_activity().await?;
         let wanted: Vec<_> =
             lines.iter().map(|(_, it)| (&it.hold.lane.topic[..], &it.origins[..])).collect();
         let matches = dedup::find(&self.timers, &wanted).await?;
         let (masters, mut submitted) = (self.cluster.masters(), Vec::new());
-        for ((position, Arrival { hold, .. }), matches) in lines.into_iter().zip(matches) {
+        for ((position, ImportedMessage { hold, .. }), matches) in lines.into_iter().zip(matches) {
             if let Some(outcome) = known_outcome(&matches, source) {
-                let is_outdated = matches!(source, Source::Handoff { .. })
+                let is_outdated = matches!(source, ImportSource::Handoff { .. })
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
@@ -231,16 +233,18 @@ impl Importer {
     }
 
     /// A copy from an export file takes the due time of the original that it replaces.
-    async fn update_due(&self, matches: Vec<Match>, due_ms: i64) -> bool {
+    async fn update_due(&self, matches: Vec<DuplicateMatch>, due_ms: i64) -> bool {
         let mut copies: Vec<_> = matches.into_iter().map(|it| it.timer).collect();
         copies.retain(|it| {
-            it.state == State::Held && it.record.iter().any(|it| it.held.hold.due_ms != due_ms)
+            it.state == TimerState::Held && it.record.iter().any(|it| it.held.hold.due_ms != due_ms)
         });
         copies.truncate(1);
         self.timers
             .apply(&mut copies, Operation::Reschedule(due_ms), Instant::now() + STORE_TIMEOUT)
             .await;
-        copies.iter().all(|it| matches!(it.state, State::Rescheduled | State::MaybeDelivered))
+        copies
+            .iter()
+            .all(|it| matches!(it.state, TimerState::Rescheduled | TimerState::MaybeDelivered))
     }
 
     async fn sync(&self) -> Result<(), TransferError> {
@@ -251,7 +255,11 @@ impl Importer {
 }
 
 /// The results so far, and the lines that are valid and not repeated.
-fn parse(body: &[u8], source: Source, timers: &TimerService) -> (Vec<ImportResult>, Vec<Line>) {
+fn parse(
+    body: &[u8],
+    source: ImportSource,
+    timers: &TimerService,
+) -> (Vec<ImportResult>, Vec<ImportLine>) {
     let (mut results, mut lines, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
     let (account, now_ms) = (timers.settings.account.as_deref(), timers.now_ms());
     for (number, line) in
@@ -260,24 +268,25 @@ fn parse(body: &[u8], source: Source, timers: &TimerService) -> (Vec<ImportResul
         let (id, outcome) = match export_format::read(line, account, now_ms) {
             Err(cause) => {
                 // An earlier attempt may have accepted the line, and its receipt is keyed by id.
-                let id = matches!(source, Source::Handoff { .. }).then(|| id_of(line)).flatten();
+                let id =
+                    matches!(source, ImportSource::Handoff { .. }).then(|| id_of(line)).flatten();
                 (id.unwrap_or_else(|| format!("line-{number}")), ImportOutcome::Refused(cause))
             }
             Ok(it)
                 if !seen.insert((
                     it.hold.lane.topic.clone(),
-                    it.origins.last().map(|last| last.word.clone()),
+                    it.origins.last().map(|last| last.mark.clone()),
                 )) =>
             {
                 (it.id, ImportOutcome::Known(None))
             }
-            Ok(mut arrival) => {
+            Ok(mut message) => {
                 // Keep the id from the first proxy that issued a globally unique one.
-                arrival.hold.set_original_id(
-                    arrival.origins.iter().map(|it| it.id).find(|id| id.is_unique()),
+                message.hold.set_original_id(
+                    message.origins.iter().map(|it| it.id).find(|id| id.is_unique()),
                 );
-                let id = arrival.id.clone();
-                lines.push((results.len(), arrival));
+                let id = message.id.clone();
+                lines.push((results.len(), message));
                 (id, ImportOutcome::Undecided)
             }
         };
@@ -297,35 +306,40 @@ fn id_of(line: &[u8]) -> Option<String> {
 }
 
 /// The outcome for a message that must not be held again; `None` if it is to be held.
-fn known_outcome(matches: &[Match], source: Source) -> Option<ImportOutcome> {
+fn known_outcome(matches: &[DuplicateMatch], source: ImportSource) -> Option<ImportOutcome> {
     // A handoff's source owns the message, whatever this proxy did with it before.
-    let is_wanted_back = matches!(source, Source::Handoff { .. } | Source::File { again: true });
-    let ranked = matches.iter().filter_map(|Match { timer, is_latest }| {
+    let may_hold_again =
+        matches!(source, ImportSource::Handoff { .. } | ImportSource::File { again: true });
+    let ranked = matches.iter().filter_map(|DuplicateMatch { timer, is_latest }| {
         let cause = || timer.state.explanation().unwrap_or_default();
         Some(match &timer.state {
-            State::Unknown(_) => (0, ImportOutcome::Undecided),
+            TimerState::Unknown(_) => (0, ImportOutcome::Undecided),
             // If two proxies transferred it to each other and both said "known", it would be lost.
-            State::InDoubt(_) | State::Changing => (1, ImportOutcome::Refused(cause())),
-            State::Held | State::Rescheduled => {
+            TimerState::InDoubt(_) | TimerState::Changing => (1, ImportOutcome::Refused(cause())),
+            TimerState::Held | TimerState::Rescheduled => {
                 (2, ImportOutcome::Known(Some(message_id::short(timer.id.0))))
             }
-            State::Cancelled | State::MaybeDelivered | State::Delivered => {
+            TimerState::Cancelled | TimerState::MaybeDelivered | TimerState::Delivered => {
                 (3, ImportOutcome::Known(None))
             }
-            State::Transferred(_) | State::Ended if is_wanted_back || !is_latest => return None,
+            TimerState::Transferred(_) | TimerState::Ended if may_hold_again || !is_latest => {
+                return None;
+            }
             // "Known" would make the source drop what may be the last copy.
-            State::Transferred(_) | State::Ended if source == Source::LegacyHandoff => {
+            TimerState::Transferred(_) | TimerState::Ended
+                if source == ImportSource::LegacyHandoff =>
+            {
                 let cause = "this proxy held it before; upgrade the source and evacuate again";
                 (4, ImportOutcome::Refused(cause.to_owned()))
             }
-            State::Transferred(to) => {
+            TimerState::Transferred(to) => {
                 let cause = format!(
                     "it was transferred to the proxy at {to}; if that proxy has lost it, repeat \
                      with --again"
                 );
                 (4, ImportOutcome::Refused(cause))
             }
-            State::Ended => (5, ImportOutcome::Known(None)),
+            TimerState::Ended => (5, ImportOutcome::Known(None)),
         })
     });
     ranked.min_by_key(|(rank, _)| *rank).map(|(_, outcome)| outcome)

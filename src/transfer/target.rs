@@ -8,40 +8,40 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::api::client::{Client, ClientError, Request};
+use crate::api::client::{AdminClient, ClientError, Request};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
 use crate::api::status::{Brokers, Live, Topics};
 use crate::api::transfer::ImportResult;
 use crate::api::{header, path};
 use crate::config::times::stamp;
-use crate::dispatch::overrides::Steering;
+use crate::dispatch::overrides::Overrides;
 use crate::peers::Peers;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
-pub(crate) struct Destination {
+pub(crate) struct EvacuationTarget {
     /// The target's admin address, `HOST:PORT`.
     pub(crate) name: String,
     /// The operator's token. It is never written to disk.
     pub(crate) token: Option<String>,
 }
 
-pub(super) struct Target {
-    client: Client,
+pub(super) struct TargetClient {
+    client: AdminClient,
     token: Option<String>,
     own_store: String,
     /// Unknown for release 89519ed.
     pub(super) store: Option<String>,
 }
 
-impl Target {
+impl TargetClient {
     /// Locates the target without sending the token. If `store` is given, the target must have that
     /// store id, and its last known peer address is tried too.
     pub(super) async fn connect(
         peers: &Peers,
-        to: &Destination,
+        to: &EvacuationTarget,
         store: Option<&String>,
     ) -> anyhow::Result<Self> {
         let resolved = timeout(CONNECT_TIMEOUT, lookup_host(&to.name)).await;
@@ -95,7 +95,7 @@ impl Target {
     }
 
     /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.
-    pub(super) async fn copy_overrides(&self, own: &Steering) -> anyhow::Result<()> {
+    pub(super) async fn copy_overrides(&self, own: &Overrides) -> anyhow::Result<()> {
         if own.paused.is_empty() && own.rates.is_empty() && own.redirects.is_empty() {
             return Ok(());
         }
@@ -145,7 +145,7 @@ impl Target {
     }
 }
 
-async fn identify(client: &Client) -> anyhow::Result<Option<String>> {
+async fn identify(client: &AdminClient) -> anyhow::Result<Option<String>> {
     let response = client.send(&Request::get(path::LIVE), CONNECT_TIMEOUT).await?;
     serde_json::from_slice::<Live>(response.0.body())?;
     Ok(response.header(header::STORE))

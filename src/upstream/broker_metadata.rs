@@ -19,35 +19,35 @@ use super::config_poller::{ConfigPoller, PollSettings};
 use super::nameservers::NameServers;
 use super::pool::Pool;
 use super::signature_probe::SignatureProbe;
-use super::topic_probe::TopicsOf;
+use super::topic_probe::TopicCache;
 use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
 
 /// The state of all brokers.
-pub(crate) struct Brokers {
+pub(crate) struct BrokerRegistry {
     nameservers: NameServers,
     cluster: Cluster,
     pool: Pool,
-    by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerState>>>,
+    by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerMetadata>>>,
     /// Cluster and name of each broker that was last seen with ACL disabled.
     without_acl: watch::Sender<BTreeSet<(String, String)>>,
     file: PathBuf,
 }
 
 /// The state of one master, which its slaves share.
-pub(crate) struct BrokerState {
+pub(crate) struct BrokerMetadata {
     pub(crate) config: Arc<ConfigCache>,
-    pub(crate) topics: Arc<TopicsOf>,
+    pub(crate) topics: Arc<TopicCache>,
     pub(crate) signatures: SignatureProbe,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Saved {
+struct BrokerAclFile {
     without_acl: BTreeSet<(String, String)>,
 }
 
-impl Brokers {
+impl BrokerRegistry {
     pub(crate) fn new(
         nameservers: NameServers,
         cluster: Cluster,
@@ -55,19 +55,20 @@ impl Brokers {
         data_dir: &Path,
     ) -> Self {
         let file = data_dir.join("broker-acl.json");
-        let without_acl =
-            watch::Sender::new(json_file::read::<Saved>(&file).unwrap_or_default().without_acl);
+        let without_acl = watch::Sender::new(
+            json_file::read::<BrokerAclFile>(&file).unwrap_or_default().without_acl,
+        );
         Self { nameservers, cluster, pool, by_master: Mutex::default(), without_acl, file }
     }
 
-    pub(crate) fn get(&self, broker: &BrokerId) -> Arc<BrokerState> {
+    pub(crate) fn get(&self, broker: &BrokerId) -> Arc<BrokerMetadata> {
         let create = || {
             let Self { nameservers, cluster, pool, .. } = self;
             let key = (broker.cluster.clone(), broker.name.clone());
             let last_known = self.without_acl.borrow().contains(&key).then(Arc::default);
-            Arc::new(BrokerState {
+            Arc::new(BrokerMetadata {
                 config: Arc::new(ConfigCache::new(last_known)),
-                topics: Arc::new(TopicsOf::new(&broker.name, nameservers, cluster, pool)),
+                topics: Arc::new(TopicCache::new(&broker.name, nameservers, cluster, pool)),
                 signatures: SignatureProbe::new(&broker.name, cluster, pool),
             })
         };
@@ -101,7 +102,7 @@ impl Brokers {
     }
 
     async fn save(&self) {
-        let saved = Saved { without_acl: self.without_acl.borrow().clone() };
+        let saved = BrokerAclFile { without_acl: self.without_acl.borrow().clone() };
         if let Err(err) = json_file::write(&self.file, saved).await {
             let file = self.file.display();
             tracing::error!(%file, %err, "cannot save which brokers have ACL disabled");

@@ -18,20 +18,20 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use self::shared_state::{Link, Received};
-use self::writer::Outgoing;
+use self::shared_state::{ConnectionState, ReceivedResponse};
+use self::writer::OutgoingFrame;
 use super::UpstreamError;
-use super::connect_options::Line;
+use super::connect_options::ConnectOptions;
 use super::opaque::readdressed;
-use crate::acl::{Account, Grant};
+use crate::acl::{Grant, ProxyAccount};
 use crate::metrics::Metrics;
-use crate::net::stream::Wire;
+use crate::net::stream::MaybeTlsStream;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
 
 /// Frames queued for the writer. The callers' own budgets bound their total size.
-const QUEUE: usize = 1024;
+const WRITE_QUEUE_FRAMES: usize = 1024;
 
 /// An open connection; clones share it. Dropping the last handle closes it.
 #[derive(Debug, Clone)]
@@ -41,9 +41,9 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Inner {
-    link: Arc<Link>,
-    outgoing: mpsc::Sender<Outgoing>,
-    account: Option<Arc<Account>>,
+    state: Arc<ConnectionState>,
+    outgoing: mpsc::Sender<OutgoingFrame>,
+    account: Option<Arc<ProxyAccount>>,
 }
 
 /// A request, either decoded or as a raw frame.
@@ -71,7 +71,7 @@ pub enum Silence {
 
 /// A response and the time its request was sent.
 #[derive(Debug)]
-pub struct Answer {
+pub struct UpstreamResponse {
     /// The raw frame, which still has this connection's opaque.
     pub frame: Frame,
     /// The decoded header, with the request's original opaque restored.
@@ -80,85 +80,92 @@ pub struct Answer {
     pub written: Instant,
 }
 
+/// The name in release 0.1.0.
+pub use UpstreamResponse as Answer;
+
 /// A pending request. Dropping it cancels the request if it has not been written yet.
 #[derive(Debug)]
 pub struct InFlight {
     shared: Arc<Inner>,
     opaque: i32,
-    original: i32,
+    original_opaque: i32,
     started: Instant,
-    within: Duration,
+    timeout: Duration,
     silence: Silence,
-    answer: oneshot::Receiver<Result<Received, UpstreamError>>,
+    response: oneshot::Receiver<Result<ReceivedResponse, UpstreamError>>,
 }
 
 // === impl Client ===
 
 impl Client {
-    /// Connects with the timeout `within`, and sets `TCP_NODELAY`. Late and unexpected responses
+    /// Connects within `connect_timeout`, and sets `TCP_NODELAY`. Late and unexpected responses
     /// are counted in `metrics`.
     pub async fn connect(
         address: &str,
-        within: Duration,
+        connect_timeout: Duration,
         metrics: &Metrics,
     ) -> Result<Self, UpstreamError> {
-        Self::connect_over(address, within, metrics, &Line::default()).await
+        Self::connect_with(address, connect_timeout, metrics, &ConnectOptions::default()).await
     }
 
     /// Like [`Client::connect`], with TLS and credential options.
-    pub(crate) async fn connect_over(
+    pub(crate) async fn connect_with(
         address: &str,
-        within: Duration,
+        connect_timeout: Duration,
         metrics: &Metrics,
-        line: &Line,
+        options: &ConnectOptions,
     ) -> Result<Self, UpstreamError> {
         let failed = |why: String| UpstreamError::Connect { address: address.to_owned(), why };
         let connecting = async {
             let socket = TcpStream::connect(address).await?;
             socket.set_nodelay(true)?;
-            match &line.tls {
-                Some(tls) => tls.secure(address, socket).await,
+            match &options.tls {
+                Some(tls) => tls.handshake(address, socket).await,
                 None => Ok(socket.into()),
             }
         };
-        let wire = match timeout(within, connecting).await {
-            Ok(Ok(wire)) => wire,
+        let transport = match timeout(connect_timeout, connecting).await {
+            Ok(Ok(transport)) => transport,
             Ok(Err(err)) => return Err(failed(err.to_string())),
-            Err(_) => return Err(failed(format!("timed out after {within:?}"))),
+            Err(_) => return Err(failed(format!("timed out after {connect_timeout:?}"))),
         };
-        let link = Arc::new(Link::new(address, metrics.upstream_late_answers.clone()));
-        let (outgoing, queue) = mpsc::channel(QUEUE);
-        match wire {
-            Wire::Plain(socket) => Self::serve(socket.into_split(), &outgoing, queue, &link),
-            Wire::Tls(stream) => Self::serve(split(stream.into_inner()), &outgoing, queue, &link),
+        let state = Arc::new(ConnectionState::new(address, metrics.upstream_late_answers.clone()));
+        let (outgoing, queue) = mpsc::channel(WRITE_QUEUE_FRAMES);
+        match transport {
+            MaybeTlsStream::Plain(socket) => {
+                Self::spawn_tasks(socket.into_split(), &outgoing, queue, &state)
+            }
+            MaybeTlsStream::Tls(stream) => {
+                Self::spawn_tasks(split(stream.into_inner()), &outgoing, queue, &state)
+            }
         }
-        let shared = Arc::new(Inner { link, outgoing, account: line.account.clone() });
+        let shared = Arc::new(Inner { state, outgoing, account: options.account.clone() });
         Ok(Self { shared })
     }
 
-    fn serve(
+    fn spawn_tasks(
         (read, write): (
             impl AsyncRead + Send + Unpin + 'static,
             impl AsyncWrite + Send + Unpin + 'static,
         ),
-        outgoing: &mpsc::Sender<Outgoing>,
-        queue: mpsc::Receiver<Outgoing>,
-        link: &Arc<Link>,
+        outgoing: &mpsc::Sender<OutgoingFrame>,
+        queue: mpsc::Receiver<OutgoingFrame>,
+        state: &Arc<ConnectionState>,
     ) {
-        tokio::spawn(writer::run(write, queue, Arc::clone(link)));
-        tokio::spawn(reader::run(read, outgoing.clone().downgrade(), Arc::clone(link)));
+        tokio::spawn(writer::run(write, queue, Arc::clone(state)));
+        tokio::spawn(reader::run(read, outgoing.clone().downgrade(), Arc::clone(state)));
     }
 
     /// Sends a request with a new opaque and waits for the response. A response that arrives after
-    /// this returns is dropped and counted. If nothing at all is received for `within`, the
+    /// this returns is dropped and counted. If nothing at all is received for `timeout`, the
     /// connection is closed, which detects half-open connections.
     pub async fn request(
         &self,
         request: Command,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Command, UpstreamError> {
         let request = Request::Command(request);
-        let in_flight = self.start(request, within, Silence::Ends).await?;
+        let in_flight = self.start(request, timeout, Silence::Ends).await?;
         Ok(in_flight.answer().await?.into_command())
     }
 
@@ -167,15 +174,15 @@ impl Client {
     pub(crate) async fn call(
         &self,
         mut request: Command,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Command, UpstreamError> {
         request.header.flag &= !FLAG_ONEWAY;
-        let in_flight = self.start(Request::Command(request), within, Silence::Allowed).await?;
+        let in_flight = self.start(Request::Command(request), timeout, Silence::Allowed).await?;
         Ok(in_flight.answer().await?.into_command())
     }
 
     /// Signs a request with this connection's account, given both an account and a grant.
-    pub(crate) fn signed(&self, mut request: Command, grant: Option<Grant>) -> Command {
+    pub(crate) fn sign(&self, mut request: Command, grant: Option<Grant>) -> Command {
         if let (Some(account), Some(grant)) = (&self.shared.account, grant) {
             account.sign(&mut request, grant);
         }
@@ -183,94 +190,94 @@ impl Client {
     }
 
     /// Queues a request. Requests are written in the order their futures are first polled. The
-    /// timeout `within` starts now and includes the wait for queue capacity.
+    /// `timeout` starts now and includes the wait for queue capacity.
     pub async fn start(
         &self,
         request: Request,
-        within: Duration,
+        timeout: Duration,
         silence: Silence,
     ) -> Result<InFlight, UpstreamError> {
         let started = Instant::now();
-        let original = request.header().opaque;
-        let place = self.place(started, within, silence).await?;
-        let (opaque, answer) = self.shared.link.register()?;
+        let original_opaque = request.header().opaque;
+        let permit = self.reserve(started, timeout, silence).await?;
+        let (opaque, response) = self.shared.state.register()?;
         let in_flight = InFlight {
             shared: Arc::clone(&self.shared),
             opaque,
-            original,
+            original_opaque,
             started,
-            within,
+            timeout,
             silence,
-            answer,
+            response,
         };
         // From here on, dropping `in_flight` removes its pending entry.
-        let bytes = self.encoded(request, opaque)?;
-        place.send(Outgoing { bytes, opaque: Some(opaque) });
+        let bytes = self.encode_frame(request, opaque)?;
+        permit.send(OutgoingFrame { bytes, opaque: Some(opaque) });
         Ok(in_flight)
     }
 
     /// Sends a oneway request.
-    pub async fn notify(&self, request: Request, within: Duration) -> Result<(), UpstreamError> {
-        let place = self.place(Instant::now(), within, Silence::Allowed).await?;
-        let bytes = self.encoded(request, self.shared.link.unused_opaque())?;
-        place.send(Outgoing { bytes, opaque: None });
+    pub async fn notify(&self, request: Request, timeout: Duration) -> Result<(), UpstreamError> {
+        let permit = self.reserve(Instant::now(), timeout, Silence::Allowed).await?;
+        let bytes = self.encode_frame(request, self.shared.state.unused_opaque())?;
+        permit.send(OutgoingFrame { bytes, opaque: None });
         Ok(())
     }
 
     /// Whether the connection is still open.
     pub fn is_open(&self) -> bool {
-        !self.shared.link.ended.is_cancelled()
+        !self.shared.state.closed.is_cancelled()
     }
 
     /// Resolves when the connection closes. The future does not keep it open.
     pub fn ended(&self) -> WaitForCancellationFutureOwned {
-        self.shared.link.ended.clone().cancelled_owned()
+        self.shared.state.closed.clone().cancelled_owned()
     }
 
     /// Closes the connection for all its users as soon as the peer is silent. Requests still in
     /// flight then fail with [`UpstreamError::Closed`]; the peer may have executed them.
     pub(crate) fn retire(&self) {
-        tokio::spawn(Arc::clone(&self.shared.link).end_when_silent());
+        tokio::spawn(Arc::clone(&self.shared.state).close_when_idle());
     }
 
     /// When data was last received, or when the connection was opened.
     pub fn last_heard(&self) -> Instant {
-        self.shared.link.last_heard()
+        self.shared.state.last_received()
     }
 
     /// The version code from the peer's latest response header, if any.
     pub fn release(&self) -> Option<i32> {
-        self.shared.link.release()
+        self.shared.state.version()
     }
 
     /// Number of requests awaiting a response.
     pub fn pending(&self) -> usize {
-        self.shared.link.pending()
+        self.shared.state.pending()
     }
 
-    async fn place(
+    async fn reserve(
         &self,
         started: Instant,
-        within: Duration,
+        timeout: Duration,
         silence: Silence,
-    ) -> Result<mpsc::Permit<'_, Outgoing>, UpstreamError> {
+    ) -> Result<mpsc::Permit<'_, OutgoingFrame>, UpstreamError> {
         // This cannot overtake other senders: freed capacity goes to existing waiters first.
-        if let Ok(place) = self.shared.outgoing.try_reserve() {
-            return Ok(place);
+        if let Ok(permit) = self.shared.outgoing.try_reserve() {
+            return Ok(permit);
         }
-        match timeout_at(started + within, self.shared.outgoing.reserve()).await {
-            Ok(Ok(place)) => Ok(place),
-            Ok(Err(_)) => Err(self.shared.link.closed_error()),
-            Err(_) => Err(self.shared.link.timed_out(started, within, silence)),
+        match timeout_at(started + timeout, self.shared.outgoing.reserve()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_)) => Err(self.shared.state.closed_error()),
+            Err(_) => Err(self.shared.state.on_timeout(started, timeout, silence)),
         }
     }
 
-    fn encoded(&self, request: Request, opaque: i32) -> Result<Bytes, UpstreamError> {
+    fn encode_frame(&self, request: Request, opaque: i32) -> Result<Bytes, UpstreamError> {
         let bytes = request.encode(opaque);
         if bytes.is_empty() {
             let why = "the request exceeds the frame size limit; restore the larger --max-frame that \
                  was set when the message was held";
-            return Err(self.shared.link.error(why));
+            return Err(self.shared.state.error(why));
         }
         Ok(bytes)
     }
@@ -307,68 +314,74 @@ impl Request {
 
 impl InFlight {
     /// Waits for the response until the timeout given to [`Client::start`] expires.
-    pub async fn answer(self) -> Result<Answer, UpstreamError> {
-        let most = self.within;
-        self.answer_in_turn(most).await
+    pub async fn answer(self) -> Result<UpstreamResponse, UpstreamError> {
+        let max_wait = self.timeout;
+        self.answer_in_turn(max_wait).await
     }
 
-    /// Like [`InFlight::answer`], but any data from the peer restarts the timeout, up to `max_wait`
+    /// Like [`InFlight::response`], but any data from the peer restarts the timeout, up to `max_wait`
     /// in total. A responsive peer has this request queued, and a retry would execute it twice.
-    pub async fn answer_in_turn(self, most: Duration) -> Result<Answer, UpstreamError> {
-        self.wait(most, 0).await
+    pub async fn answer_in_turn(
+        self,
+        max_wait: Duration,
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        self.wait(max_wait, 0).await
     }
 
     /// Like [`InFlight::answer_in_turn`], but `max_wait` also restarts while earlier requests get
     /// responses, because the peer's queue is advancing.
-    pub(crate) async fn answer_in_line(self, most: Duration) -> Result<Answer, UpstreamError> {
-        let before = self.shared.link.before(self.opaque);
-        self.wait(most, before).await
+    pub(crate) async fn response_in_order(
+        self,
+        max_wait: Duration,
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        let ahead = self.shared.state.pending_before(self.opaque);
+        self.wait(max_wait, ahead).await
     }
 
     /// `ahead` is the number of earlier requests that are still pending.
     async fn wait(
         mut self,
-        mut most: Duration,
-        mut before: usize,
-    ) -> Result<Answer, UpstreamError> {
-        let link = Arc::clone(&self.shared.link);
-        let (mut patience, longest) = (self.within, most);
+        mut max_wait: Duration,
+        mut ahead: usize,
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        let state = Arc::clone(&self.shared.state);
+        let (mut wait_limit, extension) = (self.timeout, max_wait);
         let received = loop {
-            match timeout_at(self.started + patience, &mut self.answer).await {
+            match timeout_at(self.started + wait_limit, &mut self.response).await {
                 Ok(Ok(received)) => break received?,
-                Ok(Err(_)) => return Err(link.closed_error()),
+                Ok(Err(_)) => return Err(state.closed_error()),
                 Err(_) => {}
             }
-            let heard = link.last_heard().saturating_duration_since(self.started);
-            if heard + self.within > most && before > 0 {
-                let still = link.before(self.opaque);
-                if still < before {
-                    most = patience + if still > 0 { longest } else { self.within };
+            let last_received = state.last_received().saturating_duration_since(self.started);
+            if last_received + self.timeout > max_wait && ahead > 0 {
+                let still_ahead = state.pending_before(self.opaque);
+                if still_ahead < ahead {
+                    max_wait = wait_limit + if still_ahead > 0 { extension } else { self.timeout };
                 }
-                before = still;
+                ahead = still_ahead;
             }
-            let longer = (heard + self.within).min(most);
-            if longer <= patience {
-                let quiet_since = self.started + patience.saturating_sub(self.within);
-                return Err(link.timed_out(quiet_since, patience, self.silence));
+            let extended = (last_received + self.timeout).min(max_wait);
+            if extended <= wait_limit {
+                let silent_since = self.started + wait_limit.saturating_sub(self.timeout);
+                return Err(state.on_timeout(silent_since, wait_limit, self.silence));
             }
-            patience = longer;
+            wait_limit = extended;
         };
-        let Received { frame, mut header, written } = received;
-        header.opaque = self.original;
-        Ok(Answer { frame, header, written })
+        let ReceivedResponse { frame, mut header, written } = received;
+        header.opaque = self.original_opaque;
+        Ok(UpstreamResponse { frame, header, written })
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.shared.link.forget(self.opaque);
+        self.shared.state.forget(self.opaque);
     }
 }
 
 // === impl UpstreamResponse ===
 
-impl Answer {
+impl UpstreamResponse {
     /// Converts the response into a command.
     pub fn into_command(self) -> Command {
         Command { serialize: self.frame.serialize(), body: self.frame.body(), header: self.header }

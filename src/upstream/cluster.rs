@@ -21,12 +21,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::file_format::{Kept, read_kept};
+use self::file_format::{BrokerTableFile, load_table};
 pub(crate) use self::merge::replica_ids;
-use self::merge::{Views, has_replica, register};
-use self::standby_polling::{Polled, Standbys};
-use super::client::{Answer, Request};
-use super::cluster_binding::{Bound, Place};
+use self::merge::{NameServerViews, has_replica, register};
+use self::standby_polling::{StandbyPoller, StandbyResponse};
+use super::client::{Request, UpstreamResponse};
+use super::cluster_binding::{ClusterBinding, ClusterIdentity};
 use super::nameservers::NameServers;
 use crate::disk::json_file;
 use crate::remoting::code::request::GET_BROKER_CLUSTER_INFO;
@@ -66,16 +66,16 @@ impl ClusterSettings {
 }
 
 /// Reports whether the store holds any messages; `None` if not yet known.
-pub(crate) type Held = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
+pub(crate) type HasMessages = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
 
 /// The brokers' real addresses. Clones share the table, and dropping the last one stops polling.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     table: Arc<watch::Sender<Addresses>>,
-    bound: watch::Receiver<Bound>,
-    answered: watch::Receiver<bool>,
+    binding: watch::Receiver<ClusterBinding>,
+    reachable: watch::Receiver<bool>,
     blank: Arc<AtomicBool>,
-    ask: mpsc::Sender<oneshot::Sender<()>>,
+    refresh_tx: mpsc::Sender<oneshot::Sender<()>>,
     _task: Arc<DropGuard>,
 }
 
@@ -83,32 +83,33 @@ impl Cluster {
     /// Loads the saved table and starts polling. An unreadable file is logged, and replaced after
     /// the first response.
     pub fn start(nameservers: NameServers, settings: ClusterSettings) -> Self {
-        Self::start_for(nameservers, settings, Arc::new(|| Some(true)))
+        Self::start_with_store(nameservers, settings, Arc::new(|| Some(true)))
     }
 
     /// Like [`Cluster::start`], but a store without messages is rebound to any cluster it finds.
-    pub(crate) fn start_for(
+    pub(crate) fn start_with_store(
         nameservers: NameServers,
         settings: ClusterSettings,
-        held: Held,
+        has_messages: HasMessages,
     ) -> Self {
-        let kept = settings.file.as_deref().map_or_else(Addresses::new, read_kept);
-        let bound = settings.bound.as_deref().map_or_else(Bound::default, Bound::read);
-        let cluster = Self::with_task(kept, bound.clone(), |known, asked| {
-            let poller = Poller {
-                known,
+        let saved = settings.file.as_deref().map_or_else(Addresses::new, load_table);
+        let binding =
+            settings.bound.as_deref().map_or_else(ClusterBinding::default, ClusterBinding::load);
+        let cluster = Self::with_task(saved, binding.clone(), |published, refresh_rx| {
+            let poller = ClusterPoller {
+                published,
                 nameservers,
                 settings,
-                views: Views::default(),
-                standbys: Standbys::default(),
+                views: NameServerViews::default(),
+                standbys: StandbyPoller::default(),
                 missing: HashMap::new(),
-                names_down: false,
-                kept: None,
-                told: bound.clone(),
-                kept_bound: bound,
-                held,
+                nameservers_down: false,
+                saved_table: None,
+                logged_binding: binding.clone(),
+                saved_binding: binding,
+                has_messages,
             };
-            poller.run(asked)
+            poller.run(refresh_rx)
         });
         tracing::debug!(brokers = cluster.table.borrow().len(), "loaded saved brokers");
         cluster
@@ -116,41 +117,41 @@ impl Cluster {
 
     /// Creates a table without polling. Only [`Cluster::learn`] and [`Cluster::forget`] change it.
     pub fn fixed(table: Addresses) -> Self {
-        Self::with_task(table, Bound::default(), |known, mut asked| async move {
-            known.answered.send_replace(true);
-            while let Some(done) = asked.recv().await {
-                let _asker_is_gone = done.send(());
+        Self::with_task(table, ClusterBinding::default(), |published, mut refresh_rx| async move {
+            published.reachable.send_replace(true);
+            while let Some(done) = refresh_rx.recv().await {
+                let _ignored = done.send(());
             }
         })
     }
 
     fn with_task<F>(
         table: Addresses,
-        bound: Bound,
-        task: impl FnOnce(Known, mpsc::Receiver<oneshot::Sender<()>>) -> F,
+        binding: ClusterBinding,
+        task: impl FnOnce(PublishedState, mpsc::Receiver<oneshot::Sender<()>>) -> F,
     ) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let table = Arc::new(watch::Sender::new(table));
-        let (ask, asked) = mpsc::channel(16);
-        let known = Known {
+        let (refresh_tx, refresh_rx) = mpsc::channel(16);
+        let published = PublishedState {
             table: Arc::clone(&table),
-            bound: watch::Sender::new(bound),
-            answered: watch::Sender::new(false),
+            binding: watch::Sender::new(binding),
+            reachable: watch::Sender::new(false),
             blank: Arc::default(),
         };
-        let (bound, answered) = (known.bound.subscribe(), known.answered.subscribe());
-        let blank = Arc::clone(&known.blank);
+        let (binding, reachable) = (published.binding.subscribe(), published.reachable.subscribe());
+        let blank = Arc::clone(&published.blank);
         let stop = CancellationToken::new();
-        let task = task(known, asked);
+        let task = task(published, refresh_rx);
         tokio::spawn(stop.clone().run_until_cancelled_owned(task));
-        Self { table, bound, answered, blank, ask, _task: Arc::new(stop.drop_guard()) }
+        Self { table, binding, reachable, blank, refresh_tx, _task: Arc::new(stop.drop_guard()) }
     }
 
     /// Watches whether the latest name server poll succeeded.
     pub fn answered(&self) -> watch::Receiver<bool> {
-        self.answered.clone()
+        self.reachable.clone()
     }
 
     /// Whether the name server in use last listed no broker, or none of the known masters. After a
@@ -160,8 +161,8 @@ impl Cluster {
     }
 
     /// Watches the clusters that held messages are bound to.
-    pub fn bound(&self) -> watch::Receiver<Bound> {
-        self.bound.clone()
+    pub fn bound(&self) -> watch::Receiver<ClusterBinding> {
+        self.binding.clone()
     }
 
     /// Addresses of all masters, by broker name.
@@ -173,9 +174,11 @@ impl Cluster {
 
     /// Address of the master with this broker name, if held messages are bound to its cluster.
     pub fn master(&self, broker_name: &str) -> Option<String> {
-        let (table, bound) = (self.table.borrow(), self.bound.borrow());
+        let (table, binding) = (self.table.borrow(), self.binding.borrow());
         let master = |broker: &BrokerId| {
-            broker.id == 0 && broker.name == broker_name && bound.refusal(&broker.cluster).is_none()
+            broker.id == 0
+                && broker.name == broker_name
+                && binding.refusal(&broker.cluster).is_none()
         };
         let (_, address) = table.iter().find(|(broker, _)| master(broker))?;
         Some(address.clone())
@@ -219,7 +222,7 @@ impl Cluster {
             let mut new = Vec::new();
             for (broker, address) in brokers {
                 match table.get(broker) {
-                    Some(known) => conflict |= known != address,
+                    Some(address_in_table) => conflict |= address_in_table != address,
                     None if has_replica(table, broker, address) => conflict = true,
                     None => new.push((broker.clone(), address.clone())),
                 }
@@ -239,13 +242,13 @@ impl Cluster {
     /// Starts a [`Cluster::refresh`] without waiting for it.
     pub(crate) fn request_refresh(&self) {
         // A full queue means that one is about to start.
-        drop(self.ask.try_send(oneshot::channel().0));
+        drop(self.refresh_tx.try_send(oneshot::channel().0));
     }
 
     /// Polls the name servers now. Returns once the table is updated or the poll has failed.
     pub async fn refresh(&self) {
         let (done, waiting) = oneshot::channel();
-        if self.ask.send(done).await.is_ok() {
+        if self.refresh_tx.send(done).await.is_ok() {
             // An error means that the task has stopped, so the table stays unchanged.
             drop(waiting.await);
         }
@@ -255,87 +258,87 @@ impl Cluster {
 // === ClusterPoller ===
 
 /// The state that the poller publishes.
-struct Known {
+struct PublishedState {
     table: Arc<watch::Sender<Addresses>>,
-    bound: watch::Sender<Bound>,
-    answered: watch::Sender<bool>,
+    binding: watch::Sender<ClusterBinding>,
+    reachable: watch::Sender<bool>,
     blank: Arc<AtomicBool>,
 }
 
-struct Poller {
-    known: Known,
+struct ClusterPoller {
+    published: PublishedState,
     nameservers: NameServers,
     settings: ClusterSettings,
-    views: Views,
-    standbys: Standbys,
+    views: NameServerViews,
+    standbys: StandbyPoller,
     /// When each broker first went missing from the responses.
     missing: HashMap<BrokerId, Instant>,
-    names_down: bool,
+    nameservers_down: bool,
     /// The table that this process last wrote to the file.
-    kept: Option<Addresses>,
-    kept_bound: Bound,
+    saved_table: Option<Addresses>,
+    saved_binding: ClusterBinding,
     /// The binding as last logged.
-    told: Bound,
-    held: Held,
+    logged_binding: ClusterBinding,
+    has_messages: HasMessages,
 }
 
-impl Poller {
-    async fn run(mut self, mut asked: mpsc::Receiver<oneshot::Sender<()>>) {
+impl ClusterPoller {
+    async fn run(mut self, mut refresh_rx: mpsc::Receiver<oneshot::Sender<()>>) {
         let mut tick = interval(self.settings.every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut waiting = Vec::new();
         loop {
             tokio::select! {
                 _ = tick.tick() => {}
-                Some(Polled { server, requested, brokers }) = self.standbys.next() => {
+                Some(StandbyResponse { server, requested, brokers }) = self.standbys.next() => {
                     if let Some(brokers) = brokers {
                         self.views.record(server, requested, brokers);
                         self.update_table();
-                        self.keep_table().await;
+                        self.save_table().await;
                     }
                     continue;
                 }
-                Some(done) = asked.recv() => {
+                Some(done) = refresh_rx.recv() => {
                     waiting.push(done);
                     // One poll serves all refresh requests queued before it starts.
-                    while let Ok(done) = asked.try_recv() {
+                    while let Ok(done) = refresh_rx.try_recv() {
                         waiting.push(done);
                     }
                 }
             }
             self.poll().await;
             for done in waiting.drain(..) {
-                let _asker_is_gone = done.send(());
+                let _ignored = done.send(());
             }
         }
     }
 
     async fn poll(&mut self) {
         let requested = Instant::now();
-        let answered = match self.nameservers.read(cluster_request()).await {
+        let result = match self.nameservers.read(cluster_request()).await {
             Ok((server, response)) => parse_brokers(response).map(|brokers| (server, brokers)),
             Err(err) => Err(err.to_string()),
         };
-        if let Ok((_, brokers)) = &answered {
+        if let Ok((_, brokers)) = &result {
             let has_master = |table: &Addresses| table.keys().any(|broker| broker.id == 0);
-            let lost_masters = !has_master(brokers) && has_master(&self.known.table.borrow());
-            self.known.blank.store(brokers.is_empty() || lost_masters, Ordering::Relaxed);
-            self.judge(brokers);
+            let lost_masters = !has_master(brokers) && has_master(&self.published.table.borrow());
+            self.published.blank.store(brokers.is_empty() || lost_masters, Ordering::Relaxed);
+            self.update_binding(brokers);
         }
-        self.known.answered.send_replace(answered.is_ok());
-        match answered {
+        self.published.reachable.send_replace(result.is_ok());
+        match result {
             Ok((server, brokers)) => {
-                if std::mem::take(&mut self.names_down) {
+                if std::mem::take(&mut self.nameservers_down) {
                     tracing::info!(brokers = brokers.len(), "name servers are responding again");
                 }
                 self.views.set_current(server, requested, self.settings.gone_after);
                 self.views.record(server, requested, brokers);
                 self.update_table();
                 self.standbys.poll(&self.nameservers, server);
-                self.keep_table().await;
-                self.keep_bound().await;
+                self.save_table().await;
+                self.save_binding().await;
             }
-            Err(why) if !std::mem::replace(&mut self.names_down, true) => {
+            Err(why) if !std::mem::replace(&mut self.nameservers_down, true) => {
                 let all = self.nameservers.describe();
                 tracing::error!(%why, "no name server responds ({all}); using cached brokers");
             }
@@ -344,23 +347,23 @@ impl Poller {
     }
 
     /// Checks which cluster these brokers belong to, before they are published.
-    fn judge(&mut self, brokers: &Addresses) {
+    fn update_binding(&mut self, brokers: &Addresses) {
         let clusters = brokers.keys().map(|broker| broker.cluster.clone()).collect();
         let addresses = self.nameservers.addresses().chain(brokers.values().map(String::as_str));
-        let found = Place { clusters, addresses: addresses.map(str::to_owned).collect() };
-        let held = (self.held)();
-        let adopt = self.settings.adopt || held == Some(false);
-        self.known.bound.send_if_modified(|bound| {
-            let next = bound.judge(found, adopt);
-            let changed = *bound != next;
-            *bound = next;
+        let found = ClusterIdentity { clusters, addresses: addresses.map(str::to_owned).collect() };
+        let has_messages = (self.has_messages)();
+        let adopt = self.settings.adopt || has_messages == Some(false);
+        self.published.binding.send_if_modified(|binding| {
+            let next = binding.updated(found, adopt);
+            let changed = *binding != next;
+            *binding = next;
             changed
         });
-        let bound = self.known.bound.borrow().clone();
+        let binding = self.published.binding.borrow().clone();
         // Do not log a mismatch while the store may still turn out to be empty.
-        if bound != self.told && (held.is_some() || !bound.is_foreign()) {
-            self.told.log_change(&bound, held);
-            self.told = bound;
+        if binding != self.logged_binding && (has_messages.is_some() || !binding.is_foreign()) {
+            self.logged_binding.log_change(&binding, has_messages);
+            self.logged_binding = binding;
         }
         // `--adopt-store` applies once. A later mismatch is an error again.
         self.settings.adopt &= brokers.is_empty();
@@ -370,14 +373,14 @@ impl Poller {
     /// its address is now listed under another id or name: two ports that lead to one process would
     /// register each consumer there twice.
     fn update_table(&mut self) {
-        let answer = self.views.merge(&self.known.table.borrow());
+        let merged = self.views.merge(&self.published.table.borrow());
         let now = Instant::now();
-        self.missing.retain(|broker, _| !answer.contains_key(broker));
+        self.missing.retain(|broker, _| !merged.contains_key(broker));
         let (missing, gone_after) = (&mut self.missing, self.settings.gone_after);
-        self.known.table.send_if_modified(|table| {
-            let mut next = answer.clone();
+        self.published.table.send_if_modified(|table| {
+            let mut next = merged.clone();
             for (broker, address) in &*table {
-                if answer.contains_key(broker) || answer.values().any(|listed| listed == address) {
+                if merged.contains_key(broker) || merged.values().any(|listed| listed == address) {
                     continue;
                 }
                 let since = *missing.entry(broker.clone()).or_insert(now);
@@ -392,29 +395,29 @@ impl Poller {
             }
             changed
         });
-        let table = self.known.table.borrow();
+        let table = self.published.table.borrow();
         self.missing.retain(|broker, _| table.contains_key(broker));
     }
 
     /// Persists the table if it has changed.
-    async fn keep_table(&mut self) {
-        let table = self.known.table.borrow().clone();
-        if self.kept.as_ref() != Some(&table)
+    async fn save_table(&mut self) {
+        let table = self.published.table.borrow().clone();
+        if self.saved_table.as_ref() != Some(&table)
             && let Some(file) = &self.settings.file
-            && write(file, Kept::of(&table)).await
+            && write(file, BrokerTableFile::from_table(&table)).await
         {
-            self.kept = Some(table);
+            self.saved_table = Some(table);
         }
     }
 
     /// Persists the cluster binding if it has changed.
-    async fn keep_bound(&mut self) {
-        let bound = self.known.bound.borrow().clone();
-        if !self.kept_bound.is_kept_as(&bound)
+    async fn save_binding(&mut self) {
+        let binding = self.published.binding.borrow().clone();
+        if !self.saved_binding.saves_same_as(&binding)
             && let Some(file) = &self.settings.bound
-            && write(file, bound.to_keep()).await
+            && write(file, binding.to_saved()).await
         {
-            self.kept_bound = bound;
+            self.saved_binding = binding;
         }
     }
 }
@@ -423,7 +426,7 @@ fn cluster_request() -> Request {
     Request::Command(Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new()))
 }
 
-fn parse_brokers(response: Answer) -> Result<Addresses, String> {
+fn parse_brokers(response: UpstreamResponse) -> Result<Addresses, String> {
     let Command { header, body, .. } = response.into_command();
     if header.code != SUCCESS {
         let remark = header.remark.unwrap_or_default();
@@ -433,8 +436,8 @@ fn parse_brokers(response: Answer) -> Result<Addresses, String> {
 }
 
 /// Returns whether the write succeeded. A failed write is retried after the next poll.
-async fn write<T: Serialize + Send + 'static>(file: &Path, kept: T) -> bool {
-    let written = json_file::write(file, kept).await;
+async fn write<T: Serialize + Send + 'static>(file: &Path, saved: T) -> bool {
+    let written = json_file::write(file, saved).await;
     if let Err(err) = &written {
         tracing::error!(file = %file.display(), %err, "cannot save the cluster metadata");
     }

@@ -18,35 +18,38 @@ use serde::{Deserialize, Serialize};
 use crate::disk::json_file;
 
 /// Maximum number of addresses shown in logs and remarks.
-const NAMED: usize = 3;
+const MAX_SHOWN_ADDRESSES: usize = 3;
 
 /// The clusters that a data directory's messages belong to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Bound {
+pub struct ClusterBinding {
     /// Empty before the first name server response.
-    ours: Place,
+    ours: ClusterIdentity,
     /// The clusters that the name servers report, if they do not match `ours`.
-    foreign: Place,
+    foreign: ClusterIdentity,
 }
+
+/// The name in release 0.1.0.
+pub use ClusterBinding as Bound;
 
 /// Cluster names and server addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct ClusterIdentity {
     pub(super) clusters: BTreeSet<String>,
     /// Configured name server addresses and broker addresses. Missing in files of older releases.
     #[serde(default)]
     pub(super) addresses: BTreeSet<String>,
 }
 
-impl Bound {
+impl ClusterBinding {
     /// Creates a binding to these clusters. An empty list means not yet bound.
     pub fn to(clusters: impl IntoIterator<Item = String>) -> Self {
         let clusters = clusters.into_iter().collect();
-        Self::at(Place { clusters, addresses: BTreeSet::new() })
+        Self::from_identity(ClusterIdentity { clusters, addresses: BTreeSet::new() })
     }
 
-    fn at(ours: Place) -> Self {
-        Self { ours, foreign: Place::default() }
+    fn from_identity(ours: ClusterIdentity) -> Self {
+        Self { ours, foreign: ClusterIdentity::default() }
     }
 
     /// Whether the name servers belong to a different cluster.
@@ -57,51 +60,51 @@ impl Bound {
     /// Returns the reason if messages may not be held for, or delivered to, this cluster.
     pub fn refusal(&self, cluster: &str) -> Option<String> {
         if self.is_foreign() {
-            return Some(self.against_foreign());
+            return Some(self.foreign_message());
         }
         let ours = self.ours.clusters.is_empty() || self.ours.clusters.contains(cluster);
-        (!ours).then(|| against(&list(&self.ours.clusters), cluster))
+        (!ours).then(|| mismatch_message(&join_names(&self.ours.clusters), cluster))
     }
 
-    fn against_foreign(&self) -> String {
+    fn foreign_message(&self) -> String {
         let (ours, foreign) = (&self.ours, &self.foreign);
         match ours.clusters.is_disjoint(&foreign.clusters) {
-            true => against(&list(&ours.clusters), &list(&foreign.clusters)),
-            false => against(&ours.to_string(), &foreign.to_string()),
+            true => mismatch_message(&join_names(&ours.clusters), &join_names(&foreign.clusters)),
+            false => mismatch_message(&ours.to_string(), &foreign.to_string()),
         }
     }
 
     /// Returns the binding after a name server reported `found`. An empty report, as from a
     /// restarted name server, changes nothing. New clusters listed together with a bound one are
     /// added.
-    pub(super) fn judge(&self, found: Place, adopt: bool) -> Self {
+    pub(super) fn updated(&self, found: ClusterIdentity, adopt: bool) -> Self {
         if found.clusters.is_empty() {
             self.clone()
-        } else if self.ours.is_found_in(&found) {
+        } else if self.ours.matches(&found) {
             let clusters = self.ours.clusters.union(&found.clusters).cloned().collect();
-            Self::at(Place { clusters, addresses: found.addresses })
+            Self::from_identity(ClusterIdentity { clusters, addresses: found.addresses })
         } else if self.ours.clusters.is_empty() || adopt {
-            Self::at(found)
+            Self::from_identity(found)
         } else {
             Self { ours: self.ours.clone(), foreign: found }
         }
     }
 
     /// Logs the transition to `next`.
-    pub(super) fn log_change(&self, next: &Self, held: Option<bool>) {
-        let clusters = list(&next.ours.clusters);
+    pub(super) fn log_change(&self, next: &Self, has_messages: Option<bool>) {
+        let clusters = join_names(&next.ours.clusters);
         if next.is_foreign() {
             if next.foreign.clusters != self.foreign.clusters {
-                tracing::error!("cannot hold or deliver messages: {}", next.against_foreign());
+                tracing::error!("cannot hold or deliver messages: {}", next.foreign_message());
             }
         } else if self.ours.clusters.is_empty() {
             tracing::info!(clusters, "bound the data directory to this cluster");
-        } else if !self.ours.is_found_in(&next.ours) && held == Some(false) {
+        } else if !self.ours.matches(&next.ours) && has_messages == Some(false) {
             let (ours, next) = (&self.ours, &next.ours);
             tracing::info!(
                 "no messages are held for cluster {ours}; rebound the data directory to {next}"
             );
-        } else if !self.ours.is_found_in(&next.ours) {
+        } else if !self.ours.matches(&next.ours) {
             tracing::warn!(
                 "--adopt-store: messages held for cluster {} will be delivered to {}; remove the \
                  flag before the next start",
@@ -116,50 +119,50 @@ impl Bound {
     }
 
     /// Loads the binding. If the file is unreadable, the next response creates a new binding.
-    pub(super) fn read(file: &Path) -> Self {
-        Self::at(json_file::read(file).unwrap_or_default())
+    pub(super) fn load(file: &Path) -> Self {
+        Self::from_identity(json_file::read(file).unwrap_or_default())
     }
 
     /// The part of the binding that is persisted.
-    pub(super) fn to_keep(&self) -> Place {
+    pub(super) fn to_saved(&self) -> ClusterIdentity {
         self.ours.clone()
     }
 
     /// Whether both bindings persist the same data.
-    pub(super) fn is_kept_as(&self, other: &Self) -> bool {
+    pub(super) fn saves_same_as(&self, other: &Self) -> bool {
         self.ours == other.ours
     }
 }
 
-impl Place {
+impl ClusterIdentity {
     /// Whether `other` shares a cluster name and, if any addresses are known, an address.
-    fn is_found_in(&self, other: &Self) -> bool {
+    fn matches(&self, other: &Self) -> bool {
         let moved = !self.addresses.is_empty() && self.addresses.is_disjoint(&other.addresses);
         !self.clusters.is_disjoint(&other.clusters) && !moved
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ClusterIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&list(&self.clusters))?;
-        for (at, address) in self.addresses.iter().take(NAMED).enumerate() {
+        f.write_str(&join_names(&self.clusters))?;
+        for (at, address) in self.addresses.iter().take(MAX_SHOWN_ADDRESSES).enumerate() {
             write!(f, "{}{address}", if at == 0 { " at " } else { ", " })?;
         }
-        match self.addresses.len().saturating_sub(NAMED) {
+        match self.addresses.len().saturating_sub(MAX_SHOWN_ADDRESSES) {
             0 => Ok(()),
             more => write!(f, " and {more} more"),
         }
     }
 }
 
-fn against(ours: &str, other: &str) -> String {
+fn mismatch_message(ours: &str, other: &str) -> String {
     format!(
         "the messages held here belong to cluster {ours}, not to {other}: correct --namesrv or \
          --data-dir, or start once with --adopt-store to deliver them to {other}"
     )
 }
 
-fn list(clusters: &BTreeSet<String>) -> String {
+fn join_names(clusters: &BTreeSet<String>) -> String {
     clusters.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
@@ -171,24 +174,24 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    fn place(clusters: &[&str], addresses: &[&str]) -> Place {
-        Place { clusters: names(clusters), addresses: names(addresses) }
+    fn identity(clusters: &[&str], addresses: &[&str]) -> ClusterIdentity {
+        ClusterIdentity { clusters: names(clusters), addresses: names(addresses) }
     }
 
-    fn to(clusters: &[&str], addresses: &[&str]) -> Bound {
-        Bound::at(place(clusters, addresses))
+    fn binding_of(clusters: &[&str], addresses: &[&str]) -> ClusterBinding {
+        ClusterBinding::from_identity(identity(clusters, addresses))
     }
 
     #[test]
-    fn answers_bind_extend_and_betray_another_cluster() {
-        let foreign = |ours: &[&str], theirs: &[&str]| Bound {
-            ours: place(ours, &["1"]),
-            foreign: place(theirs, &["1"]),
+    fn responses_bind_extend_or_reveal_a_foreign_cluster() {
+        let foreign = |ours: &[&str], theirs: &[&str]| ClusterBinding {
+            ours: identity(ours, &["1"]),
+            foreign: identity(theirs, &["1"]),
         };
-        let to = |ours: &[&str]| to(ours, &["1"]);
+        let to = |ours: &[&str]| binding_of(ours, &["1"]);
         for (before, found, adopt, after) in [
-            (Bound::default(), &[][..], false, Bound::default()),
-            (Bound::default(), &["a"][..], false, to(&["a"])),
+            (ClusterBinding::default(), &[][..], false, ClusterBinding::default()),
+            (ClusterBinding::default(), &["a"][..], false, to(&["a"])),
             (to(&["a"]), &[], false, to(&["a"])),
             (to(&["a"]), &["a"], false, to(&["a"])),
             (to(&["a"]), &["a", "b"], false, to(&["a", "b"])),
@@ -200,56 +203,61 @@ mod tests {
             (to(&["a"]), &[], true, to(&["a"])),
             (to(&["a"]), &["a", "b"], true, to(&["a", "b"])),
         ] {
-            let after_all = before.judge(place(found, &["1"]), adopt);
-            assert_eq!(after_all, after, "{before:?} {found:?} {adopt}");
+            let actual = before.updated(identity(found, &["1"]), adopt);
+            assert_eq!(actual, after, "{before:?} {found:?} {adopt}");
         }
     }
 
     #[test]
-    fn a_cluster_of_the_same_name_elsewhere_is_another_one() {
-        let before = to(&["a"], &["1", "2"]);
-        let elsewhere = place(&["a"], &["3", "4"]);
-        let foreign = Bound { ours: place(&["a"], &["1", "2"]), foreign: elsewhere.clone() };
-        assert_eq!(before.judge(elsewhere.clone(), false), foreign);
-        assert_eq!(before.judge(elsewhere.clone(), true), Bound::at(elsewhere.clone()));
+    fn same_name_at_other_addresses_is_a_foreign_cluster() {
+        let before = binding_of(&["a"], &["1", "2"]);
+        let elsewhere = identity(&["a"], &["3", "4"]);
+        let foreign =
+            ClusterBinding { ours: identity(&["a"], &["1", "2"]), foreign: elsewhere.clone() };
+        assert_eq!(before.updated(elsewhere.clone(), false), foreign);
+        assert_eq!(
+            before.updated(elsewhere.clone(), true),
+            ClusterBinding::from_identity(elsewhere.clone())
+        );
         // A cluster still matches if its addresses change gradually, or if none were known.
         let moved = ["2", "3", "4"]
             .windows(2)
-            .fold(before, |bound, addresses| bound.judge(place(&["a"], addresses), false));
-        assert_eq!(moved, to(&["a"], &["3", "4"]));
-        assert_eq!(to(&["a"], &[]).judge(elsewhere, false), moved);
+            .fold(before, |binding, addresses| binding.updated(identity(&["a"], addresses), false));
+        assert_eq!(moved, binding_of(&["a"], &["3", "4"]));
+        assert_eq!(binding_of(&["a"], &[]).updated(elsewhere, false), moved);
     }
 
     #[test]
-    fn only_its_own_clusters_are_held_for() {
-        assert_eq!(Bound::default().refusal("a"), None);
-        let bound = Bound::to(names(&["a", "c"]));
-        assert_eq!(bound.refusal("c"), None);
-        let refusal = bound.refusal("b").unwrap();
-        assert!(refusal.contains("to cluster a, c, not to b: "), "{refusal}");
-        let foreign = bound.judge(place(&["b"], &["1"]), false);
+    fn rejects_clusters_outside_the_binding() {
+        assert_eq!(ClusterBinding::default().refusal("a"), None);
+        let binding = ClusterBinding::to(names(&["a", "c"]));
+        assert_eq!(binding.refusal("c"), None);
+        let reason = binding.refusal("b").unwrap();
+        assert!(reason.contains("to cluster a, c, not to b: "), "{reason}");
+        let foreign = binding.updated(identity(&["b"], &["1"]), false);
         // Even bound clusters are rejected: the saved brokers may come from a copied directory.
-        assert_eq!(foreign.refusal("a").unwrap(), refusal);
-        let elsewhere = to(&["a"], &["1"]).judge(place(&["a"], &["2", "3", "4", "5"]), false);
-        let refusal = elsewhere.refusal("a").unwrap();
-        let words = "to cluster a at 1, not to a at 2, 3, 4 and 1 more: ";
-        assert!(refusal.contains(words), "{refusal}");
+        assert_eq!(foreign.refusal("a").unwrap(), reason);
+        let elsewhere =
+            binding_of(&["a"], &["1"]).updated(identity(&["a"], &["2", "3", "4", "5"]), false);
+        let reason = elsewhere.refusal("a").unwrap();
+        let expected = "to cluster a at 1, not to a at 2, 3, 4 and 1 more: ";
+        assert!(reason.contains(expected), "{reason}");
     }
 
     #[tokio::test]
-    async fn a_file_says_what_it_was_told_or_nothing() {
+    async fn file_round_trips_and_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.json");
-        assert_eq!(Bound::read(&file), Bound::default());
-        let bound = to(&["a", "\"b\""], &["10.0.0.1:9876"]);
-        json_file::write(&file, bound.to_keep()).await.unwrap();
-        assert_eq!(Bound::read(&file), bound);
+        assert_eq!(ClusterBinding::load(&file), ClusterBinding::default());
+        let binding = binding_of(&["a", "\"b\""], &["10.0.0.1:9876"]);
+        json_file::write(&file, binding.to_saved()).await.unwrap();
+        assert_eq!(ClusterBinding::load(&file), binding);
         for text in ["", "{", r#"{"format":2,"clusters":["a"]}"#] {
             std::fs::write(&file, text).unwrap();
-            assert_eq!(Bound::read(&file), Bound::default(), "{text}");
+            assert_eq!(ClusterBinding::load(&file), ClusterBinding::default(), "{text}");
         }
         // Without addresses, as in earlier releases.
         std::fs::write(&file, r#"{"format":1,"clusters":["a"]}"#).unwrap();
-        assert_eq!(Bound::read(&file), to(&["a"], &[]));
+        assert_eq!(ClusterBinding::load(&file), binding_of(&["a"], &[]));
     }
 }

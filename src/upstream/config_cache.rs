@@ -37,7 +37,7 @@ impl ConfigState {
     }
 }
 
-struct Entry {
+struct ConfigEntry {
     state: ConfigState,
     /// Requests that can use a last known value share one deadline, so that a broker that stays
     /// silent delays only the first of them.
@@ -46,16 +46,16 @@ struct Entry {
 
 /// Written by [`super::config_poller`], read by admission.
 pub(crate) struct ConfigCache {
-    entry: watch::Sender<Entry>,
+    entry: watch::Sender<ConfigEntry>,
     /// Notified when a request starts to wait.
-    pub(super) wanted: Notify,
+    pub(super) refresh_needed: Notify,
 }
 
 impl ConfigCache {
     pub(super) fn new(last_known: Option<Arc<BrokerConfig>>) -> Self {
         let state = last_known.map_or(ConfigState::Unknown, ConfigState::LastKnown);
-        let entry = watch::Sender::new(Entry { state, deadline: OnceLock::new() });
-        Self { entry, wanted: Notify::new() }
+        let entry = watch::Sender::new(ConfigEntry { state, deadline: OnceLock::new() });
+        Self { entry, refresh_needed: Notify::new() }
     }
 
     pub(crate) fn peek(&self) -> ConfigState {
@@ -65,14 +65,14 @@ impl ConfigCache {
     /// The state, after a short wait if it is not current.
     pub(crate) async fn get(&self) -> ConfigState {
         let deadline = {
-            let (entry, own) = (self.entry.borrow(), || Instant::now() + WAIT_TIMEOUT);
+            let (entry, new_deadline) = (self.entry.borrow(), || Instant::now() + WAIT_TIMEOUT);
             match &entry.state {
                 state if state.is_complete() => return state.clone(),
-                ConfigState::Unknown => own(),
-                _ => *entry.deadline.get_or_init(own),
+                ConfigState::Unknown => new_deadline(),
+                _ => *entry.deadline.get_or_init(new_deadline),
             }
         };
-        self.wanted.notify_one();
+        self.refresh_needed.notify_one();
         if Instant::now() < deadline {
             let mut changes = self.entry.subscribe();
             let complete = changes.wait_for(|entry| entry.state.is_complete());
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn silence_never_becomes_a_value_and_never_erases_one() {
+    async fn timeout_neither_sets_nor_clears_the_config() {
         let cache = ConfigCache::new(None);
         assert_eq!(cache.get().await, ConfigState::Unknown);
         let (state, ()) = tokio::join!(cache.get(), async { cache.set(BrokerConfig::default()) });

@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::broker_config::{AccountStatus, BrokerConfig, Signatures};
+use super::broker_config::{AccountStatus, BrokerAclMode, BrokerConfig};
 use super::client::Client;
 use super::cluster::Cluster;
 use super::config_cache::{ConfigCache, ConfigState};
@@ -107,7 +107,7 @@ impl ConfigPoller {
 
     /// Waits for `duration`, or less if a client request needs the configuration.
     async fn pause(&self, since: Instant, duration: Duration) {
-        drop(timeout(duration, self.cache.wanted.notified()).await);
+        drop(timeout(duration, self.cache.refresh_needed.notified()).await);
         sleep_until(since + MIN_INTERVAL).await;
     }
 
@@ -119,7 +119,7 @@ impl ConfigPoller {
         is_retry: bool,
     ) -> Option<AccountStatus> {
         let fetch = |request| async move {
-            BrokerConfig::of(&client.call(request, RESPONSE_TIMEOUT).await.ok()?)
+            BrokerConfig::from_response(&client.call(request, RESPONSE_TIMEOUT).await.ok()?)
         };
         let unsigned = |code| Command::request(code, &[], Bytes::new());
         let is_current = || matches!(self.cache.peek(), ConfigState::Current(_));
@@ -127,13 +127,13 @@ impl ConfigPoller {
         // white list, which makes no difference under `--acl none`.
         let fallback = async {
             if is_retry
-                && !self.settings.acl.counts()
+                && !self.settings.acl.authenticates_senders()
                 && !is_current()
                 && let Some(config) = fetch(unsigned(GET_BROKER_RUNTIME_INFO)).await
                 && !is_current()
             {
-                let BrokerConfig { signatures, release, .. } = config;
-                self.publish(BrokerConfig { signatures, release, ..self.last() }, address);
+                let BrokerConfig { acl, version, .. } = config;
+                self.publish(BrokerConfig { acl, version, ..self.last() }, address);
             }
         };
         let config = tokio::select! {
@@ -141,7 +141,7 @@ impl ConfigPoller {
             Some(config) = async { fallback.await; None } => config,
             else => return None,
         };
-        let (Signatures::Checked(_), Some(account)) = (&config.signatures, &self.settings.acl.own)
+        let (BrokerAclMode::Enforced(_), Some(account)) = (&config.acl, &self.settings.acl.account)
         else {
             self.publish(config, address);
             return Some(AccountStatus::NotNeeded);
@@ -153,11 +153,11 @@ impl ConfigPoller {
             );
         }
         let signed = fetch(account.request(GET_BROKER_CONFIG)).await?;
-        let account = match signed.signatures {
-            Signatures::Checked(_) => AccountStatus::Rejected,
+        let account = match signed.acl {
+            BrokerAclMode::Enforced(_) => AccountStatus::Rejected,
             _ => AccountStatus::Accepted,
         };
-        self.publish(BrokerConfig { signatures: config.signatures, account, ..signed }, address);
+        self.publish(BrokerConfig { acl: config.acl, account, ..signed }, address);
         Some(account)
     }
 
@@ -168,8 +168,8 @@ impl ConfigPoller {
     fn publish(&self, config: BrokerConfig, address: &str) {
         config.report_changes(&self.last(), &self.settings.levels, address, self.pool.metrics());
         let key = (self.master.cluster.clone(), self.master.name.clone());
-        self.without_acl.send_if_modified(|brokers| match config.signatures {
-            Signatures::Unchecked => brokers.insert(key),
+        self.without_acl.send_if_modified(|brokers| match config.acl {
+            BrokerAclMode::Disabled => brokers.insert(key),
             _ => brokers.remove(&key),
         });
         self.cache.set(config);

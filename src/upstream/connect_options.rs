@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use crate::acl::Account;
-use crate::net::tls::Upstream;
+use crate::acl::ProxyAccount;
+use crate::net::tls::UpstreamConnector;
 
 /// Options shared by all connections of a pool.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Line {
+pub(crate) struct ConnectOptions {
     /// `None` means plaintext.
-    pub(crate) tls: Option<Arc<Upstream>>,
+    pub(crate) tls: Option<Arc<UpstreamConnector>>,
     /// Used by [`super::client::Client::signed`].
-    pub(crate) account: Option<Arc<Account>>,
+    pub(crate) account: Option<Arc<ProxyAccount>>,
 }
 
-impl Line {
+impl ConnectOptions {
     /// A hint to append to the error when a server does not respond.
     pub(crate) fn hint(&self) -> &'static str {
         match self.tls {

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::UpstreamError;
-use super::client::{Answer, Client, Request, Silence};
-use super::connect_options::Line;
+use super::client::{Client, Request, Silence, UpstreamResponse};
+use super::connect_options::ConnectOptions;
 use super::pool::{Pool, PoolSettings};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
@@ -55,7 +55,7 @@ pub struct NameServers {
 
 #[derive(Debug)]
 struct Inner {
-    servers: Vec<Server>,
+    servers: Vec<NameServer>,
     current: AtomicUsize,
     pool: Pool,
     settings: NameServerSettings,
@@ -63,48 +63,48 @@ struct Inner {
 }
 
 #[derive(Debug)]
-struct Server {
+struct NameServer {
     address: String,
-    health: Mutex<Health>,
+    health: Mutex<ServerHealth>,
 }
 
 #[derive(Debug, Default)]
-struct Health {
+struct ServerHealth {
     /// The error, if the latest request failed.
     failure: Option<String>,
     /// When the server's state was last logged.
     logged: Option<Instant>,
-    called_down: bool,
+    logged_down: bool,
 }
 
 /// Minimum interval between log lines about one server. A suppressed state change is logged after a
 /// later request, if it still applies.
-const LINES_APART: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-type Tries = JoinSet<(usize, Result<Answer, UpstreamError>)>;
+type Attempts = JoinSet<(usize, Result<UpstreamResponse, UpstreamError>)>;
 
 // === impl NameServers ===
 
 impl NameServers {
     /// Creates a client for `addresses` (`host:port`). It connects on first use.
     pub fn new(addresses: &[String], settings: NameServerSettings, metrics: Metrics) -> Self {
-        Self::over(addresses, settings, metrics, Line::default())
+        Self::with_options(addresses, settings, metrics, ConnectOptions::default())
     }
 
     /// Like [`NameServers::new`], with TLS and credential options.
-    pub(crate) fn over(
+    pub(crate) fn with_options(
         addresses: &[String],
         settings: NameServerSettings,
         metrics: Metrics,
-        line: Line,
+        options: ConnectOptions,
     ) -> Self {
         let servers = addresses
             .iter()
-            .map(|address| Server { address: address.clone(), health: Mutex::default() });
+            .map(|address| NameServer { address: address.clone(), health: Mutex::default() });
         let shared = Inner {
             servers: servers.collect(),
             current: AtomicUsize::new(0),
-            pool: Pool::over(PoolSettings::name_servers(), metrics.clone(), line),
+            pool: Pool::with_options(PoolSettings::name_servers(), metrics.clone(), options),
             settings,
             metrics,
         };
@@ -118,30 +118,30 @@ impl NameServers {
 
     /// Sends a request to the current name server, failing over to the others if necessary.
     pub async fn request(&self, request: Command) -> Result<Command, UpstreamError> {
-        let answer = self.ask(Request::Command(request)).await?;
-        Ok(answer.into_command())
+        let response = self.ask(Request::Command(request)).await?;
+        Ok(response.into_command())
     }
 
     /// Like [`NameServers::request`], but also accepts and returns raw frames.
-    pub async fn ask(&self, request: Request) -> Result<Answer, UpstreamError> {
+    pub async fn ask(&self, request: Request) -> Result<UpstreamResponse, UpstreamError> {
         match request.header().code {
             GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO => Ok(self.read(request).await?.1),
-            _ => self.once(request).await,
+            _ => self.send_once(request).await,
         }
     }
 
     /// Requests a topic's route.
     pub(crate) async fn route(&self, topic: &[u8]) -> Result<Command, UpstreamError> {
         let topic = String::from_utf8_lossy(topic);
-        let ask = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", &topic)], Bytes::new());
-        self.request(ask).await
+        let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", &topic)], Bytes::new());
+        self.request(request).await
     }
 
     /// Sends a oneway request to the current name server.
     pub async fn notify(&self, request: Request) -> Result<(), UpstreamError> {
-        let (_, client) = self.connected().await?;
-        let within = self.shared.settings.answer_within;
-        client.notify(request, within).await
+        let (_, client) = self.connect_any().await?;
+        let time_limit = self.shared.settings.answer_within;
+        client.notify(request, time_limit).await
     }
 
     /// Sends a oneway request to every name server, for writes that clients broadcast. An
@@ -152,37 +152,40 @@ impl NameServers {
         for index in 0..self.shared.servers.len() {
             let (request, address) = (request.clone(), self.address(index));
             let pool = self.shared.pool.clone();
-            let (connect_within, within) = (settings.connect_within, settings.answer_within);
+            let (connect_timeout, time_limit) = (settings.connect_within, settings.answer_within);
             sending.spawn(async move {
                 let sent = async {
-                    let client = connect(&pool, &address, connect_within).await?;
-                    client.notify(request, within).await
+                    let client = connect(&pool, &address, connect_timeout).await?;
+                    client.notify(request, time_limit).await
                 };
                 (index, sent.await)
             });
         }
         for (index, sent) in sending.join_all().await {
             if let Err(err) = sent {
-                self.note(index, Some(&err));
+                self.record_result(index, Some(&err));
             }
         }
     }
 
     /// Sends a request to every name server, for writes that clients broadcast. Returns the results
     /// in the configured order.
-    pub async fn ask_all(&self, request: &Request) -> Vec<(String, Result<Answer, UpstreamError>)> {
-        let mut tries = Tries::new();
+    pub async fn ask_all(
+        &self,
+        request: &Request,
+    ) -> Vec<(String, Result<UpstreamResponse, UpstreamError>)> {
+        let mut attempts = Attempts::new();
         let deadline = Instant::now() + self.shared.settings.read_within;
         for index in 0..self.shared.servers.len() {
             let request = request.clone();
-            self.spawn_try(&mut tries, index, request, deadline, Silence::Allowed);
+            self.spawn_attempt(&mut attempts, index, request, deadline, Silence::Allowed);
         }
-        let mut outcomes = tries.join_all().await;
+        let mut outcomes = attempts.join_all().await;
         outcomes.sort_by_key(|(index, _)| *index);
         outcomes
             .into_iter()
             .map(|(index, outcome)| {
-                self.note(index, outcome.as_ref().err());
+                self.record_result(index, outcome.as_ref().err());
                 (self.address(index), outcome)
             })
             .collect()
@@ -202,49 +205,52 @@ impl NameServers {
 
     /// Runs an idempotent read as staggered, concurrent attempts. Returns the index of the first
     /// name server to respond, and its response.
-    pub(super) async fn read(&self, request: Request) -> Result<(usize, Answer), UpstreamError> {
+    pub(super) async fn read(
+        &self,
+        request: Request,
+    ) -> Result<(usize, UpstreamResponse), UpstreamError> {
         let settings = &self.shared.settings;
         let deadline = Instant::now() + settings.read_within;
         let order = self.starting_at_current();
         let mut waiting = order.iter().copied();
-        let mut tries = Tries::new();
+        let mut attempts = Attempts::new();
         let (mut failed, mut last_error) = (Vec::new(), None);
         if let Some(index) = waiting.next() {
-            self.spawn_try(&mut tries, index, request.clone(), deadline, Silence::Ends);
+            self.spawn_attempt(&mut attempts, index, request.clone(), deadline, Silence::Ends);
         }
         loop {
             let outcome = tokio::select! {
-                outcome = tries.join_next() => outcome,
+                outcome = attempts.join_next() => outcome,
                 () = sleep(settings.next_after), if waiting.len() > 0 => {
                     if let Some(index) = waiting.next() {
-                        self.spawn_try(&mut tries, index, request.clone(), deadline, Silence::Ends);
+                        self.spawn_attempt(&mut attempts, index, request.clone(), deadline, Silence::Ends);
                     }
                     continue;
                 }
             };
             match outcome {
-                Some(Ok((index, Ok(answer)))) => {
+                Some(Ok((index, Ok(response)))) => {
                     // Only servers tried earlier count as timed out. Later ones had less time.
-                    let earlier = order.iter().take_while(|asked| **asked != index);
-                    for silent in earlier.filter(|asked| !failed.contains(*asked)) {
-                        self.note_silent(*silent);
+                    let earlier = order.iter().take_while(|tried| **tried != index);
+                    for silent in earlier.filter(|tried| !failed.contains(*tried)) {
+                        self.record_timeout(*silent);
                     }
                     self.use_server(index);
-                    return Ok((index, answer));
+                    return Ok((index, response));
                 }
                 Some(Ok((index, Err(err)))) => {
-                    self.note(index, Some(&err));
+                    self.record_result(index, Some(&err));
                     failed.push(index);
                     last_error = Some(err);
                 }
                 // Attempts never panic and are never aborted.
                 Some(Err(_)) => {}
-                None => return Err(last_error.unwrap_or_else(|| self.nobody())),
+                None => return Err(last_error.unwrap_or_else(|| self.no_server_error())),
             }
             if Instant::now() < deadline
                 && let Some(index) = waiting.next()
             {
-                self.spawn_try(&mut tries, index, request.clone(), deadline, Silence::Ends);
+                self.spawn_attempt(&mut attempts, index, request.clone(), deadline, Silence::Ends);
             }
         }
     }
@@ -254,33 +260,33 @@ impl NameServers {
         &self,
         index: usize,
         request: Request,
-    ) -> Result<Answer, UpstreamError> {
-        let within = self.shared.settings.read_within;
-        let client = connect(&self.shared.pool, &self.address(index), within).await?;
-        client.start(request, within, Silence::Ends).await?.answer().await
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        let time_limit = self.shared.settings.read_within;
+        let client = connect(&self.shared.pool, &self.address(index), time_limit).await?;
+        client.start(request, time_limit, Silence::Ends).await?.answer().await
     }
 
     /// Sends a non-idempotent request once, to the first reachable server.
-    async fn once(&self, request: Request) -> Result<Answer, UpstreamError> {
-        let (index, client) = self.connected().await?;
-        let within = self.shared.settings.answer_within;
-        let in_flight = client.start(request, within, Silence::Allowed).await?;
-        let answer = in_flight.answer().await?;
-        self.note(index, None);
-        Ok(answer)
+    async fn send_once(&self, request: Request) -> Result<UpstreamResponse, UpstreamError> {
+        let (index, client) = self.connect_any().await?;
+        let time_limit = self.shared.settings.answer_within;
+        let in_flight = client.start(request, time_limit, Silence::Allowed).await?;
+        let response = in_flight.answer().await?;
+        self.record_result(index, None);
+        Ok(response)
     }
 
-    async fn connected(&self) -> Result<(usize, Client), UpstreamError> {
-        let mut last_error = self.nobody();
+    async fn connect_any(&self) -> Result<(usize, Client), UpstreamError> {
+        let mut last_error = self.no_server_error();
         for index in self.starting_at_current() {
-            let within = self.shared.settings.connect_within;
-            match connect(&self.shared.pool, &self.address(index), within).await {
+            let time_limit = self.shared.settings.connect_within;
+            match connect(&self.shared.pool, &self.address(index), time_limit).await {
                 Ok(client) => {
                     self.use_server(index);
                     return Ok((index, client));
                 }
                 Err(err) => {
-                    self.note(index, Some(&err));
+                    self.record_result(index, Some(&err));
                     last_error = err;
                 }
             }
@@ -288,21 +294,21 @@ impl NameServers {
         Err(last_error)
     }
 
-    fn spawn_try(
+    fn spawn_attempt(
         &self,
-        tries: &mut Tries,
+        attempts: &mut Attempts,
         index: usize,
         request: Request,
         deadline: Instant,
         silence: Silence,
     ) {
         let (pool, address) = (self.shared.pool.clone(), self.address(index));
-        tries.spawn(async move {
-            let within = deadline.saturating_duration_since(Instant::now());
+        attempts.spawn(async move {
+            let time_limit = deadline.saturating_duration_since(Instant::now());
             let outcome = async {
-                let client = connect(&pool, &address, within).await?;
-                let left = deadline.saturating_duration_since(Instant::now());
-                let in_flight = client.start(request, left, silence).await?;
+                let client = connect(&pool, &address, time_limit).await?;
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                let in_flight = client.start(request, remaining, silence).await?;
                 in_flight.answer().await
             };
             (index, outcome.await)
@@ -320,7 +326,7 @@ impl NameServers {
         server.map_or_else(String::new, |server| server.address.clone())
     }
 
-    fn nobody(&self) -> UpstreamError {
+    fn no_server_error(&self) -> UpstreamError {
         UpstreamError::Connect { address: self.describe(), why: "no name server".to_owned() }
     }
 
@@ -330,20 +336,20 @@ impl NameServers {
         if before != index {
             self.shared.metrics.upstream_failovers.inc();
         }
-        self.note(index, None);
+        self.record_result(index, None);
     }
 
-    fn note_silent(&self, index: usize) {
+    fn record_timeout(&self, index: usize) {
         if let Some(server) = self.shared.servers.get(index) {
-            server.failed("request timed out");
+            server.on_failure("request timed out");
         }
     }
 
-    fn note(&self, index: usize, failure: Option<&UpstreamError>) {
+    fn record_result(&self, index: usize, failure: Option<&UpstreamError>) {
         if let Some(server) = self.shared.servers.get(index) {
             match failure {
-                Some(err) => server.failed(&err.to_string()),
-                None => server.answered(),
+                Some(err) => server.on_failure(&err.to_string()),
+                None => server.on_response(),
             }
         }
     }
@@ -351,47 +357,51 @@ impl NameServers {
 
 // === impl NameServer ===
 
-impl Server {
-    fn failed(&self, why: &str) {
+impl NameServer {
+    fn on_failure(&self, why: &str) {
         let mut health = self.health();
         health.failure = Some(why.to_owned());
-        if health.may_call(true) {
+        if health.should_log(true) {
             tracing::warn!(name_server = self.address, why, "name server is down");
         }
     }
 
-    fn answered(&self) {
+    fn on_response(&self) {
         let mut health = self.health();
         health.failure = None;
-        if health.may_call(false) {
+        if health.should_log(false) {
             tracing::info!(name_server = self.address, "name server recovered");
         }
     }
 
-    fn health(&self) -> MutexGuard<'_, Health> {
+    fn health(&self) -> MutexGuard<'_, ServerHealth> {
         self.health.lock()
     }
 }
 
-impl Health {
+impl ServerHealth {
     /// Whether to log this state. Only changes are logged, at a limited rate.
-    fn may_call(&mut self, down: bool) -> bool {
+    fn should_log(&mut self, down: bool) -> bool {
         let now = Instant::now();
-        let may = self.called_down != down
-            && self.logged.is_none_or(|at| now.saturating_duration_since(at) >= LINES_APART);
-        if may {
+        let should_log = self.logged_down != down
+            && self.logged.is_none_or(|at| now.saturating_duration_since(at) >= LOG_INTERVAL);
+        if should_log {
             self.logged = Some(now);
-            self.called_down = down;
+            self.logged_down = down;
         }
-        may
+        should_log
     }
 }
 
-async fn connect(pool: &Pool, address: &str, within: Duration) -> Result<Client, UpstreamError> {
-    timeout(within, pool.client(address)).await.unwrap_or_else(|_| {
+async fn connect(
+    pool: &Pool,
+    address: &str,
+    time_limit: Duration,
+) -> Result<Client, UpstreamError> {
+    timeout(time_limit, pool.client(address)).await.unwrap_or_else(|_| {
         Err(UpstreamError::Connect {
             address: address.to_owned(),
-            why: format!("timed out after {within:?}"),
+            why: format!("timed out after {time_limit:?}"),
         })
     })
 }

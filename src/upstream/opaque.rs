@@ -16,19 +16,19 @@ const BINARY_OPAQUE: Range<usize> = 5..9;
 /// opaque to replace, or when the result does not fit into a frame.
 pub fn readdressed(frame: &Frame, opaque: i32, body: Option<&[u8]>) -> Option<Bytes> {
     let header = frame.header();
-    let (place, digits);
+    let (range, digits);
     let written: &[u8] = match frame.serialize() {
         SerializeType::RocketMq => {
-            place = BINARY_OPAQUE;
+            range = BINARY_OPAQUE;
             &opaque.to_be_bytes()
         }
         SerializeType::Json => {
-            place = json_opaque(header)?;
+            range = json_opaque(header)?;
             digits = opaque.to_string();
             digits.as_bytes()
         }
     };
-    let (before, after) = (header.get(..place.start)?, header.get(place.end..)?);
+    let (before, after) = (header.get(..range.start)?, header.get(range.end..)?);
     let old_body = frame.body();
     let body = body.unwrap_or(&old_body);
     let prefix = Prefix {
@@ -46,15 +46,15 @@ pub fn readdressed(frame: &Frame, opaque: i32, body: Option<&[u8]>) -> Option<By
 
 /// Finds the opaque's digits. If the key is duplicated, the last one wins, as in the decoder.
 fn json_opaque(header: &[u8]) -> Option<Range<usize>> {
-    let mut place = None;
+    let mut range = None;
     let read = Reader::new(header).object(|reader, key| -> Result<(), JsonError> {
         if key.bytes()?.as_ref() == b"opaque" {
-            place = reader.text()?.map(|text| text.inner());
+            range = reader.text()?.map(|text| text.inner());
             return Ok(());
         }
         reader.skip()
     });
-    read.ok().and(place)
+    read.ok().and(range)
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn oversized_frame_is_rejected() {
         let small = frame(SerializeType::Json, br#"{"opaque":7}"#, b"");
         let body = vec![0; 16 * 1024 * 1024];
         assert_eq!(readdressed(&small, 1, Some(&body)), None);

@@ -47,30 +47,31 @@ pub fn watch(
     nameservers: NameServers,
     settings: OrderSettings,
 ) -> (watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send) {
-    let kept = read_kept(&settings.file);
-    let (topics, seen) = watch::channel(Arc::new(kept.clone()));
-    let poller = Poller { topics, nameservers, settings, kept: Some(kept), unanswered: false };
-    (seen, poller.run())
+    let saved = load_topics(&settings.file);
+    let (topics, receiver) = watch::channel(Arc::new(saved.clone()));
+    let poller =
+        OrderTopicsPoller { topics, nameservers, settings, saved: Some(saved), is_failing: false };
+    (receiver, poller.run())
 }
 
-struct Poller {
+struct OrderTopicsPoller {
     topics: watch::Sender<Arc<OrderTopics>>,
     nameservers: NameServers,
     settings: OrderSettings,
     /// The current contents of the file.
-    kept: Option<OrderTopics>,
-    unanswered: bool,
+    saved: Option<OrderTopics>,
+    is_failing: bool,
 }
 
-impl Poller {
+impl OrderTopicsPoller {
     async fn run(mut self) {
         let mut tick = interval(self.settings.every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            match self.ask().await {
+            match self.fetch().await {
                 Ok(topics) => {
-                    self.unanswered = false;
+                    self.is_failing = false;
                     self.topics.send_if_modified(|now| {
                         let changed = **now != topics;
                         if changed {
@@ -82,9 +83,9 @@ impl Poller {
                         }
                         changed
                     });
-                    self.keep().await;
+                    self.save().await;
                 }
-                Err(why) if !std::mem::replace(&mut self.unanswered, true) => {
+                Err(why) if !std::mem::replace(&mut self.is_failing, true) => {
                     tracing::warn!(why, "cannot fetch ordered topics; using the last known set");
                 }
                 Err(_) => {}
@@ -92,26 +93,26 @@ impl Poller {
         }
     }
 
-    async fn ask(&self) -> Result<OrderTopics, String> {
-        let ask =
+    async fn fetch(&self) -> Result<OrderTopics, String> {
+        let request =
             Command::request(GET_KVLIST_BY_NAMESPACE, &[("namespace", NAMESPACE)], Bytes::new());
-        let answer = self.nameservers.request(ask).await.map_err(|err| err.to_string())?;
-        match answer.header.code {
+        let response = self.nameservers.request(request).await.map_err(|err| err.to_string())?;
+        match response.header.code {
             // The namespace does not exist if no topic is ordered.
             QUERY_NOT_FOUND => Ok(OrderTopics::new()),
-            SUCCESS => kv_keys(&answer.body).map_err(|err| err.to_string()),
+            SUCCESS => kv_keys(&response.body).map_err(|err| err.to_string()),
             code => Err(format!("the name server returned code {code}")),
         }
     }
 
     /// Persists the topics if they have changed.
-    async fn keep(&mut self) {
+    async fn save(&mut self) {
         let topics = Arc::clone(&self.topics.borrow());
-        if self.kept.as_ref() == Some(&*topics) {
+        if self.saved.as_ref() == Some(&*topics) {
             return;
         }
-        match json_file::write(&self.settings.file, Kept::of(&topics)).await {
-            Ok(()) => self.kept = Some(OrderTopics::clone(&topics)),
+        match json_file::write(&self.settings.file, OrderTopicsFile::from_topics(&topics)).await {
+            Ok(()) => self.saved = Some(OrderTopics::clone(&topics)),
             Err(err) => {
                 // Retried after the next poll. Until then, a restart loads an outdated set.
                 let file = self.settings.file.display();
@@ -124,12 +125,12 @@ impl Poller {
 // === File format ===
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Kept {
+struct OrderTopicsFile {
     topics: Vec<String>,
 }
 
-impl Kept {
-    fn of(topics: &OrderTopics) -> Self {
+impl OrderTopicsFile {
+    fn from_topics(topics: &OrderTopics) -> Self {
         let text = |topic: &Bytes| String::from_utf8_lossy(topic).into_owned();
         let mut topics: Vec<_> = topics.iter().map(text).collect();
         topics.sort_unstable();
@@ -137,7 +138,7 @@ impl Kept {
     }
 }
 
-fn read_kept(file: &Path) -> OrderTopics {
-    let kept = json_file::read::<Kept>(file);
-    kept.into_iter().flat_map(|kept| kept.topics).map(Bytes::from).collect()
+fn load_topics(file: &Path) -> OrderTopics {
+    let saved = json_file::read::<OrderTopicsFile>(file);
+    saved.into_iter().flat_map(|saved| saved.topics).map(Bytes::from).collect()
 }

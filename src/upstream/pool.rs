@@ -16,7 +16,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::UpstreamError;
 use super::client::Client;
-use super::connect_options::Line;
+use super::connect_options::ConnectOptions;
 use crate::metrics::Metrics;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
@@ -62,22 +62,22 @@ pub struct Pool {
 
 #[derive(Debug)]
 struct Inner {
-    slots: Mutex<HashMap<String, Slot>>,
+    entries: Mutex<HashMap<String, PoolEntry>>,
     settings: PoolSettings,
     metrics: Metrics,
-    line: Line,
+    options: ConnectOptions,
 }
 
 /// The connection to one address. Dropping the entry stops its task.
 #[derive(Debug)]
-struct Slot {
-    state: watch::Receiver<State>,
-    wanted: Arc<Notify>,
+struct PoolEntry {
+    state: watch::Receiver<ConnectState>,
+    connect_now: Arc<Notify>,
     _task: DropGuard,
 }
 
 #[derive(Debug, Clone)]
-struct State {
+struct ConnectState {
     /// Number of finished connect attempts.
     attempts: u64,
     /// The result of the latest attempt.
@@ -89,12 +89,16 @@ struct State {
 impl Pool {
     /// Creates an empty pool. Using it requires a tokio runtime.
     pub fn new(settings: PoolSettings, metrics: Metrics) -> Self {
-        Self::over(settings, metrics, Line::default())
+        Self::with_options(settings, metrics, ConnectOptions::default())
     }
 
     /// Like [`Pool::new`], with TLS and credential options.
-    pub(crate) fn over(settings: PoolSettings, metrics: Metrics, line: Line) -> Self {
-        let shared = Inner { slots: Mutex::default(), settings, metrics, line };
+    pub(crate) fn with_options(
+        settings: PoolSettings,
+        metrics: Metrics,
+        options: ConnectOptions,
+    ) -> Self {
+        let shared = Inner { entries: Mutex::default(), settings, metrics, options };
         Self { shared: Arc::new(shared) }
     }
 
@@ -105,16 +109,18 @@ impl Pool {
     /// Returns the client for `address`, connecting if necessary. Concurrent callers share one
     /// connect attempt.
     pub async fn client(&self, address: &str) -> Result<Client, UpstreamError> {
-        let (mut state, wanted) = self.slot(address);
-        let seen = {
+        let (mut state, connect_now) = self.entry(address);
+        let attempts_before = {
             let state = state.borrow_and_update();
-            if let Some(client) = state.open() {
+            if let Some(client) = state.open_client() {
                 return Ok(client);
             }
             state.attempts
         };
-        wanted.notify_one();
-        let outcome = state.wait_for(|state| state.attempts > seen || state.open().is_some()).await;
+        connect_now.notify_one();
+        let outcome = state
+            .wait_for(|state| state.attempts > attempts_before || state.open_client().is_some())
+            .await;
         let last = outcome.ok().and_then(|state| state.last.clone());
         last.unwrap_or_else(|| {
             Err(UpstreamError::Connect {
@@ -126,8 +132,8 @@ impl Pool {
 
     /// Opens a dedicated, unpooled connection. It closes when its last handle is dropped.
     pub async fn own(&self, address: &str) -> Result<Client, UpstreamError> {
-        let Inner { settings, metrics, line, .. } = &*self.shared;
-        Client::connect_over(address, settings.connect_within, metrics, line).await
+        let Inner { settings, metrics, options, .. } = &*self.shared;
+        Client::connect_with(address, settings.connect_within, metrics, options).await
     }
 
     /// Drops the connections to all other addresses. They are reopened only on demand.
@@ -155,41 +161,44 @@ impl Pool {
     }
 
     fn retire_all_but(&self, addresses: &BTreeSet<&str>) {
-        self.lock().retain(|address, slot| {
-            let stays = addresses.contains(address.as_str());
-            if !stays && let Some(client) = slot.state.borrow().open() {
+        self.lock().retain(|address, entry| {
+            let keep = addresses.contains(address.as_str());
+            if !keep && let Some(client) = entry.state.borrow().open_client() {
                 client.retire();
             }
-            stays
+            keep
         });
     }
 
-    fn slot(&self, address: &str) -> (watch::Receiver<State>, Arc<Notify>) {
-        let mut slots = self.lock();
-        if let Some(slot) = slots.get(address) {
-            return (slot.state.clone(), Arc::clone(&slot.wanted));
+    fn entry(&self, address: &str) -> (watch::Receiver<ConnectState>, Arc<Notify>) {
+        let mut entries = self.lock();
+        if let Some(entry) = entries.get(address) {
+            return (entry.state.clone(), Arc::clone(&entry.connect_now));
         }
-        let (sender, state) = watch::channel(State { attempts: 0, last: None });
-        let wanted = Arc::new(Notify::new());
+        let (sender, state) = watch::channel(ConnectState { attempts: 0, last: None });
+        let connect_now = Arc::new(Notify::new());
         let stop = CancellationToken::new();
         let connector = Connector {
             address: address.to_owned(),
             settings: self.shared.settings.clone(),
             metrics: self.shared.metrics.clone(),
-            line: self.shared.line.clone(),
+            options: self.shared.options.clone(),
             state: sender,
-            wanted: Arc::clone(&wanted),
+            connect_now: Arc::clone(&connect_now),
             reachable: None,
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(connector.run()));
-        let slot =
-            Slot { state: state.clone(), wanted: Arc::clone(&wanted), _task: stop.drop_guard() };
-        slots.insert(address.to_owned(), slot);
-        (state, wanted)
+        let entry = PoolEntry {
+            state: state.clone(),
+            connect_now: Arc::clone(&connect_now),
+            _task: stop.drop_guard(),
+        };
+        entries.insert(address.to_owned(), entry);
+        (state, connect_now)
     }
 
-    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<String, Slot>> {
-        self.shared.slots.lock()
+    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<String, PoolEntry>> {
+        self.shared.entries.lock()
     }
 }
 
@@ -197,8 +206,8 @@ fn masters(table: &BTreeMap<BrokerId, String>) -> BTreeSet<&str> {
     table.iter().filter(|(broker, _)| broker.id == 0).map(|(_, address)| address.as_str()).collect()
 }
 
-impl State {
-    fn open(&self) -> Option<Client> {
+impl ConnectState {
+    fn open_client(&self) -> Option<Client> {
         let client = self.last.as_ref()?.as_ref().ok()?;
         client.is_open().then(|| client.clone())
     }
@@ -211,21 +220,21 @@ struct Connector {
     address: String,
     settings: PoolSettings,
     metrics: Metrics,
-    line: Line,
-    state: watch::Sender<State>,
-    wanted: Arc<Notify>,
+    options: ConnectOptions,
+    state: watch::Sender<ConnectState>,
+    connect_now: Arc<Notify>,
     /// The state that was last logged.
     reachable: Option<bool>,
 }
 
 impl Connector {
     async fn run(mut self) {
-        let (first, longest) = self.settings.pauses;
-        let mut pauses = Backoff::new(first, longest);
+        let (first, max) = self.settings.pauses;
+        let mut backoff = Backoff::new(first, max);
         loop {
-            let within = self.settings.connect_within;
+            let timeout = self.settings.connect_within;
             let outcome =
-                Client::connect_over(&self.address, within, &self.metrics, &self.line).await;
+                Client::connect_with(&self.address, timeout, &self.metrics, &self.options).await;
             self.log(outcome.as_ref().err());
             let client = outcome.as_ref().ok().cloned();
             self.state.send_modify(|state| {
@@ -236,17 +245,17 @@ impl Connector {
                 let since = Instant::now();
                 self.keep_alive(&client).await;
                 drop(client);
-                if since.elapsed() >= longest {
+                if since.elapsed() >= max {
                     // The connection was stable, so reconnect immediately.
-                    pauses.reset();
+                    backoff.reset();
                     continue;
                 }
             }
             // Jitter keeps many proxies from reconnecting to a broker at the same moment.
-            let jittered = pauses.next().mul_f64(rand::rng().random_range(0.75..1.25));
+            let jittered = backoff.next().mul_f64(rand::rng().random_range(0.75..1.25));
             tokio::select! {
                 () = sleep(jittered) => {}
-                () = self.wanted.notified() => {}
+                () = self.connect_now.notified() => {}
             }
         }
     }
@@ -266,9 +275,9 @@ impl Connector {
             if client.last_heard().elapsed() < after {
                 continue;
             }
-            let ask = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
+            let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
             // Any response proves liveness. On a timeout, the client closes itself.
-            if let Err(err) = client.request(ask, self.settings.keep_alive_within).await {
+            if let Err(err) = client.request(request, self.settings.keep_alive_within).await {
                 tracing::debug!(%err, "keepalive failed");
             }
         }

@@ -13,48 +13,48 @@ use crate::util::backoff::Backoff;
 
 /// How long messages wait for a probe. Together with up to 2 s for the disk, this stays below the
 /// clients' 3 s timeout.
-pub(super) const PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for retries, which no message waits for.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Backoff after an inconclusive probe.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(32));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(32));
 /// Consecutive inconclusive probes before giving up, which takes over a minute.
-const TRIES: u32 = 8;
+const MAX_ATTEMPTS: u32 = 8;
 /// Per broker. Beyond this limit, messages are accepted without a probe.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_PROBES: usize = 256;
 /// Per broker.
-const REMEMBERED: usize = 10_000;
+const MAX_CACHED_KEYS: usize = 10_000;
 
 /// The probe results of one broker, by key.
-pub(crate) struct Asked<A> {
-    known: DashMap<Bytes, Known>,
-    questions: Arc<Semaphore>,
-    pub(super) servers: A,
+pub(crate) struct ProbeCache<A> {
+    entries: DashMap<Bytes, ProbeState>,
+    permits: Arc<Semaphore>,
+    pub(super) prober: A,
 }
 
 /// Runs the probes for a [`ProbeCache`].
-pub(crate) trait Ask: Send + Sync + 'static {
+pub(crate) trait Prober: Send + Sync + 'static {
     /// Additional input for a probe, such as a sample message.
-    type Example: Clone + Send + Sync + 'static;
+    type Sample: Clone + Send + Sync + 'static;
 
     /// How long a successful result is cached.
-    const FRESH: Duration;
+    const CACHE_TTL: Duration;
 
     /// Probes once. Returns `None` if the result is inconclusive, for example from a busy broker.
-    fn ask(
+    fn probe(
         &self,
-        about: &Bytes,
-        example: &Self::Example,
-    ) -> impl Future<Output = Option<Verdict>> + Send;
+        key: &Bytes,
+        sample: &Self::Sample,
+    ) -> impl Future<Output = Option<ProbeVerdict>> + Send;
 }
 
 /// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ProbeVerdict {
     /// There is no known reason to reject the message.
-    Fine,
+    Accepted,
     /// The broker would reject the message.
-    Refused {
+    Rejected {
         /// The response code.
         code: i32,
         /// The response remark.
@@ -63,67 +63,72 @@ pub(crate) enum Verdict {
 }
 
 /// Receives the verdict for a waiting message. Must not block.
-pub(crate) type Then = Box<dyn FnOnce(Verdict) + Send + Sync>;
+pub(crate) type VerdictCallback = Box<dyn FnOnce(ProbeVerdict) + Send + Sync>;
 
-enum Known {
+enum ProbeState {
     /// Callbacks waiting for the first probe, in arrival order.
-    New(Vec<Then>),
+    FirstProbe(Vec<VerdictCallback>),
     /// A background probe is running. Messages do not wait for it.
-    Asked,
+    Probing,
     /// The first message after this time triggers a new probe.
-    Until(Instant),
+    CachedUntil(Instant),
 }
 
 // === impl ProbeCache ===
 
-impl<A: Ask> Asked<A> {
-    pub(super) fn asking(servers: A) -> Self {
-        let questions = Arc::new(Semaphore::new(AT_ONCE));
-        Self { known: DashMap::new(), questions, servers }
+impl<A: Prober> ProbeCache<A> {
+    pub(super) fn with_prober(prober: A) -> Self {
+        let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_PROBES));
+        Self { entries: DashMap::new(), permits, prober }
     }
 
     /// Whether a message can be held without starting or awaiting a probe.
-    pub(crate) fn has(&self, about: &Bytes) -> bool {
-        match self.known.get(about).as_deref() {
-            Some(Known::Until(until)) => Instant::now() < *until,
-            Some(Known::Asked) => true,
-            Some(Known::New(_)) | None => false,
+    pub(crate) fn is_cached(&self, key: &Bytes) -> bool {
+        match self.entries.get(key).as_deref() {
+            Some(ProbeState::CachedUntil(until)) => Instant::now() < *until,
+            Some(ProbeState::Probing) => true,
+            Some(ProbeState::FirstProbe(_)) | None => false,
         }
     }
 
     /// Runs `callback` when the verdict is known or the probe times out. Callbacks for the same key
     /// run in call order.
-    pub(crate) fn ask(self: &Arc<Self>, about: &Bytes, example: &A::Example, then: Then) {
-        if self.known.len() >= REMEMBERED {
-            self.known.retain(|_, known| matches!(known, Known::New(_)));
+    pub(crate) fn check(
+        self: &Arc<Self>,
+        key: &Bytes,
+        sample: &A::Sample,
+        callback: VerdictCallback,
+    ) {
+        if self.entries.len() >= MAX_CACHED_KEYS {
+            self.entries.retain(|_, state| matches!(state, ProbeState::FirstProbe(_)));
         }
-        let permit = Arc::clone(&self.questions).try_acquire_owned().ok();
-        let mut then = Some(then);
-        let asks = match self.known.entry(about.clone()) {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
+        let mut callback = Some(callback);
+        let starts_probe = match self.entries.entry(key.clone()) {
             Entry::Occupied(mut entry) => match entry.get_mut() {
-                Known::New(waiting) => {
-                    waiting.extend(then.take());
+                ProbeState::FirstProbe(waiting) => {
+                    waiting.extend(callback.take());
                     false
                 }
-                Known::Until(until) if Instant::now() >= *until && permit.is_some() => {
-                    entry.insert(Known::Asked);
+                ProbeState::CachedUntil(until) if Instant::now() >= *until && permit.is_some() => {
+                    entry.insert(ProbeState::Probing);
                     true
                 }
-                Known::Until(_) | Known::Asked => false,
+                ProbeState::CachedUntil(_) | ProbeState::Probing => false,
             },
             Entry::Vacant(entry) if permit.is_some() => {
-                entry.insert(Known::New(then.take().into_iter().collect()));
+                entry.insert(ProbeState::FirstProbe(callback.take().into_iter().collect()));
                 true
             }
             Entry::Vacant(_) => false,
         };
-        if let Some(then) = then {
-            then(Verdict::Fine);
+        if let Some(callback) = callback {
+            callback(ProbeVerdict::Accepted);
         }
-        if asks {
-            let (asked, about, example) = (Arc::clone(self), about.clone(), example.clone());
+        if starts_probe {
+            let (cache, key, sample) = (Arc::clone(self), key.clone(), sample.clone());
             tokio::spawn(async move {
-                asked.settle(&about, &example).await;
+                cache.run_probes(&key, &sample).await;
                 drop(permit);
             });
         }
@@ -131,26 +136,30 @@ impl<A: Ask> Asked<A> {
 
     /// Probes until a result is conclusive or the attempts run out. Callers wait only for the
     /// first.
-    async fn settle(&self, about: &Bytes, example: &A::Example) {
-        let (mut within, mut pauses) = (PATIENCE, PAUSES);
-        for _ in 0..TRIES {
-            match timeout(within, self.servers.ask(about, example)).await.ok().flatten() {
-                Some(Verdict::Fine) => break,
-                Some(refused) => return self.tell(about, &refused, None),
-                None => self.tell(about, &Verdict::Fine, Some(Known::Asked)),
+    async fn run_probes(&self, key: &Bytes, sample: &A::Sample) {
+        let (mut time_limit, mut backoff) = (FIRST_PROBE_TIMEOUT, RETRY_BACKOFF);
+        for _ in 0..MAX_ATTEMPTS {
+            match timeout(time_limit, self.prober.probe(key, sample)).await.ok().flatten() {
+                Some(ProbeVerdict::Accepted) => break,
+                Some(rejected) => return self.publish(key, &rejected, None),
+                None => self.publish(key, &ProbeVerdict::Accepted, Some(ProbeState::Probing)),
             }
-            sleep(pauses.next()).await;
-            within = ANSWER_WITHIN;
+            sleep(backoff.next()).await;
+            time_limit = RETRY_TIMEOUT;
         }
-        self.tell(about, &Verdict::Fine, Some(Known::Until(Instant::now() + A::FRESH)));
+        self.publish(
+            key,
+            &ProbeVerdict::Accepted,
+            Some(ProbeState::CachedUntil(Instant::now() + A::CACHE_TTL)),
+        );
     }
 
     /// Runs all waiting callbacks, then stores `next`. `None` removes the entry.
-    fn tell(&self, about: &Bytes, verdict: &Verdict, next: Option<Known>) {
-        while let Entry::Occupied(mut entry) = self.known.entry(about.clone()) {
+    fn publish(&self, key: &Bytes, verdict: &ProbeVerdict, next: Option<ProbeState>) {
+        while let Entry::Occupied(mut entry) = self.entries.entry(key.clone()) {
             let waiting = match entry.get_mut() {
-                Known::New(waiting) => std::mem::take(waiting),
-                Known::Asked | Known::Until(_) => Vec::new(),
+                ProbeState::FirstProbe(waiting) => std::mem::take(waiting),
+                ProbeState::Probing | ProbeState::CachedUntil(_) => Vec::new(),
             };
             if waiting.is_empty() {
                 match next {
@@ -161,8 +170,8 @@ impl<A: Ask> Asked<A> {
             }
             // Callbacks added in the meantime run after these.
             drop(entry);
-            for then in waiting {
-                then(verdict.clone());
+            for callback in waiting {
+                callback(verdict.clone());
             }
         }
     }

@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 use super::cluster::Cluster;
 use super::nameservers::NameServers;
 use super::pool::Pool;
-use super::probe_cache::{ANSWER_WITHIN, Ask, Asked, Verdict};
-use super::queue_counts::Queues;
+use super::probe_cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
+use super::queue_counts::QueueCounts;
 use crate::acl::Grant;
 use crate::remoting::code::response::{
     MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR,
@@ -33,32 +33,32 @@ use crate::remoting::send::SendField;
 use crate::remoting::stored;
 
 /// System topics that appear in routes although brokers reject sends to them.
-const RESERVED: [&str; 3] = ["SCHEDULE_TOPIC_XXXX", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"];
+const RESERVED_TOPICS: [&str; 3] = ["SCHEDULE_TOPIC_XXXX", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"];
 /// Not negative, because a negative id would let the broker choose a queue.
-const NO_QUEUE: &str = "2147483647";
+const INVALID_QUEUE_ID: &str = "2147483647";
 
 /// The topics of one broker.
-pub(crate) type TopicsOf<A = Servers> = Asked<A>;
+pub(crate) type TopicCache<A = TopicProber> = ProbeCache<A>;
 
 /// Probes a topic through the name servers and the broker.
-pub(crate) struct Servers {
+pub(crate) struct TopicProber {
     broker: String,
-    queues: Queues,
+    queues: QueueCounts,
     nameservers: NameServers,
     cluster: Cluster,
     pool: Pool,
 }
 
-impl TopicsOf {
+impl TopicCache {
     pub(super) fn new(
         broker: &str,
         nameservers: &NameServers,
         cluster: &Cluster,
         pool: &Pool,
     ) -> Self {
-        Self::asking(Servers {
+        Self::with_prober(TopicProber {
             broker: broker.to_owned(),
-            queues: Queues::new(broker.to_owned(), nameservers.clone()),
+            queues: QueueCounts::new(broker.to_owned(), nameservers.clone()),
             nameservers: nameservers.clone(),
             cluster: cluster.clone(),
             pool: pool.clone(),
@@ -71,84 +71,84 @@ impl TopicsOf {
         topic: &Bytes,
         send: &Header,
         grant: Option<Grant>,
-    ) -> Verdict {
-        if self.has(topic) {
-            return Verdict::Fine;
+    ) -> ProbeVerdict {
+        if self.is_cached(topic) {
+            return ProbeVerdict::Accepted;
         }
         let (sender, verdict) = oneshot::channel();
         // Copies, so that the cache does not keep the whole frame in memory.
-        let (topic, example) = (Bytes::copy_from_slice(topic), (stored::encode(send), grant));
-        self.ask(&topic, &example, Box::new(move |verdict| drop(sender.send(verdict))));
-        verdict.await.unwrap_or(Verdict::Fine)
+        let (topic, sample) = (Bytes::copy_from_slice(topic), (stored::encode(send), grant));
+        self.check(&topic, &sample, Box::new(move |verdict| drop(sender.send(verdict))));
+        verdict.await.unwrap_or(ProbeVerdict::Accepted)
     }
 
     /// Whether the cached count excludes `queue`. Confirm with [`Self::count_if_out_of_range`].
-    pub(crate) fn may_lack(&self, topic: &Bytes, queue: i32) -> bool {
-        self.servers.queues.may_lack(topic, queue)
+    pub(crate) fn may_be_out_of_range(&self, topic: &Bytes, queue: i32) -> bool {
+        self.prober.queues.may_be_out_of_range(topic, queue)
     }
 
     /// Returns the topic's current queue count if `queue` is out of range.
-    pub(crate) async fn lacks(&self, topic: &Bytes, queue: i32) -> Option<i32> {
-        self.servers.queues.lacks(topic, queue).await
+    pub(crate) async fn count_if_out_of_range(&self, topic: &Bytes, queue: i32) -> Option<i32> {
+        self.prober.queues.count_if_out_of_range(topic, queue).await
     }
 }
 
 // === impl TopicProber ===
 
-impl Ask for Servers {
+impl Prober for TopicProber {
     /// The header of a message, as it is stored, and permission to sign for its sender.
-    type Example = (Bytes, Option<Grant>);
+    type Sample = (Bytes, Option<Grant>);
 
     /// A deleted topic is recreated after this time.
-    const FRESH: Duration = Duration::from_secs(30);
+    const CACHE_TTL: Duration = Duration::from_secs(30);
 
-    async fn ask(&self, topic: &Bytes, (send, grant): &Self::Example) -> Option<Verdict> {
+    async fn probe(&self, topic: &Bytes, (send, grant): &Self::Sample) -> Option<ProbeVerdict> {
         let address = self.cluster.master(&self.broker)?;
         let route = self.nameservers.route(topic).await.ok()?;
-        self.queues.note(topic, &route.body);
+        self.queues.update(topic, &route.body);
         match route.header.code {
-            SUCCESS if is_closed(&route.body) => {
+            SUCCESS if is_unwritable(&route.body) => {
                 let topic = String::from_utf8_lossy(topic);
                 let remark = format!(
                     "topic {topic} is not writable: no broker has a queue with write permission \
                      for it"
                 );
-                return Some(Verdict::Refused { code: NO_PERMISSION, remark });
+                return Some(ProbeVerdict::Rejected { code: NO_PERMISSION, remark });
             }
-            SUCCESS if names(&route.body, &self.broker) && !is_reserved(topic) => {
-                return Some(Verdict::Fine);
+            SUCCESS if has_broker(&route.body, &self.broker) && !is_reserved(topic) => {
+                return Some(ProbeVerdict::Accepted);
             }
             SUCCESS | TOPIC_NOT_EXIST => {}
             _ => return None,
         }
         let client = self.pool.client(&address).await.ok()?;
-        let request = client.signed(no_queue(send)?, *grant);
-        let response = client.call(request, ANSWER_WITHIN).await.ok()?;
-        judge(response.header.code, response.remark())
+        let request = client.sign(probe_request(send)?, *grant);
+        let response = client.call(request, RETRY_TIMEOUT).await.ok()?;
+        classify(response.header.code, response.remark())
     }
 }
 
 fn is_reserved(topic: &Bytes) -> bool {
-    RESERVED.iter().any(|name| topic == name)
+    RESERVED_TOPICS.iter().any(|name| topic == name)
 }
 
 /// Whether the route has queues on this broker. A route without any queues also passes.
-fn names(route: &[u8], broker: &str) -> bool {
+fn has_broker(route: &[u8], broker: &str) -> bool {
     let queues = queues(route).unwrap_or_default();
     queues.is_empty() || queues.iter().any(|queues| queues.broker == broker)
 }
 
 /// Whether the route has queues but none is writable.
-fn is_closed(route: &[u8]) -> bool {
+fn is_unwritable(route: &[u8]) -> bool {
     let queues = queues(route).unwrap_or_default();
-    !queues.is_empty() && !queues.iter().any(QueueData::takes_messages)
+    !queues.is_empty() && !queues.iter().any(QueueData::is_writable)
 }
 
 /// Builds the probe from a real send, so that the topic is created with the same settings. The
 /// changed fields invalidate the sender's signature.
-fn no_queue(send: &Bytes) -> Option<Command> {
+fn probe_request(send: &Bytes) -> Option<Command> {
     let mut header = stored::decode(send).ok()?;
-    for (field, value) in [(SendField::QueueId, NO_QUEUE), (SendField::Properties, "")] {
+    for (field, value) in [(SendField::QueueId, INVALID_QUEUE_ID), (SendField::Properties, "")] {
         let key = field.key(header.code).as_bytes();
         header.ext.set(Bytes::from_static(key), Bytes::from_static(value.as_bytes()));
     }
@@ -156,22 +156,24 @@ fn no_queue(send: &Bytes) -> Option<Command> {
 }
 
 /// Classifies the response to a probe. Returns `None` if the broker is busy or unavailable.
-fn judge(code: i32, remark: String) -> Option<Verdict> {
+fn classify(code: i32, remark: String) -> Option<ProbeVerdict> {
     match code {
         SYSTEM_BUSY | SERVICE_NOT_AVAILABLE => None,
         MESSAGE_ILLEGAL | NO_PERMISSION | TOPIC_NOT_EXIST => {
-            Some(Verdict::Refused { code, remark })
+            Some(ProbeVerdict::Rejected { code, remark })
         }
-        SYSTEM_ERROR if is_no_name(&remark) => Some(Verdict::Refused { code, remark }),
+        SYSTEM_ERROR if is_invalid_name_remark(&remark) => {
+            Some(ProbeVerdict::Rejected { code, remark })
+        }
         // Either the queue was rejected, so the topic exists, or ACL denied the probe, which
         // reveals nothing about the topic and will not change on a retry.
-        _ => Some(Verdict::Fine),
+        _ => Some(ProbeVerdict::Accepted),
     }
 }
 
 /// Matches `The specified topic is blank.`, `The specified topic contains illegal characters` and,
 /// up to 4.6, `the topic[TBW102] is conflict with system reserved words.`
-fn is_no_name(remark: &str) -> bool {
+fn is_invalid_name_remark(remark: &str) -> bool {
     remark.starts_with("The specified topic") || remark.starts_with("the topic[")
 }
 

@@ -7,21 +7,21 @@ use std::thread;
 use tokio::runtime::{Builder, Runtime};
 
 /// Nice values range up to 19, the lowest priority.
-const NICE: i32 = 10;
+const LOW_PRIORITY_NICE: i32 = 10;
 /// For work that takes minutes.
-const NICER: i32 = 15;
+const LOWEST_PRIORITY_NICE: i32 = 15;
 
 /// Lowers this thread's priority below the threads that accept, relay and deliver messages.
-pub(crate) fn step_back() {
-    be(NICE);
+pub(crate) fn lower_thread_priority() {
+    set_nice(LOW_PRIORITY_NICE);
 }
 
 /// Lowers this thread's priority below that of other background threads.
-pub(crate) fn step_further_back() {
-    be(NICER);
+pub(crate) fn minimize_thread_priority() {
+    set_nice(LOWEST_PRIORITY_NICE);
 }
 
-fn be(nice: i32) {
+fn set_nice(nice: i32) {
     // On Linux, this affects only the calling thread.
     if let Err(err) = rustix::process::setpriority_process(None, nice) {
         tracing::debug!(%err, "cannot lower the priority of a background thread");
@@ -30,14 +30,17 @@ fn be(nice: i32) {
 
 /// Call this regularly during long work. Otherwise a waking thread can wait for milliseconds, even
 /// if this one has a lower priority.
-pub(crate) fn let_others_go_first() {
+pub(crate) fn yield_cpu() {
     thread::yield_now();
 }
 
 /// A pool of low-priority threads. They are reused, because starting and stopping a thread disturbs
 /// the others more than most jobs do.
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-    Builder::new_current_thread().thread_name("background").on_thread_start(step_back).build()
+    Builder::new_current_thread()
+        .thread_name("background")
+        .on_thread_start(lower_thread_priority)
+        .build()
 });
 
 /// Runs `work` on a low-priority thread. It completes even if the caller stops waiting.
@@ -45,7 +48,7 @@ static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 /// # Errors
 ///
 /// Fails if the thread pool cannot be created, or if `work` panics.
-pub(crate) async fn aside<T: Send + 'static>(
+pub(crate) async fn run_in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let threads = THREADS.as_ref().map_err(|err| io::Error::new(err.kind(), err.to_string()))?;

@@ -6,26 +6,26 @@ use std::time::Duration;
 /// A delay that doubles after each attempt, up to a maximum.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Backoff {
-    first: Duration,
-    longest: Duration,
+    initial: Duration,
+    max: Duration,
     next: Duration,
 }
 
 impl Backoff {
-    pub(crate) const fn new(first: Duration, longest: Duration) -> Self {
-        Self { first, longest, next: first }
+    pub(crate) const fn new(initial: Duration, max: Duration) -> Self {
+        Self { initial, max, next: initial }
     }
 
     /// Returns the delay before the next attempt.
     pub(crate) fn next(&mut self) -> Duration {
         let wait = self.next;
-        self.next = wait.saturating_mul(2).min(self.longest);
+        self.next = wait.saturating_mul(2).min(self.max);
         wait
     }
 
     /// Returns to the initial delay.
     pub(crate) fn reset(&mut self) {
-        self.next = self.first;
+        self.next = self.initial;
     }
 }
 
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_longest_and_begin_anew() {
+    fn doubles_up_to_the_maximum_and_resets() {
         let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(35));
         let waits: Vec<_> = (0..4).map(|_| backoff.next().as_millis()).collect();
         assert_eq!(waits, [10, 20, 35, 35]);

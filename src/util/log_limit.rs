@@ -7,61 +7,64 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// The minimum time between lines of the same kind.
-const APART: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between lines about the same topic.
-const TOPIC_APART: Duration = Duration::from_secs(3_600);
+const MIN_TOPIC_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Lines about further topics are suppressed.
-const TOPICS: usize = 10_000;
+const MAX_TOPICS: usize = 10_000;
 
 /// Allows one log line per second for each kind. Kinds must come from a small fixed set.
 #[derive(Debug, Default)]
-pub struct Quiet(Mutex<HashMap<&'static str, Kind>>);
+pub struct LogLimiter(Mutex<HashMap<&'static str, KindState>>);
+
+/// The name in release 0.1.0.
+pub use LogLimiter as Quiet;
 
 #[derive(Debug)]
-struct Kind {
-    logged: Duration,
-    unlogged: u64,
+struct KindState {
+    logged_at: Duration,
+    suppressed: u64,
 }
 
-impl Quiet {
+impl LogLimiter {
     /// Returns `Some` if the caller may log now, with the number of lines of this kind that were
     /// suppressed since the last one. `now` is monotonic time.
     pub fn may_log(&self, kind: &'static str, now: Duration) -> Option<u64> {
         let mut kinds = self.0.lock();
-        let Some(known) = kinds.get_mut(kind) else {
-            let fresh = Kind { logged: now, unlogged: 0 };
+        let Some(state) = kinds.get_mut(kind) else {
+            let fresh = KindState { logged_at: now, suppressed: 0 };
             kinds.insert(kind, fresh);
             return Some(0);
         };
-        if now.saturating_sub(known.logged) < APART {
-            known.unlogged += 1;
+        if now.saturating_sub(state.logged_at) < MIN_INTERVAL {
+            state.suppressed += 1;
             return None;
         }
-        known.logged = now;
-        Some(std::mem::take(&mut known.unlogged))
+        state.logged_at = now;
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
 /// Allows one log line per hour for each topic.
 #[derive(Debug, Default)]
-pub(crate) struct QuietTopics(Mutex<HashMap<Bytes, Duration>>);
+pub(crate) struct TopicLogLimiter(Mutex<HashMap<Bytes, Duration>>);
 
-impl QuietTopics {
+impl TopicLogLimiter {
     /// Whether the caller may log now. `now` is monotonic time.
     pub(crate) fn may_log(&self, topic: &[u8], now: Duration) -> bool {
         let mut topics = self.0.lock();
-        let is_recent = |logged: Duration| now.saturating_sub(logged) < TOPIC_APART;
+        let is_recent = |logged: Duration| now.saturating_sub(logged) < MIN_TOPIC_INTERVAL;
         if topics.get(topic).is_some_and(|logged| is_recent(*logged)) {
             return false;
         }
-        if topics.len() >= TOPICS {
+        if topics.len() >= MAX_TOPICS {
             topics.retain(|_, logged| is_recent(*logged));
         }
-        let has_room = topics.len() < TOPICS;
-        if has_room {
+        let has_capacity = topics.len() < MAX_TOPICS;
+        if has_capacity {
             topics.insert(Bytes::copy_from_slice(topic), now);
         }
-        has_room
+        has_capacity
     }
 }
 
@@ -70,31 +73,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_an_hour_about_each_topic_of_so_many() {
-        let (quiet, hour) = (QuietTopics::default(), TOPIC_APART);
-        for (topic, at, may) in [
+    fn allows_one_line_per_hour_for_a_bounded_set_of_topics() {
+        let (limiter, hour) = (TopicLogLimiter::default(), MIN_TOPIC_INTERVAL);
+        for (topic, at, allowed) in [
             ("a", hour, true),
             ("b", hour, true),
             ("a", hour * 2 - Duration::from_nanos(1), false),
             ("a", hour * 2, true),
             ("a", hour * 2, false),
         ] {
-            assert_eq!(quiet.may_log(topic.as_bytes(), at), may, "{topic} {at:?}");
+            assert_eq!(limiter.may_log(topic.as_bytes(), at), allowed, "{topic} {at:?}");
         }
-        let lines = (0..2 * TOPICS).filter(|n| quiet.may_log(&n.to_be_bytes(), hour * 2));
-        assert_eq!(lines.count(), TOPICS - 1);
-        assert!(quiet.may_log(b"c", hour * 3), "expired topics are evicted");
+        let lines = (0..2 * MAX_TOPICS).filter(|n| limiter.may_log(&n.to_be_bytes(), hour * 2));
+        assert_eq!(lines.count(), MAX_TOPICS - 1);
+        assert!(limiter.may_log(b"c", hour * 3), "expired topics are evicted");
     }
 
     #[test]
-    fn one_line_a_second_for_each_kind_with_the_others_counted() {
-        let quiet = Quiet::default();
+    fn allows_one_line_per_second_and_counts_suppressed_lines() {
+        let limiter = LogLimiter::default();
         let at = Duration::from_millis;
-        assert_eq!(quiet.may_log("a", at(0)), Some(0));
-        assert_eq!(quiet.may_log("a", at(10)), None);
-        assert_eq!(quiet.may_log("a", at(999)), None);
-        assert_eq!(quiet.may_log("b", at(999)), Some(0));
-        assert_eq!(quiet.may_log("a", at(1_000)), Some(2));
-        assert_eq!(quiet.may_log("a", at(2_000)), Some(0));
+        assert_eq!(limiter.may_log("a", at(0)), Some(0));
+        assert_eq!(limiter.may_log("a", at(10)), None);
+        assert_eq!(limiter.may_log("a", at(999)), None);
+        assert_eq!(limiter.may_log("b", at(999)), Some(0));
+        assert_eq!(limiter.may_log("a", at(1_000)), Some(2));
+        assert_eq!(limiter.may_log("a", at(2_000)), Some(0));
     }
 }

@@ -15,26 +15,26 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Invalid;
 
-const LOOK_AFTER: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// No loader accepts a larger file.
 const MAX_HASHED_BYTES: u64 = 8 << 20;
 
 /// Reads a text file, which must be smaller than `max_bytes`.
-pub(crate) fn read_text(path: &Path, most: u64) -> Result<String, Invalid> {
-    let at = |why: &dyn fmt::Display| Invalid(format!("{}: {why}", path.display()));
+pub(crate) fn read_text(path: &Path, max_bytes: u64) -> Result<String, Invalid> {
+    let invalid = |why: &dyn fmt::Display| Invalid(format!("{}: {why}", path.display()));
     let mut text = String::new();
-    let read = File::open(path).and_then(|open| open.take(most).read_to_string(&mut text));
+    let read = File::open(path).and_then(|open| open.take(max_bytes).read_to_string(&mut text));
     match read {
-        Err(err) => Err(at(&err)),
-        Ok(len) if len as u64 == most => {
-            Err(at(&format_args!("file must be smaller than {} KiB", most >> 10)))
+        Err(err) => Err(invalid(&err)),
+        Ok(len) if len as u64 == max_bytes => {
+            Err(invalid(&format_args!("file must be smaller than {} KiB", max_bytes >> 10)))
         }
         Ok(_) => Ok(text),
     }
 }
 
 /// Logs a warning if every user on this machine can read a secret file.
-pub(crate) fn look_at_mode(path: &Path) {
+pub(crate) fn warn_if_world_readable(path: &Path) {
     let mode = path.metadata().map_or(0, |meta| meta.permissions().mode());
     if mode & 0o004 != 0 {
         tracing::warn!(file = %path.display(), "secret file is world-readable; run chmod 600");
@@ -42,22 +42,22 @@ pub(crate) fn look_at_mode(path: &Path) {
 }
 
 /// Sleeps until the next check for changed files.
-pub(crate) async fn pause() {
-    tokio::time::sleep(LOOK_AFTER).await;
+pub(crate) async fn wait_for_next_poll() {
+    tokio::time::sleep(POLL_INTERVAL).await;
 }
 
 /// A value loaded from files and reloaded when they change.
-pub(crate) struct Followed<T> {
+pub(crate) struct Reloadable<T> {
     /// The flag that configures the files, for log messages.
     flag: &'static str,
-    made: ArcSwap<T>,
-    make: Box<dyn Fn() -> Result<Arc<T>, Invalid> + Send + Sync>,
+    value: ArcSwap<T>,
+    loader: Box<dyn Fn() -> Result<Arc<T>, Invalid> + Send + Sync>,
     paths: Box<dyn Fn() -> Vec<PathBuf> + Send + Sync>,
-    seen: Mutex<Seen>,
+    last_load: Mutex<FileStates>,
 }
 
 /// The state of the files at the last load.
-struct Seen {
+struct FileStates {
     files: Vec<Option<Fingerprint>>,
     /// Loading them failed. The cause may be transient, so it is retried, but logged only once.
     failed: bool,
@@ -73,58 +73,58 @@ struct Fingerprint {
 
 // A panic during a reload leaves the previous value intact. The compiler cannot infer that through
 // the boxed closures, and public types that contain this one must stay unwind safe.
-impl<T> UnwindSafe for Followed<T> {}
-impl<T> RefUnwindSafe for Followed<T> {}
+impl<T> UnwindSafe for Reloadable<T> {}
+impl<T> RefUnwindSafe for Reloadable<T> {}
 
-impl<T> fmt::Debug for Followed<T> {
+impl<T> fmt::Debug for Reloadable<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reloadable").field("flag", &self.flag).finish_non_exhaustive()
     }
 }
 
-impl<T> Followed<T> {
+impl<T> Reloadable<T> {
     pub(crate) fn read(
         flag: &'static str,
         paths: impl Fn() -> Vec<PathBuf> + Send + Sync + 'static,
-        make: impl Fn() -> Result<Arc<T>, Invalid> + Send + Sync + 'static,
+        loader: impl Fn() -> Result<Arc<T>, Invalid> + Send + Sync + 'static,
     ) -> Result<Self, Invalid> {
-        let seen = Mutex::new(Seen::of(&paths()));
-        let made = ArcSwap::new(make()?);
-        Ok(Self { flag, made, make: Box::new(make), paths: Box::new(paths), seen })
+        let last_load = Mutex::new(FileStates::of(&paths()));
+        let value = ArcSwap::new(loader()?);
+        Ok(Self { flag, value, loader: Box::new(loader), paths: Box::new(paths), last_load })
     }
 
     pub(crate) fn load(&self) -> Arc<T> {
-        self.made.load_full()
+        self.value.load_full()
     }
 
     /// Reloads if a file has changed, and returns whether the value was replaced. On failure the
     /// previous value is kept, for example while a certificate is renewed but its key is not yet.
-    pub(crate) fn look(&self) -> bool {
-        let now = Seen::of(&(self.paths)());
-        let mut seen = self.seen.lock();
-        let changed = seen.files != now.files;
-        if !changed && !seen.failed {
+    pub(crate) fn reload_if_changed(&self) -> bool {
+        let now = FileStates::of(&(self.paths)());
+        let mut last_load = self.last_load.lock();
+        let changed = last_load.files != now.files;
+        if !changed && !last_load.failed {
             return false;
         }
-        *seen = now;
-        match (self.make)() {
-            Ok(made) => {
+        *last_load = now;
+        match (self.loader)() {
+            Ok(value) => {
                 tracing::info!(flag = self.flag, "reloaded the changed files");
-                self.made.store(made);
+                self.value.store(value);
                 true
             }
             Err(why) => {
                 if changed {
                     tracing::error!(flag = self.flag, %why, "reload failed; keeping the previous configuration");
                 }
-                seen.failed = true;
+                last_load.failed = true;
                 false
             }
         }
     }
 }
 
-impl Seen {
+impl FileStates {
     fn of(paths: &[PathBuf]) -> Self {
         Self { files: paths.iter().map(|path| Fingerprint::of(path)).collect(), failed: false }
     }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_changes_counts_once_it_is_whole() {
+    fn keeps_the_old_value_until_changed_files_are_valid() {
         let dir = tempfile::tempdir().unwrap();
         let paths = ["cert", "key"].map(|name| dir.path().join(name));
         let write = |texts: [&str; 2]| {
@@ -166,14 +166,14 @@ mod tests {
             }
         };
         let all = paths.to_vec();
-        let followed = Followed::read("--tls-cert", move || all.clone(), both).unwrap();
-        let now = || followed.load().concat();
+        let reloadable = Reloadable::read("--tls-cert", move || all.clone(), both).unwrap();
+        let now = || reloadable.load().concat();
         write(["22", ""]);
-        assert!(!followed.look());
+        assert!(!reloadable.reload_if_changed());
         assert_eq!(now(), b"1a");
         write(["22", "bb"]);
         assert_eq!(now(), b"1a");
-        assert!(followed.look() && !followed.look());
+        assert!(reloadable.reload_if_changed() && !reloadable.reload_if_changed());
         assert_eq!(now(), b"22bb");
     }
 
@@ -183,9 +183,16 @@ mod tests {
         let paths = vec![file.path().to_owned()];
         let results = Mutex::new([Ok(1), Err(Invalid("busy".to_owned())), Ok(2)].into_iter());
         let load = move || results.lock().next().unwrap().map(Arc::new);
-        let followed = Followed::read("--flag", move || paths.clone(), load).unwrap();
+        let reloadable = Reloadable::read("--flag", move || paths.clone(), load).unwrap();
         std::fs::write(&file, "changed").unwrap();
-        assert_eq!([followed.look(), followed.look(), followed.look()], [false, true, false]);
-        assert_eq!(*followed.load(), 2);
+        assert_eq!(
+            [
+                reloadable.reload_if_changed(),
+                reloadable.reload_if_changed(),
+                reloadable.reload_if_changed()
+            ],
+            [false, true, false]
+        );
+        assert_eq!(*reloadable.load(), 2);
     }
 }

@@ -1,4 +1,4 @@
-//! A blocking remoting client that answers check-backs like a transactional producer.
+//! A blocking remoting client that responds to check-backs like a transactional producer.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -50,7 +50,7 @@ impl Transaction {
         Packet::new(request::END_TRANSACTION, &ext)
     }
 
-    fn answer(&mut self, check: &Packet) -> Packet {
+    fn respond_to_check(&mut self, check: &Packet) -> Packet {
         self.check_backs += 1;
         let [key, log_offset, queue_offset] =
             ["msgId", "commitLogOffset", "tranStateTableOffset"].map(|name| check.get(name));
@@ -87,7 +87,7 @@ impl Client {
                 } else if packet.code == request::CHECK_BACK
                     && let Some(decided) = transactions.lock().unwrap().get_mut(packet.get("msgId"))
                 {
-                    shared.write(&decided.answer(&packet));
+                    shared.write(&decided.respond_to_check(&packet));
                 }
             }
         });

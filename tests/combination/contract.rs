@@ -121,7 +121,9 @@ impl Setup {
         let lacks_account =
             signer == Some(Signer::Proxy) && now.changed_secrets.contains(&Account::Proxy);
         match self.expect_access(send.caller, "PUB") {
-            Expected::Deny if !illegal && self.overlooks(send.caller.sender, now) => Expected::Park,
+            Expected::Deny if !illegal && self.fails_to_detect(send.caller.sender, now) => {
+                Expected::Park
+            }
             Expected::Accept if illegal => Expected::Reject(ILLEGAL),
             // The proxy may not have noticed yet that the broker rejects its account.
             Expected::Accept if lacks_account => Expected::Either,
@@ -135,7 +137,7 @@ impl Setup {
     }
 
     /// Whether this ACL mode cannot detect at acceptance that the sender is unauthorized.
-    fn overlooks(self, sender: Sender, now: &Conditions) -> bool {
+    fn fails_to_detect(self, sender: Sender, now: &Conditions) -> bool {
         match self.acl {
             AclMode::None => sender != Sender::Unsigned,
             AclMode::Probe if sender == Sender::WrongSecret => now.publisher_seen,

@@ -37,7 +37,7 @@ pub(crate) struct Entry {
     pub(crate) rescheduled: bool,
     pub(crate) cancelled: bool,
     /// Why the message may be missing although it was acknowledged.
-    pub(crate) excuse: Option<&'static str>,
+    pub(crate) may_be_missing: Option<&'static str>,
     pub(crate) transaction: TransactionState,
 }
 
@@ -84,7 +84,7 @@ impl Entry {
         } else if transaction.abandoned && !transaction.confirmed && !transaction.retrying {
             Obligation::May("the broker dropped the half message")
         } else {
-            self.excuse.map_or(Obligation::Must, Obligation::May)
+            self.may_be_missing.map_or(Obligation::Must, Obligation::May)
         }
     }
 
@@ -143,8 +143,8 @@ pub(crate) struct Ledger {
     pub(crate) entries: Vec<Entry>,
     /// A response may have been lost to a fault or a crash, which permits duplicates.
     pub(crate) responses_lost: bool,
-    /// The broker may have refused a delivery, which lets later messages overtake it.
-    pub(crate) deliveries_refused: bool,
+    /// The broker may have rejected a delivery, which lets later messages overtake it.
+    pub(crate) deliveries_rejected: bool,
     /// The broker has rejected the proxy's account at some point.
     pub(crate) account_rejected: bool,
 }
@@ -165,7 +165,7 @@ impl Ledger {
             // Open commits are kept in memory.
             entry.transaction.retrying = false;
             if entry.code == Some(UNCONFIRMED) {
-                entry.excuse = Some("code 10 before a crash");
+                entry.may_be_missing = Some("code 10 before a crash");
             }
         }
     }
@@ -183,7 +183,7 @@ impl Ledger {
             entry.transaction.retrying = false;
             entry.transaction.orphaned = true;
             if entry.relayed && scheduled.iter().any(|key| key == entry.sent.key()) {
-                entry.excuse = Some("scheduled at a replaced broker");
+                entry.may_be_missing = Some("scheduled at a replaced broker");
             }
         }
     }

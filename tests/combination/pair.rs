@@ -97,7 +97,7 @@ impl Pair {
             nodes,
             peers,
             // Two proxies promise no order between them.
-            ledger: Ledger { deliveries_refused: true, ..Ledger::default() },
+            ledger: Ledger { deliveries_rejected: true, ..Ledger::default() },
             receipts: Vec::new(),
             pauses: Vec::new(),
             exported: Vec::new(),

@@ -103,7 +103,7 @@ impl Proxy {
     /// The value of a metric without labels, if this binary has it.
     pub(crate) fn metric(&self, name: &str) -> Option<i64> {
         let prefix = format!("rocketmq_timer_proxy_{name} ");
-        let metrics = self.process.page("/metrics");
+        let metrics = self.process.admin_get("/metrics");
         metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
     }
 

@@ -99,7 +99,7 @@ pub(crate) enum Decision {
     Rollback,
 }
 
-/// How a producer reports its decision. It answers check-backs in every case.
+/// How a producer reports its decision. It responds to check-backs in every case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Via {
     /// As Go clients do.

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::accounts::{Account, acl_file};
 use crate::backend::Backend;
-use crate::child_guard::await_start;
+use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions};
 use crate::cluster::Cluster;
 use crate::model::Model;
@@ -33,7 +33,7 @@ fn broker_4_9_7_with_acl() {
         setup(AclMode::None, false),
         Setup { observe: true, ..setup(AclMode::File, true) },
     ];
-    check("stock4acl", || Cluster::checking("4.9.7", &acl_file()), &setups);
+    check("stock4acl", || Cluster::start_with_acl("4.9.7", &acl_file()), &setups);
 }
 
 #[test]
@@ -74,7 +74,7 @@ impl Backend for Cluster {
             let route = call(&mut connect(&self.namesrv), request::ROUTE, &[("topic", topic)]);
             (route.code == response::OK).then_some(())
         };
-        await_start(TIMEOUT, || format!("a route for {topic}"), create);
+        poll_until(TIMEOUT, || format!("a route for {topic}"), create);
     }
 
     fn has_topic(&self, topic: &str) -> bool {

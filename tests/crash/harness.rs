@@ -19,52 +19,52 @@ use tokio::sync::watch;
 use tokio::time::{Instant, interval};
 
 use crate::ledger::Ledger;
-use crate::load::{Door, Load};
+use crate::load::{Endpoint, Load};
 use crate::support::client::RawClient;
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::{PATIENCE, soon};
+use crate::support::{TEST_TIMEOUT, with_timeout};
 
 /// Environment variables for soak runs.
-const KILLS: &str = "ROCKETMQ_TIMER_PROXY_TEST_KILLS";
-const SEED: &str = "ROCKETMQ_TIMER_PROXY_TEST_SEED";
+const KILLS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_KILLS";
+const SEED_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_SEED";
 /// Small, so that the load fills many segments and kills hit every stage of their lifecycle.
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// The broker delays one in this many responses.
-const LATE_ANSWERS: u32 = 5;
-const LATE_ANSWER_MS: u64 = 20;
-const LOOK: Duration = Duration::from_millis(20);
+const SLOW_RESPONSE_ONE_IN: u32 = 5;
+const MAX_RESPONSE_DELAY_MS: u64 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) struct Rig {
+pub(crate) struct Harness {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) proxy: ProxyProcess,
     pub(crate) broker: ScriptedPeer,
-    pub(crate) names: ScriptedPeer,
-    pub(crate) dice: StdRng,
-    door: watch::Sender<Door>,
+    pub(crate) name_server: ScriptedPeer,
+    pub(crate) rng: StdRng,
+    endpoint: watch::Sender<Endpoint>,
     dir: TempDir,
 }
 
 /// The seed of this run: from the environment, or else random.
 pub(crate) fn seed() -> u64 {
-    let seed = variable(SEED).unwrap_or_else(rand::random);
-    println!("{SEED}={seed}");
+    let seed = env_number(SEED_VAR).unwrap_or_else(rand::random);
+    println!("{SEED_VAR}={seed}");
     seed
 }
 
 /// The number of kills: from the environment, or else the default.
-pub(crate) fn kills(usually: usize) -> usize {
-    variable(KILLS).and_then(|kills| usize::try_from(kills).ok()).unwrap_or(usually)
+pub(crate) fn kill_count(default: usize) -> usize {
+    env_number(KILLS_VAR).and_then(|kills| usize::try_from(kills).ok()).unwrap_or(default)
 }
 
-fn variable(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|err| panic!("{name}={text}: {err}")))
 }
 
 /// A loopback address that no other test uses, so that the ports of a killed proxy are still free
 /// when it restarts.
-pub(crate) fn own_ip() -> Ipv4Addr {
+pub(crate) fn unique_loopback_ip() -> Ipv4Addr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [_, _, high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed))
@@ -73,13 +73,13 @@ pub(crate) fn own_ip() -> Ipv4Addr {
 /// Settings for a proxy with its own loopback address and all its files in `dir`.
 pub(crate) fn settings(upstream: String, dir: &Path) -> Settings {
     let mut settings = Settings::new(upstream, dir);
-    let ip = own_ip();
+    let ip = unique_loopback_ip();
     settings.listen = format!("{ip}:0");
     settings.admin = format!("{ip}:0");
     settings
 }
 
-impl Rig {
+impl Harness {
     /// Starts the mocks and a proxy with small segments.
     pub(crate) async fn start(seed: u64, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -90,68 +90,70 @@ impl Rig {
         std::fs::write(data.join("FORMAT"), format).unwrap();
         let ledger = Arc::new(Ledger::new(seed));
         let broker = ScriptedPeer::start(broker_script(&ledger)).await;
-        let names = name_server(&broker.address()).await;
-        let settings = settings(names.address(), dir.path()).flags(flags);
-        let mut rig = Self {
+        let namesrv = name_server(&broker.address()).await;
+        let settings = settings(namesrv.address(), dir.path()).flags(flags);
+        let mut harness = Self {
             ledger,
             proxy: ProxyProcess::start(settings),
             broker,
-            names,
-            dice: StdRng::seed_from_u64(seed),
-            door: watch::Sender::default(),
+            name_server: namesrv,
+            rng: StdRng::seed_from_u64(seed),
+            endpoint: watch::Sender::default(),
             dir,
         };
-        rig.open_door().await;
-        rig
+        harness.publish_endpoint().await;
+        harness
     }
 
-    pub(crate) fn load(&self) -> Load {
-        Load::start(&self.ledger, &self.door.subscribe())
+    pub(crate) fn start_load(&self) -> Load {
+        Load::start(&self.ledger, &self.endpoint.subscribe())
     }
 
     pub(crate) async fn random_pause(&mut self, ms: std::ops::Range<u64>) {
-        let pause = Duration::from_millis(self.dice.random_range(ms));
+        let pause = Duration::from_millis(self.rng.random_range(ms));
         tokio::time::sleep(pause).await;
     }
 
     // === Process lifecycle ===
 
     pub(crate) fn kill(&mut self) {
-        let door = *self.door.borrow();
-        self.ledger.killed(door.address.map(|_| door.run));
-        self.door.send_modify(|door| door.address = None);
+        let endpoint = *self.endpoint.borrow();
+        self.ledger.record_kill(endpoint.address.map(|_| endpoint.run));
+        self.endpoint.send_modify(|endpoint| endpoint.address = None);
         self.proxy.kill();
         // The ledger keeps its own record of the broker's requests.
-        self.broker.forget();
+        self.broker.clear_requests();
     }
 
     /// Restarts the proxy on the same ports and directory. Clients reconnect once it is ready.
-    pub(crate) async fn revive(&mut self) {
+    pub(crate) async fn restart(&mut self) {
         self.proxy.spawn();
         self.proxy.await_ready();
-        self.open_door().await;
+        self.publish_endpoint().await;
     }
 
     /// Starts the proxy and kills it before, or shortly after, it becomes ready.
-    pub(crate) async fn revive_in_vain(&mut self) {
+    pub(crate) async fn start_and_kill(&mut self) {
         self.proxy.spawn();
         self.random_pause(0..150).await;
         self.kill();
     }
 
     /// Sends SIGTERM and asserts that the proxy exits in time with code 0.
-    pub(crate) fn stop(&mut self, within: Duration) {
-        self.door.send_modify(|door| door.address = None);
+    pub(crate) fn stop(&mut self, timeout: Duration) {
+        self.endpoint.send_modify(|endpoint| endpoint.address = None);
         self.proxy.terminate();
-        let status = self.proxy.exit_within(within);
+        let status = self.proxy.exit_within(timeout);
         assert_eq!(status.code(), Some(0), "{}", self.proxy.log());
-        self.broker.forget();
+        self.broker.clear_requests();
     }
 
     /// Tells the clients where to connect.
-    pub(crate) async fn open_door(&mut self) {
-        let address = door_at(&self.proxy.namesrv).await;
-        self.door.send_modify(|door| *door = Door { run: door.run + 1, address: Some(address) });
+    pub(crate) async fn publish_endpoint(&mut self) {
+        let address = broker_endpoint(&self.proxy.namesrv).await;
+        self.endpoint.send_modify(|endpoint| {
+            *endpoint = Endpoint { run: endpoint.run + 1, address: Some(address) }
+        });
     }
 
     // === Inspection ===
@@ -176,8 +178,8 @@ impl Rig {
     }
 
     /// Waits until the broker has confirmed every held message.
-    pub(crate) async fn settle(&self) {
-        look("nothing to be pending", async || {
+    pub(crate) async fn await_all_delivered(&self) {
+        poll_until("nothing to be pending", async || {
             let stats = self.stats().await;
             assert_eq!(stats["parked"], 0, "{stats}");
             stats["pending"] == 0
@@ -186,10 +188,10 @@ impl Rig {
     }
 
     /// Waits until only the open segment, the spare and at most four recyclable segments remain.
-    pub(crate) async fn freed(&self) {
+    pub(crate) async fn await_segments_freed(&self) {
         let dir = self.log_dir();
-        look("completed segments to be removed", async || {
-            let names = names_in(&dir);
+        poll_until("completed segments to be removed", async || {
+            let names = file_names(&dir);
             let full = names.iter().filter(|name| name.ends_with(".idx")).count();
             full <= 4 && names.len() == 2 + 2 * full
         })
@@ -207,7 +209,7 @@ impl Rig {
 }
 
 /// The sorted file names of a directory.
-pub(crate) fn names_in(dir: &Path) -> Vec<String> {
+pub(crate) fn file_names(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).unwrap();
     let mut names: Vec<_> =
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -216,43 +218,43 @@ pub(crate) fn names_in(dir: &Path) -> Vec<String> {
 }
 
 /// Polls a condition that has no notification. Panics on timeout.
-pub(crate) async fn look(what: &str, mut done: impl AsyncFnMut() -> bool) {
-    let mut pace = interval(LOOK);
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) async fn poll_until(what: &str, mut done: impl AsyncFnMut() -> bool) {
+    let mut ticker = interval(POLL_INTERVAL);
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        pace.tick().await;
+        ticker.tick().await;
         if done().await {
             return;
         }
-        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting for {what}");
+        assert!(Instant::now() < deadline, "timed out after {TEST_TIMEOUT:?} waiting for {what}");
     }
 }
 
 /// Queries the proxy for the broker address that it advertises to clients.
-pub(crate) async fn door_at(namesrv: &str) -> SocketAddr {
-    let answer = ask_cluster(namesrv).await;
-    assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
-    let brokers = broker_addresses(&answer.body).unwrap();
+pub(crate) async fn broker_endpoint(namesrv: &str) -> SocketAddr {
+    let response = query_cluster_info(namesrv).await;
+    assert_eq!(response.header.code, 0, "{:?}", response.header.remark);
+    let brokers = broker_addresses(&response.body).unwrap();
     brokers.values().next().expect("a broker").parse().unwrap()
 }
 
-pub(crate) async fn ask_cluster(namesrv: &str) -> Command {
+pub(crate) async fn query_cluster_info(namesrv: &str) -> Command {
     RawClient::connect(namesrv).await.call(Command::request(106, &[], Bytes::new()), 1).await
 }
 
 /// Sends an HTTP GET and returns the status and JSON body.
 pub(crate) async fn get(address: &str, path: &str) -> (u16, serde_json::Value) {
-    let ask = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    let mut answer = String::new();
-    soon("the admin response", async {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let mut response = String::new();
+    with_timeout("the admin response", async {
         let mut socket = TcpStream::connect(address).await.unwrap();
-        socket.write_all(ask.as_bytes()).await.unwrap();
-        socket.read_to_string(&mut answer).await.unwrap();
+        socket.write_all(request.as_bytes()).await.unwrap();
+        socket.read_to_string(&mut response).await.unwrap();
     })
     .await;
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
     let status = head.split(' ').nth(1).expect("a status").parse().unwrap();
-    (status, serde_json::from_str(body).unwrap_or_else(|err| panic!("{err}: {answer}")))
+    (status, serde_json::from_str(body).unwrap_or_else(|err| panic!("{err}: {response}")))
 }
 
 /// A name server that knows one broker.
@@ -278,17 +280,19 @@ pub(crate) fn routes(broker: &str) -> (String, String) {
 }
 
 /// A broker that accepts every send, records it in the ledger, and sometimes responds slowly.
-pub(crate) fn broker_script(ledger: &Arc<Ledger>) -> impl Fn(&Seen) -> Act + Send + Sync + 'static {
+pub(crate) fn broker_script(
+    ledger: &Arc<Ledger>,
+) -> impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static {
     let ledger = Arc::clone(ledger);
     let stored = AtomicI64::new(0);
     move |seen| {
         if !matches!(seen.code(), 10 | 310 | 320) {
             return Act::Reply(Reply::code(0));
         }
-        let mut dice = rand::rng();
-        let late = dice.random_ratio(1, LATE_ANSWERS);
-        let late_ms = if late { dice.random_range(1..=LATE_ANSWER_MS) } else { 0 };
-        ledger.arrived(seen, late_ms.cast_signed());
+        let mut rng = rand::rng();
+        let late = rng.random_ratio(1, SLOW_RESPONSE_ONE_IN);
+        let late_ms = if late { rng.random_range(1..=MAX_RESPONSE_DELAY_MS) } else { 0 };
+        ledger.record_arrival(seen, late_ms.cast_signed());
         let queue = ["e", "queueId"].map(|key| seen.ext(key));
         let queue = queue.iter().find_map(|queue| queue.parse().ok()).unwrap_or(0);
         let reply = Reply::stored(queue, stored.fetch_add(1, Ordering::Relaxed));

@@ -19,52 +19,52 @@ use rocketmq_timer_proxy::remoting::header::ExtFields;
 use rocketmq_timer_proxy::remoting::properties::{PROPERTY_END, Properties, name};
 use rocketmq_timer_proxy::remoting::send::SendField;
 
-use crate::message_generator::{Kind, Plan};
-use crate::support::peer::Seen;
+use crate::message_generator::{DelayKind, MessagePlan};
+use crate::support::peer::ReceivedRequest;
 
 /// The maximum time until a completion is written to the timerlog (P7).
-pub(crate) const RECORDED_WITHIN_MS: i64 = 5;
+pub(crate) const MAX_RECORD_DELAY_MS: i64 = 5;
 /// Extra time for the broker's response to reach the proxy, and for scheduling delays in the four
 /// threads that handle it on a busy machine.
 pub(crate) const SLACK_MS: i64 = 1_000;
 /// The slack for the median kill. A stall affects all messages of one kill, but not most kills.
-pub(crate) const USUAL_SLACK_MS: i64 = 250;
+pub(crate) const MEDIAN_SLACK_MS: i64 = 250;
 /// The median is checked only if at least this many kills caused duplicates.
-pub(crate) const ENOUGH_KILLS: usize = 8;
-const SHOWN: usize = 5;
+pub(crate) const MIN_KILLS_FOR_MEDIAN: usize = 8;
+const MAX_EXAMPLES: usize = 5;
 
 /// The sends, deliveries and kills of one test.
 pub(crate) struct Ledger {
     pub(crate) seed: u64,
     pub(crate) clock: SystemClock,
-    state: Mutex<State>,
+    state: Mutex<LedgerState>,
 }
 
 #[derive(Default)]
-struct State {
-    entries: Vec<Entry>,
+struct LedgerState {
+    entries: Vec<LedgerEntry>,
     kills: Vec<Kill>,
-    strangers: Vec<String>,
+    unexpected: Vec<String>,
 }
 
-struct Entry {
-    plan: Plan,
+struct LedgerEntry {
+    plan: MessagePlan,
     /// The run of the proxy that the message was sent to. Each restart begins a new run.
     run: usize,
-    answer: Option<Answer>,
-    answer_at_ms: EpochMs,
+    outcome: Option<SendOutcome>,
+    responded_ms: EpochMs,
     arrivals: Vec<Arrival>,
     altered: Option<String>,
 }
 
 /// The response that the client received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum SendOutcome {
     /// Code 0 and an id with bit 62 set: the proxy holds the message.
     Held,
     /// Code 0 and any other id: the broker stored the message.
     Relayed,
-    Refused(i32),
+    Rejected(i32),
 }
 
 /// A SIGKILL of the proxy.
@@ -80,7 +80,7 @@ struct Kill {
 struct Arrival {
     at_ms: EpochMs,
     /// When the broker sent its response.
-    answered_ms: EpochMs,
+    responded_ms: EpochMs,
 }
 
 /// The totals and rule violations of a test.
@@ -89,13 +89,13 @@ pub(crate) struct Verdict {
     pub(crate) sent: usize,
     pub(crate) held: usize,
     pub(crate) relayed: usize,
-    pub(crate) refused: usize,
+    pub(crate) rejected: usize,
     /// Sends that got no response because of a crash. They may or may not be delivered.
-    pub(crate) unanswered: usize,
-    pub(crate) unanswered_came: usize,
+    pub(crate) unacknowledged: usize,
+    pub(crate) unacknowledged_delivered: usize,
     pub(crate) arrivals: usize,
     /// Duplicates that P7 allows.
-    pub(crate) allowed: usize,
+    pub(crate) allowed_duplicates: usize,
     /// Deliveries that any of the kills could have duplicated.
     pub(crate) at_risk: usize,
     /// For each kill time, how long before it the broker had responded to each duplicated message.
@@ -105,9 +105,9 @@ pub(crate) struct Verdict {
     pub(crate) early: Vec<String>,
     pub(crate) altered: Vec<String>,
     /// Duplicates that P7 does not allow.
-    pub(crate) doubled: Vec<String>,
+    pub(crate) duplicated: Vec<String>,
     /// Messages that were delivered but never sent.
-    pub(crate) strangers: Vec<String>,
+    pub(crate) unexpected: Vec<String>,
 }
 
 impl Ledger {
@@ -116,60 +116,76 @@ impl Ledger {
     }
 
     /// Generates the next message, which the caller sends immediately to this run of the proxy.
-    pub(crate) fn next(&self, run: usize) -> Plan {
-        self.plan(run, |number, now_ms| Plan::new(self.seed, number, now_ms))
+    pub(crate) fn next(&self, run: usize) -> MessagePlan {
+        self.add_message(run, |number, now_ms| MessagePlan::new(self.seed, number, now_ms))
     }
 
     /// Like [`Self::next`], with a fixed due time.
-    pub(crate) fn next_due_at(&self, run: usize, due_ms: EpochMs) -> Plan {
-        self.plan(run, |number, now_ms| Plan::due_at(self.seed, number, now_ms, due_ms))
+    pub(crate) fn next_due_at(&self, run: usize, due_ms: EpochMs) -> MessagePlan {
+        self.add_message(run, |number, now_ms| {
+            MessagePlan::due_at(self.seed, number, now_ms, due_ms)
+        })
     }
 
-    fn plan(&self, run: usize, plan: impl FnOnce(u64, EpochMs) -> Plan) -> Plan {
+    fn add_message(
+        &self,
+        run: usize,
+        plan: impl FnOnce(u64, EpochMs) -> MessagePlan,
+    ) -> MessagePlan {
         let mut state = self.lock();
         let plan = plan(state.entries.len() as u64, self.clock.wall_ms());
-        state.entries.push(Entry {
+        state.entries.push(LedgerEntry {
             plan,
             run,
-            answer: None,
-            answer_at_ms: 0,
+            outcome: None,
+            responded_ms: 0,
             arrivals: Vec::new(),
             altered: None,
         });
         plan
     }
 
-    pub(crate) fn answered(&self, number: u64, answer: Answer) {
+    pub(crate) fn record_response(&self, number: u64, outcome: SendOutcome) {
         let mut state = self.lock();
         let entry = &mut state.entries[number as usize];
-        assert_eq!(entry.answer.replace(answer), None, "duplicate response: {}", entry.plan.key());
-        entry.answer_at_ms = self.clock.wall_ms();
+        assert_eq!(
+            entry.outcome.replace(outcome),
+            None,
+            "duplicate response: {}",
+            entry.plan.key()
+        );
+        entry.responded_ms = self.clock.wall_ms();
     }
 
     /// Records a send that the broker received and will respond to after the given delay.
-    pub(crate) fn arrived(&self, seen: &Seen, answer_after_ms: i64) {
-        for message in messages(&seen.request) {
-            self.arrived_at(&message, seen.at_ms, answer_after_ms);
+    pub(crate) fn record_arrival(&self, received: &ReceivedRequest, response_delay_ms: i64) {
+        for message in split_batch(&received.request) {
+            self.record_arrival_at(&message, received.at_ms, response_delay_ms);
         }
     }
 
-    pub(crate) fn arrived_at(&self, request: &Command, at_ms: EpochMs, answer_after_ms: i64) {
+    pub(crate) fn record_arrival_at(
+        &self,
+        request: &Command,
+        at_ms: EpochMs,
+        response_delay_ms: i64,
+    ) {
         let ext = |key: &str| request.header.ext.get(key);
         let properties = ext("i").or_else(|| ext("properties")).cloned().unwrap_or_default();
         let key = Properties::new(&properties).get(name::UNIQ_KEY).unwrap_or_default();
         let key = String::from_utf8_lossy(key);
         let mut state = self.lock();
-        let entry = Plan::number_in(self.seed, &key)
+        let entry = MessagePlan::parse_number(self.seed, &key)
             .and_then(|number| state.entries.get_mut(usize::try_from(number).ok()?));
         let Some(entry) = entry else {
-            state.strangers.push(format!("{key:?} at {at_ms}"));
+            state.unexpected.push(format!("{key:?} at {at_ms}"));
             return;
         };
-        entry.arrivals.push(Arrival { at_ms, answered_ms: at_ms + answer_after_ms });
+        entry.arrivals.push(Arrival { at_ms, responded_ms: at_ms + response_delay_ms });
         let earliest = entry.plan.due_ms();
-        let told = Properties::new(&properties).get("DUE_TIMESTAMP");
-        let told = told.and_then(|due| std::str::from_utf8(due).ok()?.parse().ok());
-        let due_ms = told.filter(|due| (earliest..=at_ms).contains(due)).unwrap_or(earliest);
+        let reported = Properties::new(&properties).get("DUE_TIMESTAMP");
+        let reported = reported.and_then(|due| std::str::from_utf8(due).ok()?.parse().ok());
+        let due_ms = reported.filter(|due| (earliest..=at_ms).contains(due)).unwrap_or(earliest);
         let expected = match request.header.code {
             320 => in_batch(&entry.plan.delivered_in_batch(due_ms)),
             _ => entry.plan.delivered(due_ms),
@@ -180,31 +196,31 @@ impl Ledger {
     }
 
     /// Call just before killing the proxy. `run` is `None` if it is still starting.
-    pub(crate) fn killed(&self, run: Option<usize>) {
-        self.killed_at(self.clock.wall_ms(), run);
+    pub(crate) fn record_kill(&self, run: Option<usize>) {
+        self.record_kill_at(self.clock.wall_ms(), run);
     }
 
-    pub(crate) fn killed_at(&self, at_ms: EpochMs, run: Option<usize>) {
+    pub(crate) fn record_kill_at(&self, at_ms: EpochMs, run: Option<usize>) {
         self.lock().kills.push(Kill { at_ms, run });
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
         let state = self.lock();
-        let mut verdict = Verdict { strangers: state.strangers.clone(), ..Verdict::default() };
+        let mut verdict = Verdict { unexpected: state.unexpected.clone(), ..Verdict::default() };
         let kills = state.kills();
         for entry in &state.entries {
             verdict.add(entry, &kills);
         }
-        verdict.judge_ages();
+        verdict.check_median_age();
         verdict
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LedgerState> {
         self.state.lock().unwrap()
     }
 }
 
-impl State {
+impl LedgerState {
     /// For each kill: its time, and the time up to which completions must have been written.
     fn kills(&self) -> Vec<(EpochMs, EpochMs)> {
         let before = std::iter::once(EpochMs::MIN / 2).chain(self.kills.iter().map(|k| k.at_ms));
@@ -213,61 +229,61 @@ impl State {
     }
 
     fn recorded_until(&self, kill: &Kill, before: EpochMs) -> EpochMs {
-        let last = kill.at_ms - RECORDED_WITHIN_MS;
+        let last = kill.at_ms - MAX_RECORD_DELAY_MS;
         let Some(run) = kill.run else {
             return before;
         };
         // Find the latest acknowledged send: all earlier completions were written with it.
-        let (mut known, mut waiting) = (before, false);
-        let of_run = |entry: &&Entry| entry.run == run && entry.plan.kind != Kind::Plain;
+        let (mut confirmed_ms, mut waiting) = (before, false);
+        let of_run = |entry: &&LedgerEntry| entry.run == run && entry.plan.kind != DelayKind::Plain;
         for entry in self.entries.iter().filter(of_run) {
-            match entry.answer {
-                Some(_) if entry.answer_at_ms <= kill.at_ms => {
-                    known = known.max(entry.plan.sent_ms)
+            match entry.outcome {
+                Some(_) if entry.responded_ms <= kill.at_ms => {
+                    confirmed_ms = confirmed_ms.max(entry.plan.sent_ms)
                 }
                 _ => waiting = true,
             }
         }
-        if waiting { known.min(last) - SLACK_MS } else { last - SLACK_MS }
+        if waiting { confirmed_ms.min(last) - SLACK_MS } else { last - SLACK_MS }
     }
 }
 
 impl Verdict {
     /// Panics if any rule is violated.
     pub(crate) fn assert_clean(&self) {
-        let faults = self.faults();
-        assert!(faults.is_empty(), "{self}\n{faults:#?}");
+        let violations = self.violations();
+        assert!(violations.is_empty(), "{self}\n{violations:#?}");
     }
 
     /// The number of violations and some examples, by rule.
-    pub(crate) fn faults(&self) -> BTreeMap<&'static str, Vec<String>> {
+    pub(crate) fn violations(&self) -> BTreeMap<&'static str, Vec<String>> {
         let rules = [
             ("lost", &self.lost),
             ("early", &self.early),
             ("altered", &self.altered),
-            ("duplicated", &self.doubled),
-            ("unexpected", &self.strangers),
+            ("duplicated", &self.duplicated),
+            ("unexpected", &self.unexpected),
         ];
         let broken = rules.into_iter().filter(|(_, found)| !found.is_empty());
         broken
             .map(|(rule, found)| {
-                let mut shown = vec![format!("{} messages", found.len())];
-                shown.extend(found.iter().take(SHOWN).cloned());
-                (rule, shown)
+                let mut examples = vec![format!("{} messages", found.len())];
+                examples.extend(found.iter().take(MAX_EXAMPLES).cloned());
+                (rule, examples)
             })
             .collect()
     }
 
     /// Detects completion records that are late consistently rather than because of one stall.
-    fn judge_ages(&mut self) {
-        let usual_ms = self.ages_ms.values().filter_map(|ages| middle(ages));
-        let usual_ms: Vec<_> = usual_ms.collect();
-        if let Some(age) = middle(&usual_ms)
-            && usual_ms.len() >= ENOUGH_KILLS
-            && age > RECORDED_WITHIN_MS + USUAL_SLACK_MS
+    fn check_median_age(&mut self) {
+        let medians_ms = self.ages_ms.values().filter_map(|ages| median(ages));
+        let medians_ms: Vec<_> = medians_ms.collect();
+        if let Some(age) = median(&medians_ms)
+            && medians_ms.len() >= MIN_KILLS_FOR_MEDIAN
+            && age > MAX_RECORD_DELAY_MS + MEDIAN_SLACK_MS
         {
-            let kills = usual_ms.len();
-            self.doubled.push(format!(
+            let kills = medians_ms.len();
+            self.duplicated.push(format!(
                 "half of {kills} kills duplicated messages that the broker had confirmed at least \
                  {age} ms earlier"
             ));
@@ -275,52 +291,52 @@ impl Verdict {
     }
 
     /// Checks one message. `kills` comes from [`LedgerState::kills`].
-    fn add(&mut self, entry: &Entry, kills: &[(EpochMs, EpochMs)]) {
+    fn add(&mut self, entry: &LedgerEntry, kills: &[(EpochMs, EpochMs)]) {
         self.sent += 1;
-        match entry.answer {
-            Some(Answer::Held) => self.held += 1,
-            Some(Answer::Relayed) => self.relayed += 1,
-            Some(Answer::Refused(_)) => self.refused += 1,
+        match entry.outcome {
+            Some(SendOutcome::Held) => self.held += 1,
+            Some(SendOutcome::Relayed) => self.relayed += 1,
+            Some(SendOutcome::Rejected(_)) => self.rejected += 1,
             None => {
-                self.unanswered += 1;
-                self.unanswered_came += usize::from(!entry.arrivals.is_empty());
+                self.unacknowledged += 1;
+                self.unacknowledged_delivered += usize::from(!entry.arrivals.is_empty());
             }
         }
         self.arrivals += entry.arrivals.len();
-        let Plan { kind, .. } = entry.plan;
+        let MessagePlan { kind, .. } = entry.plan;
         let (key, due_ms) = (entry.plan.key(), entry.plan.due_ms());
-        let promised = matches!(entry.answer, Some(Answer::Held | Answer::Relayed));
-        if promised && entry.arrivals.is_empty() {
-            self.lost.push(format!("{key} {kind:?} due {due_ms} {:?}", entry.answer));
+        let acknowledged = matches!(entry.outcome, Some(SendOutcome::Held | SendOutcome::Relayed));
+        if acknowledged && entry.arrivals.is_empty() {
+            self.lost.push(format!("{key} {kind:?} due {due_ms} {:?}", entry.outcome));
         }
         for arrival in &entry.arrivals {
             let early = due_ms - arrival.at_ms;
             if early > 0 {
                 self.early.push(format!("{key} {kind:?} due {due_ms}, {early} ms early"));
             }
-            let risky = kills.iter().any(|kill| arrival.could_be_missed_by(*kill));
+            let risky = kills.iter().any(|kill| arrival.may_be_unrecorded_at(*kill));
             self.at_risk += usize::from(risky);
         }
         if let Some(difference) = &entry.altered {
             self.altered.push(format!("{key} {kind:?}: {difference}"));
         }
         // The proxy never resends a relayed message.
-        let may_repeat = kind != Kind::Plain && entry.answer != Some(Answer::Relayed);
+        let may_repeat = kind != DelayKind::Plain && entry.outcome != Some(SendOutcome::Relayed);
         for pair in entry.arrivals.windows(2) {
             let [first, again] = pair else { continue };
             let kills = kills.iter().filter(|(at_ms, _)| *at_ms <= again.at_ms);
-            let causes = kills.clone().filter(|kill| first.could_be_missed_by(**kill));
+            let causes = kills.clone().filter(|kill| first.may_be_unrecorded_at(**kill));
             // If several kills could explain the duplicate, choose the closest in time.
-            let cause = causes.min_by_key(|(at_ms, _)| (at_ms - first.answered_ms).abs());
+            let cause = causes.min_by_key(|(at_ms, _)| (at_ms - first.responded_ms).abs());
             match cause.filter(|_| may_repeat) {
                 Some((at_ms, _)) => {
-                    self.allowed += 1;
-                    self.ages_ms.entry(*at_ms).or_default().push(at_ms - first.answered_ms);
+                    self.allowed_duplicates += 1;
+                    self.ages_ms.entry(*at_ms).or_default().push(at_ms - first.responded_ms);
                 }
-                None => self.doubled.push(format!(
+                None => self.duplicated.push(format!(
                     "{key} {kind:?} due {due_ms} {:?}, delivered at {} and {}, kills (time, \
                      recorded until) {:?}",
-                    entry.answer,
+                    entry.outcome,
                     first.at_ms,
                     again.at_ms,
                     kills.filter(|(at_ms, _)| *at_ms >= first.at_ms).collect::<Vec<_>>()
@@ -333,24 +349,24 @@ impl Verdict {
 impl Arrival {
     /// Whether this delivery may have been unrecorded at the kill. It can arrive after the kill,
     /// because the kernel still sends what the proxy wrote to the socket.
-    fn could_be_missed_by(&self, (at_ms, recorded_until): (EpochMs, EpochMs)) -> bool {
-        self.at_ms <= at_ms + SLACK_MS && self.answered_ms >= recorded_until
+    fn may_be_unrecorded_at(&self, (at_ms, recorded_until): (EpochMs, EpochMs)) -> bool {
+        self.at_ms <= at_ms + SLACK_MS && self.responded_ms >= recorded_until
     }
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { sent, held, relayed, refused, unanswered, .. } = self;
-        let Self { arrivals, allowed, at_risk, .. } = self;
+        let Self { sent, held, relayed, rejected, unacknowledged, .. } = self;
+        let Self { arrivals, allowed_duplicates: allowed, at_risk, .. } = self;
         write!(
             f,
-            "{sent} sent: {held} held, {relayed} relayed, {refused} rejected, {unanswered} \
+            "{sent} sent: {held} held, {relayed} relayed, {rejected} rejected, {unacknowledged} \
              unacknowledged; {arrivals} arrivals; {allowed} duplicated of {at_risk} at risk"
         )?;
         let ages: Vec<_> = self.ages_ms.values().flatten().copied().collect();
-        match (middle(&ages), ages.iter().max()) {
-            (Some(half), Some(last)) => {
-                write!(f, ", confirmed up to {last} ms before the kill (median {half} ms)")
+        match (median(&ages), ages.iter().max()) {
+            (Some(median_ms), Some(max_ms)) => {
+                write!(f, ", confirmed up to {max_ms} ms before the kill (median {median_ms} ms)")
             }
             _ => Ok(()),
         }
@@ -358,14 +374,14 @@ impl fmt::Display for Verdict {
 }
 
 /// The upper median.
-fn middle(ages_ms: &[i64]) -> Option<i64> {
+fn median(ages_ms: &[i64]) -> Option<i64> {
     let mut sorted = ages_ms.to_vec();
     sorted.sort_unstable();
     sorted.get(sorted.len() / 2).copied()
 }
 
 /// Splits a batch request into messages that inherit its header. Other requests are unchanged.
-fn messages(request: &Command) -> Vec<Command> {
+fn split_batch(request: &Command) -> Vec<Command> {
     if request.header.code != 320 {
         return vec![request.clone()];
     }

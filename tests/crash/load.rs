@@ -15,18 +15,18 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::ledger::{Answer, Ledger};
-use crate::support::{next_frame, soon};
+use crate::ledger::{Ledger, SendOutcome};
+use crate::support::{next_frame, with_timeout};
 
 const CONNECTIONS: usize = 4;
 /// Messages per connection and interval.
-const BURST: usize = 4;
+const BURST_SIZE: usize = 4;
 /// Gives 1,600 messages per second in total.
-const PACE: Duration = Duration::from_millis(10);
+const SEND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The broker endpoint of the current run of the proxy. It has no address while the proxy is down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Door {
+pub(crate) struct Endpoint {
     pub(crate) run: usize,
     pub(crate) address: Option<SocketAddr>,
 }
@@ -38,15 +38,15 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn start(ledger: &Arc<Ledger>, door: &watch::Receiver<Door>) -> Self {
+    pub(crate) fn start(ledger: &Arc<Ledger>, endpoint: &watch::Receiver<Endpoint>) -> Self {
         let mut clients = JoinSet::new();
         let stop = watch::Sender::new(false);
         for _ in 0..CONNECTIONS {
-            let client = Client {
+            let client = LoadClient {
                 ledger: Arc::clone(ledger),
-                door: door.clone(),
+                endpoint: endpoint.clone(),
                 stop: stop.subscribe(),
-                waiting: HashMap::new(),
+                in_flight: HashMap::new(),
                 opaque: 0,
             };
             clients.spawn(client.run());
@@ -57,61 +57,62 @@ impl Load {
     /// Stops sending and waits for the outstanding responses on open connections.
     pub(crate) async fn stop(mut self) {
         self.stop.send_replace(true);
-        while let Some(ended) = soon("the last responses", self.clients.join_next()).await {
-            ended.unwrap();
+        while let Some(result) = with_timeout("the last responses", self.clients.join_next()).await
+        {
+            result.unwrap();
         }
     }
 }
 
-struct Client {
+struct LoadClient {
     ledger: Arc<Ledger>,
-    door: watch::Receiver<Door>,
+    endpoint: watch::Receiver<Endpoint>,
     stop: watch::Receiver<bool>,
     /// Message numbers by opaque.
-    waiting: HashMap<i32, u64>,
+    in_flight: HashMap<i32, u64>,
     opaque: i32,
 }
 
-impl Client {
+impl LoadClient {
     async fn run(mut self) {
         let mut run = 0;
         let mut stop = self.stop.clone();
         loop {
-            let door = tokio::select! {
+            let endpoint = tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
-                door = self.door.wait_for(|door| door.run > run && door.address.is_some()) => {
-                    *door.unwrap()
+                endpoint = self.endpoint.wait_for(|endpoint| endpoint.run > run && endpoint.address.is_some()) => {
+                    *endpoint.unwrap()
                 }
             };
-            run = door.run;
+            run = endpoint.run;
             // Connecting fails if the proxy has already been killed again.
-            if let Ok(socket) = TcpStream::connect(door.address.unwrap()).await {
-                self.talk(socket, run).await;
+            if let Ok(socket) = TcpStream::connect(endpoint.address.unwrap()).await {
+                self.run_connection(socket, run).await;
             }
-            self.waiting.clear();
+            self.in_flight.clear();
         }
     }
 
     /// Returns when the connection closes, or when the load has stopped and nothing is in flight.
-    async fn talk(&mut self, mut socket: TcpStream, run: usize) {
+    async fn run_connection(&mut self, mut socket: TcpStream, run: usize) {
         socket.set_nodelay(true).unwrap();
         let (mut reader, mut writer) = socket.split();
         let mut buffer = BytesMut::new();
-        let mut pace = interval(PACE);
-        pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut ticker = interval(SEND_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let stopping = *self.stop.borrow();
-            if stopping && self.waiting.is_empty() {
+            if stopping && self.in_flight.is_empty() {
                 return;
             }
             tokio::select! {
                 frame = next_frame(&mut reader, &mut buffer) => match frame {
-                    Some(frame) => self.answered(&frame),
+                    Some(frame) => self.handle_response(&frame),
                     None => return,
                 },
-                _ = pace.tick(), if !stopping => {
-                    if writer.write_all(&self.burst(run)).await.is_err() {
+                _ = ticker.tick(), if !stopping => {
+                    if writer.write_all(&self.encode_burst(run)).await.is_err() {
                         return;
                     }
                 }
@@ -120,33 +121,33 @@ impl Client {
         }
     }
 
-    fn burst(&mut self, run: usize) -> Vec<u8> {
+    fn encode_burst(&mut self, run: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for _ in 0..BURST {
+        for _ in 0..BURST_SIZE {
             let plan = self.ledger.next(run);
-            let mut send = plan.sent();
+            let mut send = plan.request();
             self.opaque += 1;
             send.header.opaque = self.opaque;
-            self.waiting.insert(self.opaque, plan.number);
+            self.in_flight.insert(self.opaque, plan.number);
             bytes.extend_from_slice(&send.encode());
         }
         bytes
     }
 
-    fn answered(&mut self, frame: &Frame) {
-        let answer = Command::decode(frame).unwrap();
+    fn handle_response(&mut self, frame: &Frame) {
+        let response = Command::decode(frame).unwrap();
         let number =
-            self.waiting.remove(&answer.header.opaque).expect("a response to a send in flight");
-        self.ledger.answered(number, judged(&answer));
+            self.in_flight.remove(&response.header.opaque).expect("a response to a send in flight");
+        self.ledger.record_response(number, classify_response(&response));
     }
 }
 
-pub(crate) fn judged(answer: &Command) -> Answer {
-    if answer.header.code != 0 {
-        return Answer::Refused(answer.header.code);
+pub(crate) fn classify_response(response: &Command) -> SendOutcome {
+    if response.header.code != 0 {
+        return SendOutcome::Rejected(response.header.code);
     }
-    let id = answer.header.ext.get("msgId").expect("an id");
+    let id = response.header.ext.get("msgId").expect("an id");
     let id = std::str::from_utf8(id).unwrap();
     let offset = u64::from_str_radix(&id[id.len() - 16..], 16).unwrap();
-    if offset & (1 << 62) != 0 { Answer::Held } else { Answer::Relayed }
+    if offset & (1 << 62) != 0 { SendOutcome::Held } else { SendOutcome::Relayed }
 }

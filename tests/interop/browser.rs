@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::child_guard::await_start;
+use crate::child_guard::poll_until;
 
 /// Long enough for a page to render on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A browser with one open page. Dropping it closes the browser.
 pub(crate) struct Browser {
@@ -41,20 +41,20 @@ impl Browser {
         let options = json!({"args": [
             "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1100,1400",
         ]});
-        let wish = json!({"capabilities": {"alwaysMatch": {
+        let capabilities = json!({"capabilities": {"alwaysMatch": {
             "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"},
         }}});
-        let session = browser.ask("POST", "/session", &wish).expect("a session");
+        let session = browser.request("POST", "/session", &capabilities).expect("a session");
         browser.session =
             format!("/session/{}", session["sessionId"].as_str().expect("a session id"));
-        browser.tell("/url", &json!({ "url": url }));
+        browser.post("/url", &json!({ "url": url }));
         browser
     }
 
-    fn ask(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
+    fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
         let mut stream =
             TcpStream::connect(("127.0.0.1", self.port)).expect("chromedriver listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("the read timeout is set");
+        stream.set_read_timeout(Some(BROWSER_TIMEOUT)).expect("the read timeout is set");
         let body = if method == "POST" { body.to_string() } else { String::new() };
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {}\r\n\r\n",
@@ -81,51 +81,57 @@ impl Browser {
         if status.contains(" 200 ") { Ok(value) } else { Err(value) }
     }
 
-    fn tell(&self, path: &str, body: &Value) -> Value {
-        let said = self.ask("POST", &format!("{}{path}", self.session), body);
-        said.unwrap_or_else(|why| panic!("{path} {body}: {why}"))
+    fn post(&self, path: &str, body: &Value) -> Value {
+        let response = self.request("POST", &format!("{}{path}", self.session), body);
+        response.unwrap_or_else(|error| panic!("{path} {body}: {error}"))
     }
 
     /// Runs JavaScript in the page and returns the result.
     pub(crate) fn run(&self, script: &str) -> Value {
-        self.tell("/execute/sync", &json!({ "script": script, "args": [] }))
+        self.post("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
     /// Waits until the visible text of the selected element contains `text`.
-    pub(crate) fn until(&self, selector: &str, text: &str) {
+    pub(crate) fn wait_for_text(&self, selector: &str, text: &str) {
         let script =
             "const e = document.querySelector(arguments[0]); return e ? e.innerText : null";
-        let look = || self.tell("/execute/sync", &json!({ "script": script, "args": [selector] }));
-        let has = || look().as_str().is_some_and(|found| found.contains(text)).then_some(());
-        await_start(PATIENCE, || format!("{text:?} in {selector}; found {}", look()), has);
+        let read_text =
+            || self.post("/execute/sync", &json!({ "script": script, "args": [selector] }));
+        let has_text =
+            || read_text().as_str().is_some_and(|found| found.contains(text)).then_some(());
+        poll_until(
+            BROWSER_TIMEOUT,
+            || format!("{text:?} in {selector}; found {}", read_text()),
+            has_text,
+        );
     }
 
     fn element(&self, selector: &str) -> String {
-        let found = self.tell("/element", &json!({ "using": "css selector", "value": selector }));
+        let found = self.post("/element", &json!({ "using": "css selector", "value": selector }));
         let id = found.as_object().and_then(|found| found.values().next()?.as_str());
         format!("/element/{}", id.expect("an element"))
     }
 
     pub(crate) fn click(&self, selector: &str) {
-        self.tell(&format!("{}/click", self.element(selector)), &json!({}));
+        self.post(&format!("{}/click", self.element(selector)), &json!({}));
     }
 
     pub(crate) fn clear(&self, selector: &str) {
-        self.tell(&format!("{}/clear", self.element(selector)), &json!({}));
+        self.post(&format!("{}/clear", self.element(selector)), &json!({}));
     }
 
     /// Focuses the element and types `text`.
     pub(crate) fn type_into(&self, selector: &str, text: &str) {
-        self.tell(&format!("{}/value", self.element(selector)), &json!({ "text": text }));
+        self.post(&format!("{}/value", self.element(selector)), &json!({ "text": text }));
     }
 
     pub(crate) fn resize(&self, width: u32, height: u32) {
-        self.tell("/window/rect", &json!({ "width": width, "height": height }));
+        self.post("/window/rect", &json!({ "width": width, "height": height }));
     }
 
     /// Returns the errors logged to the browser console.
     pub(crate) fn errors(&self) -> Value {
-        let all = self.tell("/se/log", &json!({ "type": "browser" }));
+        let all = self.post("/se/log", &json!({ "type": "browser" }));
         let severe = all.as_array().into_iter().flatten().filter(|line| {
             // Network errors are expected: the page also tries a key as a message id.
             line["level"] == "SEVERE" && line["source"] != "network"
@@ -137,7 +143,7 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         // Deleting the session closes the browser. Cleanup errors are ignored.
-        drop(self.ask("DELETE", &self.session, &Value::Null));
+        drop(self.request("DELETE", &self.session, &Value::Null));
         drop(self.driver.kill());
         drop(self.driver.wait());
     }

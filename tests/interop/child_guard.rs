@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Runs the command until stdin closes, then kills it and removes its directory. Stdin closes when
 /// the guard is dropped or the test process dies. `Drop` alone would leak the cluster, because
 /// statics are never dropped. Each input line names a signal to send to the command.
-const LEASH: &str = r#"
+const GUARD_SCRIPT: &str = r#"
 trap '' INT HUP TERM
 dir=$1; shift
 "$@" </dev/null >"$dir/output.log" 2>&1 &
@@ -22,17 +22,17 @@ rm -rf "$dir"
 "#;
 
 /// Kills a process and removes its scratch directory on drop, or when the test process exits.
-pub(crate) struct Leash {
+pub(crate) struct ChildGuard {
     shell: Child,
-    hold: Option<ChildStdin>,
+    stdin: Option<ChildStdin>,
     dir: PathBuf,
 }
 
-impl Leash {
+impl ChildGuard {
     /// Runs `command` with `dir` as its scratch directory. Output goes to `dir/output.log`.
-    pub(crate) fn spawn(command: &[String], env: &[(&str, &str)], dir: PathBuf) -> Leash {
+    pub(crate) fn spawn(command: &[String], env: &[(&str, &str)], dir: PathBuf) -> ChildGuard {
         let mut shell = Command::new("sh")
-            .args(["-c", LEASH, "child-guard"])
+            .args(["-c", GUARD_SCRIPT, "child-guard"])
             .arg(&dir)
             .args(command)
             .envs(env.iter().copied())
@@ -41,13 +41,13 @@ impl Leash {
             .stderr(Stdio::null())
             .spawn()
             .expect("sh starts");
-        let hold = shell.stdin.take();
-        Leash { shell, hold, dir }
+        let stdin = shell.stdin.take();
+        ChildGuard { shell, stdin, dir }
     }
 
     /// Sends the process a signal, such as `STOP`.
     pub(crate) fn signal(&self, name: &str) {
-        let mut input = self.hold.as_ref().expect("stdin is piped");
+        let mut input = self.stdin.as_ref().expect("stdin is piped");
         writeln!(input, "{name}").expect("the guard shell is running");
     }
 
@@ -57,14 +57,14 @@ impl Leash {
     }
 
     /// The end of the process's output, for diagnosing a failed start.
-    pub(crate) fn last_words(&self) -> String {
+    pub(crate) fn output_tail(&self) -> String {
         tail(&self.dir.join("output.log"), 2000)
     }
 }
 
-impl Drop for Leash {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
-        drop(self.hold.take());
+        drop(self.stdin.take());
         if let Err(e) = self.shell.wait() {
             eprintln!("cannot wait for the shell on {}: {e}", self.dir.display());
         }
@@ -98,17 +98,17 @@ pub(crate) fn free_ports(count: u16) -> u16 {
 
 /// Polls `ready` until it returns a value, because external processes send no notifications. Panics
 /// after `timeout`; `describe` names what was expected.
-pub(crate) fn await_start<T>(
-    within: Duration,
-    what: impl Fn() -> String,
+pub(crate) fn poll_until<T>(
+    timeout: Duration,
+    describe: impl Fn() -> String,
     mut ready: impl FnMut() -> Option<T>,
 ) -> T {
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(value) = ready() {
             return value;
         }
-        assert!(Instant::now() < deadline, "waited {within:?} for {}", what());
+        assert!(Instant::now() < deadline, "waited {timeout:?} for {}", describe());
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::certificates::Papers;
-use crate::child_guard::{Leash, await_start, free_ports};
+use crate::certificates::CertFiles;
+use crate::child_guard::{ChildGuard, free_ports, poll_until};
 
 /// The broker's name in routes.
 pub(crate) const BROKER_NAME: &str = "stock-broker";
@@ -27,7 +27,7 @@ pub(crate) const JVM_FLAGS: &[&str] = &[
     "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED",
 ];
 
-const STARTS_WITHIN: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One name server and one master. Both are killed on drop or when the test process exits.
 pub(crate) struct Cluster {
@@ -35,40 +35,43 @@ pub(crate) struct Cluster {
     pub(crate) namesrv: String,
     /// `127.0.0.1:port` of the broker.
     pub(crate) broker: String,
-    _broker: Leash,
-    namesrv_process: Leash,
+    _broker: ChildGuard,
+    namesrv_process: ChildGuard,
 }
 
 impl Cluster {
     /// Starts the given RocketMQ version and waits until the broker is registered.
     pub(crate) fn start(version: &str) -> Cluster {
-        Cluster::of(&Stock::new(version))
+        Cluster::start_with(&StockOptions::new(version))
     }
 
     /// Like [`Cluster::start`], with ACL enabled. `accounts` is the content of `plain_acl.yml`.
-    pub(crate) fn checking(version: &str, accounts: &str) -> Cluster {
-        Cluster::of(&Stock { accounts: Some(accounts), ..Stock::new(version) })
+    pub(crate) fn start_with_acl(version: &str, accounts: &str) -> Cluster {
+        Cluster::start_with(&StockOptions {
+            accounts: Some(accounts),
+            ..StockOptions::new(version)
+        })
     }
 
     /// Like [`Cluster::start`], with a TLS certificate for both servers.
-    pub(crate) fn certified(version: &str, papers: &Papers) -> Cluster {
+    pub(crate) fn start_with_tls(version: &str, cert_files: &CertFiles) -> Cluster {
         let flags = vec![
             "-Dtls.test.mode.enable=false".to_owned(),
-            format!("-Dtls.server.certPath={}", papers.cert.display()),
-            format!("-Dtls.server.keyPath={}", papers.key.display()),
+            format!("-Dtls.server.certPath={}", cert_files.cert.display()),
+            format!("-Dtls.server.keyPath={}", cert_files.key.display()),
         ];
-        Cluster::of(&Stock { flags, ..Stock::new(version) })
+        Cluster::start_with(&StockOptions { flags, ..StockOptions::new(version) })
     }
 
-    fn of(stock: &Stock<'_>) -> Cluster {
-        let (namesrv, namesrv_process) = start_namesrv(stock);
-        let (broker, broker_process) = start_broker(stock, &namesrv, BROKER_NAME);
+    fn start_with(options: &StockOptions<'_>) -> Cluster {
+        let (namesrv, namesrv_process) = start_namesrv(options);
+        let (broker, broker_process) = start_broker(options, &namesrv, BROKER_NAME);
         Cluster { namesrv, broker, _broker: broker_process, namesrv_process }
     }
 
     /// Starts another master. Dropping the guard kills it with SIGKILL.
-    pub(crate) fn join(&self, version: &str, name: &str) -> Leash {
-        start_broker(&Stock::new(version), &self.namesrv, name).1
+    pub(crate) fn add_master(&self, version: &str, name: &str) -> ChildGuard {
+        start_broker(&StockOptions::new(version), &self.namesrv, name).1
     }
 
     /// The port of [`Cluster::broker`].
@@ -87,22 +90,22 @@ impl Cluster {
 }
 
 /// Startup options for a stock name server or broker.
-struct Stock<'a> {
+struct StockOptions<'a> {
     jars: PathBuf,
     flags: Vec<String>,
     accounts: Option<&'a str>,
 }
 
-impl Stock<'_> {
+impl StockOptions<'_> {
     fn new(version: &str) -> Self {
-        let jars = from_env(&test_folder("JARS", version));
-        Stock { jars, flags: Vec::new(), accounts: None }
+        let jars = from_env(&dir_variable("JARS", version));
+        StockOptions { jars, flags: Vec::new(), accounts: None }
     }
 }
 
 /// The environment variable that tests/run.sh sets to a version's `JARS` or `CLASSES` directory.
-pub(crate) fn test_folder(what: &str, version: &str) -> String {
-    format!("ROCKETMQ_TIMER_PROXY_TEST_{what}_{}", version.replace('.', "_"))
+pub(crate) fn dir_variable(kind: &str, version: &str) -> String {
+    format!("ROCKETMQ_TIMER_PROXY_TEST_{kind}_{}", version.replace('.', "_"))
 }
 
 /// Reads a path set by tests/run.sh. Panics if it is unset, so that no test is silently skipped.
@@ -113,20 +116,20 @@ pub(crate) fn from_env(name: &str) -> PathBuf {
 }
 
 /// Creates a scratch directory that the caller must remove.
-pub(crate) fn scratch_dir(what: &str) -> PathBuf {
-    tempfile::Builder::new().prefix(what).tempdir().expect("a scratch directory").keep()
+pub(crate) fn scratch_dir(prefix: &str) -> PathBuf {
+    tempfile::Builder::new().prefix(prefix).tempdir().expect("a scratch directory").keep()
 }
 
-fn start_namesrv(stock: &Stock<'_>) -> (String, Leash) {
+fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-namesrv");
     let port = free_ports(1);
     let conf = dir.join("ns.conf");
     fs::write(&conf, format!("listenPort={port}\n")).expect("ns.conf is written");
-    let process = start_stock(stock, "org.apache.rocketmq.namesrv.NamesrvStartup", &conf, dir);
+    let process = start_stock(options, "org.apache.rocketmq.namesrv.NamesrvStartup", &conf, dir);
     let address = format!("127.0.0.1:{port}");
-    await_start(
-        STARTS_WITHIN,
-        || format!("the name server to listen: {}", process.last_words()),
+    poll_until(
+        STARTUP_TIMEOUT,
+        || format!("the name server to listen: {}", process.output_tail()),
         || TcpStream::connect(&address).ok(),
     );
     (address, process)
@@ -135,7 +138,7 @@ fn start_namesrv(stock: &Stock<'_>) -> (String, Leash) {
 /// The region id in send responses, from both the broker and the proxy.
 pub(crate) const REGION: &str = "test-region";
 
-fn start_broker(stock: &Stock<'_>, namesrv: &str, name: &str) -> (String, Leash) {
+fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-broker");
     // The broker also listens on port - 2 (VIP channel) and port + 1 (replication).
     let port = free_ports(4) + 2;
@@ -150,22 +153,22 @@ fn start_broker(stock: &Stock<'_>, namesrv: &str, name: &str) -> (String, Leash)
          transactionCheckInterval=2000\ntransactionTimeOut=1000\n",
         store = store.display(),
     );
-    let acl = if stock.accounts.is_some() { "aclEnable=true\n" } else { "" };
+    let acl = if options.accounts.is_some() { "aclEnable=true\n" } else { "" };
     fs::write(&conf, text + acl).expect("broker.conf is written");
-    if let Some(accounts) = stock.accounts {
+    if let Some(accounts) = options.accounts {
         fs::create_dir(dir.join("conf")).expect("the conf directory is created");
         fs::write(dir.join("conf/plain_acl.yml"), accounts).expect("plain_acl.yml is written");
     }
-    let process = start_stock(stock, "org.apache.rocketmq.broker.BrokerStartup", &conf, dir);
-    await_start(
-        STARTS_WITHIN,
-        || format!("the broker to register: {}", process.last_words()),
+    let process = start_stock(options, "org.apache.rocketmq.broker.BrokerStartup", &conf, dir);
+    poll_until(
+        STARTUP_TIMEOUT,
+        || format!("the broker to register: {}", process.output_tail()),
         || cluster_info(namesrv).filter(|body| body.contains(name)),
     );
     (format!("127.0.0.1:{port}"), process)
 }
 
-fn start_stock(stock: &Stock<'_>, class: &str, conf: &Path, dir: PathBuf) -> Leash {
+fn start_stock(options: &StockOptions<'_>, class: &str, conf: &Path, dir: PathBuf) -> ChildGuard {
     fs::create_dir_all(dir.join("conf")).expect("the conf directory is created");
     for role in ["namesrv", "broker"] {
         let text = log_config(&dir.join(format!("{role}.log")));
@@ -174,20 +177,20 @@ fn start_stock(stock: &Stock<'_>, class: &str, conf: &Path, dir: PathBuf) -> Lea
     }
     let mut command = vec!["java".to_owned()];
     command.extend(JVM_FLAGS.iter().map(|&flag| flag.to_owned()));
-    command.extend(stock.flags.iter().cloned());
+    command.extend(options.flags.iter().cloned());
     command.extend([
         format!("-Duser.home={}", dir.display()),
         // Keep the broker writable on a nearly full disk.
         "-Drocketmq.broker.diskSpaceWarningLevelRatio=0.98".to_owned(),
         "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.97".to_owned(),
         "-cp".to_owned(),
-        format!("{}/*", stock.jars.display()),
+        format!("{}/*", options.jars.display()),
         class.to_owned(),
         "-c".to_owned(),
         conf.display().to_string(),
     ]);
     let home = dir.display().to_string();
-    Leash::spawn(&command, &[("ROCKETMQ_HOME", &home)], dir)
+    ChildGuard::spawn(&command, &[("ROCKETMQ_HOME", &home)], dir)
 }
 
 pub(crate) fn log_config(log: &Path) -> String {
@@ -201,16 +204,16 @@ pub(crate) fn log_config(log: &Path) -> String {
 
 /// The response body of GET_BROKER_CLUSTER_INFO.
 fn cluster_info(namesrv: &str) -> Option<String> {
-    ask(namesrv, 106, "{}")
+    request(namesrv, 106, "{}")
 }
 
 /// The response body of GET_ROUTEINFO_BY_TOPIC.
 pub(crate) fn route(namesrv: &str, topic: &str) -> Option<String> {
-    ask(namesrv, 105, &format!(r#"{{"topic":"{topic}"}}"#))
+    request(namesrv, 105, &format!(r#"{{"topic":"{topic}"}}"#))
 }
 
 /// Sends one request on a new connection. Returns the response body, or `None` on failure.
-fn ask(namesrv: &str, code: u16, fields: &str) -> Option<String> {
+fn request(namesrv: &str, code: u16, fields: &str) -> Option<String> {
     let header = format!(
         r#"{{"code":{code},"extFields":{fields},"flag":0,"language":"JAVA","opaque":1,"serializeTypeCurrentRPC":"JSON","version":401}}"#
     );
@@ -222,9 +225,9 @@ fn ask(namesrv: &str, code: u16, fields: &str) -> Option<String> {
     let mut stream = TcpStream::connect(namesrv).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(&frame).ok()?;
-    let mut word = [0; 4];
-    stream.read_exact(&mut word).ok()?;
-    let mut rest = vec![0; usize::try_from(u32::from_be_bytes(word)).ok()?];
+    let mut length_bytes = [0; 4];
+    stream.read_exact(&mut length_bytes).ok()?;
+    let mut rest = vec![0; usize::try_from(u32::from_be_bytes(length_bytes)).ok()?];
     stream.read_exact(&mut rest).ok()?;
     let (header_length, rest) = rest.split_first_chunk::<4>()?;
     // The high byte is the serialization type.

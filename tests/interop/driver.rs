@@ -14,9 +14,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::child_guard::append_to;
-use crate::cluster::{JVM_FLAGS, from_env, log_config, test_folder};
+use crate::cluster::{JVM_FLAGS, dir_variable, from_env, log_config};
 
-const REPLY_WITHIN: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stock Java client version and its JVM flags.
 #[derive(Clone, Copy, Debug)]
@@ -40,23 +40,23 @@ impl Client {
 /// A Java driver process. It exits when its stdin closes, so it never outlives the test process.
 pub(crate) struct Driver {
     stdin: Mutex<ChildStdin>,
-    heard: Arc<Heard>,
+    output: Arc<DriverOutput>,
     next_id: AtomicU64,
     process: Child,
 }
 
 /// The output received from the driver so far.
 #[derive(Default)]
-struct Heard {
-    state: Mutex<State>,
-    more: Condvar,
+struct DriverOutput {
+    state: Mutex<OutputState>,
+    changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct OutputState {
     replies: HashMap<u64, Value>,
     messages: HashMap<String, Vec<Message>>,
-    ended: bool,
+    exited: bool,
 }
 
 /// A consumed message. Times are wall-clock milliseconds.
@@ -139,8 +139,8 @@ impl Driver {
         fs::create_dir_all(home.join("conf")).expect("the conf directory is created");
         fs::write(home.join("conf/logback_tools.xml"), log_config(&home.join("tools.log")))
             .expect("logback file is written");
-        let jars = from_env(&test_folder("JARS", client.version));
-        let classes = from_env(&test_folder("CLASSES", client.version));
+        let jars = from_env(&dir_variable("JARS", client.version));
+        let classes = from_env(&dir_variable("CLASSES", client.version));
         let mut process = Command::new("java")
             .args(JVM_FLAGS)
             .args(client.flags)
@@ -156,16 +156,16 @@ impl Driver {
             .expect("java starts");
         let stdin = process.stdin.take().expect("stdin is piped");
         let stdout = process.stdout.take().expect("stdout is piped");
-        let heard = Arc::new(Heard::default());
+        let output = Arc::new(DriverOutput::default());
         std::thread::spawn({
-            let heard = Arc::clone(&heard);
-            move || heard.listen(stdout)
+            let output = Arc::clone(&output);
+            move || output.read_lines(stdout)
         });
-        Driver { stdin: Mutex::new(stdin), heard, next_id: AtomicU64::new(1), process }
+        Driver { stdin: Mutex::new(stdin), output, next_id: AtomicU64::new(1), process }
     }
 
     /// Runs a command and asserts that it succeeds.
-    pub(crate) fn must(&self, command: &Value) -> Value {
+    pub(crate) fn call_ok(&self, command: &Value) -> Value {
         let reply = self.finish(self.begin(command));
         assert_eq!(reply["ok"], json!(true), "{command} failed: {reply}");
         reply
@@ -183,25 +183,25 @@ impl Driver {
 
     /// Waits for the reply to command `id`.
     pub(crate) fn finish(&self, id: u64) -> Value {
-        let what = || format!("no reply to command {id}");
-        self.heard.wait(REPLY_WITHIN, what, |state| state.replies.remove(&id))
+        let describe = || format!("no reply to command {id}");
+        self.output.wait(REPLY_TIMEOUT, describe, |state| state.replies.remove(&id))
     }
 
     /// Waits until `consumer` has received at least `count` messages, and returns all of them.
-    pub(crate) fn messages(&self, consumer: &str, count: usize, within: Duration) -> Vec<Message> {
-        let what = || {
-            let so_far = self.seen(consumer);
+    pub(crate) fn messages(&self, consumer: &str, count: usize, timeout: Duration) -> Vec<Message> {
+        let describe = || {
+            let so_far = self.received(consumer);
             let bodies: Vec<_> =
                 so_far.iter().filter_map(|message| message.body.as_deref()).collect();
             format!("{consumer} received {} of {count} messages: {bodies:?}", so_far.len())
         };
-        self.heard.wait(within, what, |state| {
+        self.output.wait(timeout, describe, |state| {
             state.messages.get(consumer).filter(|messages| messages.len() >= count).cloned()
         })
     }
 
-    fn seen(&self, consumer: &str) -> Vec<Message> {
-        self.heard.state().messages.get(consumer).cloned().unwrap_or_default()
+    fn received(&self, consumer: &str) -> Vec<Message> {
+        self.output.state().messages.get(consumer).cloned().unwrap_or_default()
     }
 }
 
@@ -213,20 +213,20 @@ impl Drop for Driver {
     }
 }
 
-impl Heard {
-    fn listen(&self, stdout: ChildStdout) {
+impl DriverOutput {
+    fn read_lines(&self, stdout: ChildStdout) {
         for line in BufReader::new(stdout).lines() {
             let Ok(line) = line else { break };
             let value: Value = serde_json::from_str(&line)
                 .unwrap_or_else(|e| panic!("the driver printed invalid JSON ({e}): {line}"));
-            self.take(value);
-            self.more.notify_all();
+            self.record(value);
+            self.changed.notify_all();
         }
-        self.state().ended = true;
-        self.more.notify_all();
+        self.state().exited = true;
+        self.changed.notify_all();
     }
 
-    fn take(&self, value: Value) {
+    fn record(&self, value: Value) {
         if let Some(id) = value["id"].as_u64() {
             self.state().replies.insert(id, value);
             return;
@@ -239,27 +239,31 @@ impl Heard {
 
     fn wait<T>(
         &self,
-        within: Duration,
-        what: impl Fn() -> String,
-        mut ready: impl FnMut(&mut State) -> Option<T>,
+        timeout: Duration,
+        describe: impl Fn() -> String,
+        mut ready: impl FnMut(&mut OutputState) -> Option<T>,
     ) -> T {
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         let mut state = self.state();
         loop {
             if let Some(value) = ready(&mut state) {
                 return value;
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() || state.ended {
-                let ended = state.ended;
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() || state.exited {
+                let exited = state.exited;
                 drop(state);
-                panic!("{} (driver exited: {ended}, timeout: {within:?})", what());
+                panic!("{} (driver exited: {exited}, timeout: {timeout:?})", describe());
             }
-            state = self.more.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self
+                .changed
+                .wait_timeout(state, remaining)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, OutputState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -275,17 +279,17 @@ pub(crate) struct Producer<'a> {
 impl<'a> Producer<'a> {
     /// A producer without retries, so that each send is one frame.
     pub(crate) fn start(driver: &'a Driver, namesrv: &str) -> Producer<'a> {
-        Producer::with(driver, namesrv, &json!({}))
+        Producer::start_with(driver, namesrv, &json!({}))
     }
 
     /// Like [`Producer::start`], with extra `producer.start` fields such as createTopicKey or vip.
-    pub(crate) fn with(driver: &'a Driver, namesrv: &str, more: &Value) -> Producer<'a> {
-        let name = unique("producer");
-        let mut command = more.clone();
+    pub(crate) fn start_with(driver: &'a Driver, namesrv: &str, extra: &Value) -> Producer<'a> {
+        let name = unique_name("producer");
+        let mut command = extra.clone();
         command["cmd"] = json!("producer.start");
         command["name"] = json!(name);
         command["namesrv"] = json!(namesrv);
-        driver.must(&command);
+        driver.call_ok(&command);
         Producer { driver, name }
     }
 
@@ -295,12 +299,12 @@ impl<'a> Producer<'a> {
     }
 
     /// Starts threads that send continuously and retry each message until it succeeds.
-    pub(crate) fn load(&self, threads: u32, send: &Send) -> Load<'_> {
+    pub(crate) fn start_load(&self, threads: u32, send: &Send) -> Load<'_> {
         let mut command = send.0.clone();
         command.insert("cmd".into(), json!("load.start"));
         command.insert("producer".into(), json!(self.name));
         command.insert("threads".into(), json!(threads));
-        self.driver.must(&Value::Object(command));
+        self.driver.call_ok(&Value::Object(command));
         Load(self)
     }
 
@@ -351,7 +355,7 @@ pub(crate) struct Load<'a>(&'a Producer<'a>);
 /// The statistics of a finished [`Load`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Loaded {
+pub(crate) struct LoadStats {
     /// Number of messages sent. Each one eventually succeeded.
     pub(crate) sent: i64,
     /// Number of failed attempts.
@@ -363,8 +367,8 @@ pub(crate) struct Loaded {
 
 impl Load<'_> {
     /// Stops after each thread has sent its current message.
-    pub(crate) fn stop(self) -> Loaded {
-        let reply = self.0.driver.must(&json!({"cmd": "load.stop", "producer": self.0.name}));
+    pub(crate) fn stop(self) -> LoadStats {
+        let reply = self.0.driver.call_ok(&json!({"cmd": "load.stop", "producer": self.0.name}));
         serde_json::from_value(reply.clone()).unwrap_or_else(|e| panic!("{e}: {reply}"))
     }
 }
@@ -378,24 +382,24 @@ pub(crate) struct Consumer<'a> {
 impl<'a> Consumer<'a> {
     /// Starts consuming from the first offset. Returns once queues are assigned.
     pub(crate) fn start(driver: &'a Driver, namesrv: &str, topic: &str) -> Consumer<'a> {
-        Consumer::filtered(driver, namesrv, topic, &json!({}))
+        Consumer::start_with(driver, namesrv, topic, &json!({}))
     }
 
     /// Like [`Consumer::start`], with extra `consumer.start` fields, for example the filter
     /// `{"expression": "A || B"}` or `{"sql": "k = 'v'"}`.
-    pub(crate) fn filtered(
+    pub(crate) fn start_with(
         driver: &'a Driver,
         namesrv: &str,
         topic: &str,
-        more: &Value,
+        extra: &Value,
     ) -> Consumer<'a> {
-        let name = unique("consumer");
-        let mut command = more.clone();
+        let name = unique_name("consumer");
+        let mut command = extra.clone();
         command["cmd"] = json!("consumer.start");
         command["name"] = json!(name);
         command["namesrv"] = json!(namesrv);
         command["topic"] = json!(topic);
-        driver.must(&command);
+        driver.call_ok(&command);
         Consumer { driver, name }
     }
 
@@ -406,12 +410,12 @@ impl<'a> Consumer<'a> {
 
     /// The messages received so far.
     pub(crate) fn received(&self) -> Vec<Message> {
-        self.driver.seen(&self.name)
+        self.driver.received(&self.name)
     }
 
     /// Waits for at least `count` messages, and returns all that were received.
-    pub(crate) fn messages(&self, count: usize, within: Duration) -> Vec<Message> {
-        self.driver.messages(&self.name, count, within)
+    pub(crate) fn messages(&self, count: usize, timeout: Duration) -> Vec<Message> {
+        self.driver.messages(&self.name, count, timeout)
     }
 }
 
@@ -421,9 +425,9 @@ impl Drop for Consumer<'_> {
     }
 }
 
-fn unique(what: &str) -> String {
+fn unique_name(prefix: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(1);
-    format!("{what}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
+    format!("{prefix}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// A builder for the driver's `send` command.
@@ -449,7 +453,7 @@ impl Send {
     }
 
     /// Requests a delay. `kind` is the name of a `Message` setter or of a raw property.
-    pub(crate) fn asking(self, kind: &str, value: &str) -> Send {
+    pub(crate) fn with_delay(self, kind: &str, value: &str) -> Send {
         if !kind.starts_with("set") {
             return self.property(kind, value);
         }

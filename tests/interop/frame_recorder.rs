@@ -7,19 +7,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The headers recorded in one direction.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct RecordedHeaders {
     json: Mutex<Vec<String>>,
     binary: AtomicU64,
 }
 
 /// The recorded headers, by sender.
 #[derive(Debug, Default)]
-pub(crate) struct Tap {
-    pub(crate) clients: Arc<Counts>,
-    pub(crate) servers: Arc<Counts>,
+pub(crate) struct Recording {
+    pub(crate) clients: Arc<RecordedHeaders>,
+    pub(crate) servers: Arc<RecordedHeaders>,
 }
 
-impl Counts {
+impl RecordedHeaders {
     /// All JSON headers.
     pub(crate) fn json(&self) -> Vec<String> {
         self.json.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -31,7 +31,7 @@ impl Counts {
     }
 
     /// The high byte of the header length field is the serialization type.
-    fn count(&self, frame: &[u8]) {
+    fn record(&self, frame: &[u8]) {
         let Some(([_, _, _, _, kind, length @ ..], rest)) = frame.split_first_chunk::<8>() else {
             panic!("no header in {frame:?}");
         };
@@ -46,9 +46,9 @@ impl Counts {
 }
 
 /// Relays connections from `from` to the server at `to` until the test process exits.
-pub(crate) fn start(from: SocketAddr, to: SocketAddr) -> Tap {
-    let tap = Tap::default();
-    let (clients, servers) = (Arc::clone(&tap.clients), Arc::clone(&tap.servers));
+pub(crate) fn start(from: SocketAddr, to: SocketAddr) -> Recording {
+    let recording = Recording::default();
+    let (clients, servers) = (Arc::clone(&recording.clients), Arc::clone(&recording.servers));
     let listener = TcpListener::bind(from).expect("the recorder binds");
     std::thread::spawn(move || {
         for client in listener.incoming() {
@@ -57,28 +57,32 @@ pub(crate) fn start(from: SocketAddr, to: SocketAddr) -> Tap {
             };
             let (back_from, back_to) =
                 (server.try_clone().expect("a clone"), client.try_clone().expect("a clone"));
-            pass(client, server, Arc::clone(&clients));
-            pass(back_from, back_to, Arc::clone(&servers));
+            spawn_relay(client, server, Arc::clone(&clients));
+            spawn_relay(back_from, back_to, Arc::clone(&servers));
         }
     });
-    tap
+    recording
 }
 
-fn pass(mut from: TcpStream, mut to: TcpStream, counts: Arc<Counts>) {
+fn spawn_relay(mut from: TcpStream, mut to: TcpStream, headers: Arc<RecordedHeaders>) {
     std::thread::spawn(move || {
         // The loop ends with an error when one side closes. Then close the other side too.
-        while frame(&mut from, &mut to, &counts).is_ok() {}
+        while relay_frame(&mut from, &mut to, &headers).is_ok() {}
         to.shutdown(Shutdown::Both).unwrap_or_default();
     });
 }
 
-fn frame(from: &mut TcpStream, to: &mut TcpStream, counts: &Counts) -> io::Result<()> {
+fn relay_frame(
+    from: &mut TcpStream,
+    to: &mut TcpStream,
+    headers: &RecordedHeaders,
+) -> io::Result<()> {
     let mut length = [0; 4];
     from.read_exact(&mut length)?;
     let rest = usize::try_from(u32::from_be_bytes(length)).map_err(io::Error::other)?;
     let mut frame = length.to_vec();
     frame.resize(4 + rest, 0);
     from.read_exact(frame.get_mut(4..).unwrap_or_default())?;
-    counts.count(&frame);
+    headers.record(&frame);
     to.write_all(&frame)
 }

@@ -13,55 +13,55 @@ use crate::driver::{Client, Consumer, Driver, Message, Producer, Sent};
 use crate::proxy::ProxyProcess;
 
 /// The maximum delivery lateness. It is generous because these tests check correctness, not speed.
-pub(crate) const LATE_MAX_MS: i64 = 1000;
+pub(crate) const MAX_LATENESS_MS: i64 = 1000;
 
 /// How long to wait for a message after its due time. It exceeds the 30 s heartbeat interval: if a
 /// 5.x consumer's first two heartbeats race, it may receive nothing until the next one ("the
 /// subscription is not latest").
-pub(crate) const GRACE: Duration = Duration::from_secs(45);
+pub(crate) const RECEIVE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A cluster and a Java driver. The shared instance lives for the whole test run.
-pub(crate) struct Stage {
+pub(crate) struct Harness {
     pub(crate) cluster: Cluster,
     pub(crate) driver: Driver,
 }
 
 /// Exclusive access to the shared harness.
-pub(crate) struct Turn {
-    stage: &'static Stage,
-    _one_at_a_time: MutexGuard<'static, ()>,
+pub(crate) struct HarnessGuard {
+    harness: &'static Harness,
+    _lock: MutexGuard<'static, ()>,
 }
 
 /// Waits for exclusive access to the shared harness, and starts it on first use.
-pub(crate) fn take() -> Turn {
-    static STAGE: OnceLock<Stage> = OnceLock::new();
-    static TURN: Mutex<()> = Mutex::new(());
+pub(crate) fn lock() -> HarnessGuard {
+    static HARNESS: OnceLock<Harness> = OnceLock::new();
+    static LOCK: Mutex<()> = Mutex::new(());
     // Ignore poisoning: each test creates its own topics, so a failure cannot affect the next test.
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    Turn { stage: STAGE.get_or_init(|| Stage::set("4.9.7")), _one_at_a_time: turn }
+    let guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    HarnessGuard { harness: HARNESS.get_or_init(|| Harness::start("4.9.7")), _lock: guard }
 }
 
-impl Turn {
+impl HarnessGuard {
     /// Returns a reference that outlives the guard, for a test that unlocks during a long wait.
-    pub(crate) fn shared(&self) -> &'static Stage {
-        self.stage
+    pub(crate) fn shared(&self) -> &'static Harness {
+        self.harness
     }
 }
 
-impl Deref for Turn {
-    type Target = Stage;
+impl Deref for HarnessGuard {
+    type Target = Harness;
 
-    fn deref(&self) -> &Stage {
-        self.stage
+    fn deref(&self) -> &Harness {
+        self.harness
     }
 }
 
-impl Stage {
+impl Harness {
     /// Starts a new harness with the given broker version.
-    pub(crate) fn set(broker: &str) -> Stage {
+    pub(crate) fn start(broker: &str) -> Harness {
         let cluster = Cluster::start(broker);
         let driver = Driver::start(&cluster.scratch(), Client::JAVA_4_9_7);
-        Stage { cluster, driver }
+        Harness { cluster, driver }
     }
 
     /// Starts a separate driver, for another client version or other JVM flags.
@@ -78,7 +78,7 @@ impl Stage {
     pub(crate) fn topic(&self, name: &str, queues: u32) -> String {
         static NEXT: AtomicU32 = AtomicU32::new(1);
         let topic = format!("{name}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        self.driver.must(&json!({
+        self.driver.call_ok(&json!({
             "cmd": "topic.create", "namesrv": self.cluster.namesrv, "topic": topic, "queues": queues,
         }));
         topic
@@ -90,13 +90,13 @@ impl Stage {
     }
 
     /// Starts a consumer that bypasses the proxy.
-    pub(crate) fn witness(&self, topic: &str) -> Consumer<'_> {
+    pub(crate) fn direct_consumer(&self, topic: &str) -> Consumer<'_> {
         Consumer::start(&self.driver, &self.cluster.namesrv, topic)
     }
 
     /// The max offset of a queue, queried directly from the broker.
     pub(crate) fn max_offset(&self, topic: &str, queue: u32) -> i64 {
-        let reply = self.driver.must(&json!({
+        let reply = self.driver.call_ok(&json!({
             "cmd": "offset.max", "namesrv": self.cluster.namesrv, "broker": BROKER_NAME,
             "topic": topic, "queue": queue,
         }));
@@ -104,7 +104,7 @@ impl Stage {
     }
 
     /// The number of messages that the broker has stored in a topic, including duplicates.
-    pub(crate) fn stored(&self, topic: &str, queues: u32) -> i64 {
+    pub(crate) fn stored_count(&self, topic: &str, queues: u32) -> i64 {
         (0..queues).map(|queue| self.max_offset(topic, queue)).sum()
     }
 
@@ -119,7 +119,7 @@ impl Stage {
     }
 
     fn query(&self, command: &str, topic: &str, key: &str) -> Vec<Message> {
-        let reply = self.driver.must(&json!({
+        let reply = self.driver.call_ok(&json!({
             "cmd": command, "namesrv": self.cluster.namesrv, "topic": topic, "key": key,
         }));
         serde_json::from_value(reply["messages"].clone()).expect("messages")
@@ -137,20 +137,20 @@ pub(crate) fn find<'a>(messages: &'a [Message], body: &str) -> &'a Message {
 /// The range that contains a message's due time. For a relative delay, a test cannot know exactly
 /// when the proxy received the send.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Due {
+pub(crate) struct DueWindow {
     pub(crate) earliest_ms: i64,
     pub(crate) latest_ms: i64,
 }
 
-impl Due {
+impl DueWindow {
     /// An absolute time.
-    pub(crate) fn at(ms: i64) -> Due {
-        Due { earliest_ms: ms, latest_ms: ms }
+    pub(crate) fn at(ms: i64) -> DueWindow {
+        DueWindow { earliest_ms: ms, latest_ms: ms }
     }
 
     /// A delay relative to the arrival at the proxy, which is between the send and its response.
-    pub(crate) fn after(sent: &Sent, delay_ms: i64) -> Due {
-        Due { earliest_ms: sent.sent_ms + delay_ms, latest_ms: sent.answered_ms + delay_ms }
+    pub(crate) fn after(sent: &Sent, delay_ms: i64) -> DueWindow {
+        DueWindow { earliest_ms: sent.sent_ms + delay_ms, latest_ms: sent.answered_ms + delay_ms }
     }
 
     /// Asserts that the broker stored the message neither early nor much too late.
@@ -158,13 +158,17 @@ impl Due {
         let early = self.earliest_ms - message.store_timestamp;
         assert!(early <= 0, "{:?} was stored {early} ms early: {message:?}", message.body);
         let late = message.store_timestamp - self.latest_ms;
-        assert!(late <= LATE_MAX_MS, "{:?} was stored {late} ms late: {message:?}", message.body);
+        assert!(
+            late <= MAX_LATENESS_MS,
+            "{:?} was stored {late} ms late: {message:?}",
+            message.body
+        );
     }
 
-    /// The time remaining until the message is due, plus [`GRACE`].
-    pub(crate) fn patience(self) -> Duration {
+    /// The time remaining until the message is due, plus [`RECEIVE_TIMEOUT`].
+    pub(crate) fn timeout(self) -> Duration {
         let ahead = u64::try_from(self.latest_ms - now_ms()).unwrap_or(0);
-        Duration::from_millis(ahead) + GRACE
+        Duration::from_millis(ahead) + RECEIVE_TIMEOUT
     }
 }
 

@@ -12,7 +12,7 @@ use crate::process::{self, Settings};
 use crate::sockets;
 
 const BROKER_PORTS: u16 = 8;
-const STOPS_WITHIN: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A running proxy. It is killed on drop, and the end of its log is printed if the test failed.
 pub(crate) struct ProxyProcess {
@@ -29,11 +29,11 @@ impl ProxyProcess {
 
     /// Like [`ProxyProcess::start`], with extra flags.
     pub(crate) fn start_with(upstream: &str, extra: &[&str]) -> ProxyProcess {
-        Self::start_as(upstream, |settings| settings.flags(extra))
+        Self::start_configured(upstream, |settings| settings.flags(extra))
     }
 
     /// Like [`ProxyProcess::start`], with modified process settings.
-    pub(crate) fn start_as(
+    pub(crate) fn start_configured(
         upstream: &str,
         change: impl FnOnce(Settings) -> Settings,
     ) -> ProxyProcess {
@@ -57,11 +57,11 @@ impl ProxyProcess {
     /// Shuts the proxy down gracefully with SIGTERM.
     pub(crate) fn stop(&mut self) {
         self.process.terminate();
-        assert!(self.process.exit_within(STOPS_WITHIN).success());
+        assert!(self.process.exit_within(SHUTDOWN_TIMEOUT).success());
     }
 
     /// Shuts the proxy down gracefully and restarts it with the same ports and data.
-    pub(crate) fn restart_in_order(&mut self) {
+    pub(crate) fn restart_gracefully(&mut self) {
         self.stop();
         self.process.spawn();
         self.process.await_ready();
@@ -89,7 +89,7 @@ impl ProxyProcess {
     /// The sum of a metric family over all labels, or 0 if `/metrics` does not list it.
     pub(crate) fn metric(&self, family: &str) -> u64 {
         let name = format!("rocketmq_timer_proxy_{family}");
-        self.page("/metrics")
+        self.admin_get("/metrics")
             .lines()
             .filter_map(|line| line.strip_prefix(&name))
             .filter(|rest| rest.starts_with([' ', '{']))

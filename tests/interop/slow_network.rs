@@ -24,10 +24,10 @@ pub(crate) fn start(from: SocketAddr, to: SocketAddr, lag: Duration) {
 
 /// Reads immediately and writes `lag` later, so that the lag does not accumulate across reads.
 fn copy(mut from: TcpStream, mut to: TcpStream, lag: Duration) {
-    let (later, due) = mpsc::channel::<(Instant, Vec<u8>)>();
-    let mut end = to.try_clone().expect("a clone");
+    let (chunk_tx, chunk_rx) = mpsc::channel::<(Instant, Vec<u8>)>();
+    let mut socket = to.try_clone().expect("a clone");
     let writer = std::thread::spawn(move || {
-        for (at, bytes) in due {
+        for (at, bytes) in chunk_rx {
             std::thread::sleep(at.saturating_duration_since(Instant::now()));
             if to.write_all(&bytes).is_err() {
                 return;
@@ -40,7 +40,7 @@ fn copy(mut from: TcpStream, mut to: TcpStream, lag: Duration) {
             Ok(0) => break,
             Ok(n) => {
                 let bytes = buffer.get(..n).unwrap_or_default().to_vec();
-                if later.send((Instant::now() + lag, bytes)).is_err() {
+                if chunk_tx.send((Instant::now() + lag, bytes)).is_err() {
                     break;
                 }
             }
@@ -48,8 +48,8 @@ fn copy(mut from: TcpStream, mut to: TcpStream, lag: Duration) {
             Err(_) => break,
         }
     }
-    drop(later);
+    drop(chunk_tx);
     writer.join().expect("the writer thread does not panic");
     // Ignore errors: the peer may have disconnected already.
-    end.flush().and_then(|()| end.shutdown(Shutdown::Both)).unwrap_or_default();
+    socket.flush().and_then(|()| socket.shutdown(Shutdown::Both)).unwrap_or_default();
 }

@@ -14,7 +14,7 @@ const ESTABLISHED: &str = "01";
 
 /// The established connections of process `pid`.
 pub(crate) fn of_process(pid: u32) -> Vec<Socket> {
-    let own: HashSet<String> = fs::read_dir(format!("/proc/{pid}/fd"))
+    let inodes: HashSet<String> = fs::read_dir(format!("/proc/{pid}/fd"))
         .expect("the process is running")
         .filter_map(|entry| {
             let target = fs::read_link(entry.ok()?.path()).ok()?;
@@ -22,14 +22,14 @@ pub(crate) fn of_process(pid: u32) -> Vec<Socket> {
         })
         .collect();
     let table = fs::read_to_string("/proc/net/tcp").expect("/proc/net/tcp is readable");
-    table.lines().skip(1).filter_map(|line| established(line, &own)).collect()
+    table.lines().skip(1).filter_map(|line| established(line, &inodes)).collect()
 }
 
-fn established(line: &str, own: &HashSet<String>) -> Option<Socket> {
+fn established(line: &str, inodes: &HashSet<String>) -> Option<Socket> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [_, local, remote, state, ..] = fields.as_slice() else { return None };
     let inode = *fields.get(9)?;
-    (*state == ESTABLISHED && own.contains(inode))
+    (*state == ESTABLISHED && inodes.contains(inode))
         .then_some(Socket { local: port(local)?, remote: port(remote)? })
 }
 

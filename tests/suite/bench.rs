@@ -5,15 +5,15 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-const PARTS: [&str; 6] = ["disk", "hold", "steady", "storm", "pending", "relay"];
+const SCENARIOS: [&str; 6] = ["disk", "hold", "steady", "storm", "pending", "relay"];
 
 /// A scenario's rows, one per case and subject.
-fn rows<'a>(report: &'a Value, part: &str) -> &'a Vec<Value> {
-    report["parts"][part].as_array().unwrap_or_else(|| panic!("{part}: {report:#}"))
+fn rows<'a>(report: &'a Value, scenario: &str) -> &'a Vec<Value> {
+    report["parts"][scenario].as_array().unwrap_or_else(|| panic!("{scenario}: {report:#}"))
 }
 
 #[test]
-fn all_parts_count_right_and_leave_nothing() {
+fn all_scenarios_count_correctly_and_clean_up() {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
         .args(["bench", "--json", "--runs", "1", "--slice", "100ms", "--shapes", "2x8"])
@@ -23,13 +23,13 @@ fn all_parts_count_right_and_leave_nothing() {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let parts: Vec<_> = report["parts"].as_object().unwrap().keys().collect();
-    assert_eq!(parts, PARTS);
-    for (part, messages) in [("steady", 50), ("storm", 300), ("pending", 350)] {
-        for row in rows(&report, part) {
+    let scenarios: Vec<_> = report["parts"].as_object().unwrap().keys().collect();
+    assert_eq!(scenarios, SCENARIOS);
+    for (scenario, messages) in [("steady", 50), ("storm", 300), ("pending", 350)] {
+        for row in rows(&report, scenario) {
             let figures = &row["figures"];
             assert_eq!(figures["messages"], messages, "{row:#}");
             for name in ["early", "missing", "twice", "refused"] {
@@ -37,9 +37,9 @@ fn all_parts_count_right_and_leave_nothing() {
             }
         }
     }
-    for (part, subjects) in [("hold", 5), ("relay", 8)] {
-        assert_eq!(rows(&report, part).len(), subjects);
-        for row in rows(&report, part) {
+    for (scenario, subjects) in [("hold", 5), ("relay", 8)] {
+        assert_eq!(rows(&report, scenario).len(), subjects);
+        for row in rows(&report, scenario) {
             assert!(row["figures"]["messages"].as_u64().unwrap() > 0, "{row:#}");
             assert_eq!(row["figures"].get("refused").unwrap_or(&Value::from(0)), 0, "{row:#}");
         }
@@ -53,7 +53,7 @@ fn all_parts_count_right_and_leave_nothing() {
 }
 
 #[test]
-fn the_directory_of_a_proxy_is_not_touched() {
+fn rejects_a_proxy_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("FORMAT"), "{}").unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
@@ -62,7 +62,10 @@ fn the_directory_of_a_proxy_is_not_touched() {
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.starts_with("error: ") && said.contains("is a proxy's data directory"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        stderr.starts_with("error: ") && stderr.contains("is a proxy's data directory"),
+        "{stderr}"
+    );
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }

@@ -2,13 +2,13 @@
 
 use std::process::{Command, Output, Stdio};
 
-const PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
+const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
 /// A command for the binary, without inherited environment variables that would affect it.
 fn proxy(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with(PREFIX) {
+        if name.to_string_lossy().starts_with(ENV_PREFIX) {
             command.env_remove(name);
         }
     }
@@ -26,17 +26,17 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Runs the binary, asserts a usage error and returns stderr.
-fn refusal(args: &[&str]) -> String {
-    refused(proxy(args))
+fn usage_error(args: &[&str]) -> String {
+    usage_error_of(proxy(args))
 }
 
-fn refused(mut command: Command) -> String {
+fn usage_error_of(mut command: Command) -> String {
     let output = command.output().unwrap();
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(64), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(64), "{stderr}");
     assert!(output.stdout.is_empty(), "errors must not go to stdout");
-    assert!(said.starts_with("error: "), "{said}");
-    said
+    assert!(stderr.starts_with("error: "), "{stderr}");
+    stderr
 }
 
 /// Runs `serve` with an admin port that is in use, asserts that it fails and returns stderr.
@@ -49,14 +49,14 @@ fn failed_start(args: &[&str], variables: &[(&str, &str)]) -> String {
     command.args(["--namesrv", "127.0.0.1:1", "--data-dir"]);
     command.arg(dir.path()).envs(variables.iter().copied());
     let output = command.output().unwrap();
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(output.stdout.is_empty(), "the ready line must not be printed");
-    said
+    stderr
 }
 
 #[test]
-fn a_command_goes_on_when_nobody_reads_what_it_says() {
+fn closed_stderr_does_not_cause_a_panic() {
     // `serve` also writes logs before it fails.
     let serve = "serve --namesrv 127.0.0.1:1 --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 --data-dir /dev/null/x";
     for command in ["inspect /nowhere", serve] {
@@ -69,7 +69,7 @@ fn a_command_goes_on_when_nobody_reads_what_it_says() {
 }
 
 #[test]
-fn help_is_what_was_asked_for() {
+fn help_goes_to_stdout_and_exits_with_0() {
     for args in [&["--help"][..], &["serve", "--help"], &["bench", "--help"]] {
         let help = run(args);
         assert_eq!((help.status.code(), text(&help.stderr)), (Some(0), String::new()));
@@ -78,7 +78,7 @@ fn help_is_what_was_asked_for() {
 }
 
 #[test]
-fn version_is_that_of_the_package() {
+fn version_matches_the_package() {
     let version = run(&["--version"]);
     assert_eq!(version.status.code(), Some(0));
     let expected = concat!("rocketmq-timer-proxy ", env!("CARGO_PKG_VERSION"), "\n");
@@ -86,16 +86,16 @@ fn version_is_that_of_the_package() {
 }
 
 #[test]
-fn wrong_usage_is_named_and_exits_with_64() {
+fn usage_errors_name_the_cause_and_exit_with_64() {
     const SERVE: [&str; 3] = ["serve", "--namesrv", "10.0.0.1:9876"];
-    for (args, said) in [
+    for (args, expected) in [
         (&["serve"][..], "--namesrv"),
         (&["server"], "'serve'"),
         (&["serve", "--namesrv", "10.0.0.1"], "is not HOST:PORT"),
     ] {
-        assert!(refusal(args).contains(said), "{args:?}: {}", refusal(args));
+        assert!(usage_error(args).contains(expected), "{args:?}: {}", usage_error(args));
     }
-    for (args, said) in [
+    for (args, expected) in [
         (&["--max-delai", "1d"][..], "--max-delay"),
         (&["--max-delay", "1d", "--max-delay", "2d"], "--max-delay <DURATION>"),
         (&["--max-delay", "forever"], "'forever' for '--max-delay <DURATION>'"),
@@ -120,43 +120,43 @@ fn wrong_usage_is_named_and_exits_with_64() {
         (&["--bad-delay", "drop"], "[possible values: refuse, relay]"),
     ] {
         let args = [&SERVE, args].concat();
-        assert!(refusal(&args).contains(said), "{args:?}: {}", refusal(&args));
+        assert!(usage_error(&args).contains(expected), "{args:?}: {}", usage_error(&args));
     }
     let mut bad_log = proxy(&SERVE);
     bad_log.env("RUST_LOG", "no=such=level");
-    assert!(refused(bad_log).contains("RUST_LOG"));
+    assert!(usage_error_of(bad_log).contains("RUST_LOG"));
 }
 
 #[test]
-fn a_start_that_fails_ends_with_one_clear_line() {
-    let said = failed_start(&[], &[]);
-    let errors: Vec<_> = said.lines().filter(|line| line.starts_with("error: ")).collect();
-    assert_eq!(errors.len(), 1, "{said}");
-    assert!(said.ends_with(&format!("{}\n", errors[0])), "{said}");
+fn failed_start_ends_with_one_error_line() {
+    let stderr = failed_start(&[], &[]);
+    let errors: Vec<_> = stderr.lines().filter(|line| line.starts_with("error: ")).collect();
+    assert_eq!(errors.len(), 1, "{stderr}");
+    assert!(stderr.ends_with(&format!("{}\n", errors[0])), "{stderr}");
 }
 
 #[test]
-fn variables_set_flags_and_flags_win() {
+fn flags_override_environment_variables() {
     let variables = [
         ("ROCKETMQ_TIMER_PROXY_MAX_DELAY", "3d"),
         ("ROCKETMQ_TIMER_PROXY_GRACE", "2s"),
         ("ROCKETMQ_TIMER_PROXY_MAXDELAY", "9d"),
     ];
-    let said = failed_start(&["--grace", "5s"], &variables);
+    let stderr = failed_start(&["--grace", "5s"], &variables);
     let effective: Vec<_> =
-        said.lines().filter(|line| line.contains("effective configuration")).collect();
-    assert_eq!(effective.len(), 1, "the configuration must be logged once: {said}");
+        stderr.lines().filter(|line| line.contains("effective configuration")).collect();
+    assert_eq!(effective.len(), 1, "the configuration must be logged once: {stderr}");
     for flag in ["--max-delay=\"3d\"", "--grace=\"5s\"", "--flush=\"sync\""] {
-        assert!(effective[0].contains(flag), "{flag}: {said}");
+        assert!(effective[0].contains(flag), "{flag}: {stderr}");
     }
     let stray = "ROCKETMQ_TIMER_PROXY_MAXDELAY";
-    assert!(said.lines().any(|line| line.contains("WARN") && line.contains(stray)), "{said}");
+    assert!(stderr.lines().any(|line| line.contains("WARN") && line.contains(stray)), "{stderr}");
 
     let mut command = proxy(&["serve", "--namesrv", "10.0.0.1:9876"]);
     command.env("ROCKETMQ_TIMER_PROXY_BROKER_MAP", "a:0=1");
-    assert!(refused(command).contains("'a:0=1' for '--broker-map <NAME"));
+    assert!(usage_error_of(command).contains("'a:0=1' for '--broker-map <NAME"));
 
     let mut command = proxy(&["serve", "--namesrv", "10.0.0.1:9876"]);
     command.env("ROCKETMQ_TIMER_PROXY_FLUSH", "never");
-    assert!(refused(command).contains("'never' for '--flush <MODE>'"));
+    assert!(usage_error_of(command).contains("'never' for '--flush <MODE>'"));
 }

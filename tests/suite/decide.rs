@@ -12,16 +12,16 @@ use rocketmq_timer_proxy::intercept::delay::Kind;
 use rocketmq_timer_proxy::metrics::why;
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use self::case::{Case, NOW};
+use self::case::{NOW, SendCase};
 
 fn relayed(why: &'static str) -> Decision {
     Decision::Relay { why: Some(why) }
 }
 
-const UNTOUCHED: Decision = Decision::Relay { why: None };
+const RELAY_NO_DELAY: Decision = Decision::Relay { why: None };
 
 /// The metric label, if the decision is a rejection with code 13.
-fn refused(decision: &Decision) -> Option<&'static str> {
+fn rejection_label(decision: &Decision) -> Option<&'static str> {
     match decision {
         Decision::Refuse { code: 13, why, .. } => Some(why),
         _ => None,
@@ -29,7 +29,7 @@ fn refused(decision: &Decision) -> Option<&'static str> {
 }
 
 /// For each delay kind, properties that request a 5 s delay.
-fn asking_for_5_s() -> [(Kind, String); 5] {
+fn five_second_delays() -> [(Kind, String); 5] {
     Kind::ALL.map(|kind| {
         let value = match kind {
             Kind::Level => "2".to_owned(),
@@ -51,26 +51,26 @@ fn entry(properties: &str) -> Vec<u8> {
     bytes
 }
 
-fn batch(entries: &[&str]) -> Case {
-    Case {
+fn batch(entries: &[&str]) -> SendCase {
+    SendCase {
         batch: "true",
         body: entries.iter().flat_map(|properties| entry(properties)).collect(),
         properties: b"WAIT\x01true".to_vec(),
-        ..Case::default()
+        ..SendCase::default()
     }
 }
 
 #[test]
-fn every_kind_is_held_but_on_topics_of_the_system() {
-    for (kind, properties) in asking_for_5_s() {
+fn every_kind_is_held_except_on_system_topics() {
+    for (kind, properties) in five_second_delays() {
         for oneway in [false, true] {
             for topic in ["T", "MQ_INST_1%T"] {
-                let case = Case { oneway, topic, ..Case::with(&properties) };
+                let case = SendCase { oneway, topic, ..SendCase::with(&properties) };
                 let held = Decision::Hold { due_ms: NOW + 5_000, kind: kind.property() };
                 assert_eq!(case.decide(), held, "{case:?}");
             }
             for topic in ["%RETRY%g", "%DLQ%g", "RMQ_SYS_TRACE_TOPIC"] {
-                let case = Case { oneway, topic, ..Case::with(&properties) };
+                let case = SendCase { oneway, topic, ..SendCase::with(&properties) };
                 assert_eq!(case.decide(), relayed("system_topic"), "{case:?}");
             }
         }
@@ -91,7 +91,7 @@ fn arrangements<T: Copy>(items: &[T]) -> Vec<Vec<T>> {
 }
 
 #[test]
-fn of_several_delays_the_first_kind_counts_however_they_stand() {
+fn precedence_does_not_depend_on_property_order() {
     let values = ["3", "1800000020000", "30", "40000", "1800000050000"];
     let dues = [10_000, 20_000, 30_000, 40_000, 50_000];
     let all = arrangements(&[0, 1, 2, 3, 4]);
@@ -101,57 +101,62 @@ fn of_several_delays_the_first_kind_counts_however_they_stand() {
         for i in &chosen {
             write!(properties, "\x02{}\x01{}", Kind::ALL[*i].property(), values[*i]).unwrap();
         }
-        let expected = chosen.iter().min().map_or(UNTOUCHED, |winner| Decision::Hold {
+        let expected = chosen.iter().min().map_or(RELAY_NO_DELAY, |winner| Decision::Hold {
             due_ms: NOW + dues[*winner],
             kind: Kind::ALL[*winner].property(),
         });
-        assert_eq!(Case::with(&properties).decide(), expected, "{properties:?}");
-        assert_eq!(Case::with(format!("{properties}\x02")).decide(), expected, "{properties:?}");
+        assert_eq!(SendCase::with(&properties).decide(), expected, "{properties:?}");
+        assert_eq!(
+            SendCase::with(format!("{properties}\x02")).decide(),
+            expected,
+            "{properties:?}"
+        );
     }
 }
 
 /// Users sometimes mistake the level for milliseconds.
 #[test]
-fn a_level_above_the_table_is_its_last() {
+fn level_above_the_table_uses_the_last_level() {
     for (level, delay_ms) in
         [("17", 3_600_000), ("18", 7_200_000), ("19", 7_200_000), ("2000", 7_200_000)]
     {
-        let case = Case::with(format!("DELAY\x01{level}"));
+        let case = SendCase::with(format!("DELAY\x01{level}"));
         let held = Decision::Hold { due_ms: NOW + delay_ms, kind: "DELAY" };
         assert_eq!(case.decide(), held, "{level}");
     }
     let policy = Policy { delay_levels_ms: vec![1_000, 7_000], ..Policy::default() };
-    let case = Case { policy, ..Case::with("DELAY\x01999") };
+    let case = SendCase { policy, ..SendCase::with("DELAY\x01999") };
     assert_eq!(case.decide(), Decision::Hold { due_ms: NOW + 7_000, kind: "DELAY" });
 }
 
 #[test]
-fn the_metrics_know_all_kinds() {
+fn every_kind_has_a_metric_label() {
     assert_eq!(why::HELD, Kind::ALL.map(Kind::property));
 }
 
 /// Names that only resemble delay properties are ordinary user properties.
 #[test]
-fn what_asks_for_no_delay_is_untouched() {
+fn sends_without_a_delay_are_relayed() {
     let later = NOW + 5_000;
-    let own = ["__startdelivertime", "timer_deliver_ms", "CONSUME_START_TIME", "DeliverTime"];
-    let own = own.map(|name| format!("{name}\x01{later}"));
-    let none =
+    let user_properties =
+        ["__startdelivertime", "timer_deliver_ms", "CONSUME_START_TIME", "DeliverTime"];
+    let user_properties = user_properties.map(|name| format!("{name}\x01{later}"));
+    let no_delay =
         ["", "KEYS\x01DELAY\x02", "DELAY\x010", "DELAY\x01-1\x02", "DELAY\x01", "delay\x013"];
-    for properties in none.into_iter().chain(own.iter().map(String::as_str)) {
+    for properties in no_delay.into_iter().chain(user_properties.iter().map(String::as_str)) {
         for topic in ["T", "%RETRY%g"] {
             for master in [false, true] {
-                let case = Case { topic, master, ..Case::with(properties) };
-                assert_eq!(case.decide(), UNTOUCHED, "{case:?}");
+                let case = SendCase { topic, master, ..SendCase::with(properties) };
+                assert_eq!(case.decide(), RELAY_NO_DELAY, "{case:?}");
             }
         }
     }
     let other = Command::request(36, &[("delayLevel", "3"), ("i", "DELAY\x013")], Bytes::new());
-    assert_eq!(decide(&other, NOW, true, &Policy::default()), UNTOUCHED);
+    assert_eq!(decide(&other, NOW, true, &Policy::default()), RELAY_NO_DELAY);
 }
 
 #[test]
-fn a_time_that_has_come_is_relayed() {
+fn past_due_sends_are_relayed() {
     for properties in [
         "__STARTDELIVERTIME\x011799999999999",
         "TIMER_DELIVER_MS\x011800000000000",
@@ -160,16 +165,16 @@ fn a_time_that_has_come_is_relayed() {
         "TIMER_DELAY_SEC\x010",
         "TIMER_DELAY_MS\x010",
     ] {
-        assert_eq!(Case::with(properties).decide(), relayed("past"), "{properties:?}");
-        assert_eq!(Case::oneway(properties).decide(), relayed("past"));
+        assert_eq!(SendCase::with(properties).decide(), relayed("past"), "{properties:?}");
+        assert_eq!(SendCase::oneway(properties).decide(), relayed("past"));
         assert_eq!(batch(&[properties, ""]).decide(), relayed("past"));
-        let half = Case::with(format!("TRAN_MSG\x01true\x02{properties}"));
+        let half = SendCase::with(format!("TRAN_MSG\x01true\x02{properties}"));
         assert_eq!(half.decide(), relayed("past"));
     }
 }
 
 #[test]
-fn a_delay_over_the_maximum() {
+fn rejects_delay_over_the_maximum() {
     let policy = Policy { max_delay_ms: 7_200_000, ..Policy::default() };
     for (kind, within, over) in [
         ("TIMER_DELAY_SEC", "7198".to_owned(), "7202".to_owned()),
@@ -177,9 +182,9 @@ fn a_delay_over_the_maximum() {
         ("TIMER_DELIVER_MS", (NOW + 7_198_000).to_string(), (NOW + 7_202_000).to_string()),
         ("__STARTDELIVERTIME", (NOW + 7_198_000).to_string(), (NOW + 7_202_000).to_string()),
     ] {
-        let case = |value: &str| Case {
+        let case = |value: &str| SendCase {
             policy: policy.clone(),
-            ..Case::with(format!("{kind}\x01{value}"))
+            ..SendCase::with(format!("{kind}\x01{value}"))
         };
         let due_ms = NOW + 7_198_000;
         assert_eq!(case(&within).decide(), Decision::Hold { due_ms, kind });
@@ -191,16 +196,16 @@ fn a_delay_over_the_maximum() {
                  (--max-delay)"
             )
         );
-        let oneway = Case { oneway: true, ..case(&over) };
+        let oneway = SendCase { oneway: true, ..case(&over) };
         assert_eq!(
-            refused(&oneway.decide()),
+            rejection_label(&oneway.decide()),
             Some("over_max_delay"),
             "must not be delivered early"
         );
     }
-    let own_table = Case {
+    let own_table = SendCase {
         policy: Policy { delay_levels_ms: vec![10_800_000], ..policy },
-        ..Case::with("DELAY\x0118")
+        ..SendCase::with("DELAY\x0118")
     };
     let due_ms = NOW + 10_800_000;
     let kind = "DELAY";
@@ -208,7 +213,7 @@ fn a_delay_over_the_maximum() {
 }
 
 #[test]
-fn values_that_cannot_be_read() {
+fn rejects_invalid_values() {
     let digits = "9".repeat(65_536);
     let zeros = format!("x{}", "0".repeat(65_536));
     let values: [(&[u8], &str); 14] = [
@@ -230,9 +235,9 @@ fn values_that_cannot_be_read() {
     for kind in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS", "TIMER_DELAY_SEC", "TIMER_DELAY_MS"] {
         for (value, why) in values {
             let properties = [kind.as_bytes(), b"\x01", value].concat();
-            let case = Case::with(&properties);
+            let case = SendCase::with(&properties);
             assert_eq!(
-                refused(&case.decide()),
+                rejection_label(&case.decide()),
                 Some(why),
                 "{kind} {:?}",
                 Bytes::copy_from_slice(value)
@@ -241,27 +246,27 @@ fn values_that_cannot_be_read() {
             assert!(remark.starts_with(&format!("{kind}=\"")), "{remark}");
             assert!(remark.ends_with("the maximum delay is 366d (--max-delay)"), "{remark}");
             assert!(remark.len() < 300 && !remark.contains(char::is_control), "{remark}");
-            let oneway = Case::oneway(&properties).decide();
+            let oneway = SendCase::oneway(&properties).decide();
             match why {
                 "unreadable" => assert_eq!(oneway, relayed("oneway_unreadable")),
-                _ => assert_eq!(refused(&oneway), Some(why), "must not be delivered early"),
+                _ => assert_eq!(rejection_label(&oneway), Some(why), "must not be delivered early"),
             }
         }
     }
     for kind in ["TIMER_DELAY_SEC", "TIMER_DELAY_MS"] {
         let properties = format!("{kind}\x01-1");
-        assert!(Case::with(&properties).remark().contains("is negative"));
-        assert_eq!(Case::oneway(&properties).decide(), relayed("oneway_unreadable"));
+        assert!(SendCase::with(&properties).remark().contains("is negative"));
+        assert_eq!(SendCase::oneway(&properties).decide(), relayed("oneway_unreadable"));
     }
-    let too_small = Case::with("TIMER_DELIVER_MS\x01-9223372036854775809").remark();
+    let too_small = SendCase::with("TIMER_DELIVER_MS\x01-9223372036854775809").remark();
     assert!(too_small.contains(" is below the smallest 64-bit number; "), "{too_small}");
     // A binary header can contain invalid UTF-8.
-    let broken = Case::with(b"TIMER_DELAY_MS\x0150\xff");
-    assert_eq!(refused(&broken.decide()), Some("unreadable"));
+    let broken = SendCase::with(b"TIMER_DELAY_MS\x0150\xff");
+    assert_eq!(rejection_label(&broken.decide()), Some("unreadable"));
 }
 
 #[test]
-fn values_that_java_reads_are_held() {
+fn values_that_java_accepts_are_held() {
     for (value, delay_ms) in [
         ("+5000", 5_000),
         ("\u{ff15}\u{ff10}\u{ff10}\u{ff10}", 5_000),
@@ -269,36 +274,36 @@ fn values_that_java_reads_are_held() {
     ] {
         let due_ms = NOW + delay_ms;
         let kind = "TIMER_DELAY_MS";
-        let case = Case::with(format!("TIMER_DELAY_MS\x01{value}"));
+        let case = SendCase::with(format!("TIMER_DELAY_MS\x01{value}"));
         assert_eq!(case.decide(), Decision::Hold { due_ms, kind });
     }
 }
 
 #[test]
-fn a_level_that_is_no_number_is_left_to_the_broker() {
+fn non_numeric_level_is_left_to_the_broker() {
     // "3sw8" occurs when a tracing agent appends to properties without a trailing separator.
     for value in ["x", "5e3", " ", "2147483648", "3sw8"] {
         let properties = format!("DELAY\x01{value}");
-        assert_eq!(Case::with(&properties).decide(), relayed("bad_level"));
-        assert_eq!(Case::oneway(&properties).decide(), relayed("bad_level"));
+        assert_eq!(SendCase::with(&properties).decide(), relayed("bad_level"));
+        assert_eq!(SendCase::oneway(&properties).decide(), relayed("bad_level"));
     }
 }
 
 #[test]
-fn seconds_are_refused_and_the_unit_is_named() {
+fn rejects_epoch_seconds_and_names_the_unit() {
     for kind in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"] {
         let properties = format!("{kind}\x011800000005");
-        let case = Case::with(&properties);
-        assert_eq!(refused(&case.decide()), Some("seconds"));
+        let case = SendCase::with(&properties);
+        assert_eq!(rejection_label(&case.decide()), Some("seconds"));
         let remark = case.remark();
         assert!(remark.contains("is a time in seconds"), "{remark}");
         assert!(remark.contains("takes milliseconds since 1970"), "{remark}");
-        assert_eq!(Case::oneway(&properties).decide(), relayed("oneway_unreadable"));
+        assert_eq!(SendCase::oneway(&properties).decide(), relayed("oneway_unreadable"));
     }
 }
 
 #[test]
-fn bad_delays_are_relayed_where_the_user_says_so() {
+fn bad_delays_are_relayed_if_configured() {
     let policy = Policy { bad_delay: BadDelay::Relay, ..Policy::default() };
     for properties in [
         "TIMER_DELAY_SEC\x0199999999",
@@ -308,24 +313,26 @@ fn bad_delays_are_relayed_where_the_user_says_so() {
         "__STARTDELIVERTIME\x0199999999999999999999",
     ] {
         for oneway in [false, true] {
-            let case = Case { oneway, policy: policy.clone(), ..Case::with(properties) };
+            let case = SendCase { oneway, policy: policy.clone(), ..SendCase::with(properties) };
             assert_eq!(case.decide(), relayed("bad_delay"), "{properties:?}");
         }
-        let in_batch = Case { policy: policy.clone(), ..batch(&["", properties]) };
+        let in_batch = SendCase { policy: policy.clone(), ..batch(&["", properties]) };
         assert_eq!(in_batch.decide(), relayed("bad_delay"));
     }
-    let ahead =
-        Case { policy: policy.clone(), ..batch(&["TIMER_DELAY_MS\x01x", "TIMER_DELAY_MS\x0150"]) };
+    let with_future_due = SendCase {
+        policy: policy.clone(),
+        ..batch(&["TIMER_DELAY_MS\x01x", "TIMER_DELAY_MS\x0150"])
+    };
     let held = Decision::Hold { due_ms: NOW + 50, kind: "TIMER_DELAY_MS" };
-    assert_eq!(ahead.decide(), held, "the second message must not be delivered early");
+    assert_eq!(with_future_due.decide(), held, "the second message must not be delivered early");
 }
 
 #[test]
 fn without_a_level_table_only_levels_are_relayed() {
-    for (kind, properties) in asking_for_5_s() {
-        let case = Case {
+    for (kind, properties) in five_second_delays() {
+        let case = SendCase {
             policy: Policy { delay_levels_ms: Vec::new(), ..Policy::default() },
-            ..Case::with(&properties)
+            ..SendCase::with(&properties)
         };
         let held = Decision::Hold { due_ms: NOW + 5_000, kind: kind.property() };
         let expected = if kind == Kind::Level { relayed("levels_off") } else { held };
@@ -335,37 +342,41 @@ fn without_a_level_table_only_levels_are_relayed() {
 
 #[test]
 fn slaves_are_relayed() {
-    for (_, properties) in asking_for_5_s() {
-        let slave = Case { master: false, ..Case::with(&properties) };
+    for (_, properties) in five_second_delays() {
+        let slave = SendCase { master: false, ..SendCase::with(&properties) };
         assert_eq!(slave.decide(), relayed("slave"));
     }
 }
 
 /// A send with the properties that the Java client's `request(message, timeout)` adds.
-fn request(ttl: &str, properties: &str) -> Case {
-    Case::with(format!(
+fn request(ttl: &str, properties: &str) -> SendCase {
+    SendCase::with(format!(
         "CORRELATION_ID\x01c\x02REPLY_TO_CLIENT\x01c\x02TTL\x01{ttl}\x02{properties}"
     ))
 }
 
 #[test]
-fn a_request_is_held_for_as_long_as_its_reply_is_waited_for() {
-    for (kind, properties) in asking_for_5_s() {
+fn request_is_held_only_within_its_reply_timeout() {
+    for (kind, properties) in five_second_delays() {
         let held = Decision::Hold { due_ms: NOW + 5_000, kind: kind.property() };
         assert_eq!(request("5001", &properties).decide(), held);
         for ttl in ["5000", "1", "0", "-1"] {
             let case = request(ttl, &properties);
-            assert_eq!(refused(&case.decide()), Some("over_max_delay"), "{ttl}");
-            let oneway = Case { oneway: true, ..case };
-            assert_eq!(refused(&oneway.decide()), Some("over_max_delay"), "dropped, never early");
+            assert_eq!(rejection_label(&case.decide()), Some("over_max_delay"), "{ttl}");
+            let oneway = SendCase { oneway: true, ..case };
+            assert_eq!(
+                rejection_label(&oneway.decide()),
+                Some("over_max_delay"),
+                "dropped, never early"
+            );
         }
         let remark = request("4000", &properties).remark();
         assert!(remark.contains("reply timeout of 4s"), "{remark}");
         assert!(remark.contains(&format!("({}=", kind.property())), "{remark}");
         // The Go client writes seconds.
-        let go = |ttl| Case { language: "GO", ..request(ttl, &properties) };
+        let go = |ttl| SendCase { language: "GO", ..request(ttl, &properties) };
         assert_eq!(go("6").decide(), held);
-        assert_eq!(refused(&go("5").decide()), Some("over_max_delay"));
+        assert_eq!(rejection_label(&go("5").decide()), Some("over_max_delay"));
         // These have no valid reply timeout, or are not request messages.
         for other in [
             "REPLY_TO_CLIENT\x01c\x02",
@@ -373,57 +384,61 @@ fn a_request_is_held_for_as_long_as_its_reply_is_waited_for() {
             "CORRELATION_ID\x01c\x02",
             "TTL\x013000\x02",
         ] {
-            assert_eq!(Case::with(format!("{other}{properties}")).decide(), held, "{other:?}");
+            assert_eq!(SendCase::with(format!("{other}{properties}")).decide(), held, "{other:?}");
         }
     }
 }
 
 #[test]
-fn a_request_without_a_time_ahead_is_relayed() {
-    assert_eq!(request("3000", "").decide(), UNTOUCHED);
+fn request_without_a_future_due_time_is_relayed() {
+    assert_eq!(request("3000", "").decide(), RELAY_NO_DELAY);
     for properties in ["TIMER_DELAY_MS\x010", "__STARTDELIVERTIME\x011", "DELAY\x01x"] {
         assert_eq!(request("3000", properties).decide(), relayed("request"), "{properties:?}");
     }
-    assert_eq!(refused(&request("3000", "TIMER_DELAY_MS\x01x").decide()), Some("unreadable"));
+    assert_eq!(
+        rejection_label(&request("3000", "TIMER_DELAY_MS\x01x").decide()),
+        Some("unreadable")
+    );
 }
 
 #[test]
-fn half_messages_are_held_from_their_commit_on() {
-    for (kind, properties) in asking_for_5_s() {
+fn delayed_half_messages_are_held() {
+    for (kind, properties) in five_second_delays() {
         let held = Decision::Hold { due_ms: NOW + 5_000, kind: kind.property() };
         for mark in ["true", "TRUE", "false"] {
-            let case = Case::with(format!("TRAN_MSG\x01{mark}\x02{properties}"));
+            let case = SendCase::with(format!("TRAN_MSG\x01{mark}\x02{properties}"));
             assert_eq!(case.decide(), held);
         }
     }
-    assert_eq!(Case::with("TRAN_MSG\x01true").decide(), UNTOUCHED);
+    assert_eq!(SendCase::with("TRAN_MSG\x01true").decide(), RELAY_NO_DELAY);
     // A broker would lose a half message with a delay level.
     let policy = Policy { delay_levels_ms: Vec::new(), ..Policy::default() };
-    let level = Case { policy, ..Case::with("TRAN_MSG\x01true\x02DELAY\x013") };
-    assert_eq!(refused(&level.decide()), Some("half"));
+    let level = SendCase { policy, ..SendCase::with("TRAN_MSG\x01true\x02DELAY\x013") };
+    assert_eq!(rejection_label(&level.decide()), Some("half"));
     assert!(level.remark().contains("--delay-levels off"), "{}", level.remark());
 }
 
 #[test]
-fn batches_with_a_time_ahead_are_held_whole() {
-    for (kind, properties) in asking_for_5_s() {
+fn batch_with_a_future_due_time_is_held_entirely() {
+    for (kind, properties) in five_second_delays() {
         let held = Decision::Hold { due_ms: NOW + 5_000, kind: kind.property() };
         for entries in
             [vec![&*properties, ""], vec!["", &properties], vec!["TAGS\x01a", &properties]]
         {
             for oneway in [false, true] {
-                let case = Case { oneway, ..batch(&entries) };
+                let case = SendCase { oneway, ..batch(&entries) };
                 assert_eq!(case.decide(), held, "{case:?}");
             }
         }
-        let in_header = Case { properties: properties.clone().into_bytes(), ..batch(&["", ""]) };
+        let in_header =
+            SendCase { properties: properties.clone().into_bytes(), ..batch(&["", ""]) };
         assert_eq!(in_header.decide(), held, "batch-level properties apply to every message");
-        let as_one = Case { batch: "false", ..batch(&[&properties]) };
-        assert_eq!(as_one.decide(), UNTOUCHED, "the body of a single send is not inspected");
+        let as_one = SendCase { batch: "false", ..batch(&[&properties]) };
+        assert_eq!(as_one.decide(), RELAY_NO_DELAY, "the body of a single send is not inspected");
     }
     for unreadable in ["TIMER_DELAY_MS\x01x", "DELAY\x01x", "TIMER_DELAY_SEC\x0199999999999"] {
         let case = batch(&["TIMER_DELAY_MS\x0150", unreadable]);
-        assert_eq!(refused(&case.decide()), Some("batch"));
+        assert_eq!(rejection_label(&case.decide()), Some("batch"));
         let remark = case.remark();
         assert!(
             remark.starts_with("message 2 of the batch: ")
@@ -438,11 +453,11 @@ fn batches_with_a_time_ahead_are_held_whole() {
 }
 
 #[test]
-fn batches_without_a_delay_are_untouched() {
-    assert_eq!(batch(&["KEYS\x01DELAY", "TAGS\x01a"]).decide(), UNTOUCHED);
-    assert_eq!(batch(&[]).decide(), UNTOUCHED);
-    assert_eq!(batch(&["DELAY\x010"]).decide(), UNTOUCHED);
-    let levels_off = Case {
+fn batches_without_a_delay_are_relayed() {
+    assert_eq!(batch(&["KEYS\x01DELAY", "TAGS\x01a"]).decide(), RELAY_NO_DELAY);
+    assert_eq!(batch(&[]).decide(), RELAY_NO_DELAY);
+    assert_eq!(batch(&["DELAY\x010"]).decide(), RELAY_NO_DELAY);
+    let levels_off = SendCase {
         policy: Policy { delay_levels_ms: Vec::new(), ..Policy::default() },
         ..batch(&["DELAY\x013"])
     };
@@ -451,29 +466,30 @@ fn batches_without_a_delay_are_untouched() {
 
 /// An earlier timer proxy in the path already held these messages until they were due.
 #[test]
-fn a_batch_that_was_held_before_is_untouched() {
-    let marked = |value, case| Case { extra: Some(("heldUntilDueByTimerProxy", value)), ..case };
-    for (_, properties) in asking_for_5_s() {
-        assert_eq!(marked("true", batch(&["", &properties])).decide(), UNTOUCHED);
+fn previously_held_batch_is_relayed() {
+    let marked =
+        |value, case| SendCase { extra: Some(("heldUntilDueByTimerProxy", value)), ..case };
+    for (_, properties) in five_second_delays() {
+        assert_eq!(marked("true", batch(&["", &properties])).decide(), RELAY_NO_DELAY);
         // The field takes effect only on a batch, and only with the value "true".
         let other = marked("false", batch(&[&properties])).decide();
         assert!(matches!(other, Decision::Hold { .. }), "{other:?}");
-        let single = marked("true", Case::with(&properties)).decide();
+        let single = marked("true", SendCase::with(&properties)).decide();
         assert!(matches!(single, Decision::Hold { .. }), "{single:?}");
     }
 }
 
 #[test]
-fn a_malformed_batch_passes_only_without_a_delay() {
-    let cut = |properties: &str| {
+fn malformed_batch_is_relayed_only_without_a_delay() {
+    let truncated = |properties: &str| {
         let mut case = batch(&["", properties]);
         case.body.pop();
         case
     };
-    assert_eq!(cut("TAGS\x01a").decide(), UNTOUCHED);
+    assert_eq!(truncated("TAGS\x01a").decide(), RELAY_NO_DELAY);
     for properties in ["TIMER_DELAY_MS\x0150", "__STARTDELIVERTIME\x010"] {
-        let case = cut(properties);
-        assert_eq!(refused(&case.decide()), Some("batch"));
+        let case = truncated(properties);
+        assert_eq!(rejection_label(&case.decide()), Some("batch"));
         assert!(case.remark().contains("malformed"), "{}", case.remark());
     }
 }

@@ -26,30 +26,30 @@ const RELEASES: [&str; 4] = ["4.3.0", "4.9.7", "5.3.3", "ons-1.8.8.8.Final"];
 
 /// The check for each kind of fixture, in addition to those that apply to every frame.
 const KINDS: [(&str, Check); 11] = [
-    ("request", request),
-    ("answer", answer),
-    ("send", sends::send),
-    ("odd_send", sends::empty_values),
-    ("signed_send", sends::send),
-    ("batch_send", sends::batch),
-    ("answer_addresses", routes::addresses),
-    ("answer_messages", messages::in_frame),
-    ("check_back", messages::in_frame),
-    ("stored", messages::alone),
-    ("batch_body", sends::batch_body),
+    ("request", check_request),
+    ("answer", check_response),
+    ("send", sends::check_send),
+    ("odd_send", sends::check_empty_values),
+    ("signed_send", sends::check_send),
+    ("batch_send", sends::check_batch),
+    ("answer_addresses", routes::check_addresses),
+    ("answer_messages", messages::check_in_frame),
+    ("check_back", messages::check_in_frame),
+    ("stored", messages::check_standalone),
+    ("batch_body", sends::check_batch_body),
 ];
 
-type Check = fn(&Fixture);
+type Check = fn(&ProtocolFixture);
 
 /// One file and its entry in the manifest.
-struct Fixture {
+struct ProtocolFixture {
     /// `release/file`.
     name: String,
     bytes: Bytes,
     entry: Value,
 }
 
-impl Fixture {
+impl ProtocolFixture {
     fn kind(&self) -> &str {
         self.entry["kind"].as_str().unwrap()
     }
@@ -71,83 +71,88 @@ impl Fixture {
     }
 }
 
-fn folder() -> PathBuf {
+fn fixtures_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("protocol-fixtures")
 }
 
-fn names(dir: &Path) -> BTreeSet<String> {
+fn file_names(dir: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(dir).unwrap_or_else(|err| panic!("{}: {err}", dir.display()));
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 fn manifest(release: &str) -> BTreeMap<String, Value> {
-    let text = fs::read_to_string(folder().join(release).join("manifest.json")).unwrap();
+    let text = fs::read_to_string(fixtures_dir().join(release).join("manifest.json")).unwrap();
     serde_json::from_str(&text).unwrap()
 }
 
-fn load(release: &str, file: &str) -> Fixture {
+fn load(release: &str, file: &str) -> ProtocolFixture {
     let name = format!("{release}/{file}");
-    let bytes = fs::read(folder().join(&name)).unwrap_or_else(|err| panic!("{name}: {err}")).into();
-    Fixture { bytes, entry: manifest(release).remove(file).unwrap(), name }
+    let bytes =
+        fs::read(fixtures_dir().join(&name)).unwrap_or_else(|err| panic!("{name}: {err}")).into();
+    ProtocolFixture { bytes, entry: manifest(release).remove(file).unwrap(), name }
 }
 
 /// Loads the fixtures of all releases.
-fn fixtures() -> Vec<Fixture> {
-    let of = |release| {
+fn fixtures() -> Vec<ProtocolFixture> {
+    let load_release = |release| {
         manifest(release).into_iter().map(move |(file, entry)| {
             let name = format!("{release}/{file}");
-            let bytes = fs::read(folder().join(&name));
+            let bytes = fs::read(fixtures_dir().join(&name));
             let bytes = bytes.unwrap_or_else(|err| panic!("{name}: {err}")).into();
-            Fixture { name, bytes, entry }
+            ProtocolFixture { name, bytes, entry }
         })
     };
-    RELEASES.into_iter().flat_map(of).collect()
+    RELEASES.into_iter().flat_map(load_release).collect()
 }
 
 /// Runs `check` on every fixture that matches `filter` and names the one that fails. Also fails if
 /// none matches.
-fn each(wanted: impl Fn(&Fixture) -> bool, check: impl Fn(&Fixture)) {
-    let wanted: Vec<_> = fixtures().into_iter().filter(wanted).collect();
-    assert!(!wanted.is_empty(), "no fixture matches the filter");
-    for fixture in &wanted {
+fn check_each(filter: impl Fn(&ProtocolFixture) -> bool, check: impl Fn(&ProtocolFixture)) {
+    let filter: Vec<_> = fixtures().into_iter().filter(filter).collect();
+    assert!(!filter.is_empty(), "no fixture matches the filter");
+    for fixture in &filter {
         let check = std::panic::AssertUnwindSafe(|| check(fixture));
         assert!(std::panic::catch_unwind(check).is_ok(), "in {}", fixture.name);
     }
 }
 
 #[test]
-fn every_file_is_named_and_every_name_has_its_file() {
-    let beside = ["README.md", "generate.sh", "generator"].map(str::to_owned);
-    let expected = RELEASES.map(str::to_owned).into_iter().chain(beside).collect();
-    assert_eq!(names(&folder()), expected);
+fn manifests_match_files_on_disk() {
+    let other_files = ["README.md", "generate.sh", "generator"].map(str::to_owned);
+    let expected = RELEASES.map(str::to_owned).into_iter().chain(other_files).collect();
+    assert_eq!(file_names(&fixtures_dir()), expected);
     for release in RELEASES {
         let named: BTreeSet<_> = manifest(release).into_keys().collect();
-        let mut there = names(&folder().join(release));
-        assert!(there.remove("manifest.json"));
-        let odd: Vec<_> = there.symmetric_difference(&named).collect();
-        assert!(odd.is_empty(), "{release}: only on disk, or only in its manifest: {odd:?}");
+        let mut on_disk = file_names(&fixtures_dir().join(release));
+        assert!(on_disk.remove("manifest.json"));
+        let mismatched: Vec<_> = on_disk.symmetric_difference(&named).collect();
+        assert!(
+            mismatched.is_empty(),
+            "{release}: only on disk, or only in its manifest: {mismatched:?}"
+        );
     }
 }
 
 #[test]
-fn each_says_where_it_comes_from() {
-    each(
+fn every_fixture_names_its_generator() {
+    check_each(
         |_| true,
         |fixture| {
             assert!(fixture.entry["what"].as_str().unwrap().ends_with('.'));
-            let makers = fixture.entries("made_by");
-            let foreign = |maker: &Value| {
-                let maker = maker.as_str().unwrap();
-                maker.starts_with("org.apache.rocketmq.") || maker.starts_with("com.aliyun.")
+            let generators = fixture.entries("made_by");
+            let foreign = |generator: &Value| {
+                let generator = generator.as_str().unwrap();
+                generator.starts_with("org.apache.rocketmq.")
+                    || generator.starts_with("com.aliyun.")
             };
-            assert!(!makers.is_empty() && makers.iter().all(foreign), "{makers:?}");
+            assert!(!generators.is_empty() && generators.iter().all(foreign), "{generators:?}");
         },
     );
 }
 
 #[test]
-fn no_address_is_of_the_machine_they_were_made_on() {
-    each(
+fn fixtures_contain_only_loopback_addresses() {
+    check_each(
         |_| true,
         |fixture| {
             let text = String::from_utf8_lossy(&fixture.bytes).into_owned();
@@ -162,30 +167,30 @@ fn no_address_is_of_the_machine_they_were_made_on() {
 }
 
 #[test]
-fn every_kind_has_a_reader_and_holds() {
+fn every_kind_has_a_passing_check() {
     let found: BTreeSet<_> = fixtures().iter().map(|fixture| fixture.kind().to_owned()).collect();
     let known = KINDS.map(|(kind, _)| kind.to_owned()).into_iter().collect();
     assert_eq!(found, known, "the kinds in the manifests must match KINDS");
     for (kind, check) in KINDS {
-        each(|fixture| fixture.kind() == kind, check);
+        check_each(|fixture| fixture.kind() == kind, check);
     }
 }
 
-fn request(fixture: &Fixture) {
+fn check_request(fixture: &ProtocolFixture) {
     let command = fixture.command();
     assert!(!command.is_response() && Send::of(&command.header).is_none());
     let oneway = ["end-transaction-37", "consumers-changed-40"];
     assert_eq!(command.is_oneway(), oneway.iter().any(|name| fixture.name.contains(name)));
 }
 
-fn answer(fixture: &Fixture) {
+fn check_response(fixture: &ProtocolFixture) {
     let command = fixture.command();
     assert!(command.is_response() && !command.is_oneway() && Send::of(&command.header).is_none());
 }
 
 #[test]
-fn a_frame_is_the_same_wherever_it_is_cut() {
-    each(Fixture::is_frame, |fixture| {
+fn frames_decode_when_split_at_any_offset() {
+    check_each(ProtocolFixture::is_frame, |fixture| {
         let twice = [&fixture.bytes[..], &fixture.bytes].concat();
         let whole = Some(fixture.frame());
         for cut in 0..twice.len() {
@@ -202,21 +207,22 @@ fn a_frame_is_the_same_wherever_it_is_cut() {
 }
 
 #[test]
-fn a_header_means_to_us_what_it_means_to_java() {
-    each(Fixture::is_frame, |fixture| {
+fn decoded_headers_match_java() {
+    check_each(ProtocolFixture::is_frame, |fixture| {
         let Command { serialize, header, body } = fixture.command();
-        let meaning = &fixture.entry["frame"];
-        let text = |member: &str| meaning[member].as_str().map(|text| Bytes::from(text.to_owned()));
-        let number = |member: &str| i32::try_from(meaning[member].as_i64().unwrap()).unwrap();
+        let expected = &fixture.entry["frame"];
+        let text =
+            |member: &str| expected[member].as_str().map(|text| Bytes::from(text.to_owned()));
+        let number = |member: &str| i32::try_from(expected[member].as_i64().unwrap()).unwrap();
         let form = if serialize == SerializeType::Json { "JSON" } else { "ROCKETMQ" };
-        assert_eq!(meaning["serialize"], form);
+        assert_eq!(expected["serialize"], form);
         assert_eq!(header.code, number("code"));
         assert_eq!(Some(&header.language), text("language").as_ref());
         assert_eq!(header.version, number("version"));
         assert_eq!(header.opaque, number("opaque"));
         assert_eq!(header.flag, number("flag"));
         assert_eq!(header.remark, text("remark"));
-        let java = meaning["ext"].as_object().unwrap();
+        let java = expected["ext"].as_object().unwrap();
         let ours: BTreeMap<_, _> = header.ext.iter().collect();
         assert_eq!(ours.len(), java.len(), "{ours:?}");
         for (key, value) in java {
@@ -225,20 +231,20 @@ fn a_header_means_to_us_what_it_means_to_java() {
             let value = value.as_str().or(none).unwrap();
             assert_eq!(header.ext.get(key).unwrap(), value.as_bytes(), "{key}");
         }
-        assert_eq!(body.len() as u64, meaning["body_length"].as_u64().unwrap());
-        assert_eq!(u64::from(crc32fast::hash(&body)), meaning["body_crc32"].as_u64().unwrap());
+        assert_eq!(body.len() as u64, expected["body_length"].as_u64().unwrap());
+        assert_eq!(u64::from(crc32fast::hash(&body)), expected["body_crc32"].as_u64().unwrap());
     });
 }
 
 /// Java writes each field of a signed binary send twice; this codec writes it once.
-fn has_duplicates(fixture: &Fixture) -> bool {
+fn has_duplicates(fixture: &ProtocolFixture) -> bool {
     let hooked = fixture.name.starts_with("4.9.7/") || fixture.name.starts_with("5.3.3/");
     hooked && fixture.kind() == "signed_send" && fixture.name.ends_with("-binary.bin")
 }
 
 #[test]
-fn what_we_write_of_what_we_read_is_the_same() {
-    each(Fixture::is_frame, |fixture| {
+fn frames_round_trip() {
+    check_each(ProtocolFixture::is_frame, |fixture| {
         let read = fixture.command();
         let written = read.encode();
         if has_duplicates(fixture) {
@@ -266,8 +272,8 @@ fn what_we_write_of_what_we_read_is_the_same() {
 }
 
 #[test]
-fn our_own_frames_are_those_of_the_release_we_pass_for() {
-    let made = |file: &str| load("4.9.7", file);
+fn proxy_frames_match_java_4_9_7() {
+    let from_java = |file: &str| load("4.9.7", file);
     for (file, code, ext) in
         [("route-105", 105, &[("topic", "Orders")][..]), ("cluster-106", 106, &[])]
     {
@@ -276,12 +282,12 @@ fn our_own_frames_are_those_of_the_release_we_pass_for() {
             let mut request = Command::request(code, ext, Bytes::new());
             request.header.opaque = 7;
             request.serialize = form;
-            assert_eq!(request.encode(), made(&format!("{file}-{suffix}.bin")).bytes);
-            let theirs = made(&format!("answer-route-quoted-{suffix}.bin"));
-            let mut answer = request.reply(0, None);
-            answer.body = theirs.frame().body();
-            assert_eq!(answer.encode(), theirs.bytes);
-            let theirs = made(&format!("answer-no-route-{suffix}.bin"));
+            assert_eq!(request.encode(), from_java(&format!("{file}-{suffix}.bin")).bytes);
+            let theirs = from_java(&format!("answer-route-quoted-{suffix}.bin"));
+            let mut response = request.reply(0, None);
+            response.body = theirs.frame().body();
+            assert_eq!(response.encode(), theirs.bytes);
+            let theirs = from_java(&format!("answer-no-route-{suffix}.bin"));
             let remark = theirs.entry["frame"]["remark"].as_str().unwrap();
             assert_eq!(request.reply(17, Some(remark)).encode(), theirs.bytes);
         }

@@ -20,7 +20,7 @@ async fn store_of_three(dir: &Path) -> Store {
     let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new()).unwrap();
     opening.recovered.await.unwrap().unwrap();
     for queue in 0..3 {
-        let (told, outcome) = oneshot::channel();
+        let (outcome_tx, outcome) = oneshot::channel();
         let hold = Hold {
             due_ms: clock.wall_ms() + 86_400_000,
             accepted_ms: clock.wall_ms(),
@@ -36,7 +36,7 @@ async fn store_of_three(dir: &Path) -> Store {
             header: Bytes::new(),
             body: Bytes::from_static(BODY),
         };
-        opening.store.hold(hold, Box::new(move |held| told.send(held).unwrap()));
+        opening.store.hold(hold, Box::new(move |held| outcome_tx.send(held).unwrap()));
         outcome.await.unwrap().unwrap();
     }
     opening.store
@@ -47,7 +47,7 @@ fn run(command: &str, dir: &Path) -> Output {
     proxy.arg(command).arg(dir).env_remove("RUST_LOG").stdin(Stdio::null()).output().unwrap()
 }
 
-fn said(output: &Output) -> (Option<i32>, String, String) {
+fn code_and_output(output: &Output) -> (Option<i32>, String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
@@ -58,12 +58,12 @@ fn first_segment(dir: &Path) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_sound_directory_and_a_damaged_one() {
+async fn reports_intact_and_corrupt_directories() {
     let dir = tempfile::tempdir().unwrap();
     store_of_three(dir.path()).await.close().await;
 
     for command in ["inspect", "verify"] {
-        let (code, stdout, stderr) = said(&run(command, dir.path()));
+        let (code, stdout, stderr) = code_and_output(&run(command, dir.path()));
         assert_eq!(code, Some(0), "{stdout}{stderr}");
         let row = stdout.lines().find(|line| line.ends_with("Orders broker-a"));
         assert!(row.is_some_and(|row| row.trim_start().starts_with("3 ")), "{stdout}");
@@ -81,7 +81,7 @@ async fn a_sound_directory_and_a_damaged_one() {
     let at = bytes.windows(BODY.len()).position(|window| window == BODY).unwrap();
     bytes[at] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let (code, stdout, stderr) = said(&run("verify", dir.path()));
+    let (code, stdout, stderr) = code_and_output(&run("verify", dir.path()));
     assert_eq!(code, Some(1), "{stdout}{stderr}");
     let damage = stdout.lines().find(|line| line.starts_with("damaged: ")).unwrap_or_default();
     assert!(damage.contains(&format!("{} offset ", path.display())), "{stdout}");
@@ -90,20 +90,20 @@ async fn a_sound_directory_and_a_damaged_one() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_one_clear_line() {
+async fn unreadable_directory_gives_one_error_line() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_three(dir.path()).await;
     let empty = tempfile::tempdir().unwrap();
     let no_such = empty.path().join("no-such");
     for command in ["inspect", "verify"] {
-        for (dir, why) in [
+        for (dir, reason) in [
             (dir.path(), "is in use by a running proxy"),
             (empty.path(), "is no data directory"),
             (&no_such, "is no data directory"),
         ] {
-            let (code, stdout, stderr) = said(&run(command, dir));
+            let (code, stdout, stderr) = code_and_output(&run(command, dir));
             assert_eq!((code, stdout.as_str()), (Some(1), ""), "{stderr}");
-            let head = format!("error: {} {why}", dir.display());
+            let head = format!("error: {} {reason}", dir.display());
             assert!(stderr.starts_with(&head) && stderr.lines().count() == 1, "{stderr}");
         }
     }

@@ -32,7 +32,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::support::PATIENCE;
+use crate::support::TEST_TIMEOUT;
 use crate::support::client::RawClient;
 
 fn broker(name: &str, id: i64) -> BrokerId {
@@ -57,31 +57,31 @@ fn endpoint_settings(directory: &Path, ports: BrokerPorts) -> EndpointSettings {
 }
 
 /// Timeouts long enough that no test reaches them.
-fn patient() -> NameServerSettings {
+fn long_timeouts() -> NameServerSettings {
     NameServerSettings {
-        next_after: PATIENCE,
-        read_within: PATIENCE,
-        connect_within: PATIENCE,
-        answer_within: PATIENCE,
+        next_after: TEST_TIMEOUT,
+        read_within: TEST_TIMEOUT,
+        connect_within: TEST_TIMEOUT,
+        answer_within: TEST_TIMEOUT,
     }
 }
 
 /// A facade and its dependencies, on a free port.
-struct Proxy {
+struct TestFacade {
     address: String,
     endpoints: Endpoints,
     cluster: Cluster,
     created: mpsc::Receiver<NewEndpoint>,
     stop: Stop,
-    served: JoinHandle<()>,
+    task: JoinHandle<()>,
     metrics: Metrics,
     budget: Budget,
     _directory: tempfile::TempDir,
 }
 
-impl Proxy {
+impl TestFacade {
     async fn start(nameservers: &[String]) -> Self {
-        Self::with(nameservers, BrokerPorts::Any, patient()).await
+        Self::with(nameservers, BrokerPorts::Any, long_timeouts()).await
     }
 
     async fn with(
@@ -126,7 +126,7 @@ impl Proxy {
             cluster,
             created,
             stop,
-            served: tokio::spawn(serve(listener, parts)),
+            task: tokio::spawn(serve(listener, parts)),
             metrics,
             budget,
             _directory: directory,
@@ -141,7 +141,7 @@ impl Proxy {
         self.endpoints.ports()[broker]
     }
 
-    fn ours(&self, broker: &BrokerId) -> String {
+    fn endpoint_address(&self, broker: &BrokerId) -> String {
         format!("{}:{}", own_ip(), self.port(broker))
     }
 }

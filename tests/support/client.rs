@@ -9,13 +9,13 @@ use rocketmq_timer_proxy::remoting::frame::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::soon;
+use super::with_timeout;
 
 /// One client connection. Responses are buffered until the test asks for them.
 pub struct RawClient {
     pub socket: TcpStream,
     buffer: BytesMut,
-    answers: HashMap<i32, Vec<Frame>>,
+    responses: HashMap<i32, Vec<Frame>>,
     /// Requests from the server (no response flag), in the order of arrival.
     pub pushed: Vec<Command>,
 }
@@ -23,15 +23,15 @@ pub struct RawClient {
 impl RawClient {
     pub async fn connect(address: impl tokio::net::ToSocketAddrs) -> Self {
         let socket = TcpStream::connect(address).await.unwrap();
-        Self::over(socket)
+        Self::from_socket(socket)
     }
 
     /// Like [`Self::connect`], but retries until the port is open.
     pub async fn connect_when_open(address: std::net::SocketAddr) -> Self {
-        soon("the port to open", async {
+        with_timeout("the port to open", async {
             loop {
                 match TcpStream::connect(address).await {
-                    Ok(socket) => return Self::over(socket),
+                    Ok(socket) => return Self::from_socket(socket),
                     Err(_) => tokio::task::yield_now().await,
                 }
             }
@@ -40,12 +40,12 @@ impl RawClient {
     }
 
     /// Asserts that a connection is refused, or is reset during or after the connect.
-    pub async fn turned_away(address: std::net::SocketAddr) {
-        let end = match TcpStream::connect(address).await {
-            Ok(mut socket) => soon("a reset", socket.read(&mut [0])).await,
+    pub async fn expect_refused(address: std::net::SocketAddr) {
+        let result = match TcpStream::connect(address).await {
+            Ok(mut socket) => with_timeout("a reset", socket.read(&mut [0])).await,
             Err(err) => Err(err),
         };
-        let kind = end.unwrap_err().kind();
+        let kind = result.unwrap_err().kind();
         assert!(
             matches!(kind, ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused),
             "{kind}"
@@ -56,12 +56,12 @@ impl RawClient {
     pub async fn connect_from(from: [u8; 4], address: std::net::SocketAddr) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((from, 0).into()).unwrap();
-        Self::over(socket.connect(address).await.unwrap())
+        Self::from_socket(socket.connect(address).await.unwrap())
     }
 
-    fn over(socket: TcpStream) -> Self {
+    fn from_socket(socket: TcpStream) -> Self {
         socket.set_nodelay(true).unwrap();
-        Self { socket, buffer: BytesMut::new(), answers: HashMap::new(), pushed: Vec::new() }
+        Self { socket, buffer: BytesMut::new(), responses: HashMap::new(), pushed: Vec::new() }
     }
 
     /// Sends a request with the given opaque.
@@ -75,15 +75,15 @@ impl RawClient {
     }
 
     /// Waits for the response frame with the given opaque.
-    pub async fn answer_frame(&mut self, opaque: i32) -> Frame {
+    pub async fn response_frame(&mut self, opaque: i32) -> Frame {
         loop {
-            if let Some(frame) = self.answers.get_mut(&opaque).and_then(Vec::pop) {
+            if let Some(frame) = self.responses.get_mut(&opaque).and_then(Vec::pop) {
                 return frame;
             }
             let frame = self.next_frame().await.expect("connection closed before the response");
             let command = Command::decode(&frame).unwrap();
             if command.is_response() {
-                let waiting = self.answers.entry(command.header.opaque).or_default();
+                let waiting = self.responses.entry(command.header.opaque).or_default();
                 waiting.insert(0, frame);
             } else {
                 self.pushed.push(command);
@@ -91,30 +91,30 @@ impl RawClient {
         }
     }
 
-    pub async fn answer(&mut self, opaque: i32) -> Command {
-        Command::decode(&self.answer_frame(opaque).await).unwrap()
+    pub async fn response(&mut self, opaque: i32) -> Command {
+        Command::decode(&self.response_frame(opaque).await).unwrap()
     }
 
     /// Sends a request and waits for its response.
     pub async fn call(&mut self, request: Command, opaque: i32) -> Command {
         self.send(request, opaque).await;
-        self.answer(opaque).await
+        self.response(opaque).await
     }
 
     /// Reads the next frame of any kind; `None` once the server has closed the connection.
     pub async fn next_frame(&mut self) -> Option<Frame> {
         let (socket, buffer) = (&mut self.socket, &mut self.buffer);
-        soon("a frame", super::next_frame(socket, buffer)).await
+        with_timeout("a frame", super::next_frame(socket, buffer)).await
     }
 
     /// Waits for the connection to close. Panics if a frame arrives first.
-    pub async fn closed(&mut self) {
+    pub async fn expect_closed(&mut self) {
         assert_eq!(self.next_frame().await, None, "expected the connection to close");
     }
 
     /// Like [`Self::expect_closed`], but requires a TCP reset.
-    pub async fn reset(&mut self) {
-        let end = soon("a reset", async {
+    pub async fn expect_reset(&mut self) {
+        let result = with_timeout("a reset", async {
             loop {
                 match self.socket.read_buf(&mut self.buffer).await {
                     Ok(0) => return None,
@@ -123,7 +123,7 @@ impl RawClient {
                 }
             }
         });
-        assert_eq!(end.await, Some(ErrorKind::ConnectionReset));
+        assert_eq!(result.await, Some(ErrorKind::ConnectionReset));
         assert_eq!(Frame::take(&mut self.buffer), Ok(None), "unexpected frame before the reset");
     }
 }

@@ -21,7 +21,7 @@ pub enum Fault {
     /// Sends RST after this many bytes from the client; immediately if 0.
     ResetAfterRequest(usize),
     /// Forwards this many response bytes, then sends FIN to the client.
-    CutAfter(usize),
+    CloseAfter(usize),
     /// Forwards this many response bytes, then sends RST to the client.
     ResetAfter(usize),
     /// Silently stops forwarding in both directions. Data stays buffered.
@@ -60,9 +60,9 @@ impl FaultRelay {
         self.fault.send_replace(fault);
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied == fault);
-        drop(super::soon("the relay to apply the fault", reached).await.unwrap());
+        drop(super::with_timeout("the relay to apply the fault", reached).await.unwrap());
         if fault == Fault::Refuse {
-            super::soon("the relay's port to close", async {
+            super::with_timeout("the relay's port to close", async {
                 while TcpStream::connect(self.address).await.is_ok() {
                     tokio::task::yield_now().await;
                 }
@@ -111,13 +111,13 @@ async fn run(
 ) {
     let mut connections = JoinSet::new();
     loop {
-        let now = *fault.borrow_and_update();
-        if now == Fault::Refuse {
+        let current = *fault.borrow_and_update();
+        if current == Fault::Refuse {
             listener = None;
         } else if listener.is_none() {
             listener = Some(listen(address));
         }
-        apply.send_replace(now);
+        apply.send_replace(current);
         let accepted = async {
             match &listener {
                 Some(listener) => listener.accept().await.unwrap().0,
@@ -147,43 +147,43 @@ async fn relay(mut client: TcpStream, target: String, mut fault: watch::Receiver
     server.set_nodelay(true).unwrap();
     let (mut up, mut down) = (vec![0; 64 * 1024], vec![0; 64 * 1024]);
     // Counted from the moment a fault is set.
-    let (mut sent, mut answered) = (0, 0);
-    let mut now = *fault.borrow_and_update();
+    let (mut sent, mut responded) = (0, 0);
+    let mut current = *fault.borrow_and_update();
     loop {
-        let reset = matches!(now, Fault::Refuse)
-            || matches!(now, Fault::ResetAfterRequest(n) if sent >= n)
-            || matches!(now, Fault::ResetAfter(n) if answered >= n);
+        let reset = matches!(current, Fault::Refuse)
+            || matches!(current, Fault::ResetAfterRequest(n) if sent >= n)
+            || matches!(current, Fault::ResetAfter(n) if responded >= n);
         if reset {
             drop(client.set_zero_linger());
             return;
         }
-        if matches!(now, Fault::CutAfter(n) if answered >= n) {
+        if matches!(current, Fault::CloseAfter(n) if responded >= n) {
             return;
         }
-        let stalled = now == Fault::Stall;
+        let stalled = current == Fault::Stall;
         tokio::select! {
             changed = fault.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                now = *fault.borrow_and_update();
-                (sent, answered) = (0, 0);
+                current = *fault.borrow_and_update();
+                (sent, responded) = (0, 0);
             }
             read = client.read(&mut up), if !stalled => {
                 let Ok(n @ 1..) = read else { return };
                 sent += n;
-                if now != Fault::BlackHole && server.write_all(&up[..n]).await.is_err() {
+                if current != Fault::BlackHole && server.write_all(&up[..n]).await.is_err() {
                     return;
                 }
             }
             read = server.read(&mut down), if !stalled => {
                 let Ok(n @ 1..) = read else { return };
-                let passed = match now {
-                    Fault::CutAfter(limit) | Fault::ResetAfter(limit) => n.min(limit - answered),
+                let passed = match current {
+                    Fault::CloseAfter(limit) | Fault::ResetAfter(limit) => n.min(limit - responded),
                     Fault::BlackHole => 0,
                     _ => n,
                 };
-                answered += n;
+                responded += n;
                 if client.write_all(&down[..passed]).await.is_err() {
                     return;
                 }

@@ -25,13 +25,13 @@ use rocketmq_timer_proxy::remoting::frame::Frame;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// How long a test waits for an expected event before failing. Not a performance target.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Awaits `future`. On timeout, panics with `what` as the description.
-pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, future).await {
+pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(TEST_TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("timed out after {PATIENCE:?} waiting for {what}"),
+        Err(_) => panic!("timed out after {TEST_TIMEOUT:?} waiting for {what}"),
     }
 }
 
@@ -40,10 +40,13 @@ pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     clippy::disallowed_methods,
     reason = "the test's clock is paused, so this needs real time"
 )]
-pub async fn stands(what: &str, done: impl Fn() -> bool) {
+pub async fn spin_until(what: &str, done: impl Fn() -> bool) {
     let started = std::time::Instant::now();
     while !done() {
-        assert!(started.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting for {what}");
+        assert!(
+            started.elapsed() < TEST_TIMEOUT,
+            "timed out after {TEST_TIMEOUT:?} waiting for {what}"
+        );
         tokio::task::yield_now().await;
     }
 }

@@ -21,11 +21,11 @@ pub const GET_BROKER_CONFIG: i32 = 26;
 
 /// A request that the peer received.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct ReceivedRequest {
     /// The index of its connection, in accept order from 0.
     pub connection: usize,
     /// How long the connection was idle before this request, by the runtime's clock.
-    pub silent: Duration,
+    pub idle: Duration,
     /// The wall-clock time when the frame was fully read.
     pub at_ms: EpochMs,
     pub request: Command,
@@ -33,7 +33,7 @@ pub struct Seen {
     pub frame: Frame,
 }
 
-impl Seen {
+impl ReceivedRequest {
     pub fn code(&self) -> i32 {
         self.request.header.code
     }
@@ -95,13 +95,13 @@ impl Reply {
 
     /// Builds the response to `request`.
     pub fn to(&self, request: &Command) -> Command {
-        let mut answer = request.reply(self.code, self.remark.as_deref());
+        let mut response = request.reply(self.code, self.remark.as_deref());
         for (key, value) in &self.ext {
             let key = Bytes::copy_from_slice(key.as_bytes());
-            answer.header.ext.set(key, Bytes::copy_from_slice(value.as_bytes()));
+            response.header.ext.set(key, Bytes::copy_from_slice(value.as_bytes()));
         }
-        answer.body = self.body.clone();
-        answer
+        response.body = self.body.clone();
+        response
     }
 }
 
@@ -130,14 +130,14 @@ pub enum Act {
     HalfThenReset(Reply),
 }
 
-type Script = Arc<dyn Fn(&Seen) -> Act + Send + Sync>;
+type Script = Arc<dyn Fn(&ReceivedRequest) -> Act + Send + Sync>;
 
 /// The traffic and connections recorded so far.
 #[derive(Debug, Clone, Default)]
-pub struct Log {
-    pub requests: Vec<Seen>,
+pub struct PeerLog {
+    pub requests: Vec<ReceivedRequest>,
     /// Responses to requests sent with [`ScriptedPeer::push`].
-    pub answers: Vec<Command>,
+    pub responses: Vec<Command>,
     pub accepted: usize,
     pub open: usize,
 }
@@ -152,12 +152,12 @@ pub struct ScriptedPeer {
 
 struct Shared {
     script: Mutex<Script>,
-    log: watch::Sender<Log>,
-    connections: Mutex<HashMap<usize, mpsc::UnboundedSender<Out>>>,
+    log: watch::Sender<PeerLog>,
+    connections: Mutex<HashMap<usize, mpsc::UnboundedSender<Outgoing>>>,
     clock: SystemClock,
 }
 
-enum Out {
+enum Outgoing {
     Bytes(Bytes),
     Close,
     Reset,
@@ -167,7 +167,7 @@ enum Out {
 
 impl ScriptedPeer {
     /// Starts a peer on a free port.
-    pub async fn start(script: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> Self {
+    pub async fn start(script: impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static) -> Self {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         Self::start_at(any, script).await
     }
@@ -175,13 +175,13 @@ impl ScriptedPeer {
     /// Starts a peer on the given address, for example to simulate a restart.
     pub async fn start_at(
         address: SocketAddr,
-        script: impl Fn(&Seen) -> Act + Send + Sync + 'static,
+        script: impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static,
     ) -> Self {
         let listener = listen(address);
         let address = listener.local_addr().unwrap();
         let shared = Arc::new(Shared {
             script: Mutex::new(Arc::new(script)),
-            log: watch::Sender::new(Log::default()),
+            log: watch::Sender::new(PeerLog::default()),
             connections: Mutex::default(),
             clock: SystemClock::new(),
         });
@@ -191,21 +191,21 @@ impl ScriptedPeer {
 
     /// Starts a broker that responds to every request with success.
     pub async fn broker() -> Self {
-        Self::start(stores).await
+        Self::start(ack_sends).await
     }
 
     /// Like [`Self::broker`], on a loopback address that no other test uses. On 127.0.0.1, another
     /// test may occupy the broker's VIP port (its port minus 2).
-    pub async fn broker_alone(ip: [u8; 4]) -> Self {
-        Self::start_at((ip, 0).into(), stores).await
+    pub async fn broker_at_ip(ip: [u8; 4]) -> Self {
+        Self::start_at((ip, 0).into(), ack_sends).await
     }
 
     /// Starts a name server that returns these bodies for codes 105 and 106, and success for
     /// everything else.
     pub async fn name_server(route: &str, cluster: &str) -> Self {
         let (route, cluster) = (route.to_owned(), cluster.to_owned());
-        Self::start(move |seen| {
-            Act::Reply(match seen.code() {
+        Self::start(move |received| {
+            Act::Reply(match received.code() {
                 105 => Reply::body(route.clone()),
                 106 => Reply::body(cluster.clone()),
                 _ => Reply::code(0),
@@ -223,52 +223,52 @@ impl ScriptedPeer {
     }
 
     /// Replaces the script.
-    pub fn script(&self, script: impl Fn(&Seen) -> Act + Send + Sync + 'static) {
+    pub fn script(&self, script: impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static) {
         *self.shared.script.lock().unwrap() = Arc::new(script);
     }
 
-    pub fn log(&self) -> Log {
+    pub fn log(&self) -> PeerLog {
         self.shared.log.borrow().clone()
     }
 
     /// All requests so far in arrival order, except GET_BROKER_CONFIG.
-    pub fn requests(&self) -> Vec<Seen> {
+    pub fn requests(&self) -> Vec<ReceivedRequest> {
         let mut requests = self.log().requests;
-        requests.retain(|seen| seen.code() != GET_BROKER_CONFIG);
+        requests.retain(|received| received.code() != GET_BROKER_CONFIG);
         requests
     }
 
-    pub fn requests_of(&self, code: i32) -> Vec<Seen> {
+    pub fn requests_of(&self, code: i32) -> Vec<ReceivedRequest> {
         let mut requests = self.log().requests;
-        requests.retain(|seen| seen.code() == code);
+        requests.retain(|received| received.code() == code);
         requests
     }
 
     /// Clears the recorded requests, for long-running tests that track them separately.
-    pub fn forget(&self) {
+    pub fn clear_requests(&self) {
         self.shared.log.send_modify(|log| log.requests.clear());
     }
 
     /// Waits until the log satisfies `done`.
-    pub async fn until(&self, what: &str, mut done: impl FnMut(&Log) -> bool) -> Log {
+    pub async fn until(&self, what: &str, mut done: impl FnMut(&PeerLog) -> bool) -> PeerLog {
         let mut log = self.shared.log.subscribe();
-        super::soon(what, log.wait_for(|log| done(log)))
+        super::with_timeout(what, log.wait_for(|log| done(log)))
             .await
             .expect("the peer keeps the log channel open")
             .clone()
     }
 
     /// Waits for `count` requests with `code`.
-    pub async fn until_requests(&self, code: i32, count: usize) -> Vec<Seen> {
-        let of = |log: &Log| log.requests.iter().filter(|s| s.code() == code).count();
+    pub async fn until_requests(&self, code: i32, count: usize) -> Vec<ReceivedRequest> {
+        let matching = |log: &PeerLog| log.requests.iter().filter(|s| s.code() == code).count();
         let what = format!("{count} requests with code {code}");
-        self.until(&what, |log| of(log) >= count).await;
+        self.until(&what, |log| matching(log) >= count).await;
         self.requests_of(code)
     }
 
     /// Responds to a request that the script left pending.
-    pub fn answer(&self, seen: &Seen, reply: &Reply) {
-        self.send_bytes(seen.connection, reply.to(&seen.request).encode());
+    pub fn respond(&self, received: &ReceivedRequest, reply: &Reply) {
+        self.send_bytes(received.connection, reply.to(&received.request).encode());
     }
 
     /// Sends a server-initiated request on a connection.
@@ -277,17 +277,17 @@ impl ScriptedPeer {
     }
 
     pub fn send_bytes(&self, connection: usize, bytes: Bytes) {
-        self.shared.send(connection, Out::Bytes(bytes));
+        self.shared.send(connection, Outgoing::Bytes(bytes));
     }
 
     /// Closes all connections with a FIN; new ones are accepted.
-    pub fn cut(&self) {
-        self.shared.send_all(|| Out::Close);
+    pub fn close_all(&self) {
+        self.shared.send_all(|| Outgoing::Close);
     }
 
     /// Closes all connections with a RST; new ones are accepted.
-    pub fn reset(&self) {
-        self.shared.send_all(|| Out::Reset);
+    pub fn reset_all(&self) {
+        self.shared.send_all(|| Outgoing::Reset);
     }
 
     /// Closes the port and all connections.
@@ -296,7 +296,7 @@ impl ScriptedPeer {
             listening.abort();
             drop(listening.await);
         }
-        self.cut();
+        self.close_all();
         self.until("the connections to close", |log| log.open == 0).await;
     }
 }
@@ -306,37 +306,37 @@ impl Drop for ScriptedPeer {
         if let Some(listening) = self.listening.take() {
             listening.abort();
         }
-        self.cut();
+        self.close_all();
     }
 }
 
 /// A broker that reports its configuration, without ACL, and otherwise follows `script`.
-pub fn without_acl(script: impl Fn(&Seen) -> Act) -> impl Fn(&Seen) -> Act {
-    move |seen| match seen.code() {
+pub fn without_acl(script: impl Fn(&ReceivedRequest) -> Act) -> impl Fn(&ReceivedRequest) -> Act {
+    move |received| match received.code() {
         GET_BROKER_CONFIG => Act::Reply(Reply::code(0)),
-        _ => script(seen),
+        _ => script(received),
     }
 }
 
 /// The script of [`ScriptedPeer::broker`].
-pub fn stores(seen: &Seen) -> Act {
-    let queue = ["e", "queueId"].map(|key| seen.ext(key));
+pub fn ack_sends(received: &ReceivedRequest) -> Act {
+    let queue = ["e", "queueId"].map(|key| received.ext(key));
     let queue = queue.iter().find_map(|q| q.parse().ok()).unwrap_or(0);
-    Act::Reply(match seen.code() {
+    Act::Reply(match received.code() {
         10 | 310 | 320 => Reply::stored(queue, 0),
         _ => Reply::code(0),
     })
 }
 
 impl Shared {
-    fn send(&self, connection: usize, out: Out) {
+    fn send(&self, connection: usize, out: Outgoing) {
         if let Some(sender) = self.connections.lock().unwrap().get(&connection) {
             // The connection may have just closed.
             drop(sender.send(out));
         }
     }
 
-    fn send_all(&self, out: impl Fn() -> Out) {
+    fn send_all(&self, out: impl Fn() -> Outgoing) {
         for sender in self.connections.lock().unwrap().values() {
             drop(sender.send(out()));
         }
@@ -377,17 +377,17 @@ async fn serve(
     mut socket: TcpStream,
     connection: usize,
     shared: &Arc<Shared>,
-    mut out: mpsc::UnboundedReceiver<Out>,
+    mut out: mpsc::UnboundedReceiver<Outgoing>,
 ) {
     let mut buffer = BytesMut::new();
-    let mut heard = Instant::now();
+    let mut last_frame_at = Instant::now();
     loop {
         while let Some(frame) =
             Frame::take(&mut buffer).expect("the peer received an invalid frame")
         {
-            let silent = heard.elapsed();
-            heard = Instant::now();
-            receive(frame, connection, silent, shared);
+            let idle = last_frame_at.elapsed();
+            last_frame_at = Instant::now();
+            receive(frame, connection, idle, shared);
         }
         tokio::select! {
             read = socket.read_buf(&mut buffer) => match read {
@@ -395,17 +395,17 @@ async fn serve(
                 Ok(_) => {}
             },
             next = out.recv() => match next {
-                Some(Out::Bytes(bytes)) => {
+                Some(Outgoing::Bytes(bytes)) => {
                     if socket.write_all(&bytes).await.is_err() {
                         return;
                     }
                 }
-                Some(Out::Reset) => {
+                Some(Outgoing::Reset) => {
                     // Dropping the socket now sends a RST.
                     drop(socket.set_zero_linger());
                     return;
                 }
-                Some(Out::Close) | None => {
+                Some(Outgoing::Close) | None => {
                     drop(socket.shutdown().await);
                     return;
                 }
@@ -414,25 +414,25 @@ async fn serve(
     }
 }
 
-fn receive(frame: Frame, connection: usize, silent: Duration, shared: &Arc<Shared>) {
+fn receive(frame: Frame, connection: usize, idle: Duration, shared: &Arc<Shared>) {
     let command = Command::decode(&frame).expect("the peer received an invalid header");
     if command.is_response() {
-        shared.log.send_modify(|log| log.answers.push(command));
+        shared.log.send_modify(|log| log.responses.push(command));
         return;
     }
     let at_ms = shared.clock.wall_ms();
-    let seen = Seen { connection, silent, at_ms, request: command, frame };
+    let received = ReceivedRequest { connection, idle, at_ms, request: command, frame };
     let script = Arc::clone(&shared.script.lock().unwrap());
-    let act = script(&seen);
-    shared.log.send_modify(|log| log.requests.push(seen.clone()));
-    act_on(act, &seen, shared);
+    let act = script(&received);
+    shared.log.send_modify(|log| log.requests.push(received.clone()));
+    perform(act, &received, shared);
 }
 
-fn act_on(act: Act, seen: &Seen, shared: &Arc<Shared>) {
-    let send = |out| shared.send(seen.connection, out);
-    let answer = |reply: &Reply| reply.to(&seen.request).encode();
+fn perform(act: Act, received: &ReceivedRequest, shared: &Arc<Shared>) {
+    let send = |out| shared.send(received.connection, out);
+    let answer = |reply: &Reply| reply.to(&received.request).encode();
     let stray = |reply: &Reply| {
-        let mut answer = reply.to(&seen.request);
+        let mut answer = reply.to(&received.request);
         answer.header.opaque = answer.header.opaque.wrapping_add(1_000_000_007);
         answer.encode()
     };
@@ -441,35 +441,35 @@ fn act_on(act: Act, seen: &Seen, shared: &Arc<Shared>) {
         bytes.slice(..bytes.len() / 2)
     };
     match act {
-        Act::Reply(reply) => send(Out::Bytes(answer(&reply))),
+        Act::Reply(reply) => send(Outgoing::Bytes(answer(&reply))),
         Act::Later(wait, reply) => {
-            let (shared, seen) = (Arc::clone(shared), seen.clone());
+            let (shared, received) = (Arc::clone(shared), received.clone());
             tokio::spawn(async move {
                 tokio::time::sleep(wait).await;
-                let bytes = reply.to(&seen.request).encode();
-                shared.send(seen.connection, Out::Bytes(bytes));
+                let bytes = reply.to(&received.request).encode();
+                shared.send(received.connection, Outgoing::Bytes(bytes));
             });
         }
         Act::Never => {}
         Act::Twice(reply) => {
-            send(Out::Bytes(answer(&reply)));
-            send(Out::Bytes(answer(&reply)));
+            send(Outgoing::Bytes(answer(&reply)));
+            send(Outgoing::Bytes(answer(&reply)));
         }
         Act::UnknownOpaqueFirst(reply) => {
-            send(Out::Bytes(stray(&reply)));
-            send(Out::Bytes(answer(&reply)));
+            send(Outgoing::Bytes(stray(&reply)));
+            send(Outgoing::Bytes(answer(&reply)));
         }
-        Act::UnknownOpaque(reply) => send(Out::Bytes(stray(&reply))),
-        Act::Raw(bytes) => send(Out::Bytes(bytes)),
-        Act::Close => send(Out::Close),
-        Act::Reset => send(Out::Reset),
+        Act::UnknownOpaque(reply) => send(Outgoing::Bytes(stray(&reply))),
+        Act::Raw(bytes) => send(Outgoing::Bytes(bytes)),
+        Act::Close => send(Outgoing::Close),
+        Act::Reset => send(Outgoing::Reset),
         Act::HalfThenClose(reply) => {
-            send(Out::Bytes(half(&reply)));
-            send(Out::Close);
+            send(Outgoing::Bytes(half(&reply)));
+            send(Outgoing::Close);
         }
         Act::HalfThenReset(reply) => {
-            send(Out::Bytes(half(&reply)));
-            send(Out::Reset);
+            send(Outgoing::Bytes(half(&reply)));
+            send(Outgoing::Reset);
         }
     }
 }

@@ -18,11 +18,11 @@ use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of the proxy's log a failing test prints.
-const LAST_WORDS: usize = 4000;
+const LOG_TAIL_BYTES: usize = 4000;
 /// The prefix of the environment variables that the proxy reads.
-const PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
+const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
 /// Options for starting a proxy.
 #[derive(Debug, Clone)]
@@ -69,7 +69,7 @@ impl Settings {
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with(PREFIX) {
+            if name.to_string_lossy().starts_with(ENV_PREFIX) {
                 command.env_remove(name);
             }
         }
@@ -120,10 +120,10 @@ impl ProxyProcess {
 
     /// Waits for the ready line.
     pub fn await_ready(&mut self) {
-        let line = match self.stdout.recv_timeout(READY_WITHIN) {
+        let line = match self.stdout.recv_timeout(READY_TIMEOUT) {
             Ok(line) => line,
             Err(RecvTimeoutError::Timeout) => {
-                panic!("the proxy was not ready within {READY_WITHIN:?}")
+                panic!("the proxy was not ready within {READY_TIMEOUT:?}")
             }
             Err(RecvTimeoutError::Disconnected) => panic!("the proxy exited before it was ready"),
         };
@@ -146,14 +146,14 @@ impl ProxyProcess {
     }
 
     /// Sends a GET to the admin server, asserts status 200, and returns the headers and body.
-    pub fn page(&self, path: &str) -> String {
+    pub fn admin_get(&self, path: &str) -> String {
         let mut stream = TcpStream::connect(&self.admin).expect("connect to the admin port");
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).expect("write the request");
-        let answer = std::io::read_to_string(stream).expect("read the response as UTF-8");
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-        answer
+        let response = std::io::read_to_string(stream).expect("read the response as UTF-8");
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        response
     }
 
     /// Requests a graceful shutdown with SIGTERM.
@@ -186,7 +186,7 @@ impl Drop for ProxyProcess {
         self.kill();
         if std::thread::panicking() {
             let log = std::fs::read(&self.settings.log).unwrap_or_default();
-            let last = log.get(log.len().saturating_sub(LAST_WORDS)..).unwrap_or_default();
+            let last = log.get(log.len().saturating_sub(LOG_TAIL_BYTES)..).unwrap_or_default();
             eprintln!("the end of the proxy's log:\n{}", String::from_utf8_lossy(last));
         }
     }
@@ -201,18 +201,18 @@ fn spawn(settings: &Settings) -> (Child, Receiver<String>) {
         .spawn()
         .expect("start the proxy binary");
     let stdout = child.stdout.take().expect("stdout is piped");
-    (child, lines(stdout))
+    (child, stream_lines(stdout))
 }
 
 /// Streams the lines of `stdout`. The channel disconnects at EOF.
-fn lines(stdout: ChildStdout) -> Receiver<String> {
-    let (tell, told) = channel();
+fn stream_lines(stdout: ChildStdout) -> Receiver<String> {
+    let (sender, receiver) = channel();
     std::thread::spawn(move || {
         let lines = BufReader::new(stdout).lines();
         // Sending fails once the `ProxyProcess` has been dropped.
-        lines.map_while(Result::ok).try_for_each(|line| tell.send(line)).unwrap_or_default();
+        lines.map_while(Result::ok).try_for_each(|line| sender.send(line)).unwrap_or_default();
     });
-    told
+    receiver
 }
 
 /// The two addresses of `ready namesrv=IP:PORT admin=IP:PORT`.

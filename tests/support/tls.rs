@@ -19,7 +19,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// A test certificate authority. `file` contains its certificate.
-pub struct Authority {
+pub struct TestCa {
     pub file: PathBuf,
     name: String,
     cert: Certificate,
@@ -28,12 +28,12 @@ pub struct Authority {
 
 /// The paths of a certificate and its private key.
 #[derive(Debug, Clone)]
-pub struct Papers {
+pub struct CertFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
 }
 
-impl Authority {
+impl TestCa {
     pub fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -46,28 +46,33 @@ impl Authority {
     }
 
     /// Issues a certificate for `host`.
-    pub fn papers(&self, host: &str) -> Papers {
-        self.vouch(host, host, |_| ())
+    pub fn issue(&self, host: &str) -> CertFiles {
+        self.issue_with(host, host, |_| ())
     }
 
     /// Issues an expired certificate for `host`.
-    pub fn expired_papers(&self, host: &str) -> Papers {
-        self.vouch(&format!("expired-{host}"), host, |params| {
+    pub fn issue_expired(&self, host: &str) -> CertFiles {
+        self.issue_with(&format!("expired-{host}"), host, |params| {
             params.not_before = date_time_ymd(1999, 1, 1);
             params.not_after = date_time_ymd(2000, 1, 1);
         })
     }
 
-    fn vouch(&self, name: &str, host: &str, change: impl Fn(&mut CertificateParams)) -> Papers {
+    fn issue_with(
+        &self,
+        name: &str,
+        host: &str,
+        change: impl Fn(&mut CertificateParams),
+    ) -> CertFiles {
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         change(&mut params);
         let key = KeyPair::generate().unwrap();
         let cert = params.signed_by(&key, &self.cert, &self.key).unwrap();
         let file = |what| self.file.with_file_name(format!("{}-{name}.{what}.pem", self.name));
-        let papers = Papers { cert: file("cert"), key: file("key") };
-        fs::write(&papers.cert, cert.pem()).unwrap();
-        fs::write(&papers.key, key.serialize_pem()).unwrap();
-        papers
+        let cert_files = CertFiles { cert: file("cert"), key: file("key") };
+        fs::write(&cert_files.cert, cert.pem()).unwrap();
+        fs::write(&cert_files.key, key.serialize_pem()).unwrap();
+        cert_files
     }
 
     fn roots(&self) -> RootCertStore {
@@ -79,12 +84,16 @@ impl Authority {
     /// Starts a tunnel that accepts plaintext and connects to `to` over TLS, and returns its
     /// address. It trusts only this CA and presents `cert_files`, if given, as its client
     /// certificate.
-    pub async fn encrypting(&self, to: SocketAddr, papers: Option<&Papers>) -> SocketAddr {
+    pub async fn encrypting_tunnel(
+        &self,
+        to: SocketAddr,
+        cert_files: Option<&CertFiles>,
+    ) -> SocketAddr {
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(self.roots());
-        let config = match papers.map(Papers::read) {
+        let config = match cert_files.map(CertFiles::read) {
             Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
             None => builder.with_no_client_auth(),
         };
@@ -102,18 +111,23 @@ impl Authority {
 
     /// Starts a tunnel that accepts TLS and connects to `to` in plaintext, and returns its address.
     /// With `require_client_cert`, clients must present a certificate issued by this CA.
-    pub async fn decrypting(&self, papers: &Papers, asks: bool, to: SocketAddr) -> SocketAddr {
+    pub async fn decrypting_tunnel(
+        &self,
+        cert_files: &CertFiles,
+        require_client_cert: bool,
+        to: SocketAddr,
+    ) -> SocketAddr {
         let provider = Arc::new(default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .unwrap();
         let roots = Arc::new(self.roots());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
-        let builder = match asks {
+        let builder = match require_client_cert {
             true => builder.with_client_cert_verifier(verifier.unwrap()),
             false => builder.with_no_client_auth(),
         };
-        let (chain, key) = papers.read();
+        let (chain, key) = cert_files.read();
         let acceptor = TlsAcceptor::from(Arc::new(builder.with_single_cert(chain, key).unwrap()));
         tunnel(move |socket| {
             let acceptor = acceptor.clone();
@@ -126,7 +140,7 @@ impl Authority {
     }
 }
 
-impl Papers {
+impl CertFiles {
     fn read(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         let chain = CertificateDer::pem_file_iter(&self.cert).unwrap();
         (chain.map(Result::unwrap).collect(), PrivateKeyDer::from_pem_file(&self.key).unwrap())
@@ -142,7 +156,7 @@ async fn join(
 
 /// Listens on a free port and runs `handler` for each connection. An error closes only that
 /// connection.
-async fn tunnel<F>(carry: impl Fn(TcpStream) -> F + Send + 'static) -> SocketAddr
+async fn tunnel<F>(handler: impl Fn(TcpStream) -> F + Send + 'static) -> SocketAddr
 where
     F: Future<Output = std::io::Result<()>> + Send + 'static,
 {
@@ -150,7 +164,7 @@ where
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
-            tokio::spawn(carry(socket));
+            tokio::spawn(handler(socket));
         }
     });
     address

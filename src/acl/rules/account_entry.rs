@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::acl::ip_whitelist::{Addresses, java_trim};
+use crate::acl::ip_whitelist::{IpWhitelist, java_trim};
 use crate::acl::signature::Secret;
 use crate::acl::yaml::{Node, Value};
 
@@ -12,25 +12,25 @@ const MIN_CREDENTIAL_LEN: usize = 7;
 pub(super) const RETRY_PREFIX: &str = "%RETRY%";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum AclAction {
     Publish,
     Subscribe,
 }
 
-type Permission = &'static [Action];
+type AllowedActions = &'static [AclAction];
 
 #[derive(Debug)]
-pub(super) struct Definition {
+pub(super) struct AccountDefinition {
     pub(super) access_key: String,
     pub(super) secret: Secret,
-    pub(super) white_list: Addresses,
+    pub(super) whitelist: IpWhitelist,
     is_admin: bool,
-    default_topic: Permission,
-    default_group: Permission,
-    resources: HashMap<String, Permission>,
+    default_topic: AllowedActions,
+    default_group: AllowedActions,
+    resources: HashMap<String, AllowedActions>,
 }
 
-impl Definition {
+impl AccountDefinition {
     /// Errors and warnings begin with the line number.
     pub(super) fn read(account: &Node, warnings: &mut Vec<String>) -> Result<Self, String> {
         let access_key = credential(account, "accessKey")?;
@@ -45,7 +45,7 @@ impl Definition {
                         "line {line}: {text:?} is not NAME=PUB, SUB, PUB|SUB or DENY"
                     ));
                 };
-                let (name, granted) = (java_trim(name), permission(value, line, warnings));
+                let (name, granted) = (java_trim(name), parse_permission(value, line, warnings));
                 let earlier = resources.insert(format!("{prefix}{name}"), granted);
                 if earlier.is_some_and(|earlier| earlier != granted) {
                     warnings.push(format!(
@@ -56,22 +56,22 @@ impl Definition {
             }
         }
         let mut default = |name| match field(account, name)? {
-            Some(node) => node.text().map(|text| permission(text, node.line, warnings)),
-            None => Ok(Permission::default()),
+            Some(node) => node.text().map(|text| parse_permission(text, node.line, warnings)),
+            None => Ok(AllowedActions::default()),
         };
         Ok(Self {
             access_key,
             secret,
             default_topic: default("defaultTopicPerm")?,
             default_group: default("defaultGroupPerm")?,
-            is_admin: field(account, "admin")?.map_or(Ok(false), boolean)?,
-            white_list: field(account, "whiteRemoteAddress")?
-                .map_or(Ok(Addresses::Nobody), |node| white_list(node, warnings))?,
+            is_admin: field(account, "admin")?.map_or(Ok(false), parse_bool)?,
+            whitelist: field(account, "whiteRemoteAddress")?
+                .map_or(Ok(IpWhitelist::Empty), |node| parse_whitelist(node, warnings))?,
             resources,
         })
     }
 
-    pub(super) fn allows(&self, action: Action, resource: &str) -> bool {
+    pub(super) fn allows(&self, action: AclAction, resource: &str) -> bool {
         // An admin with any topicPerms or groupPerms is checked like every other account.
         if self.is_admin && self.resources.is_empty() {
             return true;
@@ -84,7 +84,7 @@ impl Definition {
 
 /// Brokers bind accounts with fastjson, which ignores case, `_` and `-` in field names.
 fn field<'a>(account: &'a Node, name: &str) -> Result<Option<&'a Node>, String> {
-    let Value::Table(members) = &account.value else { return Ok(None) };
+    let Value::Mapping(members) = &account.value else { return Ok(None) };
     let mut matches = members.iter().rev().filter(|(spelling, _)| {
         let bare = spelling.strip_prefix("is").filter(|_| name == "admin").unwrap_or(spelling);
         bare.replace(['_', '-'], "").eq_ignore_ascii_case(name)
@@ -116,11 +116,11 @@ fn credential(account: &Node, name: &str) -> Result<String, String> {
     }
 }
 
-fn permission(text: &str, line: usize, warnings: &mut Vec<String>) -> Permission {
+fn parse_permission(text: &str, line: usize, warnings: &mut Vec<String>) -> AllowedActions {
     match java_trim(text) {
-        "PUB" => &[Action::Publish],
-        "SUB" => &[Action::Subscribe],
-        "PUB|SUB" | "SUB|PUB" => &[Action::Publish, Action::Subscribe],
+        "PUB" => &[AclAction::Publish],
+        "SUB" => &[AclAction::Subscribe],
+        "PUB|SUB" | "SUB|PUB" => &[AclAction::Publish, AclAction::Subscribe],
         "DENY" | "" => &[],
         other => {
             warnings.push(format!(
@@ -133,7 +133,7 @@ fn permission(text: &str, line: usize, warnings: &mut Vec<String>) -> Permission
 }
 
 /// Returns true for any value that YAML 1.1 or fastjson treats as true.
-fn boolean(node: &Node) -> Result<bool, String> {
+fn parse_bool(node: &Node) -> Result<bool, String> {
     let text = node.text()?;
     let is_plain = matches!(node.value, Value::Text { is_quoted: false, .. });
     Ok(text.eq_ignore_ascii_case("true")
@@ -141,16 +141,19 @@ fn boolean(node: &Node) -> Result<bool, String> {
         || (is_plain && ["yes", "Yes", "YES", "on", "On", "ON"].contains(&text)))
 }
 
-pub(super) fn white_list(node: &Node, warnings: &mut Vec<String>) -> Result<Addresses, String> {
+pub(super) fn parse_whitelist(
+    node: &Node,
+    warnings: &mut Vec<String>,
+) -> Result<IpWhitelist, String> {
     let (text, line) = (node.text()?, node.line);
-    let (mut addresses, mut warning) = Addresses::parse(text).ok_or_else(|| {
+    let (mut addresses, mut warning) = IpWhitelist::parse(text).ok_or_else(|| {
         format!(
             "line {line}: {text:?} is not an address, list or range; brokers accept forms such as \
              10.0.0.1, 10.0.0.{{1,2}}, 10.0.0.1-20 and 10.0.*.*, but no host names or CIDR"
         )
     })?;
     if node.is_converted() {
-        addresses = Addresses::Nobody;
+        addresses = IpWhitelist::Empty;
         warning = Some("is ignored because brokers read it as a base-60 number; put it in quotes");
     }
     warnings.extend(warning.map(|warning| format!("line {line}: whitelist {text:?} {warning}")));

@@ -1,11 +1,11 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::acl::Account as Own;
+use crate::acl::ProxyAccount;
 use crate::acl::signature::Secret;
 
 /// Based on the sample `plain_acl.yml` that ships with a broker.
-const STOCK: &str = "
+const SAMPLE_ACL: &str = "
 globalWhiteRemoteAddresses:
   - 10.10.103.*
   - 192.168.0.*
@@ -32,8 +32,8 @@ accounts:
     admin: true
 ";
 
-fn rules(text: &str) -> Result<Rules, String> {
-    let mut rules = Rules::default();
+fn rules(text: &str) -> Result<AclRules, String> {
+    let mut rules = AclRules::default();
     rules.add(Path::new("a.yml"), text).map(|_| rules)
 }
 
@@ -46,41 +46,44 @@ fn signed(topic: &str, key: &str, secret: &str) -> Command {
 }
 
 #[test]
-fn it_judges_as_a_broker_does() {
-    let rules = rules(STOCK).unwrap();
-    let judge = |send: &Command, from: &str| rules.judge(send, from.parse().unwrap());
+fn authorizes_like_a_broker() {
+    let rules = rules(SAMPLE_ACL).unwrap();
+    let authorize = |send: &Command, from: &str| rules.authorize(send, from.parse().unwrap());
     let unsigned = Command::request(310, &[("b", "topicB")], Bytes::new());
-    assert_eq!(judge(&unsigned, "192.168.0.7"), Ok(By::Address));
-    assert_eq!(judge(&unsigned, "1.2.3.4"), Err("No accessKey is configured".to_owned()));
+    assert_eq!(authorize(&unsigned, "192.168.0.7"), Ok(AuthMethod::Address));
+    assert_eq!(authorize(&unsigned, "1.2.3.4"), Err("No accessKey is configured".to_owned()));
     for (topic, key, secret, verdict) in [
-        ("topicB", "RocketMQ", "12345678", Ok(By::Signature)),
+        ("topicB", "RocketMQ", "12345678", Ok(AuthMethod::Signature)),
         ("topicA", "RocketMQ", "12345678", Err("No default permission for topicA")),
         ("topicC", "RocketMQ", "12345678", Err("No default permission for topicC")),
         ("other", "RocketMQ", "12345678", Err("No default permission for other")),
         ("topicB", "RocketMQ", "1234567", Err("Check signature failed for accessKey=RocketMQ")),
         ("topicB", "Rocket", "12345678", Err("No acl config for Rocket")),
-        ("other", "rocketmq2", "12345678", Ok(By::Signature)),
+        ("other", "rocketmq2", "12345678", Ok(AuthMethod::Signature)),
     ] {
         let verdict = verdict.map_err(str::to_owned);
-        assert_eq!(judge(&signed(topic, key, secret), "1.2.3.4"), verdict, "{topic} {key}");
+        assert_eq!(authorize(&signed(topic, key, secret), "1.2.3.4"), verdict, "{topic} {key}");
     }
-    assert_eq!(judge(&signed("x", "rocketmq2", "wrong"), "192.168.1.9"), Ok(By::Address));
+    assert_eq!(
+        authorize(&signed("x", "rocketmq2", "wrong"), "192.168.1.9"),
+        Ok(AuthMethod::Address)
+    );
     let mut changed = signed("topicB", "RocketMQ", "12345678");
     changed.body = Bytes::from_static(b"Body");
-    assert!(judge(&changed, "1.2.3.4").unwrap_err().starts_with("Check signature"));
+    assert!(authorize(&changed, "1.2.3.4").unwrap_err().starts_with("Check signature"));
 }
 
 #[test]
-fn may_publish_tells_denied_from_unlisted() {
-    let rules = rules(STOCK).unwrap();
+fn may_publish_distinguishes_denied_from_unlisted() {
+    let rules = rules(SAMPLE_ACL).unwrap();
     assert_eq!(rules.may_publish("RocketMQ", b"topicB"), Some(true));
     assert_eq!(rules.may_publish("RocketMQ", b"topicC"), Some(false));
     assert_eq!(rules.may_publish("unlisted", b"topicB"), None);
 }
 
 #[test]
-fn whoever_asks_for_something_else_is_known_by_the_signature_alone() {
-    let rules = rules(STOCK).unwrap();
+fn identifies_requests_without_checking_a_topic() {
+    let rules = rules(SAMPLE_ACL).unwrap();
     let is_known = |key: &str, secret: &str, from: &str| {
         let mut commit = Command::request(37, &[("commitLogOffset", "7")], Bytes::new());
         Secret::new(secret).sign(key, &mut commit);
@@ -97,10 +100,10 @@ fn whoever_asks_for_something_else_is_known_by_the_signature_alone() {
 }
 
 #[test]
-fn files_are_read_as_people_write_them() {
+fn accepts_common_yaml_variations() {
     let account = |text: &str| {
         let rules = rules(text).unwrap_or_else(|why| panic!("{why}: {text}"));
-        rules.judge(&signed("T", "shop-orders", "12345678"), "1.2.3.4".parse().unwrap())
+        rules.authorize(&signed("T", "shop-orders", "12345678"), "1.2.3.4".parse().unwrap())
     };
     let plain =
         "accounts:\n- accessKey: shop-orders\n  secretKey: 12345678\n  defaultTopicPerm: PUB\n";
@@ -113,14 +116,14 @@ fn files_are_read_as_people_write_them() {
         format!("# ours\n\nglobalWhiteRemoteAddresses:\n{plain}dataVersion: [{{counter: 1}}]\n"),
         "accounts: [{accessKey: shop-orders, secretKey: 12345678, admin: true}]".to_owned(),
     ] {
-        assert_eq!(account(&text), Ok(By::Signature), "{text}");
+        assert_eq!(account(&text), Ok(AuthMethod::Signature), "{text}");
     }
     assert!(rules("").unwrap().accounts.is_empty());
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_line() {
-    for (text, line, words) in [
+fn errors_include_the_line_number() {
+    for (text, line, expected) in [
         ("accounts:\n\t- accessKey: shop-orders", 2, ""),
         ("accounts:\n- accessKey: short\n  secretKey: 12345678", 2, "shorter than 7"),
         ("accounts:\n- accessKey: shop-orders", 2, "secretKey is missing"),
@@ -133,31 +136,32 @@ fn what_is_wrong_is_said_with_its_line() {
         ("accounts: []\n\0", 2, "NUL"),
         ("- accessKey: shop-orders", 1, "expected accounts"),
         ("accounts: &a [*a]", 1, "itself"),
-        (&shop("groupPerms: [G]"), 2, "NAME=PUB"),
-        (&shop("topicPerms: [T=PUB=SUB]"), 2, "NAME=PUB"),
-        (&shop("topicPerms: [], topic_perms: []"), 2, "same field"),
-        (&shop("secretKey: 密码密码"), 2, "shorter than 7"),
+        (&account_file("groupPerms: [G]"), 2, "NAME=PUB"),
+        (&account_file("topicPerms: [T=PUB=SUB]"), 2, "NAME=PUB"),
+        (&account_file("topicPerms: [], topic_perms: []"), 2, "same field"),
+        (&account_file("secretKey: 密码密码"), 2, "shorter than 7"),
     ] {
         let why = rules(text).unwrap_err();
-        assert!(why.contains(&format!("line {line}")) && why.contains(words), "{why}: {text}");
+        assert!(why.contains(&format!("line {line}")) && why.contains(expected), "{why}: {text}");
         assert!(!why.contains("12e45678") && !why.contains("01234567"), "leaked a secret: {why}");
     }
 }
 
 #[test]
-fn the_folder_of_a_broker_is_read_whole() {
+fn reads_all_acl_files_in_the_conf_directory() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(Rules::read(dir.path()).unwrap_err().to_string().contains("plain_acl.yml"));
+    assert!(AclRules::read(dir.path()).unwrap_err().to_string().contains("plain_acl.yml"));
     let account =
         |secret: &str| format!("accounts:\n- accessKey: shop-orders\n  secretKey: {secret}\n");
     fs::create_dir_all(dir.path().join("acl/team")).unwrap();
     fs::write(dir.path().join("plain_acl.yml"), account("later-one")).unwrap();
     fs::write(dir.path().join("acl/team/a.yaml"), account("first-one")).unwrap();
     fs::write(dir.path().join("acl/notes.txt"), "no: [rules").unwrap();
-    let rules = Rules::read(dir.path()).unwrap();
-    let judge = |secret| rules.judge(&signed("T", "shop-orders", secret), [1, 2, 3, 4].into());
-    assert!(judge("first-one").unwrap_err().starts_with("Check signature"));
-    assert!(judge("later-one").unwrap_err().starts_with("Check signature"));
+    let rules = AclRules::read(dir.path()).unwrap();
+    let authorize =
+        |secret| rules.authorize(&signed("T", "shop-orders", secret), [1, 2, 3, 4].into());
+    assert!(authorize("first-one").unwrap_err().starts_with("Check signature"));
+    assert!(authorize("later-one").unwrap_err().starts_with("Check signature"));
 }
 
 #[test]
@@ -166,52 +170,54 @@ fn each_file_that_brokers_read_is_listed_once() {
     let acl = dir.path().join("acl");
     for folder in ["..data", "old.yml"] {
         fs::create_dir_all(acl.join(folder)).unwrap();
-        fs::write(acl.join(folder).join("a.yml"), STOCK).unwrap();
+        fs::write(acl.join(folder).join("a.yml"), SAMPLE_ACL).unwrap();
     }
     std::os::unix::fs::symlink("..data/a.yml", acl.join("a.yml")).unwrap();
     std::os::unix::fs::symlink(".", acl.join("loop")).unwrap();
-    assert_eq!(files(dir.path()), [acl.join("a.yml")]);
+    assert_eq!(list_files(dir.path()), [acl.join("a.yml")]);
 }
 
 #[test]
 fn an_unreadable_directory_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("plain_acl.yml"), STOCK).unwrap();
+    fs::write(dir.path().join("plain_acl.yml"), SAMPLE_ACL).unwrap();
     std::os::unix::fs::symlink("acl", dir.path().join("acl")).unwrap();
-    assert!(Rules::read(dir.path()).unwrap_err().to_string().contains("/acl: "));
+    assert!(AclRules::read(dir.path()).unwrap_err().to_string().contains("/acl: "));
 }
 
 /// A file that defines the account `shop-orders` once for each `;`-separated set of fields.
-fn shop(definitions: &str) -> String {
+fn account_file(definitions: &str) -> String {
     definitions.split(';').fold("accounts:\n".to_owned(), |file, fields| {
         format!("{file}- {{accessKey: shop-orders, secretKey: 12345678, {fields}}}\n")
     })
 }
 
 fn warnings(text: &str) -> Vec<String> {
-    Rules::default().add(Path::new("a.yml"), text).unwrap()
+    AclRules::default().add(Path::new("a.yml"), text).unwrap()
 }
 
 #[test]
 fn a_duplicate_key_gets_only_what_every_definition_grants() {
     let (publish, listed) = ("defaultTopicPerm: PUB", "whiteRemoteAddress: 1.2.3.*");
     for (one, other, expected) in [
-        (publish, "topicPerms: [T=PUB]", Some(By::Signature)),
+        (publish, "topicPerms: [T=PUB]", Some(AuthMethod::Signature)),
         (publish, "defaultTopicPerm: SUB", None),
         (publish, "admin: true, secretKey: another", None),
         ("admin: true", "admin: false", None),
-        (listed, "whiteRemoteAddress: 1.2.3.4", Some(By::Address)),
+        (listed, "whiteRemoteAddress: 1.2.3.4", Some(AuthMethod::Address)),
         (listed, "whiteRemoteAddress: 1.2.3.5", None),
     ] {
-        for text in [shop(&format!("{one};{other}")), shop(&format!("{other};{one}"))] {
+        for text in
+            [account_file(&format!("{one};{other}")), account_file(&format!("{other};{one}"))]
+        {
             let send = signed("T", "shop-orders", "12345678");
-            let verdict = rules(&text).unwrap().judge(&send, [1, 2, 3, 4].into());
+            let verdict = rules(&text).unwrap().authorize(&send, [1, 2, 3, 4].into());
             assert_eq!(verdict.ok(), expected, "{text}");
             let start = "line 3: accessKey shop-orders is also defined in a.yml line 2";
             assert!(warnings(&text)[0].starts_with(start));
         }
     }
-    assert!(warnings(STOCK).is_empty());
+    assert!(warnings(SAMPLE_ACL).is_empty());
 }
 
 #[test]
@@ -238,7 +244,7 @@ fn permissions_are_read_as_brokers_read_them() {
         ("whiteRemoteAddress: 1:2:3:4:5:6:7:8", false, true),
         ("whiteRemoteAddress: 0:0:0:0:0:0:0:1", false, false),
     ] {
-        let text = shop(fields);
+        let text = account_file(fields);
         let granted = rules(&text).unwrap().may_publish("shop-orders", b"T");
         assert_eq!((granted, !warnings(&text).is_empty()), (Some(may_publish), warns), "{fields}");
     }
@@ -257,14 +263,15 @@ fn retry_topics_and_queries_need_their_own_permissions() {
     ] {
         let mut request = request.clone();
         Secret::new("12345678").sign("shop-orders", &mut request);
-        let verdict = rules(&shop(fields)).unwrap().judge(&request, [1, 2, 3, 4].into());
+        let verdict =
+            rules(&account_file(fields)).unwrap().authorize(&request, [1, 2, 3, 4].into());
         assert_eq!(verdict.is_ok(), is_allowed, "{fields}");
     }
 }
 
 #[test]
 fn only_secrets_that_brokers_convert_need_quotes() {
-    let read = |secret| rules(&shop(&format!("secretKey: {secret}")));
+    let read = |secret| rules(&account_file(&format!("secretKey: {secret}")));
     for secret in
         ["0b3f9a77c1", "0xsecret1", "1234-5678", "1.2.3.4.5", "-1234567", "!!str 01234567"]
     {
@@ -288,7 +295,7 @@ fn alias_expansion_is_bounded() {
 
 #[test]
 fn utf_16_is_decoded_and_other_encodings_are_reported() {
-    let text = format!("\u{feff}{STOCK}");
+    let text = format!("\u{feff}{SAMPLE_ACL}");
     for encode in [u16::to_le_bytes, u16::to_be_bytes] {
         assert_eq!(
             decode(&text.encode_utf16().flat_map(encode).collect::<Vec<_>>()).unwrap(),
@@ -299,19 +306,19 @@ fn utf_16_is_decoded_and_other_encodings_are_reported() {
 }
 
 #[test]
-fn the_proxys_own_secret_stands_alone_in_its_file() {
+fn secret_file_must_contain_only_the_secret() {
     let file = tempfile::NamedTempFile::new().unwrap();
     for text in ["a-secret-of-ours", "a-secret-of-ours\n", "\u{feff}a-secret-of-ours\r\n"] {
         fs::write(file.path(), text).unwrap();
-        let own = Own::read("timer-proxy", file.path()).unwrap();
+        let account = ProxyAccount::read("timer-proxy", file.path()).unwrap();
         let mut send = signed("T", "shop-orders", "12345678");
-        own.sign(&mut send, crate::acl::Grant::for_operator());
+        account.sign(&mut send, crate::acl::Grant::for_operator());
         let signature = send.header.ext.get(SIGNATURE).unwrap().clone();
-        assert!(Secret::new("a-secret-of-ours").has_signed(&send, &signature));
-        assert!(!format!("{own:?}").contains("secret-of"), "{own:?}");
+        assert!(Secret::new("a-secret-of-ours").verify(&send, &signature));
+        assert!(!format!("{account:?}").contains("secret-of"), "{account:?}");
     }
     for text in ["", "\n", "two words", "secretKey: x"] {
         fs::write(file.path(), text).unwrap();
-        assert!(Own::read("timer-proxy", file.path()).is_err(), "{text}");
+        assert!(ProxyAccount::read("timer-proxy", file.path()).is_err(), "{text}");
     }
 }

@@ -6,9 +6,9 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use super::extract::{Call, Caller, bounded, parse_body, time_range};
-use super::messages::{by_key, by_name, find_here};
-use super::{Api, Reply, Services};
+use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
+use super::messages::{by_key, by_name, find_local};
+use super::{AdminServices, Api, Reply};
 use crate::api::changes::{
     CancelRangeQuery, ChangeByKeyQuery, Changed, Outcome, Recalled, Reschedule, Time,
 };
@@ -27,7 +27,7 @@ const MAX_NAMES: usize = 100_000;
 pub(crate) async fn cancel_one(
     State(api): Api,
     Path(name): Path<String>,
-    call: Call,
+    call: ApiCall,
 ) -> Reply<Changed> {
     call.query::<NoQuery>()?;
     change(&api, &by_name(&api, &name, &call)?, Operation::Cancel, None, call).await
@@ -36,7 +36,7 @@ pub(crate) async fn cancel_one(
 pub(crate) async fn reschedule_one(
     State(api): Api,
     Path(name): Path<String>,
-    mut call: Call,
+    mut call: ApiCall,
     body: Bytes,
 ) -> Reply<Changed> {
     call.query::<NoQuery>()?;
@@ -44,18 +44,22 @@ pub(crate) async fn reschedule_one(
     change(&api, &by_name(&api, &name, &call)?, operation, None, call).await
 }
 
-pub(crate) async fn cancel(State(api): Api, call: Call) -> Reply<Changed> {
-    if !call.has("key") && (call.has("from") || call.has("to")) {
+pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
+    if !call.has_param("key") && (call.has_param("from") || call.has_param("to")) {
         return cancel_range(&api, call).await;
     }
     change_by_key(&api, Operation::Cancel, call).await
 }
 
-pub(crate) async fn reschedule(State(api): Api, mut call: Call, body: Bytes) -> Reply<Changed> {
+pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
     change_by_key(&api, new_due_time(&api, &body, &mut call)?, call).await
 }
 
-fn new_due_time(api: &Services, body: &Bytes, call: &mut Call) -> Result<Operation, Problem> {
+fn new_due_time(
+    api: &AdminServices,
+    body: &Bytes,
+    call: &mut ApiCall,
+) -> Result<Operation, Problem> {
     let text = match parse_body::<Reschedule>(body, r#"{"due": "30m"}"#)?.due {
         Time::Text(text) => text,
         Time::Millis(at_ms) => at_ms.to_string(),
@@ -87,18 +91,22 @@ fn new_due_time(api: &Services, body: &Bytes, call: &mut Call) -> Result<Operati
 }
 
 async fn change(
-    api: &Services,
+    api: &AdminServices,
     selector: &Selector,
     operation: Operation,
     expect: Option<usize>,
-    mut call: Call,
+    mut call: ApiCall,
 ) -> Reply<Changed> {
     let local = || async { Ok(api.timers.change(selector, operation, expect).await?) };
     let changed = call.peers.change(&call.request, local).await?;
     finish(changed, &call)
 }
 
-async fn change_by_key(api: &Services, operation: Operation, mut call: Call) -> Reply<Changed> {
+async fn change_by_key(
+    api: &AdminServices,
+    operation: Operation,
+    mut call: ApiCall,
+) -> Reply<Changed> {
     let query: ChangeByKeyQuery = call.query()?;
     let expect = query.expect.map(|it| bounded("expect", it, 0..=MAX_MESSAGES)).transpose()?;
     let selector = by_key(Some(query.topic.clone()), query.key.clone(), query.tag.clone())?;
@@ -111,7 +119,7 @@ async fn change_by_key(api: &Services, operation: Operation, mut call: Call) -> 
         .peers
         .gather(
             &Request::get(path::TIMERS).query(&expecting(None)),
-            find_here(api, &selector, false),
+            find_local(api, &selector, false),
         )
         .await;
     let held = |found: &Messages| found.messages.iter().filter(|it| it.state.is_held()).count();
@@ -129,7 +137,7 @@ async fn change_by_key(api: &Services, operation: Operation, mut call: Call) -> 
     finish(changed.merge()?, &call)
 }
 
-async fn cancel_range(api: &Services, mut call: Call) -> Reply<Changed> {
+async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {
     let query: CancelRangeQuery = call.query()?;
     let due_ms = time_range(query.from.as_deref(), query.to.as_deref(), api.timers.now_ms())?;
     let filter = Filter { topic: Some(query.topic.clone().into()), due_ms };
@@ -155,7 +163,7 @@ async fn cancel_range(api: &Services, mut call: Call) -> Reply<Changed> {
 }
 
 /// Finalizes the response, unless the caller is a peer that merges it with others first.
-fn finish(mut merged: Merged<Changed>, call: &Call) -> Reply<Changed> {
+fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
     if call.caller == Caller::Peer {
         return Ok(Json(merged));
     }
@@ -166,8 +174,9 @@ fn finish(mut merged: Merged<Changed>, call: &Call) -> Reply<Changed> {
         match results.transferred.first() {
             Some(_) if call.peers.has_peers() => {}
             Some(it) => {
-                let detail =
-                    timers::State::Transferred(it.to.clone()).explanation().unwrap_or_default();
+                let detail = timers::TimerState::Transferred(it.to.clone())
+                    .explanation()
+                    .unwrap_or_default();
                 return Err(Problem::new(StatusCode::NOT_FOUND, detail));
             }
             None if is_partial => {
@@ -192,7 +201,7 @@ fn finish(mut merged: Merged<Changed>, call: &Call) -> Reply<Changed> {
 /// Bulk cancel: the request has one id or key per line, the response one outcome per line.
 pub(crate) async fn cancel_many(
     State(api): Api,
-    mut call: Call,
+    mut call: ApiCall,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let OptionalTopicQuery { topic } = call.query()?;
@@ -250,7 +259,7 @@ fn parse_names(body: &[u8]) -> Result<Vec<&str>, Problem> {
 /// Handles a client's recall that another proxy has forwarded.
 pub(crate) async fn recall(
     State(api): Api,
-    call: Call,
+    call: ApiCall,
     body: Bytes,
 ) -> Result<Json<Recalled>, Problem> {
     if !call.is_forwarded() {

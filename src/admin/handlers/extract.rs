@@ -11,7 +11,7 @@ use axum::http::Uri;
 use axum::http::request::Parts;
 use serde::de::DeserializeOwned;
 
-use super::{Reply, Services};
+use super::{AdminServices, Reply};
 use crate::admin::auth::bearer_token;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
@@ -35,7 +35,7 @@ pub(super) enum Caller {
 }
 
 /// An incoming request, with the context needed to forward it to the peers.
-pub(crate) struct Call {
+pub(crate) struct ApiCall {
     pub(super) caller: Caller,
     pub(super) token: Option<String>,
     pub(super) peers: FanOut,
@@ -44,12 +44,12 @@ pub(crate) struct Call {
     uri: Uri,
 }
 
-impl FromRequestParts<Arc<Services>> for Call {
+impl FromRequestParts<Arc<AdminServices>> for ApiCall {
     type Rejection = Infallible;
 
     async fn from_request_parts(
         parts: &mut Parts,
-        api: &Arc<Services>,
+        api: &Arc<AdminServices>,
     ) -> Result<Self, Infallible> {
         let caller = match parts.headers.get(header::PEER) {
             None => Caller::User,
@@ -68,12 +68,12 @@ impl FromRequestParts<Arc<Services>> for Call {
     }
 }
 
-impl Call {
+impl ApiCall {
     pub(super) fn is_forwarded(&self) -> bool {
         self.caller != Caller::User
     }
 
-    pub(super) fn has(&self, parameter: &str) -> bool {
+    pub(super) fn has_param(&self, parameter: &str) -> bool {
         form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes())
             .any(|(name, _)| name == parameter)
     }
@@ -83,7 +83,7 @@ impl Call {
     }
 
     /// Runs the request locally and on all peers, and merges the responses.
-    pub(super) async fn everywhere<T: Merge>(
+    pub(super) async fn run_on_all<T: Merge>(
         &mut self,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Reply<T> {
@@ -110,9 +110,12 @@ pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8], example: &str) -> Res
     parsed.map_err(|err| Problem::of("the body", format!("{err}; expected JSON such as {example}")))
 }
 
-fn invalid(whole: &str, err: &serde_path_to_error::Error<impl std::fmt::Display>) -> Problem {
+fn invalid(
+    default_field: &str,
+    err: &serde_path_to_error::Error<impl std::fmt::Display>,
+) -> Problem {
     Problem::of(
-        &err.path().iter().next().map_or_else(|| whole.to_owned(), ToString::to_string),
+        &err.path().iter().next().map_or_else(|| default_field.to_owned(), ToString::to_string),
         err.inner(),
     )
 }
@@ -146,11 +149,11 @@ pub(super) fn time_range(
 }
 
 /// Formats a bound of a parsed range so that peers of every release read the same time.
-pub(super) fn absolute(given: Option<&str>, at_ms: EpochMs) -> Option<String> {
+pub(super) fn absolute_time(given: Option<&str>, at_ms: EpochMs) -> Option<String> {
     given.map(|_| crate::config::times::stamp(at_ms))
 }
 
-pub(super) fn after(cursor: Option<&str>) -> Result<Option<Place>, Problem> {
+pub(super) fn parse_after(cursor: Option<&str>) -> Result<Option<Place>, Problem> {
     let parse = |text| {
         parse_cursor(text)
             .ok_or_else(|| Problem::of("after", "must be the \"next\" value of the previous page"))
@@ -164,7 +167,7 @@ mod tests {
     use crate::api::changes::ChangeByKeyQuery;
 
     #[test]
-    fn values_are_decoded_and_mistakes_are_named() {
+    fn decodes_values_and_names_invalid_parameters() {
         let query: ChangeByKeyQuery =
             parse_query("topic=%25RETRY%25a%2Fb&key=a+b&expect=7").unwrap();
         assert_eq!((&*query.topic, &*query.key, query.expect), ("%RETRY%a/b", "a b", Some(7)));

@@ -5,16 +5,16 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use super::extract::{Call, absolute, after, bounded, time_range};
-use super::{Api, Reply, Services};
+use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
+use super::{AdminServices, Api, Reply};
 use crate::api::NoQuery;
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, StateFilter};
 use crate::api::problem::Problem;
 use crate::store::Filter;
 use crate::timers::{MAX_MESSAGES, Selector, add_contents};
-use crate::util::background::aside;
+use crate::util::background::run_in_background;
 
-const DEFAULT_PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 const MAX_BODIES: usize = 100;
 
 pub(super) fn by_key(
@@ -30,7 +30,11 @@ pub(super) fn by_key(
     Ok(Selector::Key { topic, key, tag })
 }
 
-pub(super) fn by_name(api: &Services, name: &str, call: &Call) -> Result<Selector, Problem> {
+pub(super) fn by_name(
+    api: &AdminServices,
+    name: &str,
+    call: &ApiCall,
+) -> Result<Selector, Problem> {
     if name.trim().is_empty() {
         Err(Problem::of("id", "is empty"))
     } else {
@@ -38,24 +42,28 @@ pub(super) fn by_name(api: &Services, name: &str, call: &Call) -> Result<Selecto
     }
 }
 
-pub(crate) async fn show(State(api): Api, Path(name): Path<String>, call: Call) -> Reply<Messages> {
+pub(crate) async fn show(
+    State(api): Api,
+    Path(name): Path<String>,
+    call: ApiCall,
+) -> Reply<Messages> {
     let IdQuery { body } = call.query()?;
     find(&api, &by_name(&api, &name, &call)?, body, call).await
 }
 
 async fn find(
-    api: &Services,
+    api: &AdminServices,
     selector: &Selector,
     body: Option<bool>,
-    mut call: Call,
+    mut call: ApiCall,
 ) -> Reply<Messages> {
-    let mut found = call.everywhere(find_here(api, selector, body == Some(true))).await?;
+    let mut found = call.run_on_all(find_local(api, selector, body == Some(true))).await?;
     found.body.hide_former_owners();
     Ok(found)
 }
 
-pub(super) async fn find_here(
-    api: &Services,
+pub(super) async fn find_local(
+    api: &AdminServices,
     selector: &Selector,
     with_bodies: bool,
 ) -> Result<Messages, Problem> {
@@ -76,28 +84,30 @@ pub(super) async fn find_here(
     for (timer, message) in stored {
         api.timers
             .store
-            .whole(timer.local_id)
+            .find_with_body(timer.local_id)
             .await?
             .inspect(|held| add_contents(message, &held.hold));
     }
     Ok(Messages { by: Some(by), messages, ..Messages::default() })
 }
 
-pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Response, Problem> {
-    if call.has("key") {
+pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response, Problem> {
+    if call.has_param("key") {
         let KeyQuery { topic, key, tag, body } = call.query()?;
         return Ok(find(&api, &by_key(topic, key, tag)?, body, call).await.into_response());
     }
     let query: ListQuery = call.query()?;
     let (from, to) = (query.from.as_deref(), query.to.as_deref());
     let due_ms = time_range(from, to, api.timers.now_ms())?;
-    let (from, to) = (absolute(from, due_ms.start), absolute(to, due_ms.end));
+    let (from, to) = (absolute_time(from, due_ms.start), absolute_time(to, due_ms.end));
     call.request = call.request.query(&ListQuery { from, to, ..query.clone() });
-    let limit = bounded("limit", query.limit.unwrap_or(DEFAULT_PAGE), 1..=MAX_MESSAGES)?;
-    let (filter, after) =
-        (Filter { topic: query.topic.map(Into::into), due_ms }, after(query.after.as_deref())?);
+    let limit = bounded("limit", query.limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)?;
+    let (filter, after) = (
+        Filter { topic: query.topic.map(Into::into), due_ms },
+        parse_after(query.after.as_deref())?,
+    );
     let mut page = call
-        .everywhere(async { Ok(api.status.list(query.state, filter, after, limit).await?) })
+        .run_on_all(async { Ok(api.status.list(query.state, filter, after, limit).await?) })
         .await?;
     // Encoding thousands of messages would block the threads that relay traffic.
     let respond = move || {
@@ -107,19 +117,21 @@ pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Response, Pr
         );
         page.into_response()
     };
-    aside(respond).await.map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))
+    run_in_background(respond)
+        .await
+        .map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))
 }
 
-pub(crate) async fn parked(State(api): Api, mut call: Call) -> Reply<Messages> {
+pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
     call.query::<NoQuery>()?;
     let local = async {
         let page = api
             .status
-            .list(Some(StateFilter::Parked), Filter::default(), None, DEFAULT_PAGE)
+            .list(Some(StateFilter::Parked), Filter::default(), None, DEFAULT_PAGE_SIZE)
             .await?;
         Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
     };
-    let Json(mut page) = call.everywhere(local).await?;
-    page.body.paginate(DEFAULT_PAGE, false);
+    let Json(mut page) = call.run_on_all(local).await?;
+    page.body.paginate(DEFAULT_PAGE_SIZE, false);
     Ok(Json(page))
 }

@@ -5,9 +5,9 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::extract::{Call, parse_body};
-use super::{Api, Reply, Services};
-use crate::admin::auth::Who;
+use super::extract::{ApiCall, parse_body};
+use super::{AdminServices, Api, Reply};
+use crate::admin::auth::Principal;
 use crate::api::NoQuery;
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
@@ -15,19 +15,19 @@ use crate::api::overrides::{
 };
 use crate::api::problem::Problem;
 use crate::config::times::{parse_time, stamp};
-use crate::dispatch::overrides::{Override, Pause, Steering};
+use crate::dispatch::overrides::{Override, Overrides, Pause};
 
 const DEFAULT_PAUSE: &str = "1h";
 const MAX_RATE: u32 = 1_000_000;
 const MAX_NAME_BYTES: usize = 255;
 const MAX_REASON_BYTES: usize = 4_096;
 
-async fn set(api: &Services, name: &str, value: Override) -> Result<(), Problem> {
+async fn set(api: &AdminServices, name: &str, value: Override) -> Result<(), Problem> {
     let (name, now_ms) = (name.to_owned(), api.timers.now_ms());
-    api.status.overrides.change(move |all| all.set(&name, value, now_ms)).await.map_err(not_saved)
+    api.status.overrides.change(move |all| all.set(&name, value, now_ms)).await.map_err(save_error)
 }
 
-fn not_saved(err: std::io::Error) -> Problem {
+fn save_error(err: std::io::Error) -> Problem {
     tracing::error!(%err, "cannot write steering.json");
     Problem::new(
         StatusCode::INSUFFICIENT_STORAGE,
@@ -35,7 +35,7 @@ fn not_saved(err: std::io::Error) -> Problem {
     )
 }
 
-fn limited(field: &str, text: String, max: usize) -> Result<String, Problem> {
+fn check_length(field: &str, text: String, max: usize) -> Result<String, Problem> {
     if text.len() > max {
         Err(Problem::of(field, format!("has more than {max} bytes")))
     } else {
@@ -43,14 +43,14 @@ fn limited(field: &str, text: String, max: usize) -> Result<String, Problem> {
     }
 }
 
-fn topic_of(call: &Call) -> Result<String, Problem> {
-    limited("topic", call.query::<TopicQuery>()?.topic, MAX_NAME_BYTES)
+fn topic_of(call: &ApiCall) -> Result<String, Problem> {
+    check_length("topic", call.query::<TopicQuery>()?.topic, MAX_NAME_BYTES)
 }
 
 /// Returns a warning if no proxy holds messages of the topic and the name servers do not list it.
 async fn topic_warning(
-    api: &Services,
-    call: &Call,
+    api: &AdminServices,
+    call: &ApiCall,
     topic: &str,
     pending: Option<u64>,
 ) -> Option<String> {
@@ -77,14 +77,14 @@ fn unknown_name(kind: &str, name: &str, known: &[String]) -> Option<String> {
 
 pub(crate) async fn pause(
     State(api): Api,
-    Who(by): Who,
-    mut call: Call,
+    Principal(by): Principal,
+    mut call: ApiCall,
     body: Bytes,
 ) -> Reply<PauseSet> {
     let (topic, now_ms) = (topic_of(&call)?, api.timers.now_ms());
     let PauseRequest { until, reason } =
         parse_body(&body, r#"{"for": "2h", "reason": "maintenance"}"#)?;
-    let reason = limited("reason", reason, MAX_REASON_BYTES)?;
+    let reason = check_length("reason", reason, MAX_REASON_BYTES)?;
     let until_ms = parse_time(until.as_deref().unwrap_or(DEFAULT_PAUSE), now_ms)
         .map_err(Problem::in_field("for"))?;
     if until_ms <= now_ms {
@@ -107,21 +107,21 @@ pub(crate) async fn pause(
             warning: None,
         })
     };
-    let mut all = call.everywhere(local).await?;
+    let mut all = call.run_on_all(local).await?;
     all.body.warning = topic_warning(&api, &call, &topic, all.body.pending).await;
     Ok(all)
 }
 
-pub(crate) async fn resume(State(api): Api, mut call: Call) -> Reply<Resumed> {
+pub(crate) async fn resume(State(api): Api, mut call: ApiCall) -> Reply<Resumed> {
     let topic = topic_of(&call)?;
-    let was_paused = api.status.overrides.steering().paused.contains_key(&topic);
-    call.everywhere(async {
+    let was_paused = api.status.overrides.current().paused.contains_key(&topic);
+    call.run_on_all(async {
         set(&api, &topic, Override::Pause(None)).await.map(|()| Resumed { topic, was_paused })
     })
     .await
 }
 
-pub(crate) async fn limit(State(api): Api, mut call: Call, body: Bytes) -> Reply<RateSet> {
+pub(crate) async fn set_limit(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<RateSet> {
     let RateRequest { per_second } = parse_body(&body, r#"{"perSecond": 100}"#)?;
     let rate = u32::try_from(per_second).ok().filter(|rate| (1..=MAX_RATE).contains(rate));
     let invalid = format!(
@@ -135,22 +135,22 @@ pub(crate) async fn limit(State(api): Api, mut call: Call, body: Bytes) -> Reply
     Ok(all)
 }
 
-pub(crate) async fn unlimit(State(api): Api, mut call: Call) -> Reply<RateSet> {
+pub(crate) async fn remove_limit(State(api): Api, mut call: ApiCall) -> Reply<RateSet> {
     set_rate(&api, None, &mut call).await
 }
 
-async fn set_rate(api: &Services, limit: Option<u32>, call: &mut Call) -> Reply<RateSet> {
+async fn set_rate(api: &AdminServices, limit: Option<u32>, call: &mut ApiCall) -> Reply<RateSet> {
     let topic = topic_of(call)?;
     let local = async {
         set(api, &topic, Override::Rate(limit)).await?;
         Ok(RateSet { pending: api.status.pending(&topic), topic, limit, warning: None })
     };
-    call.everywhere(local).await
+    call.run_on_all(local).await
 }
 
-pub(crate) async fn redirect(State(api): Api, mut call: Call) -> Reply<RedirectSet> {
+pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<RedirectSet> {
     let RedirectQuery { from, to } = call.query()?;
-    let from = limited("from", from, MAX_NAME_BYTES)?;
+    let from = check_length("from", from, MAX_NAME_BYTES)?;
     if from == to {
         return Err(Problem::of("to", "must differ from the source broker"));
     }
@@ -174,7 +174,7 @@ pub(crate) async fn redirect(State(api): Api, mut call: Call) -> Reply<RedirectS
         set(&api, &from, Override::Redirect(Some(to.clone()))).await?;
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
-    let mut all = call.everywhere(local).await?;
+    let mut all = call.run_on_all(local).await?;
     let known: Vec<_> = brokers
         .into_iter()
         .filter(|it| it.address.is_some() || it.overdue > 0)
@@ -185,9 +185,9 @@ pub(crate) async fn redirect(State(api): Api, mut call: Call) -> Reply<RedirectS
     Ok(all)
 }
 
-pub(crate) async fn undo_redirect(State(api): Api, mut call: Call) -> Reply<RedirectSet> {
-    let from = limited("from", call.query::<UndoRedirectQuery>()?.from, MAX_NAME_BYTES)?;
-    call.everywhere(async {
+pub(crate) async fn undo_redirect(State(api): Api, mut call: ApiCall) -> Reply<RedirectSet> {
+    let from = check_length("from", call.query::<UndoRedirectQuery>()?.from, MAX_NAME_BYTES)?;
+    call.run_on_all(async {
         set(&api, &from, Override::Redirect(None))
             .await
             .map(|()| RedirectSet { from, ..RedirectSet::default() })
@@ -195,31 +195,31 @@ pub(crate) async fn undo_redirect(State(api): Api, mut call: Call) -> Reply<Redi
     .await
 }
 
-pub(crate) async fn redrive(State(api): Api, mut call: Call) -> Reply<Redriven> {
+pub(crate) async fn redrive(State(api): Api, mut call: ApiCall) -> Reply<Redriven> {
     let OptionalTopicQuery { topic } = call.query()?;
-    call.everywhere(async {
-        Ok(Redriven { redriven: api.status.controls()?.redrive_some(topic.map(Into::into)).await })
+    call.run_on_all(async {
+        Ok(Redriven { redriven: api.status.controls()?.redrive_topic(topic.map(Into::into)).await })
     })
     .await
 }
 
-pub(crate) async fn all(State(api): Api, call: Call) -> Result<Json<Steering>, Problem> {
+pub(crate) async fn list(State(api): Api, call: ApiCall) -> Result<Json<Overrides>, Problem> {
     call.query::<NoQuery>()?;
-    Ok(Json(api.status.overrides.steering()))
+    Ok(Json(api.status.overrides.current()))
 }
 
 pub(crate) async fn merge(
     State(api): Api,
-    call: Call,
+    call: ApiCall,
     body: Bytes,
-) -> Result<Json<Steering>, Problem> {
+) -> Result<Json<Overrides>, Problem> {
     call.query::<NoQuery>()?;
     api.status
         .overrides
         .merge(&[parse_body(&body, "the response to GET")?])
         .await
-        .map_err(not_saved)?;
-    Ok(Json(api.status.overrides.steering()))
+        .map_err(save_error)?;
+    Ok(Json(api.status.overrides.current()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::extract::Call;
+use super::extract::ApiCall;
 use super::{Api, Reply};
 use crate::api::client::Request;
 use crate::api::peers::{Peer, PeerList, PeerRemoved, RemovePeerQuery};
@@ -12,7 +12,7 @@ use crate::api::problem::Problem;
 use crate::api::status::Status;
 use crate::api::{NoQuery, header, path};
 
-pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Json<PeerList>, Problem> {
+pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<PeerList>, Problem> {
     call.query::<NoQuery>()?;
     let mut peers = Vec::new();
     for (address, response) in call.peers.send(|_| Request::get(path::STATUS)).await {
@@ -41,12 +41,12 @@ pub(crate) async fn list(State(api): Api, mut call: Call) -> Result<Json<PeerLis
     Ok(Json(PeerList { peers }))
 }
 
-pub(crate) async fn remove(State(api): Api, mut call: Call) -> Reply<PeerRemoved> {
+pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemoved> {
     let RemovePeerQuery { address, process } = call.query()?;
     // Remove the peer first, so that the request is not forwarded to it.
     let is_removed = api.peers.members.remove(&address, process);
     let local = async {
-        api.peers.members.save().await.map_err(not_saved)?;
+        api.peers.members.save().await.map_err(save_error)?;
         let unknown = || {
             Problem::new(
                 StatusCode::NOT_FOUND,
@@ -55,9 +55,9 @@ pub(crate) async fn remove(State(api): Api, mut call: Call) -> Reply<PeerRemoved
         };
         is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)
     };
-    call.everywhere(local).await
+    call.run_on_all(local).await
 }
 
-fn not_saved(err: std::io::Error) -> Problem {
+fn save_error(err: std::io::Error) -> Problem {
     Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write peers.json: {err}"))
 }

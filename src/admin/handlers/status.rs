@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::extract::{Call, bounded};
+use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
 use crate::admin::status::forecast::{DAY_MS, default_bars, equal_bars};
 use crate::api::NoQuery;
@@ -20,7 +20,7 @@ use crate::config::units::parse_duration;
 
 const DEFAULT_LATENESS: &str = "1m";
 
-pub(crate) async fn status(State(api): Api, mut call: Call) -> Reply<Status> {
+pub(crate) async fn status(State(api): Api, mut call: ApiCall) -> Reply<Status> {
     call.query::<NoQuery>()?;
     let all = call.peers.gather(&call.request, async { Ok(api.status.status().await?) }).await;
     let excluded: Vec<_> =
@@ -30,14 +30,14 @@ pub(crate) async fn status(State(api): Api, mut call: Call) -> Reply<Status> {
     Ok(Json(merged))
 }
 
-pub(crate) async fn topics(State(api): Api, mut call: Call) -> Reply<Topics> {
+pub(crate) async fn topics(State(api): Api, mut call: ApiCall) -> Reply<Topics> {
     call.query::<NoQuery>()?;
     let all = call.peers.gather(&call.request, async { Ok(api.status.topics().await?) }).await;
     let names = |topics: &Topics, has: fn(&&Topic) -> bool| -> HashSet<_> {
         topics.topics.iter().filter(has).map(|it| it.topic.clone()).collect()
     };
-    let overrides = |(proxy, its): &(String, Topics)| {
-        (proxy.clone(), names(its, |it| it.paused.is_some()), names(its, |it| it.limit.is_some()))
+    let overrides = |(proxy, body): &(String, Topics)| {
+        (proxy.clone(), names(body, |it| it.paused.is_some()), names(body, |it| it.limit.is_some()))
     };
     let overrides: Vec<_> = all.bodies.iter().map(overrides).collect();
     let mut merged = all.merge()?;
@@ -54,12 +54,12 @@ pub(crate) async fn topics(State(api): Api, mut call: Call) -> Reply<Topics> {
     Ok(Json(merged))
 }
 
-pub(crate) async fn brokers(State(api): Api, mut call: Call) -> Reply<Brokers> {
+pub(crate) async fn brokers(State(api): Api, mut call: ApiCall) -> Reply<Brokers> {
     call.query::<NoQuery>()?;
-    call.everywhere(async { Ok(api.status.brokers().await?) }).await
+    call.run_on_all(async { Ok(api.status.brokers().await?) }).await
 }
 
-pub(crate) async fn forecast(State(api): Api, mut call: Call) -> Reply<Forecast> {
+pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Forecast> {
     let query: ForecastQuery = call.query()?;
     let count = bounded("count", query.count.unwrap_or(60), 1..=1_000)?;
     let now_ms = api.timers.now_ms();
@@ -83,10 +83,13 @@ pub(crate) async fn forecast(State(api): Api, mut call: Call) -> Reply<Forecast>
     };
     // All proxies use the same bars.
     call.request = call.request.query(&ForecastQuery { at: Some(stamp(at_ms)), ..query.clone() });
-    call.everywhere(async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) }).await
+    call.run_on_all(async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) }).await
 }
 
-pub(crate) async fn late(State(api): Api, call: Call) -> Result<(StatusCode, Json<Late>), Problem> {
+pub(crate) async fn late(
+    State(api): Api,
+    call: ApiCall,
+) -> Result<(StatusCode, Json<Late>), Problem> {
     let LateQuery { by } = call.query()?;
     let tolerated = parse_duration(by.as_deref().unwrap_or(DEFAULT_LATENESS))
         .map_err(Problem::in_field("by"))?;
@@ -98,7 +101,7 @@ pub(crate) async fn late(State(api): Api, call: Call) -> Result<(StatusCode, Jso
     ))
 }
 
-pub(crate) async fn config(State(api): Api, call: Call) -> Result<Json<Config>, Problem> {
+pub(crate) async fn config(State(api): Api, call: ApiCall) -> Result<Json<Config>, Problem> {
     call.query::<NoQuery>()?;
     Ok(Json(Config {
         config: api
@@ -111,24 +114,24 @@ pub(crate) async fn config(State(api): Api, call: Call) -> Result<Json<Config>, 
     }))
 }
 
-pub(crate) async fn observed(State(api): Api, mut call: Call) -> Reply<Observations> {
+pub(crate) async fn observed(State(api): Api, mut call: ApiCall) -> Reply<Observations> {
     call.query::<NoQuery>()?;
-    let holds = || {
+    let not_observing = || {
         Problem::new(
             StatusCode::CONFLICT,
             "this proxy holds messages; observations are recorded only with --mode observe",
         )
     };
-    call.everywhere(async { api.status.observations().ok_or_else(holds) }).await
+    call.run_on_all(async { api.status.observations().ok_or_else(not_observing) }).await
 }
 
-pub(crate) async fn audit_log(State(api): Api, mut call: Call) -> Reply<AuditLog> {
+pub(crate) async fn audit_log(State(api): Api, mut call: ApiCall) -> Reply<AuditLog> {
     let limit = bounded("limit", call.query::<AuditQuery>()?.limit.unwrap_or(50), 1..=1_000)?;
     let failed = |err| {
         Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot read audit.jsonl: {err}"))
     };
-    call.everywhere(async {
-        Ok(AuditLog { changes: api.audit.last(limit).await.map_err(failed)? })
+    call.run_on_all(async {
+        Ok(AuditLog { changes: api.audit.recent(limit).await.map_err(failed)? })
     })
     .await
 }

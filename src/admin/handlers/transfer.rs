@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
 use super::Api;
-use super::extract::{Call, after, bounded, time_range};
+use super::extract::{ApiCall, bounded, parse_after, time_range};
 use crate::api::messages::cursor;
 use crate::api::problem::Problem;
 use crate::api::transfer::{
@@ -23,24 +23,34 @@ use crate::config::times::stamp;
 use crate::shutdown::Stage;
 use crate::store::{Filter, Place};
 use crate::timers::MAX_MESSAGES;
-use crate::transfer::{self, Destination, Source, TransferError};
+use crate::transfer::{self, EvacuationTarget, ImportSource, TransferError};
 
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
-const DEFAULT_PAGE: usize = 5_000;
+const DEFAULT_PAGE_SIZE: usize = 5_000;
 
-fn page(cursor: Option<&str>, limit: Option<usize>) -> Result<(Option<Place>, usize), Problem> {
-    Ok((after(cursor)?, bounded("limit", limit.unwrap_or(DEFAULT_PAGE), 1..=MAX_MESSAGES)?))
+fn parse_page(
+    cursor: Option<&str>,
+    limit: Option<usize>,
+) -> Result<(Option<Place>, usize), Problem> {
+    Ok((
+        parse_after(cursor)?,
+        bounded("limit", limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)?,
+    ))
 }
 
-pub(crate) async fn export(State(api): Api, call: Call) -> Result<Response, Problem> {
+pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, Problem> {
     let ExportQuery { topic, from, to, after, limit } = call.query()?;
     let filter = Filter {
         topic: topic.map(Into::into),
         due_ms: time_range(from.as_deref(), to.as_deref(), api.timers.now_ms())?,
     };
-    let (lines, next) =
-        transfer::export(&api.timers, &api.status.metrics, &filter, page(after.as_deref(), limit)?)
-            .await?;
+    let (lines, next) = transfer::export(
+        &api.timers,
+        &api.status.metrics,
+        &filter,
+        parse_page(after.as_deref(), limit)?,
+    )
+    .await?;
     let next = next.map(|(due_ms, lsn)| [(header::NEXT, cursor(due_ms, lsn.0))]);
     let excludes =
         api.peers.is_enabled().then(|| [(header::EXCLUDES, api.peers.names().join(", "))]);
@@ -49,7 +59,7 @@ pub(crate) async fn export(State(api): Api, call: Call) -> Result<Response, Prob
 
 pub(crate) async fn import(
     State(api): Api,
-    call: Call,
+    call: ApiCall,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<String, Problem> {
@@ -64,12 +74,12 @@ pub(crate) async fn import(
         return Err(TransferError::Conflict("this handoff is for another data directory").into());
     }
     let source = match (text(header::STORE), text(header::HANDOFF)) {
-        (Some(store), Some(sequence)) => Source::Handoff {
+        (Some(store), Some(sequence)) => ImportSource::Handoff {
             store: u64::from_str_radix(store, 16).map_err(|err| Problem::of(header::STORE, err))?,
             sequence: sequence.parse().map_err(|err| Problem::of(header::HANDOFF, err))?,
         },
-        (Some(_), None) if !again => Source::LegacyHandoff,
-        _ => Source::File { again },
+        (Some(_), None) if !again => ImportSource::LegacyHandoff,
+        _ => ImportSource::File { again },
     };
     Ok(Arc::clone(&api.importer)
         .import(body, source)
@@ -79,19 +89,24 @@ pub(crate) async fn import(
         .collect())
 }
 
-pub(crate) async fn evacuate(State(api): Api, call: Call) -> Result<Json<Evacuated>, Problem> {
+pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {
     let EvacuateQuery { to, after, limit } = call.query()?;
     if !is_address(&to) {
         return Err(Problem::of("to", "must be the target's admin address, such as 10.0.0.8:9878"));
     }
-    let (to, is_stopping) =
-        (Destination { name: to, token: call.token }, api.status.stopping.stage() > Stage::Running);
-    Ok(Json(api.evacuation.page(to, page(after.as_deref(), limit)?, is_stopping).await?))
+    let (to, is_stopping) = (
+        EvacuationTarget { name: to, token: call.token },
+        api.status.stopping.stage() > Stage::Running,
+    );
+    Ok(Json(api.evacuation.page(to, parse_page(after.as_deref(), limit)?, is_stopping).await?))
 }
 
-pub(crate) async fn handoff(State(api): Api, call: Call) -> Result<Json<HandoffStatus>, Problem> {
+pub(crate) async fn handoff(
+    State(api): Api,
+    call: ApiCall,
+) -> Result<Json<HandoffStatus>, Problem> {
     call.query::<NoQuery>()?;
-    Ok(Json(api.timers.doubt.load().as_ref().map_or_else(HandoffStatus::default, |doubt| {
+    Ok(Json(api.timers.in_doubt.load().as_ref().map_or_else(HandoffStatus::default, |doubt| {
         HandoffStatus {
             in_doubt: doubt.ids.len(),
             to: Some(doubt.target.clone()),
@@ -101,6 +116,9 @@ pub(crate) async fn handoff(State(api): Api, call: Call) -> Result<Json<HandoffS
     })))
 }
 
-pub(crate) async fn resolve(State(api): Api, call: Call) -> Result<Json<HandoffResolved>, Problem> {
+pub(crate) async fn resolve(
+    State(api): Api,
+    call: ApiCall,
+) -> Result<Json<HandoffResolved>, Problem> {
     Ok(Json(api.evacuation.resolve(call.query::<ResolveQuery>()?.owner).await?))
 }

@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Rates;
+use super::DeliveryRates;
 use crate::api::status::{Broker, Cause, Paused, Remedy, Status, Topic};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
-use crate::dispatch::admin_handle::{Backlog, Overview, Refusal};
-use crate::dispatch::overrides::Steering;
+use crate::dispatch::admin_handle::{Backlog, BrokerRejection, Overview};
+use crate::dispatch::overrides::Overrides;
 use crate::store::TopicCount;
 use crate::timers::text;
 
 /// A message counts as late once it has been overdue for this long.
-const LATE_MS: i64 = 1_000;
+const LATE_AFTER_MS: i64 = 1_000;
 
 /// All topics with messages or overrides, sorted by lateness and then by size, both descending.
 pub(crate) fn topics(
     counts: &[TopicCount],
     overview: &Overview,
-    steering: &Steering,
-    rates: &Rates,
+    overrides: &Overrides,
+    rates: &DeliveryRates,
     now_ms: EpochMs,
 ) -> Vec<Topic> {
     let mut topics: BTreeMap<String, Topic> = BTreeMap::new();
@@ -29,7 +29,7 @@ pub(crate) fn topics(
         let state = topics.entry(text(topic)).or_default();
         state.overdue += backlog.overdue;
         state.parked += backlog.parked;
-        let late = backlog.oldest_ms.filter(|oldest| oldest + LATE_MS <= now_ms);
+        let late = backlog.oldest_ms.filter(|oldest| oldest + LATE_AFTER_MS <= now_ms);
         state.oldest_ms = state.oldest_ms.into_iter().chain(late).min();
     }
     for count in counts {
@@ -39,7 +39,7 @@ pub(crate) fn topics(
         state.overdue = state.overdue.max(count.overdue.saturating_sub(state.parked));
         state.next_due = count.next_ms.map(stamp);
     }
-    for (topic, pause) in &steering.paused {
+    for (topic, pause) in &overrides.paused {
         topics.entry(topic.clone()).or_default().paused = Some(Paused {
             since: stamp(pause.since_ms),
             until: stamp(pause.until_ms),
@@ -47,7 +47,7 @@ pub(crate) fn topics(
             by: pause.by.clone(),
         });
     }
-    for (topic, limit) in &steering.rates {
+    for (topic, limit) in &overrides.rates {
         topics.entry(topic.clone()).or_default().limit = Some(*limit);
     }
     let mut topics: Vec<_> = topics.into_iter().collect();
@@ -70,7 +70,7 @@ pub(crate) fn topics(
 pub(super) fn brokers(
     masters: &BTreeMap<String, String>,
     overview: &Overview,
-    steering: &Steering,
+    overrides: &Overrides,
     now_ms: EpochMs,
 ) -> Vec<Broker> {
     let mut brokers: BTreeMap<&str, Broker> = BTreeMap::new();
@@ -83,15 +83,15 @@ pub(super) fn brokers(
         state.parked += backlog.parked;
         state.oldest_ms = state.oldest_ms.into_iter().chain(backlog.oldest_ms).min();
     }
-    for (name, trouble) in &overview.brokers {
-        if let Some(trouble) = trouble {
+    for (name, failure) in &overview.brokers {
+        if let Some(failure) = failure {
             let state = brokers.entry(name).or_default();
-            let lasts_ms = i64::try_from(trouble.lasts.as_millis()).unwrap_or(i64::MAX);
-            state.failing_since = Some(stamp(now_ms.saturating_sub(lasts_ms)));
-            state.why = Some(trouble.words.clone());
+            let duration_ms = i64::try_from(failure.duration.as_millis()).unwrap_or(i64::MAX);
+            state.failing_since = Some(stamp(now_ms.saturating_sub(duration_ms)));
+            state.why = Some(failure.error.clone());
         }
     }
-    for (from, to) in &steering.redirects {
+    for (from, to) in &overrides.redirects {
         brokers.entry(from).or_default().redirected_to = Some(to.clone());
     }
     let named = brokers.into_iter();
@@ -119,12 +119,12 @@ pub(super) fn status(
 }
 
 /// The reason why a topic's messages are not being delivered to a broker, if there is one.
-pub(super) fn why(causes: &[Cause], topic: &str, broker: &str) -> Option<String> {
-    let holds_up = |cause: &&Cause| {
-        cause.topic.as_ref().is_none_or(|of| of == topic)
-            && cause.broker.as_ref().is_none_or(|of| of == broker)
+pub(super) fn waiting_reason(causes: &[Cause], topic: &str, broker: &str) -> Option<String> {
+    let applies = |cause: &&Cause| {
+        cause.topic.as_ref().is_none_or(|name| name == topic)
+            && cause.broker.as_ref().is_none_or(|name| name == broker)
     };
-    let cause = causes.iter().find(holds_up)?;
+    let cause = causes.iter().find(applies)?;
     Some(match &cause.broker {
         Some(broker) => format!("{broker}: {}", cause.why),
         None => cause.why.clone(),
@@ -137,12 +137,13 @@ pub(super) fn causes(
     masters: &BTreeMap<String, String>,
 ) -> Vec<Cause> {
     let mut causes = Vec::new();
-    for (name, trouble) in &overview.brokers {
-        let Some(trouble) = trouble else { continue };
-        let of = |((_, home), backlog): &(&(Bytes, String), &Backlog)| {
-            backlog.away.as_ref().unwrap_or(home) == name
+    for (name, failure) in &overview.brokers {
+        let Some(failure) = failure else { continue };
+        let is_for_broker = |((_, original), backlog): &(&(Bytes, String), &Backlog)| {
+            backlog.failover_to.as_ref().unwrap_or(original) == name
         };
-        let backlogs: Vec<_> = overview.backlogs.iter().filter(of).map(|(_, b)| b).collect();
+        let backlogs: Vec<_> =
+            overview.backlogs.iter().filter(is_for_broker).map(|(_, b)| b).collect();
         let messages = backlogs.iter().map(|backlog| backlog.overdue).sum();
         if messages == 0 {
             continue;
@@ -157,7 +158,7 @@ pub(super) fn causes(
             broker: Some(name.clone()),
             messages,
             oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
-            why: trouble.words.clone(),
+            why: failure.error.clone(),
             remedy,
             proxy: None,
         });
@@ -177,12 +178,14 @@ pub(super) fn causes(
                 proxy: None,
             });
         }
-        let Some(Refusal { words, by }) = &backlog.refusal else { continue };
+        let Some(BrokerRejection { remark, rejected_by: by }) = &backlog.last_rejection else {
+            continue;
+        };
         // Brokers append a link to their FAQ on further lines.
-        let words = words.lines().next().unwrap_or_default();
+        let remark = remark.lines().next().unwrap_or_default();
         let why = match by {
-            Some(other) => format!("its messages go to {other}, which rejects them: {words}"),
-            None => format!("rejects messages: {words}"),
+            Some(other) => format!("its messages go to {other}, which rejects them: {remark}"),
+            None => format!("rejects messages: {remark}"),
         };
         let path = query("/api/v1/parked/redrive", &[("topic", &topic)]);
         let remedy = Remedy { label: "Retry parked messages".into(), method: "POST".into(), path };
@@ -239,7 +242,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::dispatch::admin_handle::Trouble;
+    use crate::dispatch::admin_handle::BrokerOutage;
     use crate::dispatch::overrides::Pause;
 
     const NOW: EpochMs = 1_800_000_000_000;
@@ -254,14 +257,19 @@ mod tests {
             overdue: 1,
             parked: 3,
             refused: 3,
-            refusal: Some(Refusal { words: "the topic[x] not exist".to_owned(), by: None }),
+            last_rejection: Some(BrokerRejection {
+                remark: "the topic[x] not exist".to_owned(),
+                rejected_by: None,
+            }),
             ..Backlog::default()
         };
-        let trouble =
-            Trouble { lasts: Duration::from_secs(60), words: "connection refused".to_owned() };
+        let failure = BrokerOutage {
+            duration: Duration::from_secs(60),
+            error: "connection refused".to_owned(),
+        };
         Overview {
             backlogs: BTreeMap::from([(key("orders", "b"), late), (key("x", "a"), refused)]),
-            brokers: BTreeMap::from([("a".to_owned(), None), ("b".to_owned(), Some(trouble))]),
+            brokers: BTreeMap::from([("a".to_owned(), None), ("b".to_owned(), Some(failure))]),
             delivered: BTreeMap::new(),
         }
     }
@@ -275,24 +283,29 @@ mod tests {
 
     #[test]
     fn the_summary_names_counts_and_the_main_cause() {
-        let well = Status { pending: 1, ..Status::default() };
+        let healthy = Status { pending: 1, ..Status::default() };
         assert_eq!(
-            well.summary(&[]),
+            healthy.summary(&[]),
             "1 message is pending, none is late; no accepted message was lost"
         );
         assert!(
-            well.summary(&["b".into()])
+            healthy
+                .summary(&["b".into()])
                 .ends_with("messages at b are not counted: no valid response")
         );
-        let states = topics(&[], &overview(), &Steering::default(), &Rates::default(), NOW);
-        let bad = status(&states, &overview(), &masters(), NOW);
+        let states =
+            topics(&[], &overview(), &Overrides::default(), &DeliveryRates::default(), NOW);
+        let degraded = status(&states, &overview(), &masters(), NOW);
         assert_eq!(
-            bad.summary(&[]),
+            degraded.summary(&[]),
             "12,400 messages are late, the oldest by 9m; 3 are parked; b: connection refused; no \
              accepted message was lost"
         );
-        let remedies: Vec<_> =
-            bad.causes.iter().map(|it| (it.messages, &*it.remedy.as_ref().unwrap().path)).collect();
+        let remedies: Vec<_> = degraded
+            .causes
+            .iter()
+            .map(|it| (it.messages, &*it.remedy.as_ref().unwrap().path))
+            .collect();
         assert_eq!(
             remedies,
             [(12_400, "/api/v1/redirects?from=b&to=a"), (3, "/api/v1/parked/redrive?topic=x")]
@@ -313,29 +326,29 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_waits_is_told_why() {
+    fn explains_why_a_message_is_waiting() {
         let pause = Pause {
             since_ms: NOW - 1,
             until_ms: NOW,
             reason: "stock-taking".to_owned(),
             by: "ann".to_owned(),
         };
-        let steering = Steering {
+        let overrides = Overrides {
             paused: BTreeMap::from([("bills".to_owned(), pause)]),
-            ..Steering::default()
+            ..Overrides::default()
         };
         let mut overview = overview();
-        let taken_over = Backlog {
+        let failed_over = Backlog {
             parked: 1,
             refused: 1,
-            refusal: Some(Refusal {
-                words: "the topic[y] not exist".to_owned(),
-                by: Some("b".to_owned()),
+            last_rejection: Some(BrokerRejection {
+                remark: "the topic[y] not exist".to_owned(),
+                rejected_by: Some("b".to_owned()),
             }),
             ..Backlog::default()
         };
-        overview.backlogs.insert((Bytes::from_static(b"y"), "a".to_owned()), taken_over);
-        let states = topics(&[], &overview, &steering, &Rates::default(), NOW);
+        overview.backlogs.insert((Bytes::from_static(b"y"), "a".to_owned()), failed_over);
+        let states = topics(&[], &overview, &overrides, &DeliveryRates::default(), NOW);
         let causes = causes(&states, &overview, &masters());
         for (topic, broker, expected) in [
             ("orders", "b", Some("b: connection refused")),
@@ -344,20 +357,24 @@ mod tests {
             ("bills", "a", Some("paused by ann until 2027-01-15T08:00:00.000Z: stock-taking")),
             ("orders", "a", None),
         ] {
-            assert_eq!(why(&causes, topic, broker).as_deref(), expected, "{topic} {broker}");
+            assert_eq!(
+                waiting_reason(&causes, topic, broker).as_deref(),
+                expected,
+                "{topic} {broker}"
+            );
         }
     }
 
     #[test]
-    fn who_waits_for_a_write_permission_is_told() {
+    fn summary_reports_missing_write_permission() {
         let mut overview = overview();
         overview.brokers.clear();
         overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
-        let states = topics(&[], &overview, &Steering::default(), &Rates::default(), NOW);
-        let said = status(&states, &overview, &masters(), NOW).summary(&[]);
+        let states = topics(&[], &overview, &Overrides::default(), &DeliveryRates::default(), NOW);
+        let summary = status(&states, &overview, &masters(), NOW).summary(&[]);
         let why =
             "; b: not writable for topic orders: restore its write permission or write queues;";
-        assert!(said.contains(why), "{said}");
+        assert!(summary.contains(why), "{summary}");
     }
 
     #[test]
@@ -368,11 +385,11 @@ mod tests {
             reason: "stock-taking".to_owned(),
             by: "ann".to_owned(),
         };
-        let steering = Steering {
+        let overrides = Overrides {
             paused: BTreeMap::from([("orders".to_owned(), pause)]),
-            ..Steering::default()
+            ..Overrides::default()
         };
-        let states = topics(&[], &overview(), &steering, &Rates::default(), NOW);
+        let states = topics(&[], &overview(), &overrides, &DeliveryRates::default(), NOW);
         assert_eq!(states.last().unwrap().topic, "orders");
         let status = status(&states, &Overview::default(), &masters(), NOW);
         let summary = status.summary(&[]);

@@ -39,9 +39,9 @@ impl StatusService {
         topic: Option<&str>,
         times: &[Range<EpochMs>],
     ) -> Result<Forecast, LookupError> {
-        let paused = self.overrides.steering().paused;
-        let fastest_per_second = (self.rates.borrow().fastest * 10.0).round() / 10.0;
-        Ok(self.timers.store.sums(|sums| {
+        let paused = self.overrides.current().paused;
+        let fastest_per_second = (self.rates.borrow().peak * 10.0).round() / 10.0;
+        Ok(self.timers.store.due_histogram(|sums| {
             let due = times.iter().zip(sums.forecast(topic.map(str::as_bytes), times));
             let mut bars: Vec<_> = due
                 .map(|(time, due)| Bar { from_ms: time.start, to_ms: time.end, due, paused: 0 })

@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 
 use super::StatusService;
-use super::diagnosis::{causes, why};
+use super::diagnosis::{causes, waiting_reason};
 use crate::api::messages::{Message, MessageState, Messages, StateFilter, cursor};
 use crate::dispatch::lane::Parked;
-use crate::store::{End, Filter, Found, LastEnds, LookupError, Place, TimerId, WantedEnds};
-use crate::timers::{State, Timer};
-use crate::util::background::aside;
+use crate::store::{End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, Place, TimerId};
+use crate::timers::{Timer, TimerState};
+use crate::util::background::run_in_background;
 
 impl StatusService {
     /// Lists held messages by due time, or completed ones by completion time, newest first.
@@ -27,8 +27,8 @@ impl StatusService {
         }
         let completed = |end| {
             let before = after.map(|(at_ms, position)| (at_ms, TimerId(position.0)));
-            store.lives(
-                WantedEnds::last(LastEnds {
+            store.query_history(
+                HistoryQuery::recent(HistoryFilter {
                     end,
                     topic: filter.topic.clone(),
                     at_ms: filter.due_ms.clone(),
@@ -54,8 +54,8 @@ impl StatusService {
         let service = self.timers.clone();
         let describe = move || {
             let mut timers = Timer::join(records, history);
-            for timer in timers.iter_mut().filter(|it| it.state == State::Held) {
-                timer.state = service.blocked_state(timer).unwrap_or(State::Held);
+            for timer in timers.iter_mut().filter(|it| it.state == TimerState::Held) {
+                timer.state = service.blocked_state(timer).unwrap_or(TimerState::Held);
             }
             let messages: Vec<_> = timers
                 .iter()
@@ -64,7 +64,7 @@ impl StatusService {
             (timers, messages)
         };
         let (timers, mut messages) =
-            aside(describe).await.map_err(|err| LookupError::Io(err.to_string()))?;
+            run_in_background(describe).await.map_err(|err| LookupError::Io(err.to_string()))?;
         self.add_delivery_state(&timers, &mut messages).await;
         let next =
             messages.last().filter(|_| messages.len() == limit).and_then(|last| last.place.clone());
@@ -110,10 +110,11 @@ impl StatusService {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         let ids: Vec<_> =
-            self.timers.doubt.load().iter().flat_map(|doubt| &doubt.ids).copied().collect();
+            self.timers.in_doubt.load().iter().flat_map(|doubt| &doubt.ids).copied().collect();
         let timers = self.timers.by_local_ids(&ids).await?.into_iter();
-        let records =
-            timers.filter(|it| matches!(it.state, State::InDoubt(_))).filter_map(|it| it.record);
+        let records = timers
+            .filter(|it| matches!(it.state, TimerState::InDoubt(_)))
+            .filter_map(|it| it.record);
         Ok(records
             .filter(|it| {
                 is_on_page((it.held.hold.due_ms, it.lsn), &it.held.hold.lane.topic, filter, after)
@@ -129,10 +130,10 @@ impl StatusService {
         let mut overdue: HashMap<_, _> =
             overdue.filter_map(|(timer, it)| Some((timer.record.as_ref()?.lsn, it))).collect();
         let Some(controls) = self.controls().ok().filter(|_| !overdue.is_empty()) else { return };
-        for (lsn, delivery) in controls.underway(overdue.keys().copied().collect()).await {
+        for (lsn, delivery) in controls.delivery_statuses(overdue.keys().copied().collect()).await {
             let Some(message) = overdue.get_mut(&lsn) else { continue };
             (message.refusals, message.why) =
-                (delivery.refusals, delivery.cause.map(parking_cause));
+                (delivery.rejections, delivery.cause.map(parking_cause));
             if delivery.in_flight {
                 message.state = MessageState::InFlight;
             } else if delivery.is_parked {
@@ -141,11 +142,12 @@ impl StatusService {
         }
         let overview = controls.overview().await;
         let causes = causes(&self.topic_rows(&[], &overview), &overview, &self.cluster.masters());
-        let mut known = HashMap::new();
+        let mut reasons = HashMap::new();
         for message in overdue.into_values().filter(|it| it.state != MessageState::InFlight) {
             let Some(lane) = message.topic.clone().zip(message.broker.clone()) else { continue };
-            let shared =
-                known.entry(lane).or_insert_with_key(|(topic, broker)| why(&causes, topic, broker));
+            let shared = reasons
+                .entry(lane)
+                .or_insert_with_key(|(topic, broker)| waiting_reason(&causes, topic, broker));
             message.why = match (message.why.take(), shared.clone()) {
                 (Some(own), Some(shared)) => {
                     Some(format!("{own}; latest status of this topic and broker: {shared}"))
@@ -156,9 +158,9 @@ impl StatusService {
     }
 }
 
-fn is_on_page(place: Place, topic: &[u8], filter: &Filter, after: Option<Place>) -> bool {
-    filter.due_ms.contains(&place.0)
-        && Some(place) > after
+fn is_on_page(position: Place, topic: &[u8], filter: &Filter, after: Option<Place>) -> bool {
+    filter.due_ms.contains(&position.0)
+        && Some(position) > after
         && filter.topic.as_ref().is_none_or(|it| it == topic)
 }
 

@@ -34,9 +34,9 @@ impl Status {
         if self.paused > 0 {
             parts.push(format!("{} overdue in paused topics", count(self.paused, "is", "are")));
         }
-        let of_brokers =
+        let broker_causes =
             self.causes.iter().filter_map(|cause| Some((cause.broker.as_ref()?, cause)));
-        if let Some((broker, cause)) = of_brokers.max_by_key(|(_, cause)| cause.messages) {
+        if let Some((broker, cause)) = broker_causes.max_by_key(|(_, cause)| cause.messages) {
             parts.push(format!("{broker}: {}", cause.why));
         }
         if !self.closed.is_empty() {

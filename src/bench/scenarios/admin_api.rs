@@ -8,45 +8,45 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use crate::bench::ledger::Ledger;
-use crate::bench::load_generator::Load;
+use crate::bench::ledger::TimingLedger;
+use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
-use crate::bench::process::Proxy;
+use crate::bench::process::ProxyProcess;
 use crate::bench::report::Sample;
 use crate::clock::{Clock, SystemClock};
-use crate::disk::side_by_side;
+use crate::disk::run_parallel;
 
 const CONNECTIONS: usize = 8;
-const REQUESTS: usize = 4_000;
-const FINDS: usize = 1_000;
-const BULK: usize = 50_000;
+const CANCELS_PER_CONNECTION: usize = 4_000;
+const LOOKUP_REQUESTS: usize = 1_000;
+const BULK_SIZE: usize = 50_000;
 /// The number of requests to each of the topics and forecast endpoints.
-const LOOKS: usize = 20;
+const SUMMARY_REQUESTS: usize = 20;
 /// Maximum lookups, of up to a second each, while waiting for the key index.
-const PATIENCE: usize = 60;
-const MEANWHILE: usize = 500_000;
+const MAX_INDEX_POLLS: usize = 60;
+const MAX_BACKGROUND_SENDS: usize = 500_000;
 const SHAPE: Shape = Shape { connections: 1, window: 1 };
 /// Idle and listing periods of this length alternate, so that noise affects both equally.
-const LISTING: Duration = Duration::from_millis(400);
+const LIST_PERIOD: Duration = Duration::from_millis(400);
 const ROUNDS: usize = 10;
-const APART: Duration = Duration::from_millis(1);
+const SEND_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A keep-alive HTTP connection to the admin server.
-pub(super) struct Http {
+pub(super) struct AdminConn {
     socket: BufReader<TcpStream>,
     /// The pagination cursor of the last response.
-    pub(super) next: Option<String>,
+    pub(super) next_cursor: Option<String>,
 }
 
-impl Http {
+impl AdminConn {
     pub(super) fn open(admin: SocketAddr) -> anyhow::Result<Self> {
         let socket = TcpStream::connect(admin)?;
         socket.set_nodelay(true)?;
-        Ok(Self { socket: BufReader::new(socket), next: None })
+        Ok(Self { socket: BufReader::new(socket), next_cursor: None })
     }
 
     /// Sends a request and returns the response status and body.
-    pub(super) fn ask(
+    pub(super) fn request(
         &mut self,
         method: &str,
         path: &str,
@@ -61,7 +61,7 @@ impl Http {
         self.socket.read_line(&mut line)?;
         let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
         let mut len = 0;
-        self.next = None;
+        self.next_cursor = None;
         while line != "\r\n" {
             line.clear();
             ensure!(
@@ -71,7 +71,7 @@ impl Http {
             let Some((name, value)) = line.split_once(':') else { continue };
             match name.to_ascii_lowercase().as_str() {
                 "content-length" => len = value.trim().parse()?,
-                "x-timer-proxy-next" => self.next = Some(value.trim().to_owned()),
+                "x-timer-proxy-next" => self.next_cursor = Some(value.trim().to_owned()),
                 _ => {}
             }
         }
@@ -81,120 +81,134 @@ impl Http {
     }
 
     /// Like [`Self::request`], but any status other than 200 is an error.
-    pub(super) fn must(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Vec<u8>> {
-        let (status, body) = self.ask(method, path, body)?;
+    pub(super) fn request_ok(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> anyhow::Result<Vec<u8>> {
+        let (status, body) = self.request(method, path, body)?;
         ensure!(status == 200, "{method} {path}: {status} {}", String::from_utf8_lossy(&body));
         Ok(body)
     }
 }
 
 /// The unique key that the load generator gives to message `id`.
-fn key(id: usize) -> String {
+fn unique_key(id: usize) -> String {
     format!("7F0000010A2B63947C6B1A{id:010}")
 }
 
 /// Adds the admin API figures, unless the binary lacks the endpoints or there are too few messages.
 /// The generator's messages `0..messages` must be pending.
-pub(super) fn add_to(sample: Sample, proxy: &Proxy, messages: usize) -> anyhow::Result<Sample> {
-    let mut http = Http::open(proxy.admin)?;
-    if http.ask("GET", "/api/v1/forecast", "")?.0 == 404 || messages < 4 * BULK {
+pub(super) fn add_figures(
+    sample: Sample,
+    proxy: &ProxyProcess,
+    messages: usize,
+) -> anyhow::Result<Sample> {
+    let mut http = AdminConn::open(proxy.admin)?;
+    if http.request("GET", "/api/v1/forecast", "")?.0 == 404 || messages < 4 * BULK_SIZE {
         return Ok(sample);
     }
     // Wait for the key index to catch up.
-    let first = format!("/api/v1/timers/{}", key(0));
-    for _ in 0..PATIENCE {
-        if http.ask("GET", &first, "")?.0 != 503 {
+    let first = format!("/api/v1/timers/{}", unique_key(0));
+    for _ in 0..MAX_INDEX_POLLS {
+        if http.request("GET", &first, "")?.0 != 503 {
             break;
         }
     }
-    let ledger = Ledger::new(MEANWHILE);
-    let load = Load {
+    let ledger = TimingLedger::new(MAX_BACKGROUND_SENDS);
+    let load = Workload {
         broker: proxy.broker,
         topic: "meanwhile",
-        body: 1_024,
+        body_size: 1_024,
         delayed: true,
         encrypted: false,
-        ahead: Duration::ZERO,
-        first: messages,
+        clock_offset: Duration::ZERO,
+        first_number: messages,
         ledger: &ledger,
     };
-    let ended = AtomicBool::new(false);
+    let stopped = AtomicBool::new(false);
     let due = SystemClock::new().wall_ms() + 7_200_000;
     thread::scope(|scope| {
         let holds = scope.spawn(|| {
-            load.closed(SHAPE, |_| {
-                thread::sleep(APART);
-                (!ended.load(Ordering::Relaxed)).then_some(due)
+            load.run_closed_loop(SHAPE, |_| {
+                thread::sleep(SEND_INTERVAL);
+                (!stopped.load(Ordering::Relaxed)).then_some(due)
             })
         });
-        let figures = beside_lists(sample, &mut http, &ledger)
-            .and_then(|sample| figures(sample, proxy, &mut http, messages));
-        ended.store(true, Ordering::Relaxed);
+        let figures = measure_list_impact(sample, &mut http, &ledger)
+            .and_then(|sample| measure_endpoints(sample, proxy, &mut http, messages));
+        stopped.store(true, Ordering::Relaxed);
         holds.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))??;
         figures
     })
 }
 
 /// Measures the latency of delayed sends with and without concurrent list requests.
-fn beside_lists(sample: Sample, http: &mut Http, ledger: &Ledger) -> anyhow::Result<Sample> {
-    let (mut alone, mut beside) = (Vec::new(), Vec::new());
+fn measure_list_impact(
+    sample: Sample,
+    http: &mut AdminConn,
+    ledger: &TimingLedger,
+) -> anyhow::Result<Sample> {
+    let (mut idle, mut listing) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let start = ledger.now();
-        thread::sleep(LISTING);
+        thread::sleep(LIST_PERIOD);
         let (middle, clock) = (ledger.now(), SystemClock::new());
-        while clock.monotonic() < LISTING {
-            http.must("GET", "/api/v1/timers?topic=bench&limit=1000", "")?;
+        while clock.monotonic() < LIST_PERIOD {
+            http.request_ok("GET", "/api/v1/timers?topic=bench&limit=1000", "")?;
         }
-        alone.push(start..middle);
-        beside.push(middle..ledger.now());
+        idle.push(start..middle);
+        listing.push(middle..ledger.now());
     }
-    let p99 = |times: &[_]| ledger.answer_times_in(times).ms(0.99);
-    let sample = sample.measured("answer_p99_ms", p99(&alone));
-    Ok(sample.measured("answer_while_listing_p99_ms", p99(&beside)))
+    let p99 = |times: &[_]| ledger.response_times_in(times).quantile_ms(0.99);
+    let sample = sample.measured("answer_p99_ms", p99(&idle));
+    Ok(sample.measured("answer_while_listing_p99_ms", p99(&listing)))
 }
 
-fn figures(
+fn measure_endpoints(
     sample: Sample,
-    proxy: &Proxy,
-    http: &mut Http,
+    proxy: &ProxyProcess,
+    http: &mut AdminConn,
     messages: usize,
 ) -> anyhow::Result<Sample> {
     let clock = SystemClock::new();
     let mut timed = |path: &str, times: usize| -> anyhow::Result<f64> {
-        let mut took = Vec::with_capacity(times);
+        let mut latencies_ms = Vec::with_capacity(times);
         for i in 0..times {
             let start = clock.monotonic();
-            http.must("GET", &path.replace("KEY", &key(messages - 1 - i)), "")?;
-            took.push((clock.monotonic() - start).as_secs_f64() * 1e3);
+            http.request_ok("GET", &path.replace("KEY", &unique_key(messages - 1 - i)), "")?;
+            latencies_ms.push((clock.monotonic() - start).as_secs_f64() * 1e3);
         }
-        took.sort_by(f64::total_cmp);
-        Ok(took[times * 99 / 100])
+        latencies_ms.sort_by(f64::total_cmp);
+        Ok(latencies_ms[times * 99 / 100])
     };
-    let topics_ms = timed("/api/v1/topics", LOOKS)?;
-    let forecast_ms = timed("/api/v1/forecast", LOOKS)?;
-    let find_ms = timed("/api/v1/timers/KEY", FINDS)?;
+    let topics_ms = timed("/api/v1/topics", SUMMARY_REQUESTS)?;
+    let forecast_ms = timed("/api/v1/forecast", SUMMARY_REQUESTS)?;
+    let find_ms = timed("/api/v1/timers/KEY", LOOKUP_REQUESTS)?;
 
     let start = clock.monotonic();
     let connection = |first| -> anyhow::Result<()> {
-        let mut http = Http::open(proxy.admin)?;
-        for i in 0..REQUESTS {
-            let path = format!("/api/v1/timers/{}", key(first * REQUESTS + i));
+        let mut http = AdminConn::open(proxy.admin)?;
+        for i in 0..CANCELS_PER_CONNECTION {
+            let path = format!("/api/v1/timers/{}", unique_key(first * CANCELS_PER_CONNECTION + i));
             // A busy disk causes 503, and a cancel is safe to retry.
-            while http.ask("DELETE", &path, "")?.0 == 503 {}
+            while http.request("DELETE", &path, "")?.0 == 503 {}
         }
         Ok(())
     };
     let connection = &connection;
-    side_by_side((0..CONNECTIONS).map(|first| move || connection(first)))?;
-    let cancels = (CONNECTIONS * REQUESTS) as f64 / (clock.monotonic() - start).as_secs_f64();
+    run_parallel((0..CONNECTIONS).map(|first| move || connection(first)))?;
+    let cancels =
+        (CONNECTIONS * CANCELS_PER_CONNECTION) as f64 / (clock.monotonic() - start).as_secs_f64();
 
-    let names: String = (0..BULK).map(|i| key(BULK + i) + "\n").collect();
+    let keys: String = (0..BULK_SIZE).map(|i| unique_key(BULK_SIZE + i) + "\n").collect();
     let start = clock.monotonic();
-    let said = http.must("POST", "/api/v1/timers/cancel", &names)?;
-    let bulk = BULK as f64 / (clock.monotonic() - start).as_secs_f64();
-    let never =
-        said.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"never ")).count();
-    ensure!(never == BULK, "only {never} of {BULK} messages were cancelled");
+    let response = http.request_ok("POST", "/api/v1/timers/cancel", &keys)?;
+    let bulk = BULK_SIZE as f64 / (clock.monotonic() - start).as_secs_f64();
+    let cancelled =
+        response.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"never ")).count();
+    ensure!(cancelled == BULK_SIZE, "only {cancelled} of {BULK_SIZE} messages were cancelled");
     Ok(sample
         .measured("topics_p99_ms", topics_ms)
         .measured("forecast_p99_ms", forecast_ms)

@@ -6,59 +6,64 @@ use std::time::Duration;
 
 use super::alternate;
 use super::cold_read::{self, ACCEPTED_PER_S, SHAPE};
-use crate::bench::environment::{Bench, Stage, Subject};
+use crate::bench::environment::{BenchContext, Subject, Testbed};
 use crate::bench::options::Part;
-use crate::bench::report::{Case, Sample, count};
+use crate::bench::report::{Case, Sample, format_count};
 use crate::clock::{Clock, EpochMs, SystemClock};
 
 /// The lowest expected send rate of a target, used to finish sending before the due time.
 const TARGET_ACCEPTED_PER_S: f64 = 10_000.0;
 /// Stop waiting if no message arrives for this long after the due time.
-const SILENCE: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
-    let (messages, runs) = (count(bench.options.messages), bench.options.runs);
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let (messages, runs) = (format_count(bench.options.messages), bench.options.runs);
     let near = format!("{messages} messages, accepted seconds before");
-    let slice = |subject: &Subject| near_slice(bench, subject);
+    let slice = |subject: &Subject| run_near_slice(bench, subject);
     let near = alternate(Part::Storm, near, runs, &bench.subjects(), slice)?;
     let far = format!("{messages} messages, from a file that is not in the page cache");
-    let slice = |binary: &PathBuf| far_slice(bench, binary);
+    let slice = |binary: &PathBuf| run_far_slice(bench, binary);
     let far = alternate(Part::Storm, far, runs, &bench.builds(), slice)?;
     Ok(vec![near, far])
 }
 
-fn near_slice(bench: &Bench, subject: &Subject) -> anyhow::Result<Sample> {
-    let stage = bench.stage(subject, bench.options.messages)?;
+fn run_near_slice(bench: &BenchContext, subject: &Subject) -> anyhow::Result<Sample> {
+    let testbed = bench.testbed(subject, bench.options.messages)?;
     let per_s = match subject {
         Subject::Build(_) => ACCEPTED_PER_S,
         Subject::Target(_) => TARGET_ACCEPTED_PER_S,
     };
     let until_due = Duration::from_secs_f64(1.0 + bench.options.messages as f64 / per_s);
     let due_ms = SystemClock::new().wall_ms() + until_due.as_millis() as i64;
-    let load = stage.load(bench.options.body);
-    load.closed(SHAPE, |id| (id < bench.options.messages).then_some(due_ms))?;
-    drain(stage, due_ms)
+    let load = testbed.workload(bench.options.body);
+    load.run_closed_loop(SHAPE, |id| (id < bench.options.messages).then_some(due_ms))?;
+    drain(testbed, due_ms)
 }
 
-fn far_slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
-    let (stage, due_ms) = cold_read::stage(bench, binary, bench.options.messages, |_| 0)?;
-    drain(stage, due_ms)
+fn run_far_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
+    let (testbed, due_ms) = cold_read::prepare(bench, binary, bench.options.messages, |_| 0)?;
+    drain(testbed, due_ms)
 }
 
-fn drain(mut stage: Stage, due_ms: EpochMs) -> anyhow::Result<Sample> {
-    let spare = due_ms - SystemClock::new().wall_ms();
-    if spare < 0 {
-        note!("note: setup finished {} ms after the messages were due; reduce --messages", -spare);
+fn drain(mut testbed: Testbed, due_ms: EpochMs) -> anyhow::Result<Sample> {
+    let margin_ms = due_ms - SystemClock::new().wall_ms();
+    if margin_ms < 0 {
+        note!(
+            "note: setup finished {} ms after the messages were due; reduce --messages",
+            -margin_ms
+        );
     }
-    stage.begin();
-    let until_due = Duration::from_millis(spare.max(0).cast_unsigned());
-    let memory = stage.await_arrivals(until_due + SILENCE)?;
-    let arrivals = stage.ledger.arrivals();
-    let (first, last) = arrivals.ends().unwrap_or_default();
+    testbed.start_cpu_timer();
+    let until_due = Duration::from_millis(margin_ms.max(0).cast_unsigned());
+    let memory = testbed.await_arrivals(until_due + IDLE_TIMEOUT)?;
+    let arrivals = testbed.ledger.arrivals();
+    let (first, last) = arrivals.min_max().unwrap_or_default();
     let took = (last - first).max(1) as f64 / 1e9;
     let sample = Sample::default()
-        .measured("drained_per_s", stage.ledger.arrived_count() as f64 / took)
+        .measured("drained_per_s", testbed.ledger.arrived_count() as f64 / took)
         .measured("last_after_s", last as f64 / 1e9 - due_ms as f64 / 1e3);
-    let sample = stage.cpu(sample, stage.ledger.arrived_count()).known("most_memory_mib", memory);
-    Ok(stage.ledger.lateness(sample))
+    let sample = testbed
+        .add_cpu_time(sample, testbed.ledger.arrived_count())
+        .measured_opt("most_memory_mib", memory);
+    Ok(testbed.ledger.add_lateness(sample))
 }

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::bench::cleanup::make_cold;
-use crate::bench::environment::{Bench, Stage};
-use crate::bench::ledger::Ledger;
-use crate::bench::load_generator::Load;
+use crate::bench::cleanup::evict_page_cache;
+use crate::bench::environment::{BenchContext, Testbed};
+use crate::bench::ledger::TimingLedger;
+use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::clock::{Clock, EpochMs, SystemClock};
 
@@ -15,33 +15,33 @@ pub(super) const SHAPE: Shape = Shape { connections: 4, window: 256 };
 /// The lowest expected send rate of a proxy, used to finish sending before the due time.
 pub(super) const ACCEPTED_PER_S: f64 = 25_000.0;
 /// A delay beyond the near boundary.
-const FAR: Duration = Duration::from_secs(3_600);
+const FAR_DELAY: Duration = Duration::from_secs(3_600);
 
 /// Returns a testbed with `messages` pending messages, and a base time in the near future. Message
 /// `id` is due `after_ms(id)` after that time.
 ///
 /// The messages are sent with an extra hour of delay, which puts them in a slot file. The proxy is
 /// then restarted with its clock an hour ahead.
-pub(super) fn stage(
-    bench: &Bench,
+pub(super) fn prepare(
+    bench: &BenchContext,
     binary: &Path,
     messages: usize,
     after_ms: impl Fn(usize) -> EpochMs + Sync,
-) -> anyhow::Result<(Stage, EpochMs)> {
-    let data = bench.scratch.dir("data")?;
-    let start = |ahead| bench.start(binary, &data, ahead);
-    let ledger = Arc::new(Ledger::new(messages));
-    let stage = bench.before_stub(start(Duration::ZERO)?, Arc::clone(&ledger));
+) -> anyhow::Result<(Testbed, EpochMs)> {
+    let data = bench.scratch.fresh_dir("data")?;
+    let start = |clock_offset| bench.start_proxy(binary, &data, clock_offset);
+    let ledger = Arc::new(TimingLedger::new(messages));
+    let testbed = bench.stub_testbed(start(Duration::ZERO)?, Arc::clone(&ledger));
     // Allow for two restarts, plus a margin because messages that are due soon are prefetched.
     let until_due = Duration::from_secs_f64(6.0 + messages as f64 / ACCEPTED_PER_S);
     let first_ms = SystemClock::new().wall_ms() + until_due.as_millis() as i64;
-    let load = Load { ahead: FAR, ..stage.load(bench.options.body) };
-    load.closed(SHAPE, |id| (id < messages).then(|| first_ms + after_ms(id)))?;
-    drop(stage);
+    let load = Workload { clock_offset: FAR_DELAY, ..testbed.workload(bench.options.body) };
+    load.run_closed_loop(SHAPE, |id| (id < messages).then(|| first_ms + after_ms(id)))?;
+    drop(testbed);
     // A restart copies the far messages from the timerlog to slot files.
-    start(Duration::ZERO)?.settled(0)?;
-    let proxy = start(FAR)?;
-    proxy.indexed()?;
-    make_cold(&data)?;
-    Ok((bench.before_stub(proxy, ledger), first_ms))
+    start(Duration::ZERO)?.await_slot_files(0)?;
+    let proxy = start(FAR_DELAY)?;
+    proxy.await_key_index()?;
+    evict_page_cache(&data)?;
+    Ok((bench.stub_testbed(proxy, ledger), first_ms))
 }

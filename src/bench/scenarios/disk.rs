@@ -15,34 +15,37 @@ use anyhow::Context;
 use bytes::Bytes;
 
 use super::alternate;
-use crate::bench::environment::Bench;
+use crate::bench::environment::BenchContext;
 use crate::bench::options::Part;
-use crate::bench::report::{Case, Sample, count};
+use crate::bench::report::{Case, Sample, format_count};
 use crate::clock::{Clock, SystemClock};
 use crate::config::Flush;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
 use crate::store::{Hold, LaneKey, Options, Store};
 
-const BATCHES: [usize; 3] = [1, 64, 1_024];
+const BATCH_SIZES: [usize; 3] = [1, 64, 1_024];
 /// The size of the baseline file. A slice ends early after writing this much.
-const FILE: u64 = 256 << 20;
-const NEAR_MEMORY: u64 = 128 << 20;
+const FILE_BYTES: u64 = 256 << 20;
+const NEAR_MEMORY_BYTES: u64 = 128 << 20;
 const MINUTE_MS: i64 = 60_000;
 /// The bytes that the store writes per message in addition to the body, for a typical send.
-const RECORD_BESIDES: usize = 72 + HEADER + 73;
-const HEADER: usize = 280;
+const RECORD_OVERHEAD_BYTES: usize = 72 + HEADER_BYTES + 73;
+const HEADER_BYTES: usize = 280;
 
-pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let subjects = [
-        ("write and fdatasync".to_owned(), bare as fn(&Path, usize, usize, Duration) -> _),
-        ("store".to_owned(), store as _),
+        (
+            "write and fdatasync".to_owned(),
+            measure_raw_disk as fn(&Path, usize, usize, Duration) -> _,
+        ),
+        ("store".to_owned(), measure_store as _),
     ];
-    let cases = BATCHES.into_iter().map(|batch| {
-        let case = format!("{} messages at a time", count(batch));
+    let cases = BATCH_SIZES.into_iter().map(|batch| {
+        let case = format!("{} messages at a time", format_count(batch));
         alternate(Part::Disk, case, bench.options.runs, &subjects, |subject| {
             let per_s = subject(
-                &bench.scratch.dir("disk")?,
+                &bench.scratch.fresh_dir("disk")?,
                 batch,
                 bench.options.body,
                 bench.options.slice,
@@ -53,44 +56,44 @@ pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
     cases.collect()
 }
 
-fn bare(dir: &Path, batch: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
+fn measure_raw_disk(dir: &Path, batch: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
     let path = dir.join("bare");
-    let file: File = Disk::default().allocate(&path, FILE)?;
+    let file: File = Disk::default().allocate(&path, FILE_BYTES)?;
     file.sync_all()?;
-    let bytes = vec![7; (RECORD_BESIDES + body).next_multiple_of(8) * batch];
+    let bytes = vec![7; (RECORD_OVERHEAD_BYTES + body).next_multiple_of(8) * batch];
     let clock = SystemClock::new();
-    let (mut at, mut messages) = (0, 0);
-    while clock.monotonic() < slice && at + bytes.len() as u64 <= FILE {
-        file.write_all_at(&bytes, at)?;
+    let (mut offset, mut messages) = (0, 0);
+    while clock.monotonic() < slice && offset + bytes.len() as u64 <= FILE_BYTES {
+        file.write_all_at(&bytes, offset)?;
         file.sync_data()?;
-        at += bytes.len() as u64;
+        offset += bytes.len() as u64;
         messages += batch;
     }
     Ok(messages as f64 / clock.monotonic().as_secs_f64())
 }
 
 /// Keeps `window` holds in flight and returns the messages stored per second.
-fn store(dir: &Path, window: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
+fn measure_store(dir: &Path, window: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
     let clock = Arc::new(SystemClock::new());
-    let options = Options::new(dir.join("data"), Flush::Sync, NEAR_MEMORY);
+    let options = Options::new(dir.join("data"), Flush::Sync, NEAR_MEMORY_BYTES);
     let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new())?;
     opening.recovered.blocking_recv().context("the store stopped during recovery")??;
     let message = message(clock.wall_ms() + MINUTE_MS, body);
-    let (told, outcome) = channel();
+    let (outcome_tx, outcome) = channel();
     let send = || {
-        let told = told.clone();
+        let outcome_tx = outcome_tx.clone();
         // The receiver is dropped after the first failed hold.
-        let receipt = move |outcome| told.send(outcome).unwrap_or_default();
+        let receipt = move |outcome| outcome_tx.send(outcome).unwrap_or_default();
         opening.store.hold(message.clone(), Box::new(receipt));
     };
-    let most = FILE as usize / (RECORD_BESIDES + body);
+    let max_messages = FILE_BYTES as usize / (RECORD_OVERHEAD_BYTES + body);
     let clock = SystemClock::new();
     (0..window).for_each(|_| send());
     let (mut sent, mut held) = (window, 0);
     while held < sent {
         outcome.recv()?.context("the store rejected a message")?;
         held += 1;
-        if clock.monotonic() < slice && sent < most {
+        if clock.monotonic() < slice && sent < max_messages {
             send();
             sent += 1;
         }
@@ -114,7 +117,7 @@ fn message(due_ms: i64, body: usize) -> Hold {
         unique_key: Bytes::from_static(b"7F0000010001000000000000ABCD0001"),
         keys: Bytes::from_static(b"order-1"),
         client: "127.0.0.1:40000".to_owned(),
-        header: Bytes::from(vec![b'h'; HEADER]),
+        header: Bytes::from(vec![b'h'; HEADER_BYTES]),
         body: Bytes::from(vec![b'b'; body]),
     }
 }

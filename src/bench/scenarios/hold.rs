@@ -1,7 +1,7 @@
 //! Throughput and latency of delayed sends, with a fixed number of sends in flight.
 
 use super::{alternate, batches};
-use crate::bench::environment::{Bench, Subject};
+use crate::bench::environment::{BenchContext, Subject};
 use crate::bench::options::{Part, Shape};
 use crate::bench::report::{Case, Sample};
 use crate::clock::{Clock, SystemClock};
@@ -10,31 +10,31 @@ use crate::config::units::Millis;
 const SHAPES: [Shape; 2] =
     [Shape { connections: 4, window: 64 }, Shape { connections: 4, window: 512 }];
 
-pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let options = &bench.options;
     let shapes = options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec());
     let cases = shapes.into_iter().map(|shape| {
         let case = format!("{shape} in flight, due in {}", Millis::from(options.delay));
-        let slice = |subject: &Subject| slice(bench, subject, shape);
+        let slice = |subject: &Subject| run_slice(bench, subject, shape);
         alternate(Part::Hold, case, options.runs, &bench.subjects(), slice)
     });
     cases.chain(batches::measure(bench)).collect()
 }
 
-fn slice(bench: &Bench, subject: &Subject, shape: Shape) -> anyhow::Result<Sample> {
-    let mut stage = bench.stage(subject, bench.options.most())?;
+fn run_slice(bench: &BenchContext, subject: &Subject, shape: Shape) -> anyhow::Result<Sample> {
+    let mut testbed = bench.testbed(subject, bench.options.max_slice_messages())?;
     let clock = SystemClock::new();
     let due = clock.wall_ms() + bench.options.delay.as_millis() as i64;
-    stage.begin();
-    stage
-        .load(bench.options.body)
-        .closed(shape, |_| (clock.monotonic() < bench.options.slice).then_some(due))?;
+    testbed.start_cpu_timer();
+    testbed
+        .workload(bench.options.body)
+        .run_closed_loop(shape, |_| (clock.monotonic() < bench.options.slice).then_some(due))?;
     let took = clock.monotonic().as_secs_f64();
-    let (accepted, answers) = (stage.ledger.accepted_count(), stage.ledger.answer_times());
+    let (accepted, latencies) = (testbed.ledger.accepted_count(), testbed.ledger.response_times());
     let sample = Sample::default()
         .measured("accepted_per_s", accepted as f64 / took)
-        .measured("answer_p50_ms", answers.ms(0.5))
-        .measured("answer_p99_ms", answers.ms(0.99));
-    let sample = stage.cpu(sample, accepted);
-    Ok(sample.counted("messages", accepted).counted("refused", stage.ledger.refused_count()))
+        .measured("answer_p50_ms", latencies.quantile_ms(0.5))
+        .measured("answer_p99_ms", latencies.quantile_ms(0.99));
+    let sample = testbed.add_cpu_time(sample, accepted);
+    Ok(sample.counted("messages", accepted).counted("refused", testbed.ledger.rejected_count()))
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{alternate, transactions};
-use crate::bench::environment::{Bench, PROXY};
-use crate::bench::ledger::Ledger;
-use crate::bench::load_generator::Load;
+use crate::bench::environment::{BenchContext, PROXY};
+use crate::bench::ledger::TimingLedger;
+use crate::bench::load_generator::Workload;
 use crate::bench::options::{Part, Shape};
-use crate::bench::process::{copy, cpu_us};
+use crate::bench::process::{cpu_us, start_copy_relay};
 use crate::bench::report::{Case, Sample};
 use crate::clock::{Clock, SystemClock};
 
@@ -20,7 +20,7 @@ const SHAPES: [Shape; 2] =
     [Shape { connections: 1, window: 1 }, Shape { connections: 4, window: 16 }];
 
 /// A network path to a broker.
-pub(super) struct Way {
+pub(super) struct RelayPath {
     broker: SocketAddr,
     topic: String,
     /// The process to measure: the relay, or a target's broker.
@@ -28,45 +28,45 @@ pub(super) struct Way {
     encrypted: bool,
 }
 
-impl Way {
+impl RelayPath {
     /// A path to the stub broker.
     pub(super) fn new(broker: SocketAddr, process: Option<u32>, encrypted: bool) -> Self {
         Self { broker, topic: "bench".to_owned(), process, encrypted }
     }
 }
 
-pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (scratch, stub) = (&bench.scratch, bench.stub.address);
     // Arrival times are not needed here.
-    bench.stub.note_in(&Arc::new(Ledger::new(0)));
-    let way = |broker, process| Way::new(broker, process, false);
-    let (copying, copy) = copy(scratch, &bench.binary, stub, &[])?;
+    bench.stub.set_ledger(&Arc::new(TimingLedger::new(0)));
+    let path = |broker, process| RelayPath::new(broker, process, false);
+    let (relay_process, copy) = start_copy_relay(scratch, &bench.binary, stub, &[])?;
     let mut to_stub = vec![
-        ("straight".to_owned(), way(stub, None)),
-        ("bare copy".to_owned(), way(copy, Some(copying.id))),
+        ("straight".to_owned(), path(stub, None)),
+        ("bare copy".to_owned(), path(copy, Some(relay_process.id))),
     ];
     let mut proxies = Vec::new();
     for (name, binary) in bench.builds() {
-        let proxy = bench.start(&binary, &scratch.dir(&name)?, Duration::ZERO)?;
-        to_stub.push((name, way(proxy.broker, Some(proxy.process.id))));
+        let proxy = bench.start_proxy(&binary, &scratch.fresh_dir(&name)?, Duration::ZERO)?;
+        to_stub.push((name, path(proxy.broker, Some(proxy.process.id))));
         proxies.push(proxy);
     }
     let mut cases = compare(bench, "to a stub", &to_stub)?;
     let names = proxies.iter().map(|proxy| proxy.broker).zip(bench.builds());
     // Older builds do not accept delayed transactional messages.
-    let through = names.map(|(broker, (name, _))| (name.clone(), broker, name == PROXY));
-    let straight = ("straight".to_owned(), stub, false);
-    cases.push(transactions::measure(bench, [straight].into_iter().chain(through))?);
+    let proxied = names.map(|(broker, (name, _))| (name.clone(), broker, name == PROXY));
+    let direct = ("straight".to_owned(), stub, false);
+    cases.push(transactions::measure(bench, [direct].into_iter().chain(proxied))?);
     let mut to_targets = Vec::new();
     for target in &bench.options.targets {
-        let topic = bench.topic(target)?;
-        let way = Way {
+        let topic = bench.create_topic(target)?;
+        let path = RelayPath {
             broker: topic.broker,
             topic: topic.name,
             process: target.process,
             encrypted: false,
         };
-        to_targets.push((target.name.clone(), way));
+        to_targets.push((target.name.clone(), path));
     }
     if !to_targets.is_empty() {
         cases.extend(compare(bench, "to targets", &to_targets)?);
@@ -75,57 +75,56 @@ pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
 }
 
 pub(super) fn compare(
-    bench: &Bench,
+    bench: &BenchContext,
     to: &str,
-    ways: &[(String, Way)],
+    paths: &[(String, RelayPath)],
 ) -> anyhow::Result<Vec<Case>> {
     let shapes = bench.options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec());
     let cases = shapes.into_iter().map(|shape| {
         // The first path's median latency in the same run.
-        let mut straight = None;
+        let mut direct = None;
         alternate(
             Part::Relay,
             format!("{shape} in flight, {to}"),
             bench.options.runs,
-            ways,
-            |way| {
-                let is_first = ways.first().is_some_and(|(_, first)| std::ptr::eq(first, way));
-                let sample = slice(bench, way, shape)?;
+            paths,
+            |path| {
+                let is_first = paths.first().is_some_and(|(_, first)| std::ptr::eq(first, path));
+                let sample = run_slice(bench, path, shape)?;
                 if is_first {
-                    straight = sample.get("answer_p50_us");
+                    direct = sample.get("answer_p50_us");
                     return Ok(sample);
                 }
-                let added =
-                    sample.get("answer_p50_us").zip(straight).map(|(own, first)| own - first);
-                Ok(sample.known("added_p50_us", added))
+                let added = sample.get("answer_p50_us").zip(direct).map(|(own, first)| own - first);
+                Ok(sample.measured_opt("added_p50_us", added))
             },
         )
     });
     cases.collect()
 }
 
-fn slice(bench: &Bench, way: &Way, shape: Shape) -> anyhow::Result<Sample> {
-    let ledger = Ledger::new(bench.options.most());
-    let load = Load {
-        broker: way.broker,
-        topic: &way.topic,
-        body: bench.options.body,
+fn run_slice(bench: &BenchContext, path: &RelayPath, shape: Shape) -> anyhow::Result<Sample> {
+    let ledger = TimingLedger::new(bench.options.max_slice_messages());
+    let load = Workload {
+        broker: path.broker,
+        topic: &path.topic,
+        body_size: bench.options.body,
         delayed: false,
-        encrypted: way.encrypted,
-        ahead: Duration::ZERO,
-        first: 0,
+        encrypted: path.encrypted,
+        clock_offset: Duration::ZERO,
+        first_number: 0,
         ledger: &ledger,
     };
-    let cpu = || way.process.and_then(cpu_us);
+    let cpu = || path.process.and_then(cpu_us);
     let (before, clock) = (cpu(), SystemClock::new());
-    load.closed(shape, |_| (clock.monotonic() < bench.options.slice).then_some(0))?;
+    load.run_closed_loop(shape, |_| (clock.monotonic() < bench.options.slice).then_some(0))?;
     let took = clock.monotonic().as_secs_f64();
-    let (sent, answers) = (ledger.accepted_count(), ledger.answer_times());
+    let (sent, latencies) = (ledger.accepted_count(), ledger.response_times());
     let used = cpu().zip(before).map(|(now, then)| (now - then) / sent as f64);
     Ok(Sample::default()
         .measured("sends_per_s", sent as f64 / took)
-        .measured("answer_p50_us", answers.ms(0.5) * 1e3)
-        .known("cpu_us_per_send", used)
+        .measured("answer_p50_us", latencies.quantile_ms(0.5) * 1e3)
+        .measured_opt("cpu_us_per_send", used)
         .counted("messages", sent)
-        .counted("refused", ledger.refused_count()))
+        .counted("refused", ledger.rejected_count()))
 }

@@ -8,56 +8,57 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::{alternate, cold_read};
-use crate::bench::environment::{Bench, Subject};
-use crate::bench::ledger::Times;
+use crate::bench::environment::{BenchContext, Subject};
+use crate::bench::ledger::SortedTimes;
 use crate::bench::options::Part;
-use crate::bench::report::{Case, Sample, count};
+use crate::bench::report::{Case, Sample, format_count};
 use crate::clock::EpochMs;
 
 const CONNECTIONS: usize = 4;
 const DELAYS_MS: std::ops::RangeInclusive<i64> = 100..=2_000;
 /// Shuffles the due times of adjacent messages. A prime, so that few times are repeated.
-const SCATTER: usize = 7_919;
+const SHUFFLE_PRIME: usize = 7_919;
 /// Stop waiting if no message arrives for this long.
-const SILENCE: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) fn measure(bench: &Bench) -> anyhow::Result<Vec<Case>> {
-    let (least, most) = DELAYS_MS.into_inner();
-    let rate = count(bench.options.rate);
-    let case = format!("{rate} messages a second, delays {least} to {most} ms");
-    let slice = |subject: &Subject| slice(bench, subject);
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let (min_ms, max_ms) = DELAYS_MS.into_inner();
+    let rate = format_count(bench.options.rate);
+    let case = format!("{rate} messages a second, delays {min_ms} to {max_ms} ms");
+    let slice = |subject: &Subject| run_slice(bench, subject);
     let fresh = alternate(Part::Steady, case, bench.options.runs, &bench.subjects(), slice)?;
     let case = format!("{rate} messages a second, from a file that is not in the page cache");
-    let slice = |binary: &PathBuf| cold_slice(bench, binary);
+    let slice = |binary: &PathBuf| run_cold_slice(bench, binary);
     let cold = alternate(Part::Steady, case, bench.options.runs, &bench.builds(), slice)?;
     Ok(vec![fresh, cold])
 }
 
-fn cold_slice(bench: &Bench, binary: &Path) -> anyhow::Result<Sample> {
+fn run_cold_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
     let options = &bench.options;
-    let messages = options.even();
+    let messages = options.steady_messages();
     // Adjacent messages in the file are due at different times.
-    let after_ms = |id| (id * SCATTER % messages * 1_000 / options.rate) as EpochMs;
-    let (mut stage, _) = cold_read::stage(bench, binary, messages, after_ms)?;
-    stage.begin();
-    stage.await_arrivals(SILENCE)?;
-    Ok(stage.cpu(stage.ledger.lateness(Sample::default()), messages))
+    let after_ms = |id| (id * SHUFFLE_PRIME % messages * 1_000 / options.rate) as EpochMs;
+    let (mut testbed, _) = cold_read::prepare(bench, binary, messages, after_ms)?;
+    testbed.start_cpu_timer();
+    testbed.await_arrivals(IDLE_TIMEOUT)?;
+    Ok(testbed.add_cpu_time(testbed.ledger.add_lateness(Sample::default()), messages))
 }
 
-fn slice(bench: &Bench, subject: &Subject) -> anyhow::Result<Sample> {
+fn run_slice(bench: &BenchContext, subject: &Subject) -> anyhow::Result<Sample> {
     let options = &bench.options;
-    let messages = options.even();
-    let mut stage = bench.stage(subject, messages)?;
+    let messages = options.steady_messages();
+    let mut testbed = bench.testbed(subject, messages)?;
     let mut rng = StdRng::seed_from_u64(1);
-    stage.begin();
-    let load = stage.load(options.body);
-    let woken_late = load.even(CONNECTIONS, options.rate, || rng.random_range(DELAYS_MS))?;
-    stage.await_arrivals(SILENCE)?;
-    let sample = stage.ledger.lateness(Sample::default());
-    let sample = stage.cpu(sample, messages);
+    testbed.start_cpu_timer();
+    let load = testbed.workload(options.body);
+    let wakeup_latency =
+        load.run_fixed_rate(CONNECTIONS, options.rate, || rng.random_range(DELAYS_MS))?;
+    testbed.await_arrivals(IDLE_TIMEOUT)?;
+    let sample = testbed.ledger.add_lateness(Sample::default());
+    let sample = testbed.add_cpu_time(sample, messages);
     // High wakeup latency means that the machine is busy, which delays every message.
-    let woken_late = Times::of(woken_late.into_iter()).ms(0.99);
+    let wakeup_latency = SortedTimes::new(wakeup_latency.into_iter()).quantile_ms(0.99);
     Ok(sample
-        .measured("answer_p99_ms", stage.ledger.answer_times().ms(0.99))
-        .measured("bare_sleep_late_p99_ms", woken_late))
+        .measured("answer_p99_ms", testbed.ledger.response_times().quantile_ms(0.99))
+        .measured("bare_sleep_late_p99_ms", wakeup_latency))
 }

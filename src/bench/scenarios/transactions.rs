@@ -7,12 +7,12 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 
 use super::alternate;
-use crate::bench::blocking_client::Wire;
-use crate::bench::environment::Bench;
+use crate::bench::blocking_client::BlockingConn;
+use crate::bench::environment::BenchContext;
 use crate::bench::options::Part;
 use crate::bench::report::{Case, Sample};
 use crate::clock::{Clock, SystemClock};
-use crate::disk::side_by_side;
+use crate::disk::run_parallel;
 use crate::remoting::code::request;
 use crate::remoting::command::Command;
 use crate::remoting::message_id;
@@ -20,52 +20,63 @@ use crate::remoting::message_id;
 /// Each connection has one transaction in flight, like a Java producer thread.
 const CONNECTIONS: usize = 16;
 /// A delay that outlasts the benchmark.
-const DELAY: &str = "\u{2}TIMER_DELAY_SEC\u{1}86400";
+const DELAY_PROPERTY: &str = "\u{2}TIMER_DELAY_SEC\u{1}86400";
 const GROUP: &str = "rocketmq-timer-proxy-bench";
 
 /// The broker address, and the delay property (empty for no delay).
-type Way = (SocketAddr, &'static str);
+type TransactionPath = (SocketAddr, &'static str);
 
 pub(super) fn measure(
-    bench: &Bench,
-    ways: impl Iterator<Item = (String, SocketAddr, bool)>,
+    bench: &BenchContext,
+    paths: impl Iterator<Item = (String, SocketAddr, bool)>,
 ) -> anyhow::Result<Case> {
-    let subjects: Vec<(String, Way)> = ways
-        .flat_map(|(name, broker, holds)| {
-            let delayed = holds.then(|| (format!("{name}, delayed"), (broker, DELAY)));
+    let subjects: Vec<(String, TransactionPath)> = paths
+        .flat_map(|(name, broker, supports_delay)| {
+            let delayed =
+                supports_delay.then(|| (format!("{name}, delayed"), (broker, DELAY_PROPERTY)));
             [(name, (broker, ""))].into_iter().chain(delayed)
         })
         .collect();
     let case = format!("{CONNECTIONS} transactions at a time, to a stub");
-    alternate(Part::Relay, case, bench.options.runs, &subjects, |way| slice(bench, *way))
+    alternate(Part::Relay, case, bench.options.runs, &subjects, |path| run_slice(bench, *path))
 }
 
-fn slice(bench: &Bench, (broker, delay): Way) -> anyhow::Result<Sample> {
+fn run_slice(bench: &BenchContext, (broker, delay): TransactionPath) -> anyhow::Result<Sample> {
     let clock = SystemClock::new();
     let connection = |number| -> anyhow::Result<Vec<f64>> {
-        let mut wire = Wire::open(broker)?;
-        let (mut took, mut id) = (Vec::new(), number);
+        let mut conn = BlockingConn::open(broker)?;
+        let (mut latencies_ms, mut id) = (Vec::new(), number);
         while clock.monotonic() < bench.options.slice {
             let start = clock.monotonic();
-            one(&mut wire, id, delay, bench.options.body)?;
-            took.push((clock.monotonic() - start).as_secs_f64() * 1e3);
+            run_transaction(&mut conn, id, delay, bench.options.body)?;
+            latencies_ms.push((clock.monotonic() - start).as_secs_f64() * 1e3);
             id += CONNECTIONS;
         }
-        Ok(took)
+        Ok(latencies_ms)
     };
     let connection = &connection;
-    let took = side_by_side((0..CONNECTIONS).map(|number| move || connection(number)))?;
-    let mut took = took.concat();
-    took.sort_by(f64::total_cmp);
-    let at = |part: f64| took.get((took.len() as f64 * part) as usize).copied().unwrap_or_default();
+    let latencies_ms = run_parallel((0..CONNECTIONS).map(|number| move || connection(number)))?;
+    let mut latencies_ms = latencies_ms.concat();
+    latencies_ms.sort_by(f64::total_cmp);
+    let quantile = |fraction: f64| {
+        latencies_ms
+            .get((latencies_ms.len() as f64 * fraction) as usize)
+            .copied()
+            .unwrap_or_default()
+    };
     Ok(Sample::default()
-        .measured("transactions_per_s", took.len() as f64 / clock.monotonic().as_secs_f64())
-        .measured("transaction_p50_ms", at(0.5))
-        .measured("transaction_p99_ms", at(0.99))
-        .counted("messages", took.len()))
+        .measured("transactions_per_s", latencies_ms.len() as f64 / clock.monotonic().as_secs_f64())
+        .measured("transaction_p50_ms", quantile(0.5))
+        .measured("transaction_p99_ms", quantile(0.99))
+        .counted("messages", latencies_ms.len()))
 }
 
-fn one(wire: &mut Wire, id: usize, delay: &str, body: usize) -> anyhow::Result<()> {
+fn run_transaction(
+    conn: &mut BlockingConn,
+    id: usize,
+    delay: &str,
+    body: usize,
+) -> anyhow::Result<()> {
     let key = format!("7F0000010A2B63947C6B1A{id:010}");
     let properties =
         format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}UNIQ_KEY\u{1}{key}{delay}");
@@ -83,22 +94,22 @@ fn one(wire: &mut Wire, id: usize, delay: &str, body: usize) -> anyhow::Result<(
         ("m", "false"),
     ];
     let half = Command::request(request::SEND_MESSAGE_V2, &ext, Bytes::from(vec![b'x'; body]));
-    let stored = wire.call(&half)?;
+    let stored = conn.call(&half)?;
     ensure!(stored.header.code == 0, "a half message was rejected: {stored:?}");
     let text = |key| -> anyhow::Result<&str> {
         Ok(std::str::from_utf8(stored.header.ext.get(key).context("incomplete send response")?)?)
     };
-    let place =
+    let log_offset =
         message_id::offset(text("msgId")?).context("msgId has no commit log offset")?.to_string();
-    let ended = wire.demand(
+    let committed = conn.request_ok(
         request::END_TRANSACTION,
         &[
             ("producerGroup", GROUP),
             ("tranStateTableOffset", text("queueOffset")?),
-            ("commitLogOffset", &place),
+            ("commitLogOffset", &log_offset),
             ("commitOrRollback", "8"),
             ("msgId", &key),
         ],
     );
-    ended.map(drop)
+    committed.map(drop)
 }

@@ -16,14 +16,14 @@ use tokio::net::lookup_host;
 
 use self::render::Text;
 pub(crate) use self::render::{Render, escaped};
-use crate::api::client::{Client, ClientError, Request, Response};
+use crate::api::client::{AdminClient, ClientError, Request, Response};
 use crate::api::messages::Messages;
 use crate::api::problem::Problem;
 use crate::api::{Merged, path};
-use crate::net::tls::Upstream;
+use crate::net::tls::UpstreamConnector;
 
 /// Generous, because listing many millions of messages takes seconds.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -38,7 +38,7 @@ pub(crate) enum Exit {
 
 /// Connection and output options for a proxy's admin API.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Proxy {
+pub(crate) struct AdminOptions {
     /// Its `--admin`, as `HOST:PORT`.
     pub(crate) admin: String,
     pub(crate) token_file: Option<PathBuf>,
@@ -71,7 +71,7 @@ pub(crate) fn message_path(name: &str) -> String {
     format!("{}/{}", path::TIMERS, name.replace('+', "%20"))
 }
 
-pub(crate) async fn run(proxy: &Proxy, command: &AdminCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {
     let mut response = proxy.send(command.request.clone()).await?;
     // 503 means that a peer did not respond, so the name may still be a key.
     if let Some(fallback) = &command.fallback
@@ -94,8 +94,8 @@ pub(crate) async fn run(proxy: &Proxy, command: &AdminCommand) -> anyhow::Result
 fn render<T: Render>(response: &Response, method: &Method) -> Rendered {
     let (merged, mut text) = (response.json::<Merged<T>>()?, Text::default());
     merged.body.render(&mut text);
-    text.fact("unanswered", merged.unanswered.join(", "));
-    text.fact("problems", as_flags(&merged.problems.join(", ")));
+    text.field("unanswered", merged.unanswered.join(", "));
+    text.field("problems", as_flags(&merged.problems.join(", ")));
     let exit = merged.body.exit(method, merged.is_partial());
     if exit == Exit::Failed && merged.is_partial() {
         text.line("INCOMPLETE: not confirmed by the proxies listed above; retry when they respond");
@@ -115,7 +115,7 @@ fn report(problem: Problem, is_quiet: bool) -> Exit {
             Messages { messages: problem.preview.samples, ..Messages::default() }.render(&mut text);
             text.line(detail);
         } else {
-            text.fact("error", detail);
+            text.field("error", detail);
         }
         note!("{}", text.0.trim_end());
     }
@@ -129,7 +129,7 @@ fn as_flags(detail: &str) -> String {
         .replace("repeat it with expect=", "repeat it with --expect ")
 }
 
-impl Proxy {
+impl AdminOptions {
     pub(crate) async fn send(&self, request: Request) -> anyhow::Result<Response> {
         let read = |file: &PathBuf| {
             std::fs::read_to_string(file)
@@ -137,15 +137,18 @@ impl Proxy {
         };
         let request = request
             .token(self.token_file.as_ref().map(read).transpose()?.as_deref().map(str::trim));
-        let tls = self.admin_ca.clone().map(Upstream::to_proxies).transpose()?.map(Arc::new);
-        let name =
-            self.admin.parse().map_or_else(|_| self.admin.clone(), |it| reachable(it).to_string());
+        let tls =
+            self.admin_ca.clone().map(UpstreamConnector::for_peers).transpose()?.map(Arc::new);
+        let name = self
+            .admin
+            .parse()
+            .map_or_else(|_| self.admin.clone(), |it| connect_address(it).to_string());
         let mut error = anyhow!("the host name resolves to no address");
         for address in
             lookup_host(&name).await.with_context(|| format!("cannot resolve --admin {name}"))?
         {
-            match (Client { address, name: name.clone(), tls: tls.clone() })
-                .send(&request, TIMEOUT)
+            match (AdminClient { address, name: name.clone(), tls: tls.clone() })
+                .send(&request, REQUEST_TIMEOUT)
                 .await
             {
                 Err(ClientError::NoEffect(err)) => error = err,
@@ -166,7 +169,7 @@ impl Proxy {
 }
 
 /// A proxy that listens on all addresses is reached on loopback.
-fn reachable(admin: SocketAddr) -> SocketAddr {
+fn connect_address(admin: SocketAddr) -> SocketAddr {
     let ip = match admin.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn users_text_stays_text() {
+    fn escapes_user_supplied_text() {
         assert_eq!(message_path("a/b c?"), "/api/v1/timers/a%2Fb%20c%3F");
         let message = json!({"id": "40", "state": "in-doubt", "keys": "\u{1b}[2Jk\n", "tag": ""});
         let one = rendered::<Messages>(&json!({"by": "id", "messages": [message]}), &Method::GET);

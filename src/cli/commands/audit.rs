@@ -15,31 +15,31 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::{Buf, Bytes};
 
-use crate::acl::{Account, Grant};
+use crate::acl::{Grant, ProxyAccount};
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::stamp;
 use crate::config::units::Millis;
 use crate::config::{Policy, parse_name_servers};
-use crate::intercept::delay::Ask;
+use crate::intercept::delay::RequestedDelay;
 use crate::metrics::Metrics;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
-use crate::remoting::route::{broker_addresses, queue_ids};
+use crate::remoting::route::{broker_addresses, queue_count};
 use crate::upstream::client::Client;
-use crate::upstream::connect_options::Line;
+use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::util::text::plural;
 
 /// The exit code if any message was delivered early.
-const FOUND: u8 = 3;
-const PATIENCE: Duration = Duration::from_secs(10);
-const CLOCKS_MS: i64 = 1_000;
-const PROGRESS: Duration = Duration::from_secs(5);
+const EXIT_FOUND_EARLY: u8 = 3;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CLOCK_SKEW_MS: i64 = 1_000;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Search {
+pub(crate) struct AuditOptions {
     /// The real name servers.
     pub(crate) namesrv: String,
     pub(crate) topic: String,
@@ -51,7 +51,7 @@ pub(crate) struct Search {
 
 /// One client's messages that were delivered early.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Early {
+struct EarlyMessages {
     messages: usize,
     by_ms: i64,
     last_ms: EpochMs,
@@ -60,34 +60,34 @@ struct Early {
 }
 
 #[derive(Debug, Default)]
-struct Findings {
+struct AuditFindings {
     read: usize,
     /// The number of messages with a delay property.
     delayed: usize,
-    early: BTreeMap<IpAddr, Early>,
+    early: BTreeMap<IpAddr, EarlyMessages>,
 }
 
-impl Findings {
-    fn take(&mut self, message: &BrokerMessage, policy: &Policy) {
+impl AuditFindings {
+    fn record(&mut self, message: &BrokerMessage, policy: &Policy) {
         self.read += 1;
-        let due_ms = match Ask::of(message.properties(), message.born_ms, policy) {
-            Ask::Later { due_ms, .. } => due_ms,
-            Ask::Past(_) => message.born_ms,
+        let due_ms = match RequestedDelay::of(message.properties(), message.born_ms, policy) {
+            RequestedDelay::Later { due_ms, .. } => due_ms,
+            RequestedDelay::Past(_) => message.born_ms,
             _ => return,
         };
         self.delayed += 1;
         let by_ms = due_ms - message.stored_ms;
-        if by_ms <= CLOCKS_MS {
+        if by_ms <= MAX_CLOCK_SKEW_MS {
             return;
         }
-        let word = |name| {
+        let property = |name| {
             let text = message.properties().get(name).unwrap_or_default();
             String::from_utf8_lossy(text).escape_debug().to_string()
         };
-        let example = format!("{} with keys {:?}", word(name::UNIQ_KEY), word(name::KEYS));
+        let example = format!("{} with keys {:?}", property(name::UNIQ_KEY), property(name::KEYS));
         let last_ms = message.stored_ms;
-        let first = Early { messages: 0, by_ms, last_ms, example: String::new() };
-        let early = self.early.entry(message.born_at.ip()).or_insert(first);
+        let first = EarlyMessages { messages: 0, by_ms, last_ms, example: String::new() };
+        let early = self.early.entry(message.born_host.ip()).or_insert(first);
         early.messages += 1;
         early.by_ms = early.by_ms.max(by_ms);
         if early.last_ms <= last_ms {
@@ -97,128 +97,131 @@ impl Findings {
 }
 
 /// Scans the topic and prints the findings.
-pub(crate) async fn audit(search: &Search) -> anyhow::Result<ExitCode> {
+pub(crate) async fn audit(options: &AuditOptions) -> anyhow::Result<ExitCode> {
     let (clock, metrics) = (SystemClock::new(), Metrics::new());
-    let account = search.account.as_ref().map(|(key, file)| Account::read(key, file));
-    let line = Line { tls: None, account: account.transpose()?.map(Arc::new) };
-    let servers = parse_name_servers(&search.namesrv)?;
+    let account = options.account.as_ref().map(|(key, file)| ProxyAccount::read(key, file));
+    let connect_options = ConnectOptions { tls: None, account: account.transpose()?.map(Arc::new) };
+    let servers = parse_name_servers(&options.namesrv)?;
     let settings = NameServerSettings::default();
-    let names = NameServers::over(&servers, settings, metrics.clone(), line.clone());
-    let route = names.route(search.topic.as_bytes()).await?;
+    let nameservers =
+        NameServers::with_options(&servers, settings, metrics.clone(), connect_options.clone());
+    let route = nameservers.route(options.topic.as_bytes()).await?;
     if route.header.code != response::SUCCESS {
         let remark = route.header.remark.unwrap_or_default();
-        bail!("no route for topic {}: {}", search.topic, String::from_utf8_lossy(&remark));
+        bail!("no route for topic {}: {}", options.topic, String::from_utf8_lossy(&remark));
     }
-    let from_ms = clock.wall_ms() - i64::try_from(search.since.as_millis()).unwrap_or(i64::MAX);
-    let mut found = Findings::default();
+    let from_ms = clock.wall_ms() - i64::try_from(options.since.as_millis()).unwrap_or(i64::MAX);
+    let mut findings = AuditFindings::default();
     for (broker, address) in broker_addresses(&route.body)? {
         if broker.id != 0 {
             continue;
         }
-        let client = Client::connect_over(&address, PATIENCE, &metrics, &line).await;
-        let queues = Queues { client: client?, topic: &search.topic };
-        for queue in 0..queue_ids(&route.body, &broker.name).unwrap_or_default() {
-            let read = queues.read(queue, from_ms, &mut found, &clock).await;
+        let client =
+            Client::connect_with(&address, REQUEST_TIMEOUT, &metrics, &connect_options).await;
+        let reader = QueueReader { client: client?, topic: &options.topic };
+        for queue in 0..queue_count(&route.body, &broker.name).unwrap_or_default() {
+            let read = reader.read(queue, from_ms, &mut findings, &clock).await;
             read.with_context(|| format!("cannot read queue {queue} of broker {}", broker.name))?;
         }
     }
-    Ok(told(&found, search))
+    Ok(print_report(&findings, options))
 }
 
 /// Prints one line per client and returns the exit code.
-fn told(found: &Findings, search: &Search) -> ExitCode {
-    let (read, delayed) = (plural(found.read, "message"), found.delayed);
+fn print_report(findings: &AuditFindings, options: &AuditOptions) -> ExitCode {
+    let (read, delayed) = (plural(findings.read, "message"), findings.delayed);
     note!(
         "read {read} of topic {} from the last {}, {delayed} with a delay",
-        search.topic,
-        Millis::from(search.since)
+        options.topic,
+        Millis::from(options.since)
     );
-    for (client, early) in &found.early {
-        let Early { messages, by_ms, last_ms, example } = early;
+    for (client, early) in &findings.early {
+        let EarlyMessages { messages, by_ms, last_ms, example } = early;
         let by = Millis(i128::from(*by_ms));
         say!("{client}  {messages} early, by up to {by}  last at {}: {example}", stamp(*last_ms));
     }
-    match found.early.is_empty() {
+    match findings.early.is_empty() {
         true => {
             say!("no message was delivered early");
             ExitCode::SUCCESS
         }
-        false => ExitCode::from(FOUND),
+        false => ExitCode::from(EXIT_FOUND_EARLY),
     }
 }
 
 /// Reads a topic's queues on one broker.
-struct Queues<'a> {
+struct QueueReader<'a> {
     client: Client,
     topic: &'a str,
 }
 
-impl Queues<'_> {
+impl QueueReader<'_> {
     async fn read(
         &self,
         queue: i32,
         from_ms: EpochMs,
-        found: &mut Findings,
+        findings: &mut AuditFindings,
         clock: &SystemClock,
     ) -> anyhow::Result<()> {
         let policy = Policy { max_delay_ms: i64::MAX, ..Policy::default() };
         let (queue, from) = (queue.to_string(), from_ms.to_string());
-        let place = [("topic", self.topic), ("queueId", &queue)];
-        let by_time = [&place[..], &[("timestamp", &from)]].concat();
-        let mut at = self.offset(request::SEARCH_OFFSET_BY_TIMESTAMP, &by_time, "offset").await?;
-        let end = self.offset(request::GET_MAX_OFFSET, &place, "offset").await?;
-        let (begin, mut told) = (at, clock.monotonic());
-        while at < end {
-            let offset = at.to_string();
+        let queue_fields = [("topic", self.topic), ("queueId", &queue)];
+        let by_time = [&queue_fields[..], &[("timestamp", &from)]].concat();
+        let mut position =
+            self.offset(request::SEARCH_OFFSET_BY_TIMESTAMP, &by_time, "offset").await?;
+        let end = self.offset(request::GET_MAX_OFFSET, &queue_fields, "offset").await?;
+        let (begin, mut last_report) = (position, clock.monotonic());
+        while position < end {
+            let offset = position.to_string();
             let page = [("queueOffset", offset.as_str()), ("maxMsgNums", "32")];
-            let pull = [&place[..], &page, &request::PULL_AT_ONCE];
-            let answer = self.ask(request::PULL_MESSAGE, &pull.concat()).await?;
-            let mut rest = answer.body.clone();
+            let pull = [&queue_fields[..], &page, &request::IMMEDIATE_PULL_FIELDS];
+            let response = self.request(request::PULL_MESSAGE, &pull.concat()).await?;
+            let mut rest = response.body.clone();
             while let Some(message) = BrokerMessage::read(&rest) {
-                found.take(&message, &policy);
+                findings.record(&message, &policy);
                 rest.advance(rest.as_ref().get_i32() as usize);
             }
-            let next = number(&answer, "nextBeginOffset")?;
-            if next <= at {
-                bail!("the broker returned no message at offset {at}");
+            let next = parse_number_field(&response, "nextBeginOffset")?;
+            if next <= position {
+                bail!("the broker returned no message at offset {position}");
             }
-            at = next;
-            if clock.monotonic() - told > PROGRESS {
-                told = clock.monotonic();
-                let percent = 100 * (at - begin) / (end - begin).max(1);
-                note!("queue {queue}: {percent} %, total messages read: {}", found.read);
+            position = next;
+            if clock.monotonic() - last_report > PROGRESS_INTERVAL {
+                last_report = clock.monotonic();
+                let percent = 100 * (position - begin) / (end - begin).max(1);
+                note!("queue {queue}: {percent} %, total messages read: {}", findings.read);
             }
         }
         Ok(())
     }
 
     async fn offset(&self, code: i32, ext: &[(&str, &str)], name: &str) -> anyhow::Result<i64> {
-        let answer = self.ask(code, ext).await?;
-        if answer.header.code != response::SUCCESS {
-            let remark = answer.header.remark.unwrap_or_default();
+        let response = self.request(code, ext).await?;
+        if response.header.code != response::SUCCESS {
+            let remark = response.header.remark.unwrap_or_default();
             bail!(
                 "the offset query failed with code {}: {}",
-                answer.header.code,
+                response.header.code,
                 String::from_utf8_lossy(&remark)
             );
         }
-        number(&answer, name)
+        parse_number_field(&response, name)
     }
 
-    async fn ask(&self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
+    async fn request(&self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
         let request = Command::request(code, ext, Bytes::new());
-        let request = self.client.signed(request, Some(Grant::for_operator()));
-        Ok(self.client.request(request, PATIENCE).await?)
+        let request = self.client.sign(request, Some(Grant::for_operator()));
+        Ok(self.client.request(request, REQUEST_TIMEOUT).await?)
     }
 }
 
-fn number(answer: &Command, name: &str) -> anyhow::Result<i64> {
-    let value = answer.header.ext.get(name).and_then(|value| std::str::from_utf8(value).ok());
+fn parse_number_field(response: &Command, name: &str) -> anyhow::Result<i64> {
+    let value = response.header.ext.get(name).and_then(|value| std::str::from_utf8(value).ok());
     value.and_then(|value| value.parse().ok()).with_context(|| {
-        let remark = answer.header.remark.as_deref().unwrap_or_default();
+        let remark = response.header.remark.as_deref().unwrap_or_default();
         format!(
             "the broker's response (code {}) has no field {name}: {}",
-            answer.header.code,
+            response.header.code,
             String::from_utf8_lossy(remark)
         )
     })
@@ -230,8 +233,8 @@ mod tests {
     use crate::remoting::broker_message::tests::sample;
 
     #[test]
-    fn who_sends_around_the_proxy_is_known_by_what_came_early() {
-        let mut found = Findings::default();
+    fn identifies_bypassing_clients_by_early_messages() {
+        let mut findings = AuditFindings::default();
         let policy = Policy::default();
         let sample = sample();
         let born = sample.born_ms;
@@ -244,15 +247,15 @@ mod tests {
             ("10.0.0.2:2", "TIMER_DELAY_MS\u{1}90000\u{2}".to_owned(), 3),
         ] {
             let message = BrokerMessage {
-                born_at: client.parse().unwrap(),
+                born_host: client.parse().unwrap(),
                 stored_ms: born + stored_after,
                 properties: properties.into(),
                 ..sample.clone()
             };
-            found.take(&message, &policy);
+            findings.record(&message, &policy);
         }
-        assert_eq!((found.read, found.delayed), (5, 4));
-        let early: Vec<_> = found.early.iter().collect();
+        assert_eq!((findings.read, findings.delayed), (5, 4));
+        let early: Vec<_> = findings.early.iter().collect();
         let [(client, early)] = early[..] else { panic!("{early:?}") };
         assert_eq!((client.to_string(), early.messages), ("10.0.0.2".to_owned(), 2));
         assert_eq!(early.by_ms, 90_000 - 3);

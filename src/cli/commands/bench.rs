@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 
 use crate::bench::{Options, Part, Shape, Target};
 use crate::cli::value_parsers::{address, duration_within, size_within};
-use crate::cli::{Action, Serve};
+use crate::cli::{Action, ServeArgs};
 use crate::config::Invalid;
 use crate::config::tls::Identity;
 
@@ -35,7 +35,7 @@ Examples:
   rocketmq-timer-proxy bench relay --target direct=127.0.0.1:9876 --target proxy=127.0.0.1:9877
       Measure the relay overhead with a real broker.
 Never use a shared cluster as --target: it gets the full load and keeps the delayed messages.")]
-pub(crate) struct Bench {
+pub(crate) struct BenchArgs {
     /// Scenarios to run [default: all, in the order listed].
     #[arg(value_name = "PART", value_parser = part())]
     parts: Vec<Part>,
@@ -105,9 +105,9 @@ pub(crate) struct Bench {
     body: u64,
 }
 
-impl Bench {
+impl BenchArgs {
     pub(crate) fn into_options(self) -> Options {
-        let by_size = |usual, quick| if self.quick { quick } else { usual };
+        let by_size = |normal, quick| if self.quick { quick } else { normal };
         let mut parts = Vec::new();
         for part in self.parts {
             if !parts.contains(&part) {
@@ -148,8 +148,8 @@ fn part() -> impl TypedValueParser<Value = Part> {
 fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> Result<usize, Invalid> + Clone {
     move |text| {
         let read = text.parse().ok().filter(|count| bounds.contains(count));
-        let (least, most) = (bounds.start(), bounds.end());
-        read.ok_or_else(|| Invalid(format!("expected an integer from {least} to {most}")))
+        let (min, max) = (bounds.start(), bounds.end());
+        read.ok_or_else(|| Invalid(format!("expected an integer from {min} to {max}")))
     }
 }
 
@@ -162,7 +162,7 @@ pub(crate) enum BenchChild {
         #[arg(long, value_parser = duration_within(("0s", "366d")))]
         clock_ahead: Duration,
         #[command(flatten)]
-        serve: Box<Serve>,
+        serve: Box<ServeArgs>,
     },
     /// Run a relay that only copies bytes.
     Copy {

@@ -13,40 +13,40 @@ use anyhow::Context;
 
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::utc;
-use crate::store::{Damaged, Depth, Pending, Survey, survey};
+use crate::store::{Damaged, Depth, InspectReport, Pending, survey};
 
-const PROGRESS: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Prints a summary of a data directory, including any corruption that it encounters.
 pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
-    let found = survey(dir, Depth::Index, &mut progress())?;
+    let report = survey(dir, Depth::Index, &mut progress())?;
     print(|out| {
-        files(&found, out)?;
-        slots(&found, out)?;
-        levels(&found, out)?;
-        pending(&found, out)?;
-        places("damaged", &found.damaged, out)
+        write_segments(&report, out)?;
+        write_slots(&report, out)?;
+        write_levels(&report, out)?;
+        write_pending(&report, out)?;
+        write_regions("damaged", &report.damaged, out)
     })?;
-    Ok(verdict(&found))
+    Ok(verdict(&report))
 }
 
 /// Checks every record, and prints the pending messages and all corrupt regions.
 pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
-    let found = survey(dir, Depth::Records, &mut progress())?;
+    let report = survey(dir, Depth::Records, &mut progress())?;
     print(|out| {
-        pending(&found, out)?;
-        places("note", &found.notes, out)?;
-        places("damaged", &found.damaged, out)
+        write_pending(&report, out)?;
+        write_regions("note", &report.notes, out)?;
+        write_regions("damaged", &report.damaged, out)
     })?;
-    let code = verdict(&found);
-    if found.damaged.is_empty() {
-        let held: u64 = found.segments.iter().map(|segment| segment.held).sum();
-        let far: u64 = found.slots.iter().map(|slot| slot.held).sum();
+    let code = verdict(&report);
+    if report.damaged.is_empty() {
+        let held: u64 = report.segments.iter().map(|segment| segment.held).sum();
+        let far: u64 = report.slots.iter().map(|slot| slot.held).sum();
         note!(
             "ok: segments: {}, messages in them: {held}, slot files: {}, messages in them: {far}, \
              no corruption",
-            found.segments.len(),
-            found.slots.len()
+            report.segments.len(),
+            report.slots.len()
         );
     }
     Ok(code)
@@ -57,17 +57,17 @@ fn print(report: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Resul
     report(&mut out).and_then(|()| out.flush()).context("cannot write to stdout")
 }
 
-fn verdict(found: &Survey) -> ExitCode {
-    match found.damaged.len() {
+fn verdict(report: &InspectReport) -> ExitCode {
+    match report.damaged.len() {
         0 => ExitCode::SUCCESS,
         count => {
-            let then = match found.refused {
+            let advice = match report.refused {
                 true => "The proxy will not start until the problems above are fixed",
                 false => {
                     "The proxy can still start: it skips them and delivers the intact messages"
                 }
             };
-            note!("error: corrupt regions: {count}. {then}");
+            note!("error: corrupt regions: {count}. {advice}");
             ExitCode::FAILURE
         }
     }
@@ -75,22 +75,22 @@ fn verdict(found: &Survey) -> ExitCode {
 
 fn progress() -> impl FnMut(usize, usize) {
     let clock = SystemClock::new();
-    let mut told = clock.monotonic();
-    move |done, of| {
-        if clock.monotonic().saturating_sub(told) >= PROGRESS {
-            told = clock.monotonic();
-            note!("{done} of {of} files read");
+    let mut last_report = clock.monotonic();
+    move |done, total| {
+        if clock.monotonic().saturating_sub(last_report) >= PROGRESS_INTERVAL {
+            last_report = clock.monotonic();
+            note!("{done} of {total} files read");
         }
     }
 }
 
-fn files(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
+fn write_segments(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
     let line = |out: &mut dyn Write, cells: [&str; 5]| {
         let [file, size, held, pending, ended] = cells;
         writeln!(out, "{file:<20} {size:>10} {held:>10} {pending:>10} {ended:>10}")
     };
     line(out, ["segment", "MiB", "held", "pending", "ended"])?;
-    for segment in &found.segments {
+    for segment in &report.segments {
         let file = segment.file.file_name().unwrap_or_default().to_string_lossy();
         let counts = [segment.held, segment.pending, segment.ended].map(|count| count.to_string());
         let [held, pending, ended] = &counts;
@@ -99,8 +99,8 @@ fn files(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out)
 }
 
-fn slots(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
-    if found.slots.is_empty() {
+fn write_slots(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
+    if report.slots.is_empty() {
         return Ok(());
     }
     let line = |out: &mut dyn Write, cells: [&str; 6]| {
@@ -108,7 +108,7 @@ fn slots(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{file:<20} {level:<7} {from:<24} {size:>10} {held:>10} {pending:>10}")
     };
     line(out, ["slot file", "level", "from", "MiB", "held", "pending"])?;
-    for slot in &found.slots {
+    for slot in &report.slots {
         let file = slot.file.file_name().unwrap_or_default().to_string_lossy();
         let [held, pending] = [slot.held, slot.pending].map(|count| count.to_string());
         let (level, from, size) = (slot.level.to_string(), utc(slot.start_ms), mib(slot.bytes));
@@ -117,18 +117,18 @@ fn slots(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out)
 }
 
-fn levels(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
+fn write_levels(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "{:>10} {:>10}  level", "pending", "MiB")?;
-    for (level, all) in &found.levels {
+    for (level, all) in &report.levels {
         writeln!(out, "{:>10} {:>10}  {level}", all.count, mib(all.bytes))?;
     }
     writeln!(out)
 }
 
 /// Prints pending messages by topic and broker; one row per queue would be too many.
-fn pending(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
+fn write_pending(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
     let mut topics = BTreeMap::<(String, &str), Pending>::new();
-    for (lane, pending) in &found.pending {
+    for (lane, pending) in &report.pending {
         let key = (lane.topic.escape_ascii().to_string(), lane.broker.as_str());
         topics.entry(key).and_modify(|all| *all = all.and(*pending)).or_insert(*pending);
     }
@@ -151,8 +151,8 @@ fn pending(found: &Survey, out: &mut dyn Write) -> io::Result<()> {
     }
 }
 
-fn places(kind: &str, places: &[Damaged], out: &mut dyn Write) -> io::Result<()> {
-    for Damaged { file, offset, bytes, why } in places {
+fn write_regions(kind: &str, regions: &[Damaged], out: &mut dyn Write) -> io::Result<()> {
+    for Damaged { file, offset, bytes, why } in regions {
         match bytes {
             0 => writeln!(out, "{kind}: {}: {why}", file.display())?,
             _ => writeln!(out, "{kind}: {} offset {offset}, {bytes} bytes: {why}", file.display())?,
@@ -180,10 +180,10 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_by_topic_and_says_where_damage_is() {
+    fn report_groups_by_topic_and_locates_corruption() {
         let pending_of =
             |count, first_ms, last_ms| Pending { count, bytes: count << 20, first_ms, last_ms };
-        let found = Survey {
+        let report = InspectReport {
             segments: vec![SegmentReport {
                 file: PathBuf::from("/d/timerlog/000000000007.log"),
                 bytes: 3 << 19,
@@ -216,11 +216,11 @@ mod tests {
             refused: false,
         };
         let mut out = Vec::new();
-        files(&found, &mut out).unwrap();
-        slots(&found, &mut out).unwrap();
-        levels(&found, &mut out).unwrap();
-        pending(&found, &mut out).unwrap();
-        places("damaged", &found.damaged, &mut out).unwrap();
+        write_segments(&report, &mut out).unwrap();
+        write_slots(&report, &mut out).unwrap();
+        write_levels(&report, &mut out).unwrap();
+        write_pending(&report, &mut out).unwrap();
+        write_regions("damaged", &report.damaged, &mut out).unwrap();
         insta::assert_snapshot!(String::from_utf8(out).unwrap(), @r"
         segment                     MiB       held    pending      ended
         000000000007.log            1.5          5          4          1

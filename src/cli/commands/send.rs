@@ -13,31 +13,31 @@ use self::producer::Producer;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::parse_time;
 use crate::remoting::properties::name;
-use crate::timers::export_format::Record;
+use crate::timers::export_format::ExportRecord;
 use crate::upstream::UpstreamError;
 
 /// What to send, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Errand {
+pub(crate) struct SendOptions {
     /// The `--listen` of the proxy.
     pub(crate) namesrv: String,
     /// Whether to connect with TLS.
     pub(crate) tls: bool,
     /// The access key and the path of the secret key file.
     pub(crate) account: Option<(String, PathBuf)>,
-    pub(crate) what: What,
+    pub(crate) input: SendInput,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum What {
-    One(One),
+pub(crate) enum SendInput {
+    Single(SingleMessage),
     /// A bulk-cancel backup or an export.
     File(PathBuf),
 }
 
 /// A message given on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct One {
+pub(crate) struct SingleMessage {
     pub(crate) topic: String,
     /// The unparsed due time; `None` for no delay.
     pub(crate) due: Option<String>,
@@ -47,7 +47,7 @@ pub(crate) struct One {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum SendOutcome {
     Sent,
     /// Rejected, or not acknowledged.
     Failed,
@@ -56,9 +56,9 @@ enum Outcome {
 }
 
 /// Sends the messages and prints the outcome of each.
-pub(crate) async fn send(errand: &Errand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn send(options: &SendOptions) -> anyhow::Result<ExitCode> {
     let clock = SystemClock::new();
-    let mut producer = Producer::new(errand)?;
+    let mut producer = Producer::new(options)?;
     let mut send = async |record, location: &str| match producer.send(record, clock.wall_ms()).await
     {
         Ok((outcome, description)) => {
@@ -67,18 +67,20 @@ pub(crate) async fn send(errand: &Errand) -> anyhow::Result<ExitCode> {
         }
         Err(err) => {
             let is_closed = matches!(err.downcast_ref(), Some(UpstreamError::Closed { .. }));
-            let hint = if is_closed && !errand.tls {
+            let hint = if is_closed && !options.tls {
                 " (if the proxy requires TLS, add --tls)"
             } else {
                 ""
             };
             note!("error: {location}{err:#}{hint}");
-            Outcome::Failed
+            SendOutcome::Failed
         }
     };
-    let succeeded = match &errand.what {
-        What::One(one) => send(one.record(clock.wall_ms())?, "").await == Outcome::Sent,
-        What::File(path) => {
+    let succeeded = match &options.input {
+        SendInput::Single(message) => {
+            send(message.record(clock.wall_ms())?, "").await == SendOutcome::Sent
+        }
+        SendInput::File(path) => {
             let send = async |record, number| send(record, &format!("line {number}: ")).await;
             file::send_all(path, clock.wall_ms(), send).await?
         }
@@ -86,9 +88,9 @@ pub(crate) async fn send(errand: &Errand) -> anyhow::Result<ExitCode> {
     Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-impl One {
-    fn record(&self, now_ms: EpochMs) -> anyhow::Result<Record> {
-        let mut record = Record::new(&self.topic, self.body.clone().into(), now_ms);
+impl SingleMessage {
+    fn record(&self, now_ms: EpochMs) -> anyhow::Result<ExportRecord> {
+        let mut record = ExportRecord::new(&self.topic, self.body.clone().into(), now_ms);
         if let Some(due) = &self.due {
             // As for any producer, a past date means no delay and a negative delay is an error.
             ensure!(

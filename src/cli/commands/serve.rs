@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args};
 
-use super::serve::acl_flags::Acl;
-use super::serve::rollout_flags::Adoption;
-use super::serve::tls_flags::Tls;
+use super::serve::acl_flags::AclArgs;
+use super::serve::rollout_flags::RolloutArgs;
+use super::serve::tls_flags::TlsArgs;
 use crate::cli::value_parsers::{address, duration_within, one_of, size_within};
 use crate::config::broker_map::BrokerMap;
 use crate::config::failover::FailoverAfter;
@@ -44,16 +44,16 @@ For clients on other machines:
       --data-dir /var/lib/rocketmq-timer-proxy --listen 0.0.0.0:9877 --advertise 10.0.0.7
 Then set the clients' name server address to 127.0.0.1:9877 or 10.0.0.7:9877. Never list a real
 name server as well: a client that uses it bypasses the proxy, and its messages arrive early.")]
-pub(crate) struct Serve {
+pub(crate) struct ServeArgs {
     /// Addresses of the real name servers, separated by semicolons (quote them for the shell).
     #[arg(
         long,
         value_name = "HOST:PORT[;HOST:PORT]",
         env = "ROCKETMQ_TIMER_PROXY_NAMESRV",
         hide_env_values = true,
-        value_parser = |text: &str| config::parse_name_servers(text).map(NameServers)
+        value_parser = |text: &str| config::parse_name_servers(text).map(NameServerList)
     )]
-    namesrv: NameServers,
+    namesrv: NameServerList,
 
     /// Address that clients use as their name server. The broker ports use the same IP. Port 0
     /// selects a free port.
@@ -121,9 +121,9 @@ pub(crate) struct Serve {
         env = "ROCKETMQ_TIMER_PROXY_DELAY_LEVELS",
         hide_env_values = true,
         default_value = config::DEFAULT_DELAY_LEVELS,
-        value_parser = |text: &str| config::parse_delay_levels(text).map(Levels)
+        value_parser = |text: &str| config::parse_delay_levels(text).map(DelayLevelList)
     )]
-    delay_levels: Levels,
+    delay_levels: DelayLevelList,
 
     /// Maximum delay, 1s to 3660d. Longer delays are rejected with code 13, unless --bad-delay is
     /// "relay". Does not apply to delay levels.
@@ -337,9 +337,9 @@ pub(crate) struct Serve {
         value_name = "HOST:PORT[,HOST:PORT]",
         env = "ROCKETMQ_TIMER_PROXY_PEERS",
         hide_env_values = true,
-        value_parser = |text: &str| config::parse_name_servers(&text.replace(',', ";")).map(Peers)
+        value_parser = |text: &str| config::parse_name_servers(&text.replace(',', ";")).map(PeerAddresses)
     )]
-    peers: Option<Peers>,
+    peers: Option<PeerAddresses>,
 
     /// Maximum size of a frame from a client or broker, 16MiB to 128MiB. Raise it if they set a
     /// larger com.rocketmq.remoting.frameMaxLength.
@@ -366,26 +366,26 @@ pub(crate) struct Serve {
     admin: SocketAddr,
 
     #[command(flatten)]
-    tls: Tls,
+    tls: TlsArgs,
 
     #[command(flatten)]
-    acl: Acl,
+    acl: AclArgs,
 
     #[command(flatten)]
-    adoption: Adoption,
+    adoption: RolloutArgs,
 }
 
 /// A newtype, because clap treats a plain `Vec` as a repeatable flag.
 #[derive(Debug, Clone)]
-struct NameServers(Vec<String>);
+struct NameServerList(Vec<String>);
 
 #[derive(Debug, Clone)]
-struct Peers(Vec<String>);
+struct PeerAddresses(Vec<String>);
 
 #[derive(Debug, Clone)]
-struct Levels(Vec<i64>);
+struct DelayLevelList(Vec<i64>);
 
-impl Serve {
+impl ServeArgs {
     pub(crate) fn into_settings(self) -> Result<Settings, Invalid> {
         let advertise = match self.advertise {
             Some(host) => host,
@@ -428,7 +428,7 @@ impl Serve {
         config.check()?;
         let mut settings = Settings::from(config);
         settings.admin_token_file = self.admin_token_file;
-        settings.peers = self.peers.map(|Peers(peers)| peers).unwrap_or_default();
+        settings.peers = self.peers.map(|PeerAddresses(peers)| peers).unwrap_or_default();
         settings.max_frame = self.max_frame;
         settings.tls = self.tls.into_settings()?;
         settings.acl = self.acl.into_settings()?;

@@ -21,28 +21,28 @@ use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
 };
 use crate::api::{header, path};
-use crate::cli::commands::admin::{Proxy, escaped};
+use crate::cli::commands::admin::{AdminOptions, escaped};
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::stamp;
-use crate::timers::export_format::Entry;
+use crate::timers::export_format::ExportEntry;
 use crate::util::line_reader::LineReader;
 use crate::util::text::plural;
 
 /// How long to wait for a handoff in doubt to be resolved.
 const DOUBT_TIMEOUT: Duration = Duration::from_mins(10);
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// An import page is full when it reaches either limit.
-const LINES: usize = 5_000;
-const BYTES: usize = 15 << 20;
+const MAX_PAGE_LINES: usize = 5_000;
+const MAX_PAGE_BYTES: usize = 15 << 20;
 /// Lets the proxy parse one page while it writes another.
-const AT_ONCE: usize = 3;
+const MAX_IN_FLIGHT_PAGES: usize = 3;
 /// Only shorter lines are parsed as a possible trailer.
-const SHORT: usize = 100;
-const PROGRESS: Duration = Duration::from_secs(2);
-const SHOWN: usize = 10;
+const MAX_TRAILER_BYTES: usize = 100;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_ERRORS_SHOWN: usize = 10;
 
 #[derive(Debug, Clone)]
-pub(crate) enum Move {
+pub(crate) enum TransferCommand {
     /// Write the matching messages to stdout.
     Export(ExportQuery),
     /// Import a file, or stdin. `again` also accepts messages that this proxy transferred away.
@@ -54,29 +54,29 @@ pub(crate) enum Move {
 /// The last line of an export. A file without it is incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct End {
+struct ExportTrailer {
     messages: usize,
     complete: bool,
 }
 
 /// Prints progress periodically.
-struct Progress {
+struct TransferProgress {
     clock: SystemClock,
-    told: Duration,
+    last_report: Duration,
     done: usize,
 }
 
-impl Progress {
+impl TransferProgress {
     fn new() -> Self {
-        Self { clock: SystemClock::new(), told: Duration::ZERO, done: 0 }
+        Self { clock: SystemClock::new(), last_report: Duration::ZERO, done: 0 }
     }
 
-    fn add(&mut self, messages: usize, what: &str) {
+    fn add(&mut self, messages: usize, verb: &str) {
         self.done += messages;
         let now = self.clock.monotonic();
-        if now - self.told > PROGRESS {
-            self.told = now;
-            note!("{} {what}, {:.0} per second", self.done, self.rate());
+        if now - self.last_report > PROGRESS_INTERVAL {
+            self.last_report = now;
+            note!("{} {verb}, {:.0} per second", self.done, self.rate());
         }
     }
 
@@ -85,32 +85,37 @@ impl Progress {
     }
 
     /// Like [`Self::add`], but also prints the estimated completion time.
-    fn add_of(&mut self, messages: usize, what: &str, left: u64) {
-        let told = self.told;
-        self.add(messages, what);
-        if self.told > told && left > 0 {
-            let seconds = left as f64 / self.rate().max(1.0);
+    fn add_with_estimate(&mut self, messages: usize, verb: &str, remaining: u64) {
+        let last_report = self.last_report;
+        self.add(messages, verb);
+        if self.last_report > last_report && remaining > 0 {
+            let seconds = remaining as f64 / self.rate().max(1.0);
             let done_ms = self.clock.wall_ms() + (seconds * 1e3) as i64;
-            note!("{left} remaining, estimated completion at {}", stamp(done_ms));
+            note!("{remaining} remaining, estimated completion at {}", stamp(done_ms));
         }
     }
 }
 
 /// Runs the command and prints a summary.
-pub(crate) async fn run(proxy: &Proxy, wanted: &Move) -> anyhow::Result<ExitCode> {
-    match wanted {
-        Move::Export(what) => export(proxy, what).await,
-        Move::Import { file: Some(path), again } => {
+pub(crate) async fn run(
+    proxy: &AdminOptions,
+    command: &TransferCommand,
+) -> anyhow::Result<ExitCode> {
+    match command {
+        TransferCommand::Export(filter) => export(proxy, filter).await,
+        TransferCommand::Import { file: Some(path), again } => {
             let file = File::open(path).with_context(|| path.display().to_string())?;
             import(proxy, file, &path.display().to_string(), *again).await
         }
-        Move::Import { file: None, again } => import(proxy, stdin(), "stdin", *again).await,
-        Move::Evacuate { to, ids } => evacuate(proxy, to, *ids).await,
+        TransferCommand::Import { file: None, again } => {
+            import(proxy, stdin(), "stdin", *again).await
+        }
+        TransferCommand::Evacuate { to, ids } => evacuate(proxy, to, *ids).await,
     }
 }
 
 /// Evacuates one page, and waits while its handoff is in doubt.
-async fn hand_off(proxy: &Proxy, query: &EvacuateQuery) -> anyhow::Result<Evacuated> {
+async fn hand_off(proxy: &AdminOptions, query: &EvacuateQuery) -> anyhow::Result<Evacuated> {
     let (clock, mut doubt) = (SystemClock::new(), None);
     loop {
         let response = proxy.send(Request::new(Method::POST, path::EVACUATE).query(query)).await;
@@ -130,16 +135,16 @@ async fn hand_off(proxy: &Proxy, query: &EvacuateQuery) -> anyhow::Result<Evacua
         } else if doubt.as_ref() != Some(&detail) {
             note!("waiting: {}", doubt.insert(detail));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn export(proxy: &Proxy, what: &ExportQuery) -> anyhow::Result<ExitCode> {
+async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
         bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
     }
-    let (mut out, mut progress) = (BufWriter::new(stdout().lock()), Progress::new());
-    let mut query = what.clone();
+    let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
+    let mut query = filter.clone();
     let excluded = loop {
         let page = proxy.send(Request::get(path::EXPORT).query(&query)).await?;
         out.write_all(page.bytes()?).context("cannot write to stdout")?;
@@ -149,8 +154,8 @@ async fn export(proxy: &Proxy, what: &ExportQuery) -> anyhow::Result<ExitCode> {
             break page.header(header::EXCLUDES);
         }
     };
-    let end = End { messages: progress.done, complete: true };
-    writeln!(out, "{}", serde_json::to_string(&end)?).context("cannot write to stdout")?;
+    let trailer = ExportTrailer { messages: progress.done, complete: true };
+    writeln!(out, "{}", serde_json::to_string(&trailer)?).context("cannot write to stdout")?;
     out.flush().context("cannot write to stdout")?;
     note!("exported {}", plural(progress.done, "message"));
     if let Some(peers) = excluded {
@@ -164,91 +169,93 @@ async fn export(proxy: &Proxy, what: &ExportQuery) -> anyhow::Result<ExitCode> {
 
 /// The number of imported lines with each outcome.
 #[derive(Debug, Default)]
-struct Taken {
+struct ImportCounts {
     held: usize,
     known: usize,
-    ended: usize,
-    refused: usize,
+    skipped: usize,
+    rejected: usize,
 }
 
 async fn import(
-    proxy: &Proxy,
+    proxy: &AdminOptions,
     file: impl Read,
     name: &str,
     again: bool,
 ) -> anyhow::Result<ExitCode> {
     let request = Request::new(Method::POST, path::IMPORT)
         .query(&ImportQuery { again: again.then_some(true) });
-    let (mut taken, mut progress) = (Taken::default(), Progress::new());
-    let mut pages = Pages { lines: LineReader::new(file), read: 0, end: None, is_backup: false };
+    let (mut counts, mut progress) = (ImportCounts::default(), TransferProgress::new());
+    let mut pages =
+        ImportPager { lines: LineReader::new(file), read: 0, trailer: None, is_backup: false };
     {
-        let asked = stream::iter(std::iter::from_fn(|| pages.next().transpose()));
-        let asked = asked.map(|page| async {
+        let responses = stream::iter(std::iter::from_fn(|| pages.next().transpose()));
+        let responses = responses.map(|page| async {
             let (numbers, lines) = page.with_context(|| name.to_owned())?;
             let response = proxy.send(request.clone().body(lines)).await?;
             anyhow::Ok((numbers, ImportResult::parse_all(response.bytes()?)))
         });
-        let mut asked = pin!(asked.buffered(AT_ONCE));
-        while let Some(said) = asked.next().await {
-            let (numbers, results) = said.with_context(|| {
-                let done = taken.held + taken.known + taken.ended;
+        let mut responses = pin!(responses.buffered(MAX_IN_FLIGHT_PAGES));
+        while let Some(result) = responses.next().await {
+            let (numbers, results) = result.with_context(|| {
+                let done = counts.held + counts.known + counts.skipped;
                 format!("the import stopped after {} and is safe to retry", plural(done, "message"))
             })?;
-            taken.note(&numbers, results);
+            counts.record(&numbers, results);
             progress.add(numbers.len(), "processed");
         }
     }
-    let Taken { held, known, ended, refused } = taken;
-    note!("{held} imported, {known} already held, {refused} rejected");
-    if ended > 0 {
+    let ImportCounts { held, known, skipped, rejected } = counts;
+    note!("{held} imported, {known} already held, {rejected} rejected");
+    if skipped > 0 {
         note!(
-            "{ended} skipped: already delivered or cancelled by this proxy, or duplicated in the \
+            "{skipped} skipped: already delivered or cancelled by this proxy, or duplicated in the \
              file. To restore cancelled messages, use send --from"
         );
     }
-    let Pages { read, end, is_backup, .. } = pages;
-    let lacks = end.map(|end| end.messages.saturating_sub(read)).or(is_backup.then_some(0));
-    let is_whole = lacks == Some(0);
-    match lacks {
+    let ImportPager { read, trailer, is_backup, .. } = pages;
+    let missing =
+        trailer.map(|trailer| trailer.messages.saturating_sub(read)).or(is_backup.then_some(0));
+    let is_complete = missing == Some(0);
+    match missing {
         Some(0) => {}
-        Some(lacks) => note!(
+        Some(missing) => note!(
             "{name} is incomplete: it has {} fewer than its last line states. Imported messages \
              remain held",
-            plural(lacks, "message")
+            plural(missing, "message")
         ),
         None => note!(
             "{name} is incomplete: the last line, with the message count, is missing. Imported \
              messages remain held"
         ),
     }
-    Ok(if refused == 0 && is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if rejected == 0 && is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Splits a file into import pages.
-struct Pages<R: Read> {
+struct ImportPager<R: Read> {
     lines: LineReader<R>,
     /// The number of messages read so far.
     read: usize,
-    end: Option<End>,
+    trailer: Option<ExportTrailer>,
     /// A cancel backup has no trailer.
     is_backup: bool,
 }
 
-impl<R: Read> Pages<R> {
+impl<R: Read> ImportPager<R> {
     /// Returns the line numbers and the bytes of the next page, or `None` at end of file.
     fn next(&mut self) -> io::Result<Option<(Vec<usize>, Vec<u8>)>> {
         let (mut numbers, mut page) = (Vec::new(), Vec::new());
-        while numbers.len() < LINES && page.len() < BYTES {
+        while numbers.len() < MAX_PAGE_LINES && page.len() < MAX_PAGE_BYTES {
             let Some((number, line)) = self.lines.next_line()? else { break };
-            if line.len() < SHORT
-                && let Ok(end) = serde_json::from_slice(line)
+            if line.len() < MAX_TRAILER_BYTES
+                && let Ok(trailer) = serde_json::from_slice(line)
             {
-                self.end = Some(end);
+                self.trailer = Some(trailer);
             } else {
                 if self.read == 0 && numbers.is_empty() {
                     self.is_backup = matches!(
-                        Entry::parse(line, SystemClock::new().wall_ms()),
-                        Ok(Entry::Backup(_))
+                        ExportEntry::parse(line, SystemClock::new().wall_ms()),
+                        Ok(ExportEntry::Backup(_))
                     );
                 }
                 numbers.push(number);
@@ -261,8 +268,8 @@ impl<R: Read> Pages<R> {
     }
 }
 
-impl Taken {
-    fn note(&mut self, numbers: &[usize], results: Vec<ImportResult>) {
+impl ImportCounts {
+    fn record(&mut self, numbers: &[usize], results: Vec<ImportResult>) {
         for (number, ImportResult { id, outcome }) in numbers.iter().zip(results) {
             match outcome {
                 ImportOutcome::Held(new) => {
@@ -273,64 +280,64 @@ impl Taken {
                     self.known += 1;
                     say!("{id} {new}");
                 }
-                ImportOutcome::Known(None) => self.ended += 1,
-                ImportOutcome::Refused(cause) => self.refuse(*number, &cause),
+                ImportOutcome::Known(None) => self.skipped += 1,
+                ImportOutcome::Refused(cause) => self.reject(*number, &cause),
                 ImportOutcome::Undecided => {
-                    self.refuse(*number, "the disk write is unconfirmed; retry the import")
+                    self.reject(*number, "the disk write is unconfirmed; retry the import")
                 }
             }
         }
     }
 
-    fn refuse(&mut self, number: usize, cause: &str) {
-        self.refused += 1;
-        if self.refused <= SHOWN {
+    fn reject(&mut self, number: usize, cause: &str) {
+        self.rejected += 1;
+        if self.rejected <= MAX_ERRORS_SHOWN {
             note!("line {number}: {}", escaped(cause));
         }
     }
 }
 
-async fn evacuate(proxy: &Proxy, to: &str, ids: bool) -> anyhow::Result<ExitCode> {
-    let (mut progress, mut refused) = (Progress::new(), BTreeMap::<String, usize>::new());
+async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<ExitCode> {
+    let (mut progress, mut rejected) = (TransferProgress::new(), BTreeMap::<String, usize>::new());
     let mut after = None;
     // New messages may arrive meanwhile, so repeat until a full pass transfers none.
     let mut moved = 0;
     loop {
-        let given =
+        let page =
             hand_off(proxy, &EvacuateQuery { to: to.to_owned(), after, limit: None }).await?;
-        for [old, new] in given.ids.iter().filter(|_| ids) {
+        for [old, new] in page.ids.iter().filter(|_| ids) {
             say!("{old} {new}");
         }
-        if given.twice > 0 {
+        if page.twice > 0 {
             bail!(
                 "this proxy's disk failed, leaving {} in both proxies; to avoid duplicates, stop \
                  this proxy and never start it on this data directory again",
-                plural(given.twice, "message")
+                plural(page.twice, "message")
             );
         }
-        for refusal in &given.refused {
-            *refused.entry(escaped(&refusal.why)).or_default() += 1;
+        for rejection in &page.refused {
+            *rejected.entry(escaped(&rejection.why)).or_default() += 1;
         }
-        moved += given.moved;
-        progress.add_of(given.moved, "transferred", given.pending);
+        moved += page.moved;
+        progress.add_with_estimate(page.moved, "transferred", page.pending);
         // Stop if the target rejects a whole page, for example because its disk is full.
-        let takes_none = given.moved == 0 && !given.refused.is_empty();
-        after = given.next;
+        let all_rejected = page.moved == 0 && !page.refused.is_empty();
+        after = page.next;
         // A proxy that is shutting down transfers later messages itself before it exits.
-        let rest_follows = given.stopping && after.is_none();
-        if takes_none || rest_follows || after.is_none() && (moved == 0 || !refused.is_empty()) {
+        let rest_follows = page.stopping && after.is_none();
+        if all_rejected || rest_follows || after.is_none() && (moved == 0 || !rejected.is_empty()) {
             note!(
                 "transferred {} to {to}, {} remaining at this proxy",
                 plural(progress.done, "message"),
-                given.pending
+                page.pending
             );
-            for (why, messages) in refused.iter().take(SHOWN) {
+            for (why, messages) in rejected.iter().take(MAX_ERRORS_SHOWN) {
                 note!("{messages} not transferred: {why}");
             }
             if rest_follows {
                 note!("the proxy is shutting down and will transfer new messages before it exits");
             }
-            let is_done = refused.is_empty() && (given.pending == 0 || rest_follows);
+            let is_done = rejected.is_empty() && (page.pending == 0 || rest_follows);
             return Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         if after.is_none() {

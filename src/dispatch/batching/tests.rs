@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use super::*;
-use crate::dispatch::lane::{Lane, Pace};
+use crate::dispatch::lane::{Lane, LaneConfig};
 use crate::store::{Due, Home, LaneId, Lsn};
 
-const LETTERS: [(&str, &str); 13] = [
+const SHORT_FIELDS: [(&str, &str); 13] = [
     ("a", "group"),
     ("b", "Orders"),
     ("c", "TBW102"),
@@ -20,12 +20,12 @@ const LETTERS: [(&str, &str); 13] = [
     ("n", "broker-a"),
 ];
 
-fn job(lsn: u64) -> Job {
-    let mut lane = Lane::new(&Pace::new(Duration::ZERO), false);
+fn job(lsn: u64) -> SendJob {
+    let mut lane = Lane::new(&LaneConfig::new(Duration::ZERO), false);
     let home = Home::default();
     lane.push(Due { due_ms: 0, lsn: Lsn(lsn), len: 100, lane: LaneId(1), home });
-    let tried = lane.start_batch(Duration::ZERO, 9_000).pop().unwrap();
-    Job::new(tried, None, false, false)
+    let attempt = lane.start_batch(Duration::ZERO, 9_000).pop().unwrap();
+    SendJob::new(attempt, None, false, false)
 }
 
 /// Builds a Java client's send. `changes` overrides fields by their one-letter key or adds new
@@ -34,7 +34,8 @@ fn send(code: i32, changes: &[(&str, &str)]) -> Command {
     let change = |letter: &str| changes.iter().find(|(changed, _)| *changed == letter);
     let fields = SendField::ALL.into_iter().filter_map(|field| {
         let letter = field.key(310);
-        let value = change(letter).or_else(|| LETTERS.iter().find(|(known, _)| *known == letter));
+        let value =
+            change(letter).or_else(|| SHORT_FIELDS.iter().find(|(known, _)| *known == letter));
         Some((field.key(code), value?.1))
     });
     let more = changes.iter().copied().filter(|(key, _)| key.len() > 1);
@@ -42,26 +43,26 @@ fn send(code: i32, changes: &[(&str, &str)]) -> Command {
     Command::request(code, &ext, Bytes::from_static(b"body"))
 }
 
-fn taker(release: i32) -> Taker {
-    Taker { release, cluster: "c".to_owned(), proven: false }
+fn batch_target(release: i32) -> BatchTarget {
+    BatchTarget { version: release, cluster: "c".to_owned(), has_accepted_batch: false }
 }
 
-fn packed(sends: Vec<Command>) -> VecDeque<Parcel> {
-    pack((0..).map(job).zip(sends).collect(), Some(&taker(407)))
+fn packed(sends: Vec<Command>) -> VecDeque<SendGroup> {
+    pack((0..).map(job).zip(sends).collect(), Some(&batch_target(407)))
 }
 
 /// The LSNs in each request.
-fn shares(parcels: &VecDeque<Parcel>) -> Vec<Vec<u64>> {
-    let lsns = |parcel: &Parcel| parcel.jobs.iter().map(|job| job.tried.due.lsn.0).collect();
-    parcels.iter().map(lsns).collect()
+fn grouped_lsns(groups: &VecDeque<SendGroup>) -> Vec<Vec<u64>> {
+    let lsns = |group: &SendGroup| group.jobs.iter().map(|job| job.attempt.due.lsn.0).collect();
+    groups.iter().map(lsns).collect()
 }
 
 /// Packs the sends into a single request for a broker of this version.
 fn request(sends: Vec<Command>, release: i32) -> Command {
-    let taker = taker(release);
-    let parcels = pack((0..).map(job).zip(sends).collect(), Some(&taker));
-    assert_eq!(parcels.len(), 1);
-    parcels[0].request(Some(&taker)).unwrap()
+    let target = batch_target(release);
+    let groups = pack((0..).map(job).zip(sends).collect(), Some(&target));
+    assert_eq!(groups.len(), 1);
+    groups[0].request(Some(&target)).unwrap()
 }
 
 fn entries(messages: &[(i32, &str)]) -> Vec<u8> {
@@ -73,13 +74,13 @@ fn entries(messages: &[(i32, &str)]) -> Vec<u8> {
 }
 
 #[test]
-fn a_batch_has_all_that_its_messages_have() {
+fn batch_preserves_all_message_fields() {
     for code in [10, 310] {
         let second =
             send(code, &[("g", "1700000000001"), ("h", "-9"), ("i", "WAIT\u{1}false\u{2}")]);
         let batch = request(vec![send(code, &[]), second], 407);
         let changed = [("g", "1700000000001"), ("h", "0"), ("i", ""), ("m", "true")];
-        let expected = LETTERS.into_iter().map(|(letter, value)| {
+        let expected = SHORT_FIELDS.into_iter().map(|(letter, value)| {
             let changed = changed.iter().find(|(changed, _)| *changed == letter);
             (letter, changed.map_or(value, |(_, value)| value))
         });
@@ -97,7 +98,7 @@ fn a_batch_has_all_that_its_messages_have() {
 
 /// The batch header already carries the message's born timestamp.
 #[test]
-fn a_message_alone_in_a_batch_keeps_its_level_and_gets_nothing() {
+fn batch_of_one_keeps_level_and_adds_no_timestamp() {
     let batch = request(vec![send(310, &[])], 407);
     assert_eq!(batch.header.ext.get("g").unwrap(), "1700000000005");
     assert_eq!(batch.body, entries(&[(7, "KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}CLUSTER\u{1}c\u{2}")]));
@@ -105,9 +106,9 @@ fn a_message_alone_in_a_batch_keeps_its_level_and_gets_nothing() {
 
 /// Otherwise the broker would delay it again.
 #[test]
-fn a_plain_send_loses_its_level() {
-    let parcels = pack(vec![(job(0), send(310, &[]))], None);
-    let plain = parcels[0].request(None).unwrap();
+fn plain_send_removes_delay_level() {
+    let groups = pack(vec![(job(0), send(310, &[]))], None);
+    let plain = groups[0].request(None).unwrap();
     assert_eq!(
         plain,
         send(310, &[("i", "KEYS\u{1}k\u{2}WAIT\u{1}true\u{2}DUE_TIMESTAMP\u{1}0\u{2}")])
@@ -115,32 +116,32 @@ fn a_plain_send_loses_its_level() {
 }
 
 #[test]
-fn a_refused_batch_becomes_batches_of_one_and_then_plain_sends() {
-    let parcel = packed(vec![send(310, &[]); 3]).pop_front().unwrap();
-    let mut alone: VecDeque<_> = parcel.apart().collect();
-    assert_eq!(shares(&alone), [[0], [1], [2]]);
-    assert!(alone.iter().all(|parcel| parcel.is_batch() && !parcel.was_refused));
-    let plain: VecDeque<_> = alone.pop_front().unwrap().apart().collect();
-    assert_eq!(shares(&plain), [[0]]);
-    assert!(!plain[0].is_batch() && plain[0].was_refused);
+fn rejected_batch_splits_into_singles_then_plain_sends() {
+    let group = packed(vec![send(310, &[]); 3]).pop_front().unwrap();
+    let mut singles: VecDeque<_> = group.split_rejected().collect();
+    assert_eq!(grouped_lsns(&singles), [[0], [1], [2]]);
+    assert!(singles.iter().all(|group| group.is_batch() && !group.is_batch_fallback));
+    let plain: VecDeque<_> = singles.pop_front().unwrap().split_rejected().collect();
+    assert_eq!(grouped_lsns(&plain), [[0]]);
+    assert!(!plain[0].is_batch() && plain[0].is_batch_fallback);
 }
 
 #[test]
-fn what_a_batch_has_one_of_keeps_messages_apart_and_in_order() {
+fn differing_shared_fields_split_batches_in_order() {
     for letter in ["a", "b", "c", "d", "e", "f", "j", "k", "l", "n"] {
         let other = || send(310, &[(letter, "2")]);
-        let mine = || send(310, &[]);
-        let parcels = packed(vec![mine(), other(), other(), mine(), mine()]);
-        assert_eq!(shares(&parcels), [vec![0], vec![1, 2], vec![3, 4]], "{letter}");
-        assert!(parcels.iter().all(Parcel::is_batch));
+        let default_send = || send(310, &[]);
+        let groups = packed(vec![default_send(), other(), other(), default_send(), default_send()]);
+        assert_eq!(grouped_lsns(&groups), [vec![0], vec![1, 2], vec![3, 4]], "{letter}");
+        assert!(groups.iter().all(SendGroup::is_batch));
     }
-    let parcels = packed(vec![send(310, &[]), send(10, &[]), send(310, &[])]);
-    assert_eq!(shares(&parcels), [[0], [1], [2]]);
+    let groups = packed(vec![send(310, &[]), send(10, &[]), send(310, &[])]);
+    assert_eq!(grouped_lsns(&groups), [[0], [1], [2]]);
 }
 
 #[test]
-fn what_is_stored_otherwise_in_a_batch_goes_in_a_plain_send() {
-    let long = format!("a\u{1}{}", "x".repeat(LONG));
+fn unbatchable_messages_use_plain_sends() {
+    let long = format!("a\u{1}{}", "x".repeat(MAX_PROPERTIES_BYTES));
     for plain in [
         ("Signature", "x"),
         ("m", "true"),
@@ -155,24 +156,24 @@ fn what_is_stored_otherwise_in_a_batch_goes_in_a_plain_send() {
         ("i", "a\u{1}b\u{2}INNER_MULTI_DISPATCH\u{1}%LMQ%1"),
         ("i", &long),
     ] {
-        let parcels = packed(vec![send(310, &[plain]), send(310, &[plain])]);
-        assert_eq!(shares(&parcels), [[0], [1]], "{plain:?}");
-        assert!(!parcels.iter().any(Parcel::is_batch), "{plain:?}");
+        let groups = packed(vec![send(310, &[plain]), send(310, &[plain])]);
+        assert_eq!(grouped_lsns(&groups), [[0], [1]], "{plain:?}");
+        assert!(!groups.iter().any(SendGroup::is_batch), "{plain:?}");
     }
 }
 
 /// This happens when a consumer resends a message that was delivered in a batch.
 #[test]
-fn a_message_that_has_a_born_time_shares_its_batch_with_nobody() {
-    let sent_on = || send(310, &[("i", "BORN_TIMESTAMP\u{1}5")]);
-    let parcels = packed(vec![sent_on(), sent_on(), send(310, &[])]);
-    assert_eq!(shares(&parcels), [[0], [1], [2]]);
-    let batch = parcels[0].request(Some(&taker(407))).unwrap();
+fn message_with_born_timestamp_gets_its_own_batch() {
+    let resent = || send(310, &[("i", "BORN_TIMESTAMP\u{1}5")]);
+    let groups = packed(vec![resent(), resent(), send(310, &[])]);
+    assert_eq!(grouped_lsns(&groups), [[0], [1], [2]]);
+    let batch = groups[0].request(Some(&batch_target(407))).unwrap();
     assert_eq!(batch.body, entries(&[(7, "BORN_TIMESTAMP\u{1}5\u{2}CLUSTER\u{1}c\u{2}")]));
 }
 
 #[test]
-fn a_broker_finds_what_it_would_have_made_of_plain_sends() {
+fn batch_properties_match_plain_send_for_each_version() {
     let kept = "KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}";
     for (release, properties) in [
         (273, format!("{kept}WAIT\u{1}true\u{2}")),

@@ -5,56 +5,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::EpochMs;
-use crate::dispatch::lane::{Lane, Try};
-use crate::dispatch::poison_suspects::Suspects;
+use crate::dispatch::lane::{Attempt, Lane};
+use crate::dispatch::poison_suspects::PoisonSuspects;
 use crate::store::{LaneId, LaneKey};
 
-pub(super) struct Slot {
+pub(super) struct LaneState {
     pub(super) key: Arc<LaneKey>,
     /// Index of the broker that currently receives the lane's messages.
     pub(super) broker: usize,
     pub(super) lane: Lane,
     /// Whether the lane is in its broker's ready queue.
-    pub(super) listed: bool,
+    pub(super) is_ready: bool,
     pub(super) wake: Option<Duration>,
-    pub(super) queue: Queue,
-    pub(super) course: Course,
-    pub(super) refusing: Option<Refusing>,
+    pub(super) queue: QueueChoice,
+    pub(super) routing: LaneRouting,
+    pub(super) rejections: Option<RejectionStreak>,
     /// The value last reported to the source.
     pub(super) leaving: bool,
 }
 
 /// The queue that a lane sends to on its home broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Queue {
+pub(super) enum QueueChoice {
     /// The queue that the producer chose.
-    AsAsked,
+    Original,
     /// The broker rejected the queue id. The lane waits for a route lookup.
-    Asking,
+    AwaitingRoute,
     /// The original queue id modulo the current queue count.
-    Other(i32),
+    Remapped(i32),
 }
 
 /// An ongoing series of rejections in a lane.
-pub(super) struct Refusing {
+pub(super) struct RejectionStreak {
     pub(super) since: Duration,
-    pub(super) refusals: u64,
+    pub(super) count: u64,
     pub(super) parked: bool,
     /// The most recent remark.
-    pub(super) words: String,
+    pub(super) remark: String,
     /// Index of the broker that sent the remark.
-    pub(super) by: usize,
+    pub(super) broker: usize,
 }
 
-impl Refusing {
-    pub(super) fn since(since: Duration, by: usize) -> Self {
-        Self { since, refusals: 0, parked: false, words: String::new(), by }
+impl RejectionStreak {
+    pub(super) fn starting_at(since: Duration, broker: usize) -> Self {
+        Self { since, count: 0, parked: false, remark: String::new(), broker }
     }
 }
 
 /// A lane's failover state.
 #[derive(Debug)]
-pub(super) struct Course {
+pub(super) struct LaneRouting {
     /// The broker that the producer chose.
     pub(super) home: usize,
     /// `--failover-after` for the lane; `None` disables failover.
@@ -64,21 +64,21 @@ pub(super) struct Course {
     /// The home broker passed a health probe, and gets the lane back until the next failure.
     pub(super) on_trial: bool,
     /// The broker that receives the messages instead of the home broker.
-    pub(super) away: Option<Away>,
+    pub(super) target: Option<FailoverTarget>,
     /// The home broker reported that the topic does not exist.
-    pub(super) denied: bool,
+    pub(super) topic_missing: bool,
     /// The home broker is not writable, and failover is not possible.
-    pub(super) stopped: bool,
+    pub(super) unwritable: bool,
     /// Number of failover targets that have failed.
     pub(super) round: u32,
     /// When to reevaluate the routing if no event occurs.
-    pub(super) look: Option<Duration>,
+    pub(super) recheck_at: Option<Duration>,
     /// When the cached route expires.
     pub(super) fresh_until: Duration,
 }
 
 #[derive(Debug)]
-pub(super) struct Away {
+pub(super) struct FailoverTarget {
     pub(super) broker: String,
     /// The queue on that broker; `None` lets the broker choose.
     pub(super) queue: Option<i32>,
@@ -86,67 +86,67 @@ pub(super) struct Away {
     pub(super) failed: bool,
 }
 
-impl Slot {
+impl LaneState {
     /// Starts up to `limit` attempts, of which at most `slots` are unbatched. Also returns whether
     /// the lane may have more to start.
     pub(super) fn start(
         &mut self,
-        room: usize,
-        most: usize,
-        suspects: &Suspects,
+        slots: usize,
+        limit: usize,
+        suspects: &PoisonSuspects,
         now: Duration,
         wall: EpochMs,
-    ) -> (Vec<Try>, bool) {
+    ) -> (Vec<Attempt>, bool) {
         let singles = std::iter::from_fn(|| self.lane.start(now, wall));
-        let mut tries: Vec<_> = singles.take(room.min(most)).collect();
-        let may_have_more = tries.len() == room.min(most);
-        let mut together = self.lane.start_batch_of(most - tries.len(), now, wall);
+        let mut attempts: Vec<_> = singles.take(slots.min(limit)).collect();
+        let may_have_more = attempts.len() == slots.min(limit);
+        let mut batch = self.lane.start_batch_up_to(limit - attempts.len(), now, wall);
         // A poison message suspect is sent alone, and later messages wait for it.
-        let suspect = together.iter().position(|tried| suspects.include(tried.due.lsn));
-        let keep = suspect.map_or(together.len(), |at| at.max(1));
-        for behind in together.split_off(keep) {
-            self.lane.untried(behind, now);
+        let suspect = batch.iter().position(|attempt| suspects.contains(attempt.due.lsn));
+        let keep = suspect.map_or(batch.len(), |at| at.max(1));
+        for later in batch.split_off(keep) {
+            self.lane.untried(later, now);
         }
-        tries.append(&mut together);
-        (tries, may_have_more)
+        attempts.append(&mut batch);
+        (attempts, may_have_more)
     }
 
     /// Replaces the lane's scheduled wakeup.
     pub(super) fn wake_at(
         &mut self,
-        wakes: &mut BTreeSet<(Duration, LaneId)>,
+        wakeups: &mut BTreeSet<(Duration, LaneId)>,
         id: LaneId,
         wake: Option<Duration>,
     ) {
         if self.wake != wake {
             if let Some(old) = self.wake {
-                wakes.remove(&(old, id));
+                wakeups.remove(&(old, id));
             }
             if let Some(at) = wake {
-                wakes.insert((at, id));
+                wakeups.insert((at, id));
             }
             self.wake = wake;
         }
     }
 
     /// Returns the queue that replaces the producer's choice, if any, or `Err` while blocked.
-    pub(super) fn queue(&self) -> Result<Option<i32>, Wait> {
-        if self.course.stopped {
-            return Err(Wait);
+    pub(super) fn queue(&self) -> Result<Option<i32>, LaneBlocked> {
+        if self.routing.unwritable {
+            return Err(LaneBlocked);
         }
-        match (&self.course.away, self.queue) {
-            (Some(away), _) => Ok(away.queue),
-            (None, Queue::AsAsked) => Ok(None),
-            (None, Queue::Other(queue)) => Ok(Some(queue)),
-            (None, Queue::Asking) => Err(Wait),
+        match (&self.routing.target, self.queue) {
+            (Some(target), _) => Ok(target.queue),
+            (None, QueueChoice::Original) => Ok(None),
+            (None, QueueChoice::Remapped(queue)) => Ok(Some(queue)),
+            (None, QueueChoice::AwaitingRoute) => Err(LaneBlocked),
         }
     }
 }
 
 /// The lane cannot send now.
-pub(super) struct Wait;
+pub(super) struct LaneBlocked;
 
-impl Course {
+impl LaneRouting {
     pub(super) fn new(
         home: usize,
         after: Option<Duration>,
@@ -157,42 +157,42 @@ impl Course {
             after,
             failing_since,
             on_trial: false,
-            away: None,
-            denied: false,
-            stopped: false,
+            target: None,
+            topic_missing: false,
+            unwritable: false,
             round: 0,
-            look: None,
+            recheck_at: None,
             fresh_until: Duration::ZERO,
         }
     }
 
     /// How long the home broker has been failing.
-    pub(super) fn failing(&self, now: Duration) -> Option<Duration> {
+    pub(super) fn failing_for(&self, now: Duration) -> Option<Duration> {
         let since = self.failing_since.filter(|_| !self.on_trial)?;
         Some(now.saturating_sub(since))
     }
 
     /// Records a failed attempt at `broker`. `current` is the lane's current broker.
-    pub(super) fn failed(&mut self, broker: usize, of_lane: usize, now: Duration) {
+    pub(super) fn on_failure(&mut self, broker: usize, current: usize, now: Duration) {
         if broker == self.home {
             self.failing_since.get_or_insert(now);
             self.on_trial = false;
-        } else if broker == of_lane
-            && let Some(away) = &mut self.away
+        } else if broker == current
+            && let Some(target) = &mut self.target
         {
-            away.failed = true;
+            target.failed = true;
             self.round = self.round.wrapping_add(1);
         }
     }
 
     /// Records a response from `broker`. Returns true if the home broker just recovered.
-    pub(super) fn answered(&mut self, broker: usize) -> bool {
-        let news = broker == self.home && self.failing_since.take().is_some();
-        if news {
+    pub(super) fn on_response(&mut self, broker: usize) -> bool {
+        let recovered = broker == self.home && self.failing_since.take().is_some();
+        if recovered {
             self.on_trial = false;
             self.round = 0;
         }
-        news
+        recovered
     }
 }
 
@@ -203,49 +203,49 @@ mod tests {
     const S: Duration = Duration::from_secs(1);
     const HOME: usize = 3;
 
-    fn away(broker: &str) -> Option<Away> {
-        Some(Away { broker: broker.to_owned(), queue: None, failed: false })
+    fn target(broker: &str) -> Option<FailoverTarget> {
+        Some(FailoverTarget { broker: broker.to_owned(), queue: None, failed: false })
     }
 
     #[test]
-    fn home_fails_from_its_first_failure_until_it_answers() {
-        let mut course = Course::new(HOME, Some(60 * S), None);
-        assert_eq!(course.failing(S), None);
-        course.failed(HOME, HOME, S);
-        course.failed(HOME, HOME, 5 * S);
-        assert_eq!(course.failing(9 * S), Some(8 * S));
+    fn home_is_failing_from_first_failure_until_response() {
+        let mut routing = LaneRouting::new(HOME, Some(60 * S), None);
+        assert_eq!(routing.failing_for(S), None);
+        routing.on_failure(HOME, HOME, S);
+        routing.on_failure(HOME, HOME, 5 * S);
+        assert_eq!(routing.failing_for(9 * S), Some(8 * S));
         // A response from another broker does not count.
-        assert!(!course.answered(7));
-        assert_eq!(course.failing(9 * S), Some(8 * S));
-        assert!(course.answered(HOME));
-        assert_eq!(course.failing(9 * S), None);
-        assert!(!course.answered(HOME), "recovery is reported once");
+        assert!(!routing.on_response(7));
+        assert_eq!(routing.failing_for(9 * S), Some(8 * S));
+        assert!(routing.on_response(HOME));
+        assert_eq!(routing.failing_for(9 * S), None);
+        assert!(!routing.on_response(HOME), "recovery is reported once");
     }
 
     #[test]
-    fn home_on_trial_fails_as_of_before() {
-        let mut course = Course::new(HOME, Some(60 * S), Some(S));
-        course.on_trial = true;
-        assert_eq!(course.failing(99 * S), None);
-        course.failed(HOME, HOME, 99 * S);
-        assert_eq!(course.failing(99 * S), Some(98 * S));
-        course.on_trial = true;
-        assert!(course.answered(HOME));
-        course.failed(HOME, HOME, 100 * S);
-        assert_eq!(course.failing(101 * S), Some(S));
+    fn failed_trial_keeps_original_failure_time() {
+        let mut routing = LaneRouting::new(HOME, Some(60 * S), Some(S));
+        routing.on_trial = true;
+        assert_eq!(routing.failing_for(99 * S), None);
+        routing.on_failure(HOME, HOME, 99 * S);
+        assert_eq!(routing.failing_for(99 * S), Some(98 * S));
+        routing.on_trial = true;
+        assert!(routing.on_response(HOME));
+        routing.on_failure(HOME, HOME, 100 * S);
+        assert_eq!(routing.failing_for(101 * S), Some(S));
     }
 
     #[test]
-    fn another_broker_fails_once_for_all_it_had_in_flight() {
-        let mut course = Course::new(HOME, Some(60 * S), Some(S));
-        course.away = away("b");
-        course.failed(7, 7, 2 * S);
-        assert!(course.away.as_ref().is_some_and(|away| away.failed));
-        assert_eq!(course.round, 1);
+    fn late_failures_of_previous_target_are_ignored() {
+        let mut routing = LaneRouting::new(HOME, Some(60 * S), Some(S));
+        routing.target = target("b");
+        routing.on_failure(7, 7, 2 * S);
+        assert!(routing.target.as_ref().is_some_and(|target| target.failed));
+        assert_eq!(routing.round, 1);
         // The lane has switched targets, so late failures from the old one do not count.
-        course.away = away("c");
-        course.failed(7, 8, 2 * S);
-        assert!(course.away.as_ref().is_some_and(|away| !away.failed));
-        assert_eq!((course.round, course.failing(2 * S)), (1, Some(S)));
+        routing.target = target("c");
+        routing.on_failure(7, 8, 2 * S);
+        assert!(routing.target.as_ref().is_some_and(|target| !target.failed));
+        assert_eq!((routing.round, routing.failing_for(2 * S)), (1, Some(S)));
     }
 }

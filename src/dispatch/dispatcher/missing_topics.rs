@@ -12,29 +12,29 @@ use crate::dispatch::failover::Route;
 
 /// Reports by topic and broker name. Route lookups are numbered in the order they start.
 #[derive(Debug, Default)]
-pub(super) struct Denials(HashMap<Bytes, HashMap<String, Denial>>);
+pub(super) struct MissingTopics(HashMap<Bytes, HashMap<String, MissingReport>>);
 
 #[derive(Debug)]
-struct Denial {
+struct MissingReport {
     /// Sequence number of the last lookup started before the report.
-    after: u64,
+    after_seq: u64,
     /// A later route still lists the broker.
     refuted: bool,
 }
 
-impl Denials {
+impl MissingTopics {
     /// Records a report. Returns whether the route should be looked up immediately.
-    pub(super) fn add(&mut self, topic: &Bytes, broker: &str, after: u64) -> bool {
+    pub(super) fn add(&mut self, topic: &Bytes, broker: &str, after_seq: u64) -> bool {
         let brokers = self.0.entry(topic.clone()).or_default();
         match brokers.get_mut(broker) {
             // Name servers can lag behind brokers, so wait for the next periodic lookup.
-            Some(denial) if denial.refuted => {
-                *denial = Denial { after, refuted: false };
+            Some(report) if report.refuted => {
+                *report = MissingReport { after_seq, refuted: false };
                 false
             }
             Some(_) => false,
             None => {
-                brokers.insert(broker.to_owned(), Denial { after, refuted: false });
+                brokers.insert(broker.to_owned(), MissingReport { after_seq, refuted: false });
                 true
             }
         }
@@ -53,20 +53,26 @@ impl Denials {
     }
 
     /// Marks the reports that a new route contradicts.
-    pub(super) fn compare(&mut self, topic: &Bytes, route: &Route, number: u64) {
-        for (broker, denial) in self.0.get_mut(topic).into_iter().flatten() {
-            denial.refuted |= denial.after < number && route.names(broker);
+    pub(super) fn on_route(&mut self, topic: &Bytes, route: &Route, lookup_seq: u64) {
+        for (broker, report) in self.0.get_mut(topic).into_iter().flatten() {
+            report.refuted |= report.after_seq < lookup_seq && route.has_broker(broker);
         }
     }
 
-    pub(super) fn include(&self, topic: &Bytes, broker: &str) -> bool {
+    pub(super) fn contains(&self, topic: &Bytes, broker: &str) -> bool {
         self.0.get(topic).is_some_and(|brokers| brokers.contains_key(broker))
     }
 
     /// Whether a later route confirms the report and lists other writable brokers.
-    pub(super) fn are_true(&self, topic: &Bytes, broker: &str, route: &Route, number: u64) -> bool {
-        let denial = self.0.get(topic).and_then(|brokers| brokers.get(broker));
-        denial.is_some_and(|denial| denial.after < number) && route.is_elsewhere_than(broker)
+    pub(super) fn is_confirmed(
+        &self,
+        topic: &Bytes,
+        broker: &str,
+        route: &Route,
+        lookup_seq: u64,
+    ) -> bool {
+        let report = self.0.get(topic).and_then(|brokers| brokers.get(broker));
+        report.is_some_and(|report| report.after_seq < lookup_seq) && route.has_moved_from(broker)
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&Bytes) -> bool) {

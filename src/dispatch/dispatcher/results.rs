@@ -6,342 +6,354 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::lane_state::{Queue, Refusing, Slot};
-use super::{Dispatcher, Event, REDRIVE_AFTER};
+use super::lane_state::{LaneState, QueueChoice, RejectionStreak};
+use super::{DispatchEvent, Dispatcher, REDRIVE_AFTER};
 use crate::dispatch::classify::Judgement;
-use crate::dispatch::lane::{Parked, Try};
-use crate::dispatch::send_attempt::{Fate, Job, since_epoch};
+use crate::dispatch::lane::{Attempt, Parked};
+use crate::dispatch::send_attempt::{SendJob, SendOutcome, since_epoch};
 use crate::dispatch::source::Source;
 use crate::metrics::Why;
 use crate::remoting::code::response;
 use crate::store::LaneId;
 
 /// Rejections that apply to a whole topic rather than one message.
-pub(super) const TOPIC_REFUSED: [Parked; 3] = [
+pub(super) const TOPIC_REJECTIONS: [Parked; 3] = [
     Parked::Refused(response::NO_PERMISSION),
     Parked::Refused(response::TOPIC_NOT_EXIST),
     Parked::Refused(response::SUBSCRIPTION_GROUP_NOT_EXIST),
 ];
 
 /// Maximum number of events handled before the affected lanes are dispatched.
-const REPORTS: usize = 256;
+const MAX_EVENTS_PER_PASS: usize = 256;
 
 impl<S: Source> Dispatcher<S> {
     /// Handles queued task events, then starts the deliveries that they unblock.
-    pub(super) fn reported(&mut self, event: Event) {
+    pub(super) fn on_event(&mut self, event: DispatchEvent) {
         let mut touched = BTreeSet::new();
         let mut next = Some(event);
         let mut handled = 0;
         while let Some(event) = next {
             match event {
-                Event::Tried { broker, job, fate } => {
+                DispatchEvent::AttemptDone { broker, job, outcome } => {
                     touched.insert(broker);
-                    self.tried(broker, job, fate);
+                    self.on_attempt_done(broker, job, outcome);
                 }
-                Event::Route { topic, route } => self.routed(&topic, route),
-                Event::Probed { broker, up } => self.probed(broker, up),
+                DispatchEvent::Route { topic, route } => self.on_route(&topic, route),
+                DispatchEvent::Probed { broker, up } => self.on_probe_result(broker, up),
             }
             handled += 1;
-            next = (handled < REPORTS).then(|| self.events.try_recv().ok()).flatten();
+            next = (handled < MAX_EVENTS_PER_PASS).then(|| self.events.try_recv().ok()).flatten();
         }
-        for broker in std::mem::take(&mut self.mute) {
+        for broker in std::mem::take(&mut self.unresponsive) {
             self.fail_waiting(broker);
         }
-        touched.append(&mut self.changed);
+        touched.append(&mut self.changed_brokers);
         for broker in touched {
-            self.pump(broker);
+            self.dispatch(broker);
         }
     }
 
-    fn tried(&mut self, broker: usize, job: Job, fate: Fate) {
-        let (id, lsn) = (job.tried.due.lane, job.tried.due.lsn);
+    fn on_attempt_done(&mut self, broker: usize, job: SendJob, outcome: SendOutcome) {
+        let (id, lsn) = (job.attempt.due.lane, job.attempt.due.lsn);
         let now = self.parts.clock.monotonic();
         self.parts.metrics.dispatch_in_flight.dec();
         if let Some(broker) = self.brokers.get_mut(broker) {
-            broker.under_way = broker.under_way.saturating_sub(1);
+            broker.in_flight = broker.in_flight.saturating_sub(1);
             if job.is_counted {
-                broker.flow.ended(match fate {
-                    Fate::Judged { took, .. } => Some(took),
+                broker.flow.on_finish(match outcome {
+                    SendOutcome::Judged { latency, .. } => Some(latency),
                     _ => None,
                 });
             }
         }
-        if let Some(could) = job.shares {
-            self.with(id, |slot| slot.lane.shared(could));
+        if let Some(can_share) = job.can_share {
+            self.with_lane(id, |state| state.lane.set_batchable(can_share));
         }
-        if job.open {
-            self.unanswered.note(lsn);
+        if job.maybe_stored {
+            self.unconfirmed.insert(lsn);
         }
-        match fate {
-            Fate::Judged { judgement, left, .. } => {
-                let late = left.saturating_sub(since_epoch(job.tried.due.due_ms));
-                self.judged(broker, job, judgement, late, now);
+        match outcome {
+            SendOutcome::Judged { judgement, sent_at, .. } => {
+                let lateness = sent_at.saturating_sub(since_epoch(job.attempt.due.due_ms));
+                self.on_judgement(broker, job, judgement, lateness, now);
             }
-            Fate::HungUp { words } => {
-                self.lane_answered(id, broker);
-                self.refused(broker, job.tried, Parked::HungUp, &words, now);
-                self.broker_answered(broker, now);
+            SendOutcome::Disconnected { error } => {
+                self.on_lane_response(id, broker);
+                self.on_rejection(broker, job.attempt, Parked::HungUp, &error, now);
+                self.on_broker_response(broker, now);
             }
-            Fate::Unreachable { why, words } => {
-                self.failed(broker, job.tried, (why, false), &words, now);
+            SendOutcome::Unreachable { why, error } => {
+                self.on_failure(broker, job.attempt, (why, false), &error, now);
             }
-            Fate::Early => {
-                self.retry_counted("clock");
-                self.with(id, |slot| slot.lane.untried(job.tried, now));
+            SendOutcome::Early => {
+                self.count_retry("clock");
+                self.with_lane(id, |state| state.lane.untried(job.attempt, now));
             }
-            Fate::Unreadable { words } => {
+            SendOutcome::Unreadable { error } => {
                 if let Some(unlogged) = self.log.may_log("unreadable", now) {
                     tracing::error!(
-                        lsn = job.tried.due.lsn.0,
-                        reason = words,
+                        lsn = job.attempt.due.lsn.0,
+                        reason = error,
                         unlogged,
                         "cannot read a held message from disk; it is parked and not delivered"
                     );
                 }
                 self.parts.metrics.dispatch_parked.inc();
                 self.redrive_at.get_or_insert(now + REDRIVE_AFTER);
-                self.with(id, |slot| slot.lane.unreadable(job.tried));
+                self.with_lane(id, |state| state.lane.unreadable(job.attempt));
             }
-            Fate::NotStarted => self.with(id, |slot| slot.lane.untried(job.tried, now)),
+            SendOutcome::NotStarted => {
+                self.with_lane(id, |state| state.lane.untried(job.attempt, now))
+            }
         }
-        self.landed(lsn);
-        self.list(id);
-        self.settle(id);
+        self.finish_attempt(lsn);
+        self.mark_ready(id);
+        self.update_lane(id);
     }
 
-    fn judged(
+    fn on_judgement(
         &mut self,
         broker: usize,
-        job: Job,
+        job: SendJob,
         judgement: Judgement,
-        late: Duration,
+        lateness: Duration,
         now: Duration,
     ) {
-        let id = job.tried.due.lane;
+        let id = job.attempt.due.lane;
         if !matches!(judgement, Judgement::RetryLane { .. }) {
-            self.lane_answered(id, broker);
+            self.on_lane_response(id, broker);
         }
         match judgement {
             Judgement::Stored { lesser } => {
-                self.stored(broker, job, lesser, late, now);
-                self.broker_answered(broker, now);
+                self.on_stored(broker, job, lesser, lateness, now);
+                self.on_broker_response(broker, now);
             }
             Judgement::RetryLane { why, busy, words } => {
                 if why == "closed" {
-                    self.suspects.ended(job.tried.due.lsn);
+                    self.suspects.on_disconnect(job.attempt.due.lsn);
                 }
                 if matches!(why, "closed" | "timeout") {
                     // A single disconnect may be a broker restart, so it does not disable batching.
-                    let suspect = self.suspects.include(job.tried.due.lsn);
-                    if job.tried.together && (why == "timeout" || suspect) {
-                        self.with(id, |slot| slot.lane.go_singly(now));
+                    let suspect = self.suspects.contains(job.attempt.due.lsn);
+                    if job.attempt.together && (why == "timeout" || suspect) {
+                        self.with_lane(id, |state| state.lane.go_singly(now));
                     }
                 }
-                self.failed(broker, job.tried, (why, busy), &words, now);
+                self.on_failure(broker, job.attempt, (why, busy), &words, now);
             }
             Judgement::OtherQueue => {
-                self.wrong_queue(broker, job, now);
-                self.broker_answered(broker, now);
+                self.on_invalid_queue(broker, job, now);
+                self.on_broker_response(broker, now);
             }
             // Normally the worker splits rejected batches itself.
             Judgement::Apart => {
-                self.with(id, |slot| slot.lane.apart(job.tried, now));
-                self.broker_answered(broker, now);
+                self.with_lane(id, |state| state.lane.apart(job.attempt, now));
+                self.on_broker_response(broker, now);
             }
             Judgement::RetrySlowly { code, words } => {
                 if code == response::TOPIC_NOT_EXIST {
-                    self.denied(id, broker);
+                    self.on_topic_missing(id, broker);
                 }
-                let moved = self.lanes.get(&id).is_some_and(|slot| slot.broker != broker);
+                let moved = self.lanes.get(&id).is_some_and(|state| state.broker != broker);
                 if moved && code == response::TOPIC_NOT_EXIST {
                     // The lane's new broker may have the topic.
-                    self.retry_counted("refused");
-                    self.with(id, |slot| slot.lane.untried(job.tried, now));
+                    self.count_retry("refused");
+                    self.with_lane(id, |state| state.lane.untried(job.attempt, now));
                 } else {
-                    self.refused(broker, job.tried, Parked::Refused(code), &words, now);
+                    self.on_rejection(broker, job.attempt, Parked::Refused(code), &words, now);
                 }
-                self.broker_answered(broker, now);
+                self.on_broker_response(broker, now);
             }
         }
     }
 
-    fn stored(
+    fn on_stored(
         &mut self,
         broker: usize,
-        job: Job,
+        job: SendJob,
         lesser: Option<&'static str>,
-        late: Duration,
+        lateness: Duration,
         now: Duration,
     ) {
-        let Job { tried: done, mut identity, stored_at, .. } = job;
-        let due = done.due;
-        self.suspects.acquit(due.lsn);
+        let SendJob { attempt, mut identity, stored_at, .. } = job;
+        let due = attempt.due;
+        self.suspects.clear(due.lsn);
         let metrics = &self.parts.metrics;
         metrics.dispatch_delivered.inc();
         metrics.dispatch_overdue.dec();
-        metrics.dispatch_lateness_seconds.observe(late.as_secs_f64());
+        metrics.dispatch_lateness_seconds.observe(lateness.as_secs_f64());
         if let Some(code) = lesser {
             let why = Why { why: code };
             metrics.dispatch_stored_less.get_or_create(&why).inc();
         }
-        if self.lanes.get(&due.lane).is_some_and(|slot| slot.course.home != broker) {
+        if self.lanes.get(&due.lane).is_some_and(|state| state.routing.home != broker) {
             metrics.dispatch_failed_over.inc();
         }
-        if self.unanswered.stored(due.lsn) {
+        if self.unconfirmed.on_stored(due.lsn) {
             metrics.dispatch_possible_duplicates.inc();
         }
         if let Some((identity, broker)) = identity.as_mut().zip(self.brokers.get(broker)) {
-            identity.delivered_to(&broker.name, stored_at, done.refusals());
+            identity.set_delivered(&broker.name, stored_at, attempt.rejections());
         }
         self.parts.source.complete(due, identity.as_ref());
-        self.accepts_again(due.lane, broker);
-        let Some(slot) = self.lanes.get_mut(&due.lane) else {
+        self.retry_rejected_topic(due.lane, broker);
+        let Some(state) = self.lanes.get_mut(&due.lane) else {
             return;
         };
-        self.delivered.add(&slot.key.topic);
-        slot.lane.stored(done, &self.parts.pace);
+        self.delivered.add(&state.key.topic);
+        state.lane.stored(attempt, &self.parts.pace);
         if let Some(by) = self.brokers.get(broker) {
-            self.routes.stored(&slot.key.topic, &by.name);
+            self.routes.on_stored(&state.key.topic, &by.name);
         }
-        if slot.lane.refused_now() == 0
-            && let Some(refusing) = slot.refusing.take_if(|refusing| !refusing.parked)
+        if state.lane.refused_now() == 0
+            && let Some(streak) = state.rejections.take_if(|streak| !streak.parked)
         {
             tracing::info!(
-                broker = slot.key.broker,
-                topic = %slot.key.topic.escape_ascii(),
-                queue = slot.key.queue,
-                after = ?now.saturating_sub(refusing.since),
-                rejections = refusing.refusals,
+                broker = state.key.broker,
+                topic = %state.key.topic.escape_ascii(),
+                queue = state.key.queue,
+                after = ?now.saturating_sub(streak.since),
+                rejections = streak.count,
                 "broker accepted the previously rejected messages"
             );
         }
     }
 
-    fn failed(
+    fn on_failure(
         &mut self,
         index: usize,
-        back: Try,
+        attempt: Attempt,
         (why, busy): (&'static str, bool),
-        words: &str,
+        error: &str,
         now: Duration,
     ) {
-        let id = back.due.lane;
-        self.retry_counted(why);
+        let id = attempt.due.lane;
+        self.count_retry(why);
         if let Some(broker) = self.brokers.get_mut(index) {
-            let gone = matches!(why, "connect" | "closed" | "timeout" | "no_master");
-            broker.failed(gone, words, now);
-            if gone && broker.flow.is_short() {
-                self.mute.insert(index);
+            let unreachable = matches!(why, "connect" | "closed" | "timeout" | "no_master");
+            broker.on_failure(unreachable, error, now);
+            if unreachable && broker.flow.is_saturated() {
+                self.unresponsive.insert(index);
             }
         }
         if matches!(why, "connect" | "no_master" | "unavailable") {
-            self.look_for_masters(now);
+            self.poll_for_masters(now);
         }
-        let jitter = self.jitter.random();
-        if let Some(slot) = self.lanes.get_mut(&id) {
+        let jitter = self.rng.random();
+        if let Some(state) = self.lanes.get_mut(&id) {
             // A timeout also indicates that the broker is overloaded.
             let busy = busy || why == "timeout";
-            slot.lane.failed(back, busy, now, &self.parts.pace, jitter);
-            slot.course.failed(index, slot.broker, now);
-            if let Some(broker) = self.brokers.get_mut(slot.broker) {
-                broker.pausing.push(id);
+            state.lane.failed(attempt, busy, now, &self.parts.pace, jitter);
+            state.routing.on_failure(index, state.broker, now);
+            if let Some(broker) = self.brokers.get_mut(state.broker) {
+                broker.backing_off.push(id);
             }
         }
-        self.steer(id);
+        self.reroute(id);
     }
 
-    fn refused(&mut self, by: usize, back: Try, cause: Parked, words: &str, now: Duration) {
-        let lsn = back.due.lsn;
+    fn on_rejection(
+        &mut self,
+        by: usize,
+        attempt: Attempt,
+        cause: Parked,
+        remark: &str,
+        now: Duration,
+    ) {
+        let lsn = attempt.due.lsn;
         if cause != Parked::HungUp {
-            self.suspects.acquit(lsn);
+            self.suspects.clear(lsn);
         }
-        let Some(slot) = self.lanes.get_mut(&back.due.lane) else {
+        let Some(state) = self.lanes.get_mut(&attempt.due.lane) else {
             return;
         };
-        let refusing = slot.refusing.get_or_insert_with(|| Refusing::since(now, by));
-        refusing.refusals += 1;
-        words.clone_into(&mut refusing.words);
-        refusing.by = by;
-        let parked = slot.lane.refused(back, cause, now, &self.parts.pace);
-        if refusing.refusals == 1 || (parked && !refusing.parked) {
+        let streak = state.rejections.get_or_insert_with(|| RejectionStreak::starting_at(now, by));
+        streak.count += 1;
+        remark.clone_into(&mut streak.remark);
+        streak.broker = by;
+        let parked = state.lane.refused(attempt, cause, now, &self.parts.pace);
+        if streak.count == 1 || (parked && !streak.parked) {
             tracing::warn!(
                 broker = self.brokers.get(by).map_or("", |by| by.name.as_str()),
-                topic = %slot.key.topic.escape_ascii(),
-                queue = slot.key.queue,
+                topic = %state.key.topic.escape_ascii(),
+                queue = state.key.queue,
                 lsn = lsn.0,
                 ?cause,
-                remark = words,
+                remark = remark,
                 park_after = ?self.parts.pace.park_after,
                 "broker is rejecting messages; {}",
                 if parked { "they are parked" } else { "retrying with backoff" }
             );
         }
         if parked {
-            refusing.parked = true;
-            if TOPIC_REFUSED.contains(&cause) {
-                self.shut.insert((slot.key.topic.clone(), by));
+            streak.parked = true;
+            if TOPIC_REJECTIONS.contains(&cause) {
+                self.rejected_topics.insert((state.key.topic.clone(), by));
             }
             self.redrive_at.get_or_insert(now + REDRIVE_AFTER);
             self.parts.metrics.dispatch_parked.inc();
         } else {
-            self.retry_counted(if cause == Parked::HungUp { "hung_up" } else { "refused" });
+            self.count_retry(if cause == Parked::HungUp { "hung_up" } else { "refused" });
         }
     }
 
     /// Handles a broker's report that the topic does not exist. Other brokers may have it.
-    fn denied(&mut self, id: LaneId, broker: usize) {
-        if let Some((slot, by)) = self.lanes.get(&id).zip(self.brokers.get(broker)) {
-            self.routes.denied(&slot.key.topic, &by.name);
+    fn on_topic_missing(&mut self, id: LaneId, broker: usize) {
+        if let Some((state, by)) = self.lanes.get(&id).zip(self.brokers.get(broker)) {
+            self.routes.on_topic_missing(&state.key.topic, &by.name);
         }
-        self.steer(id);
+        self.reroute(id);
     }
 
     /// Handles a queue that no longer exists. The first such response triggers a route lookup. If
     /// the remapped queue is also invalid, the message counts as rejected.
-    fn wrong_queue(&mut self, broker: usize, job: Job, now: Duration) {
-        let id = job.tried.due.lane;
-        let Some(slot) = self.lanes.get_mut(&id) else {
+    fn on_invalid_queue(&mut self, broker: usize, job: SendJob, now: Duration) {
+        let id = job.attempt.due.lane;
+        let Some(state) = self.lanes.get_mut(&id) else {
             return;
         };
-        if broker != slot.course.home {
+        if broker != state.routing.home {
             // The failover queue came from the route, so the route is stale.
-            let topic = slot.key.topic.clone();
-            self.routes.want(&topic);
-            return self.failed(broker, job.tried, ("queue", false), "queue not found", now);
+            let topic = state.key.topic.clone();
+            self.routes.request_refresh(&topic);
+            return self.on_failure(broker, job.attempt, ("queue", false), "queue not found", now);
         }
-        if job.queue.is_some() && slot.queue == job.queue.map_or(Queue::AsAsked, Queue::Other) {
-            slot.queue = Queue::AsAsked;
-            let words = "queue not found, even after refreshing the route";
+        if job.queue.is_some()
+            && state.queue == job.queue.map_or(QueueChoice::Original, QueueChoice::Remapped)
+        {
+            state.queue = QueueChoice::Original;
+            let remark = "queue not found, even after refreshing the route";
             let cause = Parked::Refused(response::SYSTEM_ERROR);
-            return self.refused(broker, job.tried, cause, words, now);
+            return self.on_rejection(broker, job.attempt, cause, remark, now);
         }
-        slot.lane.untried(job.tried, now);
-        if slot.queue == Queue::AsAsked {
-            slot.queue = Queue::Asking;
-            let topic = slot.key.topic.clone();
-            self.routes.want(&topic);
-            self.ask_routes();
+        state.lane.untried(job.attempt, now);
+        if state.queue == QueueChoice::Original {
+            state.queue = QueueChoice::AwaitingRoute;
+            let topic = state.key.topic.clone();
+            self.routes.request_refresh(&topic);
+            self.start_route_lookups();
         }
-        self.retry_counted("queue");
+        self.count_retry("queue");
     }
 
-    fn broker_answered(&mut self, index: usize, now: Duration) {
-        let was_gone = self.brokers.get_mut(index).is_some_and(|broker| broker.answered(now));
-        if was_gone {
-            self.hurry(Some(index));
+    fn on_broker_response(&mut self, index: usize, now: Duration) {
+        let was_unreachable =
+            self.brokers.get_mut(index).is_some_and(|broker| broker.on_response(now));
+        if was_unreachable {
+            self.end_backoffs(Some(index));
         } else {
-            self.rouse(index, now);
+            self.wake_some_lanes(index, now);
         }
     }
 
-    fn retry_counted(&self, why: &'static str) {
+    fn count_retry(&self, why: &'static str) {
         let why = Why { why };
         self.parts.metrics.dispatch_retries.get_or_create(&why).inc();
     }
 
-    fn with(&mut self, id: LaneId, change: impl FnOnce(&mut Slot)) {
-        if let Some(slot) = self.lanes.get_mut(&id) {
-            change(slot);
+    fn with_lane(&mut self, id: LaneId, change: impl FnOnce(&mut LaneState)) {
+        if let Some(state) = self.lanes.get_mut(&id) {
+            change(state);
         }
     }
 }

@@ -9,65 +9,65 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::missing_topics::Denials;
+use super::missing_topics::MissingTopics;
 use crate::dispatch::failover::Route;
 use crate::remoting::code::response;
 use crate::store::LaneId;
 use crate::upstream::nameservers::NameServers;
 
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_LOOKUPS: usize = 8;
 /// Maximum number of cached topics without a lane.
-const REMEMBERED: usize = 1_024;
+const MAX_IDLE_TOPICS: usize = 1_024;
 
-pub(super) struct Routes {
-    topics: HashMap<Bytes, Topic>,
+pub(super) struct RouteCache {
+    topics: HashMap<Bytes, TopicRoute>,
     /// Topics queued for a lookup.
     waiting: VecDeque<Bytes>,
-    under_way: usize,
+    in_flight: usize,
     refresh: Duration,
     /// Number of topics without a lane.
     idle: usize,
     /// Number of lookups started, used as their sequence number.
-    asked: u64,
-    denials: Denials,
+    last_seq: u64,
+    missing: MissingTopics,
 }
 
 #[derive(Default)]
-struct Topic {
+struct TopicRoute {
     route: Option<Arc<Route>>,
     /// Sequence number of the lookup that returned `route`.
-    answers: u64,
+    route_seq: u64,
     /// Sequence number of the topic's latest lookup.
-    question: u64,
+    lookup_seq: u64,
     lanes: BTreeSet<LaneId>,
     fresh_until: Duration,
-    asked: Asked,
+    lookup: LookupState,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum LookupState {
     #[default]
-    No,
-    Waiting,
-    Now,
+    Idle,
+    Queued,
+    InFlight,
     /// A lookup is in flight, and another must follow it.
-    Again,
+    InFlightStale,
 }
 
-impl Routes {
+impl RouteCache {
     pub(super) fn new(refresh: Duration) -> Self {
         Self {
             topics: HashMap::new(),
             waiting: VecDeque::new(),
-            under_way: 0,
+            in_flight: 0,
             refresh,
             idle: 0,
-            asked: 0,
-            denials: Denials::default(),
+            last_seq: 0,
+            missing: MissingTopics::default(),
         }
     }
 
-    pub(super) fn enter(&mut self, topic: &Bytes, lane: LaneId) {
+    pub(super) fn add_lane(&mut self, topic: &Bytes, lane: LaneId) {
         match self.topics.get_mut(topic) {
             Some(topic) => {
                 self.idle -= usize::from(topic.lanes.is_empty());
@@ -75,36 +75,38 @@ impl Routes {
             }
             None => {
                 let lanes = BTreeSet::from([lane]);
-                self.topics.insert(topic.clone(), Topic { lanes, ..Topic::default() });
+                self.topics.insert(topic.clone(), TopicRoute { lanes, ..TopicRoute::default() });
             }
         }
     }
 
     /// Unregisters a closed lane, and evicts idle topics if there are too many.
-    pub(super) fn leave(&mut self, topic: &Bytes, lane: LaneId) {
+    pub(super) fn remove_lane(&mut self, topic: &Bytes, lane: LaneId) {
         if let Some(topic) = self.topics.get_mut(topic) {
-            let was_there = topic.lanes.remove(&lane);
-            self.idle += usize::from(was_there && topic.lanes.is_empty());
+            let removed = topic.lanes.remove(&lane);
+            self.idle += usize::from(removed && topic.lanes.is_empty());
         }
-        if self.idle > REMEMBERED {
-            let asked = |topic: &Topic| matches!(topic.asked, Asked::Now | Asked::Again);
-            self.topics.retain(|_, topic| !topic.lanes.is_empty() || asked(topic));
-            self.denials.retain(|name| self.topics.contains_key(name));
+        if self.idle > MAX_IDLE_TOPICS {
+            let is_in_flight = |topic: &TopicRoute| {
+                matches!(topic.lookup, LookupState::InFlight | LookupState::InFlightStale)
+            };
+            self.topics.retain(|_, topic| !topic.lanes.is_empty() || is_in_flight(topic));
+            self.missing.retain(|name| self.topics.contains_key(name));
             self.waiting.retain(|name| self.topics.contains_key(name));
             self.idle = self.topics.values().filter(|topic| topic.lanes.is_empty()).count();
         }
     }
 
     /// Returns the cached route and its expiry time. Queues a lookup if it has expired.
-    pub(super) fn look(&mut self, name: &Bytes, now: Duration) -> (Option<Arc<Route>>, Duration) {
+    pub(super) fn get(&mut self, name: &Bytes, now: Duration) -> (Option<Arc<Route>>, Duration) {
         let refresh = self.refresh;
         let Some(topic) = self.topics.get_mut(name) else {
             return (None, now + refresh);
         };
         if topic.fresh_until <= now {
             topic.fresh_until = now + refresh;
-            if topic.asked == Asked::No {
-                topic.asked = Asked::Waiting;
+            if topic.lookup == LookupState::Idle {
+                topic.lookup = LookupState::Queued;
                 self.waiting.push_back(name.clone());
             }
         }
@@ -112,57 +114,59 @@ impl Routes {
     }
 
     /// Queues a priority lookup for a stale route, unless one is already queued or in flight.
-    pub(super) fn want(&mut self, name: &Bytes) {
+    pub(super) fn request_refresh(&mut self, name: &Bytes) {
         let Some(topic) = self.topics.get_mut(name) else {
             return;
         };
-        if topic.asked == Asked::No {
-            topic.asked = Asked::Waiting;
+        if topic.lookup == LookupState::Idle {
+            topic.lookup = LookupState::Queued;
             self.waiting.push_front(name.clone());
         }
     }
 
     /// Records that a broker reported the topic as missing. Only a lookup started after this can
     /// confirm the report.
-    pub(super) fn denied(&mut self, name: &Bytes, broker: &str) {
-        if !self.denials.add(name, broker, self.asked) {
+    pub(super) fn on_topic_missing(&mut self, name: &Bytes, broker: &str) {
+        if !self.missing.add(name, broker, self.last_seq) {
             return;
         }
         match self.topics.get_mut(name) {
-            Some(topic) if topic.asked == Asked::Now => topic.asked = Asked::Again,
-            _ => self.want(name),
+            Some(topic) if topic.lookup == LookupState::InFlight => {
+                topic.lookup = LookupState::InFlightStale
+            }
+            _ => self.request_refresh(name),
         }
     }
 
     /// Records that a broker stored a message of the topic.
-    pub(super) fn stored(&mut self, name: &Bytes, broker: &str) {
-        self.denials.remove(name, broker);
+    pub(super) fn on_stored(&mut self, name: &Bytes, broker: &str) {
+        self.missing.remove(name, broker);
     }
 
-    pub(super) fn is_denied(&self, name: &Bytes, broker: &str) -> bool {
-        self.denials.include(name, broker)
+    pub(super) fn is_missing(&self, name: &Bytes, broker: &str) -> bool {
+        self.missing.contains(name, broker)
     }
 
     /// Whether the topic now exists only on other brokers, according to both this broker and a
     /// later route.
-    pub(super) fn is_elsewhere(&self, name: &Bytes, broker: &str) -> bool {
+    pub(super) fn has_moved(&self, name: &Bytes, broker: &str) -> bool {
         self.topics.get(name).is_some_and(|topic| {
             let known = topic.route.as_ref();
-            known.is_some_and(|r| self.denials.are_true(name, broker, r, topic.answers))
+            known.is_some_and(|r| self.missing.is_confirmed(name, broker, r, topic.route_seq))
         })
     }
 
     /// Returns the next topic to look up, within the concurrency limit.
     pub(super) fn next(&mut self) -> Option<Bytes> {
-        while self.under_way < AT_ONCE {
+        while self.in_flight < MAX_CONCURRENT_LOOKUPS {
             let name = self.waiting.pop_front()?;
             if let Some(topic) = self.topics.get_mut(&name)
-                && topic.asked == Asked::Waiting
+                && topic.lookup == LookupState::Queued
             {
-                topic.asked = Asked::Now;
-                self.under_way += 1;
-                self.asked += 1;
-                topic.question = self.asked;
+                topic.lookup = LookupState::InFlight;
+                self.in_flight += 1;
+                self.last_seq += 1;
+                topic.lookup_seq = self.last_seq;
                 return Some(name);
             }
         }
@@ -171,24 +175,24 @@ impl Routes {
 
     /// Stores a lookup result and returns the affected lanes. After a failure (`None`), the cached
     /// route is kept and the next lookup comes sooner.
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         name: &Bytes,
         route: Option<Route>,
         now: Duration,
     ) -> Vec<LaneId> {
-        self.under_way = self.under_way.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         let Some(topic) = self.topics.get_mut(name) else {
             return Vec::new();
         };
-        if std::mem::take(&mut topic.asked) == Asked::Again {
-            topic.asked = Asked::Waiting;
+        if std::mem::take(&mut topic.lookup) == LookupState::InFlightStale {
+            topic.lookup = LookupState::Queued;
             self.waiting.push_front(name.clone());
         }
         match route {
             Some(route) => {
-                self.denials.compare(name, &route, topic.question);
-                topic.answers = topic.question;
+                self.missing.on_route(name, &route, topic.lookup_seq);
+                topic.route_seq = topic.lookup_seq;
                 topic.route = Some(Arc::new(route));
                 topic.fresh_until = now + self.refresh;
             }
@@ -199,12 +203,12 @@ impl Routes {
 }
 
 /// Fetches a topic's route from a name server.
-pub(super) async fn ask(nameservers: &NameServers, topic: &[u8]) -> Result<Route, String> {
-    let answer = nameservers.route(topic).await.map_err(|err| err.to_string())?;
-    if answer.header.code != response::SUCCESS {
-        return Err(format!("the name server returned code {}", answer.header.code));
+pub(super) async fn fetch(nameservers: &NameServers, topic: &[u8]) -> Result<Route, String> {
+    let response = nameservers.route(topic).await.map_err(|err| err.to_string())?;
+    if response.header.code != response::SUCCESS {
+        return Err(format!("the name server returned code {}", response.header.code));
     }
-    Route::read(&answer.body).map_err(|err| err.to_string())
+    Route::read(&response.body).map_err(|err| err.to_string())
 }
 
 #[cfg(test)]
@@ -218,42 +222,42 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_asked_once_and_again_when_it_is_too_old() {
-        let mut routes = Routes::new(30 * S);
-        routes.enter(&topic(1), LaneId(7));
-        assert_eq!(routes.look(&topic(1), S), (None, 31 * S));
-        routes.look(&topic(1), S);
+    fn route_is_fetched_once_and_again_after_expiry() {
+        let mut routes = RouteCache::new(30 * S);
+        routes.add_lane(&topic(1), LaneId(7));
+        assert_eq!(routes.get(&topic(1), S), (None, 31 * S));
+        routes.get(&topic(1), S);
         assert_eq!((routes.next(), routes.next()), (Some(topic(1)), None));
-        let lanes = routes.answered(&topic(1), Some(Route::default()), 2 * S);
+        let lanes = routes.on_result(&topic(1), Some(Route::default()), 2 * S);
         assert_eq!(lanes, [LaneId(7)]);
-        assert_eq!(routes.look(&topic(1), 31 * S), (Some(Arc::default()), 32 * S));
+        assert_eq!(routes.get(&topic(1), 31 * S), (Some(Arc::default()), 32 * S));
         assert_eq!(routes.next(), None);
-        routes.look(&topic(1), 32 * S);
+        routes.get(&topic(1), 32 * S);
         assert_eq!(routes.next(), Some(topic(1)));
         // A failed lookup keeps the cached route.
-        routes.answered(&topic(1), None, 33 * S);
-        assert_eq!(routes.look(&topic(1), 34 * S), (Some(Arc::default()), 38 * S));
+        routes.on_result(&topic(1), None, 33 * S);
+        assert_eq!(routes.get(&topic(1), 34 * S), (Some(Arc::default()), 38 * S));
     }
 
     #[test]
-    fn what_is_wrong_is_asked_first_and_once() {
-        let mut routes = Routes::new(30 * S);
+    fn stale_route_is_fetched_first_and_only_once() {
+        let mut routes = RouteCache::new(30 * S);
         for number in [1, 2] {
-            routes.enter(&topic(number), LaneId(7));
-            routes.look(&topic(number), S);
+            routes.add_lane(&topic(number), LaneId(7));
+            routes.get(&topic(number), S);
             routes.next();
-            routes.answered(&topic(number), None, S);
+            routes.on_result(&topic(number), None, S);
         }
-        routes.look(&topic(1), 90 * S);
-        routes.want(&topic(2));
-        routes.want(&topic(2));
+        routes.get(&topic(1), 90 * S);
+        routes.request_refresh(&topic(2));
+        routes.request_refresh(&topic(2));
         assert_eq!(routes.next(), Some(topic(2)));
-        routes.want(&topic(2));
+        routes.request_refresh(&topic(2));
         assert_eq!((routes.next(), routes.next()), (Some(topic(1)), None));
     }
 
     #[test]
-    fn a_topic_is_elsewhere_when_its_broker_says_so_and_then_a_route() {
+    fn topic_move_needs_broker_report_and_later_route() {
         let queue =
             |broker: &str| format!(r#"{{"brokerName":"{broker}","perm":6,"writeQueueNums":4}}"#);
         let route = |brokers: [&str; 2]| {
@@ -264,59 +268,59 @@ mod tests {
             let body = format!(r#"{{"brokerDatas":[{data}],"queueDatas":[{queues}]}}"#);
             Some(Route::read(body.as_bytes()).unwrap())
         };
-        let (topic, mut routes) = (topic(1), Routes::new(30 * S));
-        let ask = |routes: &mut Routes, answer| {
+        let (topic, mut routes) = (topic(1), RouteCache::new(30 * S));
+        let resolve = |routes: &mut RouteCache, response| {
             assert_eq!(routes.next(), Some(topic.clone()));
-            routes.answered(&topic, answer, S);
-            routes.is_elsewhere(&topic, "a")
+            routes.on_result(&topic, response, S);
+            routes.has_moved(&topic, "a")
         };
-        routes.enter(&topic, LaneId(7));
-        routes.look(&topic, S);
-        assert!(!ask(&mut routes, route(["b", "c"])), "the broker may just be down");
-        routes.look(&topic, 31 * S);
+        routes.add_lane(&topic, LaneId(7));
+        routes.get(&topic, S);
+        assert!(!resolve(&mut routes, route(["b", "c"])), "the broker may just be down");
+        routes.get(&topic, 31 * S);
         assert_eq!(routes.next(), Some(topic.clone()));
-        routes.denied(&topic, "a");
-        routes.answered(&topic, route(["b", "c"]), 31 * S);
-        assert!(!routes.is_elsewhere(&topic, "a"), "the lookup predates the report");
-        assert!(!ask(&mut routes, None) && routes.is_denied(&topic, "a"));
-        routes.want(&topic);
-        assert!(ask(&mut routes, route(["b", "c"])));
+        routes.on_topic_missing(&topic, "a");
+        routes.on_result(&topic, route(["b", "c"]), 31 * S);
+        assert!(!routes.has_moved(&topic, "a"), "the lookup predates the report");
+        assert!(!resolve(&mut routes, None) && routes.is_missing(&topic, "a"));
+        routes.request_refresh(&topic);
+        assert!(resolve(&mut routes, route(["b", "c"])));
         // The topic is recreated and removed again, and the name servers lag behind.
-        routes.want(&topic);
-        assert!(!ask(&mut routes, route(["a", "b"])));
-        routes.denied(&topic, "a");
+        routes.request_refresh(&topic);
+        assert!(!resolve(&mut routes, route(["a", "b"])));
+        routes.on_topic_missing(&topic, "a");
         assert_eq!(routes.next(), None, "repeated reports trigger no lookup");
-        routes.want(&topic);
-        assert!(ask(&mut routes, route(["b", "c"])));
-        routes.stored(&topic, "a");
-        assert!(!routes.is_elsewhere(&topic, "a") && !routes.is_denied(&topic, "a"));
+        routes.request_refresh(&topic);
+        assert!(resolve(&mut routes, route(["b", "c"])));
+        routes.on_stored(&topic, "a");
+        assert!(!routes.has_moved(&topic, "a") && !routes.is_missing(&topic, "a"));
     }
 
     #[test]
-    fn questions_and_memory_are_bounded() {
-        let mut routes = Routes::new(30 * S);
+    fn lookups_and_memory_are_bounded() {
+        let mut routes = RouteCache::new(30 * S);
         // Lanes open and close while no lookup finishes.
-        for number in 0..10 * REMEMBERED {
-            routes.enter(&topic(number), LaneId(0));
-            routes.look(&topic(number), S);
+        for number in 0..10 * MAX_IDLE_TOPICS {
+            routes.add_lane(&topic(number), LaneId(0));
+            routes.get(&topic(number), S);
             while routes.next().is_some() {}
-            routes.leave(&topic(number), LaneId(0));
+            routes.remove_lane(&topic(number), LaneId(0));
         }
-        assert_eq!(routes.under_way, AT_ONCE);
-        assert!(routes.topics.len() <= 2 * REMEMBERED, "{}", routes.topics.len());
-        assert!(routes.waiting.len() <= 2 * REMEMBERED, "{}", routes.waiting.len());
-        for number in 0..AT_ONCE {
-            routes.answered(&topic(number), None, S);
+        assert_eq!(routes.in_flight, MAX_CONCURRENT_LOOKUPS);
+        assert!(routes.topics.len() <= 2 * MAX_IDLE_TOPICS, "{}", routes.topics.len());
+        assert!(routes.waiting.len() <= 2 * MAX_IDLE_TOPICS, "{}", routes.waiting.len());
+        for number in 0..MAX_CONCURRENT_LOOKUPS {
+            routes.on_result(&topic(number), None, S);
         }
         // Topics with lanes are never evicted.
-        for number in 0..4 * REMEMBERED {
-            routes.enter(&topic(number), LaneId(0));
+        for number in 0..4 * MAX_IDLE_TOPICS {
+            routes.add_lane(&topic(number), LaneId(0));
         }
-        for number in 4 * REMEMBERED..8 * REMEMBERED {
-            routes.enter(&topic(number), LaneId(0));
-            routes.leave(&topic(number), LaneId(0));
+        for number in 4 * MAX_IDLE_TOPICS..8 * MAX_IDLE_TOPICS {
+            routes.add_lane(&topic(number), LaneId(0));
+            routes.remove_lane(&topic(number), LaneId(0));
         }
-        assert!((0..4 * REMEMBERED).all(|number| routes.topics.contains_key(&topic(number))));
-        assert!(routes.topics.len() <= 6 * REMEMBERED, "{}", routes.topics.len());
+        assert!((0..4 * MAX_IDLE_TOPICS).all(|number| routes.topics.contains_key(&topic(number))));
+        assert!(routes.topics.len() <= 6 * MAX_IDLE_TOPICS, "{}", routes.topics.len());
     }
 }

@@ -8,137 +8,139 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::Rng;
 
-use super::lane_state::{Away, Course, Queue, Slot};
-use super::{Dispatcher, Event, route_lookup};
-use crate::dispatch::failover::{Case, Choice, Route, choose, choose_heir, redirect};
-use crate::dispatch::isolated_send::harmless;
+use super::lane_state::{FailoverTarget, LaneRouting, LaneState, QueueChoice};
+use super::{DispatchEvent, Dispatcher, route_lookup};
+use crate::dispatch::failover::{Case, Choice, Route, choose, choose_after_move, redirect};
+use crate::dispatch::isolated_send::connect_and_ping;
 use crate::dispatch::lane::Parked;
 use crate::dispatch::source::Source;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::store::{LaneId, LaneKey};
 
 /// Interval and number of name server polls while waiting for a new master.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const LOOKS: u32 = 30;
+const MASTER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MASTER_POLL_COUNT: u32 = 30;
 
 impl<S: Source> Dispatcher<S> {
     /// Creates the routing state of a new lane. Restores the failure time saved when the lane last
     /// closed, unless the broker has recovered since.
-    pub(super) fn first_course(&mut self, key: &LaneKey, home: usize) -> Course {
+    pub(super) fn initial_routing(&mut self, key: &LaneKey, home: usize) -> LaneRouting {
         let after = self.parts.failover.after.of(&key.topic).filter(|_| !key.ordered);
         let failing = self.brokers.get_mut(home).and_then(|broker| broker.failing.remove(key));
-        Course::new(home, after, failing.filter(|_| after.is_some()))
+        LaneRouting::new(home, after, failing.filter(|_| after.is_some()))
     }
 
     /// Reevaluates which broker receives the lane's messages.
-    pub(super) fn steer(&mut self, id: LaneId) {
+    pub(super) fn reroute(&mut self, id: LaneId) {
         let now = self.parts.clock.monotonic();
-        let Some(slot) = self.lanes.get_mut(&id) else {
+        let Some(state) = self.lanes.get_mut(&id) else {
             return;
         };
-        let (route, fresh_until) = self.routes.look(&slot.key.topic, now);
-        let (topic, home) = (&slot.key.topic, &slot.key.broker);
-        let is_elsewhere = self.routes.is_elsewhere(topic, home);
-        slot.course.denied = self.routes.is_denied(topic, home);
-        if is_elsewhere {
+        let (route, fresh_until) = self.routes.get(&state.key.topic, now);
+        let (topic, home) = (&state.key.topic, &state.key.broker);
+        let topic_moved = self.routes.has_moved(topic, home);
+        state.routing.topic_missing = self.routes.is_missing(topic, home);
+        if topic_moved {
             // The broker is up but lacks the topic, so probing it is pointless.
-            slot.course.failing_since = None;
+            state.routing.failing_since = None;
         }
-        let away = slot.course.away.as_ref().filter(|away| !away.failed);
+        let target = state.routing.target.as_ref().filter(|target| !target.failed);
         let case = Case {
             home,
-            queue: slot.key.queue,
-            ordered: slot.key.ordered,
-            after: slot.course.after,
-            failing: slot.course.failing(now),
+            queue: state.key.queue,
+            ordered: state.key.ordered,
+            after: state.routing.after,
+            failing: state.routing.failing_for(now),
             route: route.as_deref(),
-            current: away.map(|away| away.broker.as_str()),
-            round: slot.course.round,
+            current: target.map(|target| target.broker.as_str()),
+            round: state.routing.round,
         };
-        let redirected = self.gates.steering.redirects.get(home);
-        let choice = match &slot.course.away {
-            Some(Away { broker, queue, .. })
-                if is_elsewhere && slot.key.ordered && !self.routes.is_elsewhere(topic, broker) =>
+        let redirected = self.gates.overrides.redirects.get(home);
+        let choice = match &state.routing.target {
+            Some(FailoverTarget { broker, queue, .. })
+                if topic_moved && state.key.ordered && !self.routes.has_moved(topic, broker) =>
             {
                 Choice::Other { broker: broker.clone(), queue: *queue }
             }
-            _ if is_elsewhere => choose_heir(&case),
+            _ if topic_moved => choose_after_move(&case),
             _ => redirected.and_then(|to| redirect(&case, to)).unwrap_or_else(|| choose(&case)),
         };
-        slot.course.fresh_until = fresh_until;
-        self.go(id, choice, is_elsewhere, now);
-        self.ask_routes();
+        state.routing.fresh_until = fresh_until;
+        self.apply_choice(id, choice, topic_moved, now);
+        self.start_route_lookups();
     }
 
     /// `permanent` means that the topic was removed from the home broker.
-    fn go(&mut self, id: LaneId, choice: Choice, for_good: bool, now: Duration) {
+    fn apply_choice(&mut self, id: LaneId, choice: Choice, permanent: bool, now: Duration) {
         let other = match &choice {
             Choice::Other { broker, .. } => Some(self.index_of(broker)),
             Choice::Home | Choice::Nobody => None,
         };
-        let jitter = self.jitter.random();
-        let Some(slot) = self.lanes.get_mut(&id) else {
+        let jitter = self.rng.random();
+        let Some(state) = self.lanes.get_mut(&id) else {
             return;
         };
-        let home = slot.course.home;
+        let home = state.routing.home;
         let broker = other.unwrap_or(home);
-        let stopped = choice == Choice::Nobody;
-        let changed = slot.course.stopped != stopped;
-        let moved = slot.broker != broker;
-        slot.broker = broker;
-        slot.course.stopped = stopped;
-        slot.course.away = match choice {
-            Choice::Other { broker, queue } => Some(Away { broker, queue, failed: false }),
+        let unwritable = choice == Choice::Nobody;
+        let changed = state.routing.unwritable != unwritable;
+        let moved = state.broker != broker;
+        state.broker = broker;
+        state.routing.unwritable = unwritable;
+        state.routing.target = match choice {
+            Choice::Other { broker, queue } => {
+                Some(FailoverTarget { broker, queue, failed: false })
+            }
             Choice::Home | Choice::Nobody => None,
         };
-        slot.course.look = next_look(&slot.course, now);
-        let probed = slot.course.away.is_some() && slot.course.failing_since.is_some();
+        state.routing.recheck_at = next_recheck(&state.routing, now);
+        let needs_probe = state.routing.target.is_some() && state.routing.failing_since.is_some();
         if moved {
-            slot.listed = false;
+            state.is_ready = false;
             // Send one trial message immediately, before the rest.
-            slot.lane.stall(now, &self.parts.pace, jitter);
-            slot.lane.hurry(now);
+            state.lane.stall(now, &self.parts.pace, jitter);
+            state.lane.hurry(now);
             // The new broker may have the topic. After a permanent switch, retry all rejections.
-            let parked = slot.lane.forgive(|cause| match cause {
+            let parked = state.lane.requeue_rejected(|cause| match cause {
                 Parked::Refused(TOPIC_NOT_EXIST) => true,
-                cause => for_good && cause != Parked::Unreadable,
+                cause => permanent && cause != Parked::Unreadable,
             });
             let parked = i64::try_from(parked).unwrap_or(i64::MAX);
             self.parts.metrics.dispatch_parked.dec_by(parked);
-            if slot.lane.refused_now() == 0 && slot.lane.parked().is_empty() {
-                slot.refusing = None;
+            if state.lane.refused_now() == 0 && state.lane.parked().is_empty() {
+                state.rejections = None;
             }
         }
         if changed {
-            self.stopped(id, stopped, now);
+            self.report_unwritable(id, unwritable, now);
         }
         if moved {
             self.log_move(id, now);
-            self.settle(id);
+            self.update_lane(id);
         }
         if moved || changed {
-            self.changed.insert(broker);
-            self.list(id);
+            self.changed_brokers.insert(broker);
+            self.mark_ready(id);
         }
-        if probed {
+        if needs_probe {
             self.probe(home);
         }
     }
 
     /// Updates the gauge of lanes without a writable broker, and warns about new ones.
-    fn stopped(&self, id: LaneId, stopped: bool, now: Duration) {
-        if !stopped {
+    fn report_unwritable(&self, id: LaneId, unwritable: bool, now: Duration) {
+        if !unwritable {
             self.parts.metrics.dispatch_unwritable.dec();
             return;
         }
         self.parts.metrics.dispatch_unwritable.inc();
-        if let Some(slot) = self.lanes.get(&id)
+        if let Some(state) = self.lanes.get(&id)
             && let Some(unlogged) = self.log.may_log("unwritable", now)
         {
             tracing::warn!(
-                broker = slot.key.broker,
-                topic = %slot.key.topic.escape_ascii(),
-                queue = slot.key.queue,
+                broker = state.key.broker,
+                topic = %state.key.topic.escape_ascii(),
+                queue = state.key.queue,
                 unlogged,
                 "deliveries are blocked: the topic is not writable on this broker; check its \
                  write permission and queue count"
@@ -147,98 +149,98 @@ impl<S: Source> Dispatcher<S> {
     }
 
     fn log_move(&self, id: LaneId, now: Duration) {
-        let Some(slot) = self.lanes.get(&id) else {
+        let Some(state) = self.lanes.get(&id) else {
             return;
         };
-        let (kind, to) = match &slot.course.away {
-            Some(away) => ("failover", away.broker.as_str()),
-            None => ("home", slot.key.broker.as_str()),
+        let (kind, to) = match &state.routing.target {
+            Some(target) => ("failover", target.broker.as_str()),
+            None => ("home", state.key.broker.as_str()),
         };
         if let Some(unlogged) = self.log.may_log(kind, now) {
             tracing::warn!(
-                broker = slot.key.broker,
+                broker = state.key.broker,
                 to,
-                topic = %slot.key.topic.escape_ascii(),
-                queue = slot.key.queue,
-                failing = ?slot.course.failing(now),
-                topic_missing = slot.course.away.is_some() && slot.course.denied,
+                topic = %state.key.topic.escape_ascii(),
+                queue = state.key.queue,
+                failing = ?state.routing.failing_for(now),
+                topic_missing = state.routing.target.is_some() && state.routing.topic_missing,
                 unlogged,
                 "deliveries switched to {}",
-                if slot.course.away.is_some() { "another broker" } else { "the original broker" }
+                if state.routing.target.is_some() { "another broker" } else { "the original broker" }
             );
         }
     }
 
     /// Cleans up after a closed lane, and saves its failure time if it had failed over.
-    pub(super) fn forget(&mut self, id: LaneId, slot: &Slot) {
-        self.routes.leave(&slot.key.topic, id);
-        if slot.course.stopped {
+    pub(super) fn on_lane_closed(&mut self, id: LaneId, state: &LaneState) {
+        self.routes.remove_lane(&state.key.topic, id);
+        if state.routing.unwritable {
             self.parts.metrics.dispatch_unwritable.dec();
         }
-        if slot.course.away.is_some()
-            && let Some(since) = slot.course.failing_since
-            && let Some(home) = self.brokers.get_mut(slot.course.home)
+        if state.routing.target.is_some()
+            && let Some(since) = state.routing.failing_since
+            && let Some(home) = self.brokers.get_mut(state.routing.home)
         {
-            home.remember(&slot.key, since);
+            home.remember_failure(&state.key, since);
         }
     }
 
     // === Delivery results ===
 
     /// Records that `broker` responded to one of the lane's messages.
-    pub(super) fn lane_answered(&mut self, id: LaneId, broker: usize) {
-        let Some(slot) = self.lanes.get_mut(&id) else {
+    pub(super) fn on_lane_response(&mut self, id: LaneId, broker: usize) {
+        let Some(state) = self.lanes.get_mut(&id) else {
             return;
         };
-        if slot.course.answered(broker) {
+        if state.routing.on_response(broker) {
             if let Some(home) = self.brokers.get_mut(broker) {
-                home.probe_wait = None;
+                home.probe_delay = None;
             }
-            self.steer(id);
+            self.reroute(id);
         }
     }
 
     // === Routes ===
 
     /// Starts queued route lookups, up to the concurrency limit.
-    pub(super) fn ask_routes(&mut self) {
+    pub(super) fn start_route_lookups(&mut self) {
         if self.draining {
             return;
         }
         while let Some(topic) = self.routes.next() {
-            let (nameservers, events) = (self.parts.nameservers.clone(), self.events_in.clone());
+            let (nameservers, events) = (self.parts.nameservers.clone(), self.events_tx.clone());
             self.tasks.spawn(async move {
-                let route = route_lookup::ask(&nameservers, &topic).await;
+                let route = route_lookup::fetch(&nameservers, &topic).await;
                 // The dispatcher is only dropped at shutdown.
-                drop(events.send(Event::Route { topic, route }));
+                drop(events.send(DispatchEvent::Route { topic, route }));
                 Ok(())
             });
         }
     }
 
     /// Handles a result of [`Dispatcher::start_route_lookups`].
-    pub(super) fn routed(&mut self, topic: &Bytes, route: Result<Route, String>) {
+    pub(super) fn on_route(&mut self, topic: &Bytes, route: Result<Route, String>) {
         let now = self.parts.clock.monotonic();
         let known = route.as_ref().ok().cloned();
-        for id in self.routes.answered(topic, known, now) {
-            if self.lanes.get(&id).is_some_and(|slot| slot.queue == Queue::Asking) {
-                self.queues_known(id, &route, now);
+        for id in self.routes.on_result(topic, known, now) {
+            if self.lanes.get(&id).is_some_and(|state| state.queue == QueueChoice::AwaitingRoute) {
+                self.remap_queue(id, &route, now);
             }
-            self.steer(id);
+            self.reroute(id);
         }
-        self.ask_routes();
+        self.start_route_lookups();
     }
 
     /// Polls the name servers every second for a while, because a new master may be elected soon.
-    pub(super) fn look_for_masters(&mut self, now: Duration) {
-        if now < self.looks_until || self.draining {
+    pub(super) fn poll_for_masters(&mut self, now: Duration) {
+        if now < self.fast_poll_until || self.draining {
             return;
         }
-        self.looks_until = now + LOOK_EVERY * LOOKS;
+        self.fast_poll_until = now + MASTER_POLL_INTERVAL * MASTER_POLL_COUNT;
         let cluster = self.parts.cluster.clone();
         self.tasks.spawn(async move {
-            for _ in 0..LOOKS {
-                tokio::time::sleep(LOOK_EVERY).await;
+            for _ in 0..MASTER_POLL_COUNT {
+                tokio::time::sleep(MASTER_POLL_INTERVAL).await;
                 cluster.refresh().await;
             }
             Ok(())
@@ -249,18 +251,18 @@ impl<S: Source> Dispatcher<S> {
 
     /// Schedules a health probe of a failed broker, with exponential backoff.
     fn probe(&mut self, index: usize) {
-        let jitter: f64 = self.jitter.random();
-        let (first, most) = self.parts.pace.pause;
+        let jitter: f64 = self.rng.random();
+        let (first, max) = self.parts.pace.pause;
         let Some(broker) = self.brokers.get_mut(index).filter(|broker| !broker.probing) else {
             return;
         };
         if self.draining {
             return;
         }
-        let wait = broker.probe_wait.map_or(first, |wait| wait.saturating_mul(2).min(most));
-        broker.probe_wait = Some(wait);
+        let wait = broker.probe_delay.map_or(first, |wait| wait.saturating_mul(2).min(max));
+        broker.probe_delay = Some(wait);
         broker.probing = true;
-        let (name, events) = (broker.name.clone(), self.events_in.clone());
+        let (name, events) = (broker.name.clone(), self.events_tx.clone());
         let (cluster, pool) = (self.parts.cluster.clone(), self.parts.pool.clone());
         let mut wait = wait.mul_f64(0.75 + 0.25 * jitter);
         let mut master = cluster.master(&name);
@@ -268,7 +270,7 @@ impl<S: Source> Dispatcher<S> {
             let up = loop {
                 let probe = async {
                     tokio::time::sleep(wait).await;
-                    harmless(&pool, master.as_deref()?).await.ok()
+                    connect_and_ping(&pool, master.as_deref()?).await.ok()
                 };
                 tokio::select! {
                     client = probe => break client.is_some(),
@@ -278,14 +280,14 @@ impl<S: Source> Dispatcher<S> {
                 (wait, master) = (Duration::ZERO, cluster.master(&name));
             };
             // The dispatcher is only dropped at shutdown.
-            drop(events.send(Event::Probed { broker: index, up }));
+            drop(events.send(DispatchEvent::Probed { broker: index, up }));
             Ok(())
         });
     }
 
     /// Handles the result of [`Dispatcher::probe`]. Lanes return home only on trial, because a
     /// broker that responds to probes may still fail sends.
-    pub(super) fn probed(&mut self, index: usize, up: bool) {
+    pub(super) fn on_probe_result(&mut self, index: usize, up: bool) {
         let Some(broker) = self.brokers.get_mut(index) else {
             return;
         };
@@ -295,10 +297,11 @@ impl<S: Source> Dispatcher<S> {
         }
         let remembered = !broker.failing.is_empty();
         let mut lanes = Vec::new();
-        for (id, slot) in &mut self.lanes {
-            let course = &mut slot.course;
-            if course.home == index && course.away.is_some() && course.failing_since.is_some() {
-                course.on_trial = up;
+        for (id, state) in &mut self.lanes {
+            let routing = &mut state.routing;
+            if routing.home == index && routing.target.is_some() && routing.failing_since.is_some()
+            {
+                routing.on_trial = up;
                 lanes.push(*id);
             }
         }
@@ -306,9 +309,9 @@ impl<S: Source> Dispatcher<S> {
             if lanes.is_empty()
                 && let Some(broker) = self.brokers.get_mut(index)
             {
-                broker.probe_wait = None;
+                broker.probe_delay = None;
             }
-            lanes.into_iter().for_each(|id| self.steer(id));
+            lanes.into_iter().for_each(|id| self.reroute(id));
         } else if remembered || !lanes.is_empty() {
             self.probe(index);
         }
@@ -318,53 +321,53 @@ impl<S: Source> Dispatcher<S> {
     pub(super) fn index_of(&mut self, name: &str) -> usize {
         match self.by_name.get(name) {
             Some(broker) => *broker,
-            None => self.meet(name),
+            None => self.add_broker(name),
         }
     }
 
     /// Applies the route that [`Dispatcher::on_invalid_queue`] requested.
-    fn queues_known(&mut self, id: LaneId, route: &Result<Route, String>, now: Duration) {
-        let jitter = self.jitter.random();
-        let Some(slot) = self.lanes.get_mut(&id) else {
+    fn remap_queue(&mut self, id: LaneId, route: &Result<Route, String>, now: Duration) {
+        let jitter = self.rng.random();
+        let Some(state) = self.lanes.get_mut(&id) else {
             return;
         };
-        let key = Arc::clone(&slot.key);
+        let key = Arc::clone(&state.key);
         let topic = key.topic.escape_ascii();
-        let here = match route {
+        let queue_count = match route {
             Ok(route) => route.write_queues(&key.broker).ok_or("the topic is not on this broker"),
             Err(why) => Err(why.as_str()),
         };
-        match here {
+        match queue_count {
             Ok(count) if count > 0 => {
                 let queue = key.queue.rem_euclid(count);
                 tracing::info!(
                     broker = key.broker, %topic, from = key.queue, to = queue, count,
                     "the topic's queue count shrank; delivering to another queue"
                 );
-                slot.queue = Queue::Other(queue);
+                state.queue = QueueChoice::Remapped(queue);
             }
             other => {
                 let why = other.err().unwrap_or("no write queues");
                 tracing::debug!(broker = key.broker, %topic, why, "cannot get the queue count");
-                slot.queue = Queue::AsAsked;
-                slot.lane.stall(now, &self.parts.pace, jitter);
+                state.queue = QueueChoice::Original;
+                state.lane.stall(now, &self.parts.pace, jitter);
             }
         }
-        self.changed.insert(slot.broker);
-        self.list(id);
+        self.changed_brokers.insert(state.broker);
+        self.mark_ready(id);
     }
 }
 
 /// When to reevaluate routing if no event occurs: at the failover deadline or when the route
 /// expires, whichever is first.
-fn next_look(course: &Course, now: Duration) -> Option<Duration> {
-    let waits = course.after.is_some() && course.failing_since.is_some();
-    if !(waits || course.away.is_some() || course.stopped || course.denied) {
+fn next_recheck(routing: &LaneRouting, now: Duration) -> Option<Duration> {
+    let waits = routing.after.is_some() && routing.failing_since.is_some();
+    if !(waits || routing.target.is_some() || routing.unwritable || routing.topic_missing) {
         return None;
     }
-    let long_enough = course.failing_since.zip(course.after).map(|(since, after)| since + after);
-    let long_enough = long_enough.filter(|at| *at > now && !course.on_trial);
-    long_enough.into_iter().chain([course.fresh_until]).min()
+    let failover_at = routing.failing_since.zip(routing.after).map(|(since, after)| since + after);
+    let failover_at = failover_at.filter(|at| *at > now && !routing.on_trial);
+    failover_at.into_iter().chain([routing.fresh_until]).min()
 }
 
 #[cfg(test)]
@@ -372,25 +375,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lane_is_looked_at_when_its_time_has_come_and_when_its_route_is_old() {
+    fn rechecks_at_failover_deadline_or_route_expiry() {
         const S: Duration = Duration::from_secs(1);
-        let course = |after: u32, since: u32| Course {
+        let routing = |after: u32, since: u32| LaneRouting {
             fresh_until: 40 * S,
-            ..Course::new(0, (after > 0).then(|| after * S), (since > 0).then(|| since * S))
+            ..LaneRouting::new(0, (after > 0).then(|| after * S), (since > 0).then(|| since * S))
         };
-        for (course, look) in [
-            (course(0, 0), None),
-            (course(0, 5), None),
-            (course(9, 0), None),
-            (course(9, 5), Some(14 * S)),
-            (course(60, 5), Some(40 * S)),
+        for (routing, expected) in [
+            (routing(0, 0), None),
+            (routing(0, 5), None),
+            (routing(9, 0), None),
+            (routing(9, 5), Some(14 * S)),
+            (routing(60, 5), Some(40 * S)),
             // The deadline has passed, but there is no failover target.
-            (course(5, 5), Some(40 * S)),
-            (Course { on_trial: true, ..course(9, 5) }, Some(40 * S)),
-            (Course { stopped: true, ..course(0, 0) }, Some(40 * S)),
-            (Course { denied: true, ..course(0, 0) }, Some(40 * S)),
+            (routing(5, 5), Some(40 * S)),
+            (LaneRouting { on_trial: true, ..routing(9, 5) }, Some(40 * S)),
+            (LaneRouting { unwritable: true, ..routing(0, 0) }, Some(40 * S)),
+            (LaneRouting { topic_missing: true, ..routing(0, 0) }, Some(40 * S)),
         ] {
-            assert_eq!(next_look(&course, 10 * S), look, "{course:?}");
+            assert_eq!(next_recheck(&routing, 10 * S), expected, "{routing:?}");
         }
     }
 }

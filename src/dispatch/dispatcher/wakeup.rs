@@ -8,55 +8,56 @@ use super::Dispatcher;
 use crate::dispatch::source::Source;
 
 /// More than one, so that recovery spreads exponentially.
-const ROUSED: usize = 2;
+const WAKEUPS_PER_RESPONSE: usize = 2;
 
 impl<S: Source> Dispatcher<S> {
     /// Retries all lanes in backoff. Those with a new master may also send batches again: without
     /// batches, the backlog from the election would be delivered out of order.
-    pub(super) fn cluster_changed(&mut self) {
+    pub(super) fn on_cluster_change(&mut self) {
         for (index, broker) in self.brokers.iter_mut().enumerate() {
             let master = self.parts.cluster.master(&broker.name);
             if broker.master != master {
                 broker.master = master;
-                let lanes = self.lanes.values_mut().filter(|slot| slot.broker == index);
-                lanes.for_each(|slot| slot.lane.resume_batches());
+                let lanes = self.lanes.values_mut().filter(|state| state.broker == index);
+                lanes.for_each(|state| state.lane.resume_batches());
             }
         }
-        self.hurry(None);
+        self.end_backoffs(None);
     }
 
     /// Immediately retries the lanes in backoff, for one broker or for all.
-    pub(super) fn hurry(&mut self, broker: Option<usize>) {
+    pub(super) fn end_backoffs(&mut self, broker: Option<usize>) {
         let now = self.parts.clock.monotonic();
         let mut paused = Vec::new();
-        for (id, slot) in &mut self.lanes {
-            if slot.lane.is_paused() && broker.is_none_or(|broker| slot.broker == broker) {
-                slot.lane.hurry(now);
+        for (id, state) in &mut self.lanes {
+            if state.lane.is_paused() && broker.is_none_or(|broker| state.broker == broker) {
+                state.lane.hurry(now);
                 paused.push(*id);
             }
         }
         for id in paused {
-            self.list(id);
+            self.mark_ready(id);
         }
-        self.pump_all();
+        self.dispatch_all();
     }
 
     /// Lets a few lanes in backoff retry early after each response from the broker. If it has
     /// recovered, their responses wake more lanes until none is left. If it is still busy, the
     /// extra load stays proportional to what it handles.
-    pub(super) fn rouse(&mut self, index: usize, now: Duration) {
-        let mut roused = 0;
-        while roused < ROUSED
-            && let Some(id) = self.brokers.get_mut(index).and_then(|broker| broker.pausing.pop())
+    pub(super) fn wake_some_lanes(&mut self, index: usize, now: Duration) {
+        let mut woken = 0;
+        while woken < WAKEUPS_PER_RESPONSE
+            && let Some(id) =
+                self.brokers.get_mut(index).and_then(|broker| broker.backing_off.pop())
         {
             let wall = self.parts.clock.wall_ms();
-            if let Some(slot) = self.lanes.get_mut(&id)
-                && slot.broker == index
-                && slot.queue().is_ok()
-                && slot.lane.rouse(now, wall)
+            if let Some(state) = self.lanes.get_mut(&id)
+                && state.broker == index
+                && state.queue().is_ok()
+                && state.lane.allow_early_trial(now, wall)
             {
-                roused += 1;
-                self.list(id);
+                woken += 1;
+                self.mark_ready(id);
             }
         }
     }
@@ -67,18 +68,18 @@ impl<S: Source> Dispatcher<S> {
         let now = self.parts.clock.monotonic();
         let ready = self.brokers.get(index).map(|broker| broker.ready.clone());
         for id in ready.into_iter().flatten() {
-            let jitter = self.jitter.random();
-            if let Some(slot) = self.lanes.get_mut(&id)
-                && slot.broker == index
-                && !slot.lane.is_paused()
+            let jitter = self.rng.random();
+            if let Some(state) = self.lanes.get_mut(&id)
+                && state.broker == index
+                && !state.lane.is_paused()
             {
-                slot.lane.stall(now, &self.parts.pace, jitter);
-                slot.course.failed(index, index, now);
+                state.lane.stall(now, &self.parts.pace, jitter);
+                state.routing.on_failure(index, index, now);
                 if let Some(broker) = self.brokers.get_mut(index) {
-                    broker.pausing.push(id);
+                    broker.backing_off.push(id);
                 }
-                self.steer(id);
-                self.list(id);
+                self.reroute(id);
+                self.mark_ready(id);
             }
         }
     }

@@ -12,8 +12,8 @@ const MS: Duration = Duration::from_millis(1);
 const S: Duration = Duration::from_secs(1);
 
 /// Settings with batching disabled.
-fn pace() -> Pace {
-    Pace { batches_after: None, ..Pace::new(15 * 60 * S) }
+fn lane_config() -> LaneConfig {
+    LaneConfig { batches_after: None, ..LaneConfig::new(15 * 60 * S) }
 }
 
 fn due(due_ms: EpochMs, lsn: u64) -> Due {
@@ -21,7 +21,7 @@ fn due(due_ms: EpochMs, lsn: u64) -> Due {
 }
 
 fn lane_of(count: u64) -> Lane {
-    let mut lane = Lane::new(&pace(), false);
+    let mut lane = Lane::new(&lane_config(), false);
     for lsn in 0..count {
         lane.push(due(10, lsn));
     }
@@ -32,17 +32,17 @@ fn lane_of(count: u64) -> Lane {
 const LATE: EpochMs = 1_000_000;
 
 /// Starts every attempt that a late lane allows at `now`.
-fn start_all(lane: &mut Lane, now: Duration) -> Vec<Try> {
+fn start_all(lane: &mut Lane, now: Duration) -> Vec<Attempt> {
     std::iter::from_fn(|| lane.start(now, LATE)).collect()
 }
 
-fn lsns(tries: &[Try]) -> Vec<u64> {
-    tries.iter().map(|one| one.due.lsn.0).collect()
+fn lsns(attempts: &[Attempt]) -> Vec<u64> {
+    attempts.iter().map(|attempt| attempt.due.lsn.0).collect()
 }
 
 #[test]
 fn messages_start_by_due_time_then_by_acceptance() {
-    let mut lane = Lane::new(&pace(), false);
+    let mut lane = Lane::new(&lane_config(), false);
     for (due_ms, lsn) in [(30, 1), (10, 9), (20, 5), (10, 3), (30, 0)] {
         lane.push(due(due_ms, lsn));
     }
@@ -55,108 +55,108 @@ fn messages_start_by_due_time_then_by_acceptance() {
 }
 
 #[test]
-fn nothing_starts_before_its_time_on_the_wall_clock() {
+fn nothing_starts_before_its_due_time() {
     let mut lane = lane_of(0);
     lane.push(due(5_000, 1));
     lane.push(due(5_001, 2));
     assert!(lane.start(S, 4_999).is_none());
     assert_eq!(lane.wake(S, 4_999), Some(S + MS));
-    assert_eq!(lane.wake(S, 0), Some(S + CLOCK_CHECK));
+    assert_eq!(lane.wake(S, 0), Some(S + CLOCK_CHECK_INTERVAL));
     let first = lane.start(S, 5_000).unwrap();
     assert!(lane.start(S, 5_000).is_none());
     // A rejected message also waits for a clock that was set back.
-    assert!(!lane.refused(first, Parked::Refused(17), S, &pace()));
+    assert!(!lane.refused(first, Parked::Refused(17), S, &lane_config()));
     assert!(lane.start(9 * S, 4_999).is_none());
     assert_eq!(lane.wake(9 * S, 4_999), Some(9 * S + MS));
     assert_eq!(lsns(&start_all(&mut lane, 9 * S)), [1, 2]);
 }
 
 #[test]
-fn the_window_grows_on_success_and_halves_once_per_busy_spell() {
+fn window_grows_on_success_and_halves_once_per_backoff() {
     let mut lane = lane_of(10_000);
     let started = start_all(&mut lane, S);
     assert_eq!(started.len(), 64);
-    for one in started {
-        lane.stored(one, &pace());
+    for attempt in started {
+        lane.stored(attempt, &lane_config());
     }
     let started = start_all(&mut lane, S);
     assert_eq!(started.len(), 128);
-    for one in started {
-        lane.failed(one, true, S, &pace(), 1.0);
+    for attempt in started {
+        lane.failed(attempt, true, S, &lane_config(), 1.0);
     }
     assert!(start_all(&mut lane, S + 9 * MS).is_empty());
     // One trial message goes first, and the rest follow once it is stored.
     let mut first = start_all(&mut lane, S + 10 * MS);
     assert_eq!(lsns(&first), [64]);
-    lane.stored(first.remove(0), &pace());
+    lane.stored(first.remove(0), &lane_config());
     assert_eq!(start_all(&mut lane, S + 10 * MS).len(), 65);
     let mut lane = lane_of(100_000);
     for _ in 0..10 {
-        for one in start_all(&mut lane, S) {
-            lane.stored(one, &pace());
+        for attempt in start_all(&mut lane, S) {
+            lane.stored(attempt, &lane_config());
         }
     }
     assert_eq!(start_all(&mut lane, S).len(), 256);
 }
 
 #[test]
-fn the_pause_doubles_to_its_limit_and_starts_anew_after_an_answer() {
+fn backoff_doubles_to_max_and_resets_after_response() {
     let mut lane = lane_of(3);
     let mut now = S;
     for wait_ms in
         [10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 5_120, 10_240, 20_480, 30_000, 30_000]
     {
-        let one = lane.start(now, 100).unwrap();
-        lane.failed(one, false, now, &pace(), 1.0);
+        let attempt = lane.start(now, 100).unwrap();
+        lane.failed(attempt, false, now, &lane_config(), 1.0);
         let until = now + Duration::from_millis(wait_ms);
         assert_eq!(lane.wake(now, 100), Some(until));
         assert!(lane.start(until - MS, 100).is_none());
         now = until;
     }
-    let one = lane.start(now, 100).unwrap();
+    let attempt = lane.start(now, 100).unwrap();
     // A rejection is a response, so it resets the backoff.
-    assert!(!lane.refused(one, Parked::Refused(13), now, &pace()));
-    let one = lane.start(now, 100).unwrap();
-    lane.failed(one, false, now, &pace(), 0.0);
+    assert!(!lane.refused(attempt, Parked::Refused(13), now, &lane_config()));
+    let attempt = lane.start(now, 100).unwrap();
+    lane.failed(attempt, false, now, &lane_config(), 0.0);
     assert_eq!(lane.wake(now, 100), Some(now + Duration::from_micros(7_500)));
 }
 
 #[test]
-fn a_success_from_before_the_pause_does_not_end_it() {
+fn success_from_older_epoch_does_not_end_backoff() {
     let mut lane = lane_of(3);
     let mut started = start_all(&mut lane, S);
-    lane.failed(started.remove(0), false, S, &pace(), 1.0);
-    lane.stored(started.remove(0), &pace());
+    lane.failed(started.remove(0), false, S, &lane_config(), 1.0);
+    lane.stored(started.remove(0), &lane_config());
     assert!(start_all(&mut lane, S).is_empty());
     // A late failure from the same incident does not extend the backoff.
-    lane.failed(started.remove(0), false, S + 9 * MS, &pace(), 1.0);
+    lane.failed(started.remove(0), false, S + 9 * MS, &lane_config(), 1.0);
     assert_eq!(lane.wake(S + 9 * MS, 100), Some(S + 10 * MS));
     lane.hurry(S + 9 * MS);
     assert_eq!(lsns(&start_all(&mut lane, S + 9 * MS)), [0]);
 }
 
 #[test]
-fn a_broker_that_is_back_and_still_busy_is_not_left_alone_for_long() {
+fn backoff_restarts_at_minimum_after_recovery() {
     let mut lane = lane_of(1);
     let mut now = S;
     for _ in 0..20 {
-        let one = lane.start(now, 100).unwrap();
-        lane.failed(one, false, now, &pace(), 1.0);
+        let attempt = lane.start(now, 100).unwrap();
+        lane.failed(attempt, false, now, &lane_config(), 1.0);
         now = lane.wake(now, 100).unwrap();
     }
     lane.hurry(now);
-    let one = lane.start(now, 100).unwrap();
-    lane.failed(one, true, now, &pace(), 1.0);
+    let attempt = lane.start(now, 100).unwrap();
+    lane.failed(attempt, true, now, &lane_config(), 1.0);
     assert_eq!(lane.wake(now, 100), Some(now + 10 * MS));
 }
 
 #[test]
-fn a_lane_that_is_roused_in_vain_waits_on_as_if_it_had_not_been() {
+fn failed_early_trial_leaves_backoff_unchanged() {
     let mut lane = lane_of(3);
     let fail = |lane: &mut Lane, now| {
-        let one = lane.start(now, 100).unwrap();
+        let attempt = lane.start(now, 100).unwrap();
         assert!(lane.start(now, 100).is_none(), "only one trial message may start");
-        lane.failed(one, true, now, &pace(), 1.0);
+        lane.failed(attempt, true, now, &lane_config(), 1.0);
         lane.wake(now, 100).unwrap() - now
     };
     let mut now = S;
@@ -168,59 +168,59 @@ fn a_lane_that_is_roused_in_vain_waits_on_as_if_it_had_not_been() {
     for passed in 1..20 {
         let now = now + passed * MS;
         assert!(lane.start(now, 100).is_none());
-        assert!(lane.rouse(now, 100) && !lane.rouse(now, 100));
+        assert!(lane.allow_early_trial(now, 100) && !lane.allow_early_trial(now, 100));
         assert_eq!(fail(&mut lane, now), (320 - passed) * MS);
     }
     now += 320 * MS;
     assert_eq!(fail(&mut lane, now), 640 * MS);
     // A successful trial ends the backoff.
-    assert!(lane.rouse(now, 100));
-    let one = lane.start(now, 100).unwrap();
-    lane.stored(one, &pace());
-    assert!(!lane.is_paused() && !lane.rouse(now, 100));
+    assert!(lane.allow_early_trial(now, 100));
+    let attempt = lane.start(now, 100).unwrap();
+    lane.stored(attempt, &lane_config());
+    assert!(!lane.is_paused() && !lane.allow_early_trial(now, 100));
     assert_eq!(start_all(&mut lane, now).len(), 2);
 }
 
 #[test]
-fn nobody_is_roused_who_has_nothing_to_send() {
+fn no_early_trial_without_a_sendable_message() {
     let mut lane = lane_of(1);
-    let one = lane.start(S, 100).unwrap();
-    lane.failed(one, true, S, &pace(), 1.0);
-    assert!(!lane.rouse(S, 9), "the clock was set back");
+    let attempt = lane.start(S, 100).unwrap();
+    lane.failed(attempt, true, S, &lane_config(), 1.0);
+    assert!(!lane.allow_early_trial(S, 9), "the clock was set back");
     assert!(lane.withdraw((10, Lsn(0))).is_some());
-    assert!(!lane.rouse(S, 100));
+    assert!(!lane.allow_early_trial(S, 100));
 }
 
 #[test]
-fn what_was_refused_for_a_cause_that_is_gone_is_fresh_again() {
+fn requeues_rejected_messages_by_cause() {
     let (mut lane, cause) = (lane_of(5), Parked::Refused(17));
-    let pace = Pace { park_after: 2 * S, ..pace() };
-    let mut tries = start_all(&mut lane, S);
-    let apart = tries.pop().unwrap();
+    let config = LaneConfig { park_after: 2 * S, ..lane_config() };
+    let mut attempts = start_all(&mut lane, S);
+    let apart = attempts.pop().unwrap();
     lane.apart(apart, S);
-    let other = tries.pop().unwrap();
-    assert!(!lane.refused(other, Parked::Refused(13), S, &pace));
-    for refused in tries {
-        assert!(!lane.refused(refused, cause, S, &pace));
+    let other = attempts.pop().unwrap();
+    assert!(!lane.refused(other, Parked::Refused(13), S, &config));
+    for rejected in attempts {
+        assert!(!lane.refused(rejected, cause, S, &config));
     }
     for lsn in [4, 0] {
-        let refused = lane.start(3 * S, 100).unwrap();
-        assert_eq!(refused.due.lsn, Lsn(lsn));
-        assert_eq!(lane.refused(refused, cause, 3 * S, &pace), lsn == 0);
+        let rejected = lane.start(3 * S, 100).unwrap();
+        assert_eq!(rejected.due.lsn, Lsn(lsn));
+        assert_eq!(lane.refused(rejected, cause, 3 * S, &config), lsn == 0);
     }
-    assert_eq!(lane.forgive(|why| why == cause), 1);
+    assert_eq!(lane.requeue_rejected(|why| why == cause), 1);
     assert!(lane.parked().is_empty());
     assert_eq!(lane.refused_now(), 1, "the message with another cause stays rejected");
     assert_eq!(lsns(&start_all(&mut lane, 3 * S)), [3, 0, 1, 2, 4]);
 }
 
 #[test]
-fn a_refused_message_waits_alone_and_is_parked_in_the_end() {
+fn rejected_message_retries_separately_until_parked() {
     let mut lane = lane_of(2);
     let bad = lane.start(S, 100).unwrap();
-    assert!(!lane.refused(bad, Parked::Refused(17), S, &pace()));
+    assert!(!lane.refused(bad, Parked::Refused(17), S, &lane_config()));
     let good = lane.start(S, 100).unwrap();
-    lane.stored(good, &pace());
+    lane.stored(good, &lane_config());
     let (mut now, mut waits) = (S, Vec::new());
     loop {
         let next = lane.wake(now, 100).unwrap();
@@ -230,8 +230,8 @@ fn a_refused_message_waits_alone_and_is_parked_in_the_end() {
         let bad = lane.start(now, 100).unwrap();
         assert_eq!(bad.due.lsn, Lsn(0));
         let good = lane.start(now, 100).unwrap();
-        lane.stored(good, &pace());
-        if lane.refused(bad, Parked::Refused(17), now, &pace()) {
+        lane.stored(good, &lane_config());
+        if lane.refused(bad, Parked::Refused(17), now, &lane_config()) {
             break;
         }
     }
@@ -244,14 +244,14 @@ fn a_refused_message_waits_alone_and_is_parked_in_the_end() {
     assert_eq!(lane.redrive(), 1);
     let again = lane.start(now, 100).unwrap();
     assert_eq!(again.due, due(10, 0));
-    assert!(!lane.refused(again, Parked::Refused(17), now, &pace()));
+    assert!(!lane.refused(again, Parked::Refused(17), now, &lane_config()));
 }
 
 #[test]
-fn refused_messages_leave_room_for_the_others() {
+fn rejected_messages_do_not_starve_others() {
     let mut lane = lane_of(64);
-    for one in start_all(&mut lane, S) {
-        assert!(!lane.refused(one, Parked::Refused(16), S, &pace()));
+    for attempt in start_all(&mut lane, S) {
+        assert!(!lane.refused(attempt, Parked::Refused(16), S, &lane_config()));
     }
     for lsn in 100..200 {
         lane.push(due(20, lsn));
@@ -261,10 +261,10 @@ fn refused_messages_leave_room_for_the_others() {
 }
 
 #[test]
-fn what_cannot_be_read_is_parked_at_once() {
+fn unreadable_message_is_parked_immediately() {
     let mut lane = lane_of(2);
-    let one = lane.start(S, 100).unwrap();
-    lane.unreadable(one);
+    let attempt = lane.start(S, 100).unwrap();
+    lane.unreadable(attempt);
     assert_eq!(lane.parked(), [(due(10, 0), Parked::Unreadable)]);
     assert_eq!(lsns(&start_all(&mut lane, S)), [1]);
 }
@@ -272,23 +272,23 @@ fn what_cannot_be_read_is_parked_at_once() {
 // === Ordered ===
 
 #[test]
-fn what_stands_behind_a_stop_waits_and_what_is_shed_is_gone() {
+fn stop_blocks_later_messages_and_shed_removes_them() {
     let mut lane = lane_of(6);
-    let place = |lsn| (10, Lsn(lsn));
+    let position = |lsn| (10, Lsn(lsn));
     let first = lane.start(S, i64::MAX).unwrap();
-    let given = lane.shed(2, &|due| due.lsn != Lsn(4));
-    assert_eq!(given.iter().map(|due| due.lsn.0).collect::<Vec<_>>(), [3, 5]);
-    assert!(!lane.stop_at(place(2)));
+    let spilled = lane.shed(2, &|due| due.lsn != Lsn(4));
+    assert_eq!(spilled.iter().map(|due| due.lsn.0).collect::<Vec<_>>(), [3, 5]);
+    assert!(!lane.stop_at(position(2)));
     let second = lane.start(S, i64::MAX).unwrap();
     assert_eq!((first.due.lsn, second.due.lsn), (Lsn(0), Lsn(1)));
     assert!(lane.start(S, i64::MAX).is_none() && lane.wake(S, i64::MAX).is_none());
-    assert!(lane.stop_at(place(2)));
-    assert!(!lane.stop_at(place(9)));
+    assert!(lane.stop_at(position(2)));
+    assert!(!lane.stop_at(position(9)));
     assert_eq!(lsns(&start_all(&mut lane, S)), [2, 4]);
 }
 
-fn ordered_of(count: u64) -> Lane {
-    let mut lane = Lane::new(&pace(), true);
+fn ordered_lane_of(count: u64) -> Lane {
+    let mut lane = Lane::new(&lane_config(), true);
     for lsn in 0..count {
         lane.push(due(10, lsn));
     }
@@ -296,34 +296,34 @@ fn ordered_of(count: u64) -> Lane {
 }
 
 #[test]
-fn an_ordered_lane_has_one_message_under_way() {
-    let mut lane = ordered_of(0);
+fn ordered_lane_has_one_message_in_flight() {
+    let mut lane = ordered_lane_of(0);
     for (due_ms, lsn) in [(30, 1), (10, 9), (10, 3)] {
         lane.push(due(due_ms, lsn));
     }
     let mut stored = Vec::new();
-    while let Some(one) = lane.start(S, 100) {
+    while let Some(attempt) = lane.start(S, 100) {
         assert!(lane.start(S, 100).is_none());
         assert_eq!(lane.wake(S, 100), None, "the lane waits for a response");
-        stored.push(one.due.lsn.0);
-        lane.stored(one, &pace());
+        stored.push(attempt.due.lsn.0);
+        lane.stored(attempt, &lane_config());
     }
     assert_eq!(stored, [3, 9, 1]);
     assert!(lane.is_empty());
 }
 
 #[test]
-fn a_failed_message_of_an_ordered_lane_is_the_next_again() {
-    let mut lane = ordered_of(2);
+fn ordered_lane_retries_failed_message_first() {
+    let mut lane = ordered_lane_of(2);
     for busy in [true, false, true] {
         let first = lane.start(9 * S, 100).unwrap();
         assert_eq!(first.due.lsn, Lsn(0));
-        lane.failed(first, busy, S, &pace(), 1.0);
+        lane.failed(first, busy, S, &lane_config(), 1.0);
         lane.hurry(S);
     }
     let first = lane.start(9 * S, 100).unwrap();
     // An unrelated backoff must not allow a second message while the first is in flight.
-    lane.stall(9 * S, &pace(), 1.0);
+    lane.stall(9 * S, &lane_config(), 1.0);
     lane.hurry(9 * S);
     assert!(lane.start(9 * S, 100).is_none());
     lane.untried(first, 9 * S);
@@ -331,11 +331,11 @@ fn a_failed_message_of_an_ordered_lane_is_the_next_again() {
 }
 
 #[test]
-fn a_refused_message_holds_up_an_ordered_lane_until_it_is_parked() {
-    let pace = Pace { park_after: 5 * S, ..pace() };
-    let mut lane = ordered_of(3);
+fn rejected_message_blocks_ordered_lane_until_parked() {
+    let config = LaneConfig { park_after: 5 * S, ..lane_config() };
+    let mut lane = ordered_lane_of(3);
     let bad = lane.start(S, 100).unwrap();
-    assert!(!lane.refused(bad, Parked::Refused(17), S, &pace));
+    assert!(!lane.refused(bad, Parked::Refused(17), S, &config));
     let mut now = S;
     for wait in [S, 2 * S] {
         assert!(lane.start(now, 100).is_none());
@@ -343,44 +343,44 @@ fn a_refused_message_holds_up_an_ordered_lane_until_it_is_parked() {
         now += wait;
         let bad = lane.start(now, 100).unwrap();
         assert_eq!(bad.due.lsn, Lsn(0));
-        assert!(!lane.refused(bad, Parked::Refused(17), now, &pace));
+        assert!(!lane.refused(bad, Parked::Refused(17), now, &config));
     }
     now += 4 * S;
     let bad = lane.start(now, 100).unwrap();
-    assert!(lane.refused(bad, Parked::Refused(17), now, &pace), "parked");
+    assert!(lane.refused(bad, Parked::Refused(17), now, &config), "parked");
     for lsn in [1, 2] {
         let next = lane.start(now, 100).unwrap();
         assert_eq!(next.due.lsn, Lsn(lsn));
-        lane.stored(next, &pace);
+        lane.stored(next, &config);
     }
     assert_eq!(lane.parked(), [(due(10, 0), Parked::Refused(17))]);
 }
 
 #[test]
-fn an_earlier_message_that_comes_later_goes_before_a_refused_one() {
-    let mut lane = ordered_of(0);
+fn earlier_due_message_overtakes_rejected_one() {
+    let mut lane = ordered_lane_of(0);
     lane.push(due(20, 5));
     lane.push(due(30, 6));
     let bad = lane.start(S, 100).unwrap();
-    assert!(!lane.refused(bad, Parked::Refused(17), S, &pace()));
+    assert!(!lane.refused(bad, Parked::Refused(17), S, &lane_config()));
     lane.push(due(10, 7));
     assert_eq!(lane.wake(S, 100), Some(S));
     let earlier = lane.start(S, 100).unwrap();
     assert_eq!(earlier.due.lsn, Lsn(7));
     // When it is rejected too, it stays first even though its retry time is later.
-    assert!(!lane.refused(earlier, Parked::Refused(17), S + 500 * MS, &pace()));
+    assert!(!lane.refused(earlier, Parked::Refused(17), S + 500 * MS, &lane_config()));
     assert_eq!(lane.wake(S + 500 * MS, 100), Some(S + 1_500 * MS));
     for lsn in [7, 5, 6] {
         let next = lane.start(9 * S, 100).unwrap();
         assert_eq!(next.due.lsn, Lsn(lsn));
-        lane.stored(next, &pace());
+        lane.stored(next, &lane_config());
     }
 }
 
 // === Model-based test ===
 
 #[derive(Debug, Clone)]
-enum Step {
+enum LaneOp {
     Push(EpochMs),
     Start,
     Stored(usize),
@@ -393,65 +393,66 @@ enum Step {
     SetWall(EpochMs),
     Redrive,
     Hurry,
-    Rouse,
-    Shared(bool),
+    EarlyTrial,
+    SetBatchable(bool),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LaneOp> {
     let which = 0..1_000usize;
     prop_oneof![
-        4 => (-1_500..200i64).prop_map(Step::Push),
-        8 => Just(Step::Start),
-        4 => which.clone().prop_map(Step::Stored),
-        2 => (which.clone(), any::<bool>()).prop_map(|(i, busy)| Step::Failed(i, busy)),
-        1 => which.clone().prop_map(Step::Untried),
-        2 => which.clone().prop_map(Step::Refused),
-        1 => which.clone().prop_map(Step::Apart),
-        1 => which.prop_map(Step::Unreadable),
-        4 => (0..3_000u64).prop_map(Step::Advance),
-        1 => (0..250i64).prop_map(Step::SetWall),
-        1 => Just(Step::Redrive),
-        1 => Just(Step::Hurry),
-        1 => Just(Step::Rouse),
-        1 => any::<bool>().prop_map(Step::Shared),
+        4 => (-1_500..200i64).prop_map(LaneOp::Push),
+        8 => Just(LaneOp::Start),
+        4 => which.clone().prop_map(LaneOp::Stored),
+        2 => (which.clone(), any::<bool>()).prop_map(|(i, busy)| LaneOp::Failed(i, busy)),
+        1 => which.clone().prop_map(LaneOp::Untried),
+        2 => which.clone().prop_map(LaneOp::Refused),
+        1 => which.clone().prop_map(LaneOp::Apart),
+        1 => which.prop_map(LaneOp::Unreadable),
+        4 => (0..3_000u64).prop_map(LaneOp::Advance),
+        1 => (0..250i64).prop_map(LaneOp::SetWall),
+        1 => Just(LaneOp::Redrive),
+        1 => Just(LaneOp::Hurry),
+        1 => Just(LaneOp::EarlyTrial),
+        1 => any::<bool>().prop_map(LaneOp::SetBatchable),
     ]
 }
 
 /// The lane under test and a reference model of its messages.
-struct Model {
+struct LaneModel {
     ordered: bool,
     /// Whether messages are currently expected to be batchable.
-    shared: bool,
+    batchable: bool,
     lane: Lane,
-    pace: Pace,
+    config: LaneConfig,
     now: Duration,
     wall: EpochMs,
     next_lsn: u64,
     /// Not in flight, and not rejected since they were added or redriven.
-    fresh: BTreeSet<Due>,
-    slow: BTreeSet<Due>,
+    waiting: BTreeSet<Due>,
+    rejected: BTreeSet<Due>,
     parked: BTreeSet<Due>,
-    tries: Vec<Try>,
-    given: usize,
+    attempts: Vec<Attempt>,
+    pushed: usize,
     done: usize,
 }
 
-impl Model {
+impl LaneModel {
     fn new(ordered: bool, batches_after: Option<Duration>) -> Self {
-        let pace = Pace { window: (4, 8), park_after: 20 * S, batches_after, ..pace() };
+        let config =
+            LaneConfig { window: (4, 8), park_after: 20 * S, batches_after, ..lane_config() };
         Self {
             ordered,
-            shared: batches_after.is_some(),
-            lane: Lane::new(&pace, ordered),
-            pace,
+            batchable: batches_after.is_some(),
+            lane: Lane::new(&config, ordered),
+            config,
             now: S,
             wall: 100,
             next_lsn: 0,
-            fresh: BTreeSet::new(),
-            slow: BTreeSet::new(),
+            waiting: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             parked: BTreeSet::new(),
-            tries: Vec::new(),
-            given: 0,
+            attempts: Vec::new(),
+            pushed: 0,
             done: 0,
         }
     }
@@ -463,114 +464,117 @@ impl Model {
             started = self.lane.start_batch(self.now, self.wall);
             assert!(started.is_empty() || !self.ordered, "an ordered lane sent a batch");
         }
-        let others = self.tries.iter().any(|one| one.refusals.is_none());
-        if let Some(first) = started.first().filter(|first| first.refusals.is_none() && others) {
-            assert!(!self.shared && first.due.due_ms + 1_000 <= self.wall, "bad pipelining");
+        let others = self.attempts.iter().any(|attempt| attempt.rejections.is_none());
+        if let Some(first) = started.first().filter(|first| first.rejections.is_none() && others) {
+            assert!(!self.batchable && first.due.due_ms + 1_000 <= self.wall, "bad pipelining");
         }
         if started.is_empty() {
             // A lane that cannot start anything must not request an immediate wakeup.
             assert!(wake.is_none_or(|wake| wake > self.now), "{wake:?}");
-            let idle = self.tries.is_empty() && !(self.fresh.is_empty() && self.slow.is_empty());
+            let idle =
+                self.attempts.is_empty() && !(self.waiting.is_empty() && self.rejected.is_empty());
             assert!(!idle || wake.is_some(), "the lane would never wake up");
             return;
         };
         assert!(wake.is_some_and(|wake| wake <= self.now), "{wake:?}");
-        started.into_iter().for_each(|one| self.started(one));
+        started.into_iter().for_each(|attempt| self.started(attempt));
     }
 
-    fn started(&mut self, one: Try) {
-        assert!(one.due.due_ms <= self.wall, "early");
+    fn started(&mut self, attempt: Attempt) {
+        assert!(attempt.due.due_ms <= self.wall, "early");
         if self.ordered {
-            assert!(self.tries.is_empty(), "two messages in flight");
-            let earlier = self.fresh.iter().chain(&self.slow).any(|other| *other < one.due);
+            assert!(self.attempts.is_empty(), "two messages in flight");
+            let earlier =
+                self.waiting.iter().chain(&self.rejected).any(|other| *other < attempt.due);
             assert!(!earlier, "overtaken");
         }
-        if one.refusals.is_some() {
-            assert!(self.slow.remove(&one.due), "started twice");
+        if attempt.rejections.is_some() {
+            assert!(self.rejected.remove(&attempt.due), "started twice");
         } else {
             // Always the earliest waiting message, so none starts twice.
-            assert_eq!(self.fresh.pop_first(), Some(one.due));
+            assert_eq!(self.waiting.pop_first(), Some(attempt.due));
         }
-        self.tries.push(one);
-        assert!(self.tries.len() <= self.pace.window.1);
+        self.attempts.push(attempt);
+        assert!(self.attempts.len() <= self.config.window.1);
     }
 
-    fn back(&mut self, which: usize, step: &Step) {
-        if self.tries.is_empty() {
+    fn finish_attempt(&mut self, which: usize, step: &LaneOp) {
+        if self.attempts.is_empty() {
             return;
         }
-        let one = self.tries.swap_remove(which % self.tries.len());
-        let (due, was_slow) = (one.due, one.refusals.is_some());
+        let attempt = self.attempts.swap_remove(which % self.attempts.len());
+        let (due, was_rejected) = (attempt.due, attempt.rejections.is_some());
         match step {
-            Step::Stored(_) => {
-                self.lane.stored(one, &self.pace);
+            LaneOp::Stored(_) => {
+                self.lane.stored(attempt, &self.config);
                 self.done += 1;
                 return;
             }
-            Step::Refused(_) => {
-                if self.lane.refused(one, Parked::Refused(17), self.now, &self.pace) {
+            LaneOp::Refused(_) => {
+                if self.lane.refused(attempt, Parked::Refused(17), self.now, &self.config) {
                     self.parked.insert(due);
                 } else {
-                    self.slow.insert(due);
+                    self.rejected.insert(due);
                 }
                 return;
             }
-            Step::Apart(_) => {
-                self.lane.apart(one, self.now);
-                self.slow.insert(due);
+            LaneOp::Apart(_) => {
+                self.lane.apart(attempt, self.now);
+                self.rejected.insert(due);
                 return;
             }
-            Step::Unreadable(_) => {
-                self.lane.unreadable(one);
+            LaneOp::Unreadable(_) => {
+                self.lane.unreadable(attempt);
                 self.parked.insert(due);
                 return;
             }
-            Step::Failed(_, busy) => {
-                self.lane.failed(one, *busy, self.now, &self.pace, 0.5);
+            LaneOp::Failed(_, busy) => {
+                self.lane.failed(attempt, *busy, self.now, &self.config, 0.5);
             }
-            _ => self.lane.untried(one, self.now),
+            _ => self.lane.untried(attempt, self.now),
         }
-        let place = if was_slow { &mut self.slow } else { &mut self.fresh };
-        place.insert(due);
+        let set = if was_rejected { &mut self.rejected } else { &mut self.waiting };
+        set.insert(due);
     }
 
-    fn step(&mut self, step: &Step) {
+    fn step(&mut self, step: &LaneOp) {
         match *step {
-            Step::Push(due_ms) => {
+            LaneOp::Push(due_ms) => {
                 let due = due(due_ms, self.next_lsn);
                 self.next_lsn += 1;
-                self.given += 1;
+                self.pushed += 1;
                 self.lane.push(due);
-                self.fresh.insert(due);
+                self.waiting.insert(due);
             }
-            Step::Start => self.start(),
-            Step::Stored(i)
-            | Step::Failed(i, _)
-            | Step::Untried(i)
-            | Step::Refused(i)
-            | Step::Apart(i)
-            | Step::Unreadable(i) => self.back(i, step),
-            Step::Advance(ms) => {
+            LaneOp::Start => self.start(),
+            LaneOp::Stored(i)
+            | LaneOp::Failed(i, _)
+            | LaneOp::Untried(i)
+            | LaneOp::Refused(i)
+            | LaneOp::Apart(i)
+            | LaneOp::Unreadable(i) => self.finish_attempt(i, step),
+            LaneOp::Advance(ms) => {
                 self.now += Duration::from_millis(ms);
                 self.wall += i64::try_from(ms).unwrap();
             }
-            Step::SetWall(wall) => self.wall = wall,
-            Step::Redrive => {
+            LaneOp::SetWall(wall) => self.wall = wall,
+            LaneOp::Redrive => {
                 assert_eq!(self.lane.redrive(), self.parked.len());
-                self.fresh.append(&mut self.parked);
+                self.waiting.append(&mut self.parked);
             }
-            Step::Hurry => self.lane.hurry(self.now),
-            Step::Rouse => drop(self.lane.rouse(self.now, self.wall)),
-            Step::Shared(could) => {
-                self.lane.shared(could);
-                self.shared = could && self.pace.batches_after.is_some();
+            LaneOp::Hurry => self.lane.hurry(self.now),
+            LaneOp::EarlyTrial => drop(self.lane.allow_early_trial(self.now, self.wall)),
+            LaneOp::SetBatchable(batchable) => {
+                self.lane.set_batchable(batchable);
+                self.batchable = batchable && self.config.batches_after.is_some();
             }
         }
     }
 
     fn check(&self) {
-        let pending = self.fresh.len() + self.slow.len() + self.parked.len() + self.tries.len();
-        assert_eq!(pending + self.done, self.given);
+        let pending =
+            self.waiting.len() + self.rejected.len() + self.parked.len() + self.attempts.len();
+        assert_eq!(pending + self.done, self.pushed);
         assert_eq!(self.lane.len(), pending);
         let parked: BTreeSet<Due> = self.lane.parked().iter().map(|(due, _)| *due).collect();
         assert_eq!(parked, self.parked);
@@ -578,25 +582,25 @@ impl Model {
 
     /// Checks that all messages are delivered once the failures stop.
     fn finish(&mut self) {
-        self.step(&Step::Redrive);
+        self.step(&LaneOp::Redrive);
         for _ in 0..10_000 {
-            while let Some(one) = self.lane.start(self.now, self.wall) {
-                self.tries.push(one);
+            while let Some(attempt) = self.lane.start(self.now, self.wall) {
+                self.attempts.push(attempt);
             }
-            self.tries.append(&mut self.lane.start_batch(self.now, self.wall));
-            if self.tries.is_empty() {
+            self.attempts.append(&mut self.lane.start_batch(self.now, self.wall));
+            if self.attempts.is_empty() {
                 let Some(wake) = self.lane.wake(self.now, self.wall) else {
                     break;
                 };
                 self.wall += i64::try_from((wake - self.now).as_millis()).unwrap() + 1;
                 self.now = wake;
             }
-            for one in self.tries.drain(..) {
-                self.lane.stored(one, &self.pace);
+            for attempt in self.attempts.drain(..) {
+                self.lane.stored(attempt, &self.config);
                 self.done += 1;
             }
         }
-        assert_eq!(self.done, self.given);
+        assert_eq!(self.done, self.pushed);
         assert!(self.lane.is_empty());
     }
 }
@@ -608,7 +612,7 @@ proptest! {
         ordered in any::<bool>(),
         batches_after in prop::option::of(Just(50 * MS)),
     ) {
-        let mut model = Model::new(ordered, batches_after);
+        let mut model = LaneModel::new(ordered, batches_after);
         for step in &steps {
             model.step(step);
             model.check();

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Pause, Steering};
+use super::{Overrides, Pause};
 use crate::clock::EpochMs;
 
 /// How long a removal is remembered for peers that are down.
 const REMOVAL_RETENTION_MS: i64 = 30 * 86_400_000;
 
-type Times = BTreeMap<String, EpochMs>;
+type VersionMap = BTreeMap<String, EpochMs>;
 
 /// When each override was last set or removed. Those of release 89519ed have no entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -28,7 +28,7 @@ pub(crate) enum Override {
     Redirect(Option<String>),
 }
 
-impl Steering {
+impl Overrides {
     pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
         let Self { paused, rates, redirects, versions, .. } = self;
         match value {
@@ -52,11 +52,11 @@ impl Steering {
     pub(crate) fn is_behind(&self, other: &Self, now_ms: EpochMs) -> bool {
         let mut merged = self.clone();
         merged.merge(other);
-        merged.at(now_ms) != self.clone().at(now_ms)
+        merged.pruned(now_ms) != self.clone().pruned(now_ms)
     }
 
     /// Number of overrides and remembered removals.
-    pub(crate) fn entries(&self) -> usize {
+    pub(crate) fn entry_count(&self) -> usize {
         self.versions.paused.len() + self.versions.rates.len() + self.versions.redirects.len()
     }
 
@@ -72,7 +72,7 @@ impl Steering {
 
 /// The new version is at least `at_ms`, and later than the last one even if clocks differ.
 fn set<T>(
-    (values, versions): (&mut BTreeMap<String, T>, &mut Times),
+    (values, versions): (&mut BTreeMap<String, T>, &mut VersionMap),
     name: &str,
     value: Option<T>,
     at_ms: EpochMs,
@@ -84,11 +84,11 @@ fn set<T>(
 }
 
 fn merge<T: Ord + Clone>(
-    (values, versions): (&mut BTreeMap<String, T>, &mut Times),
+    (values, versions): (&mut BTreeMap<String, T>, &mut VersionMap),
     others: &BTreeMap<String, T>,
-    other_versions: &Times,
+    other_versions: &VersionMap,
 ) {
-    let version = |times: &Times, name| times.get(name).copied().unwrap_or_default();
+    let version = |times: &VersionMap, name| times.get(name).copied().unwrap_or_default();
     for name in others.keys().chain(other_versions.keys()).collect::<BTreeSet<_>>() {
         // The values break ties, so that all proxies choose the same.
         let other = (version(other_versions, name), others.get(name));
@@ -106,9 +106,9 @@ mod tests {
     #[test]
     fn the_latest_change_wins_in_either_order() {
         let with = |(rate, at_ms)| {
-            let mut steering = Steering::default();
-            steering.set("t", Override::Rate(rate), at_ms);
-            steering
+            let mut overrides = Overrides::default();
+            overrides.set("t", Override::Rate(rate), at_ms);
+            overrides
         };
         for (loser, winner) in
             [((Some(9), 1), (Some(5), 2)), ((Some(9), 1), (None, 2)), ((None, 2), (Some(9), 2))]
@@ -121,6 +121,6 @@ mod tests {
         let mut slow_clock = with((Some(9), 100));
         slow_clock.set("t", Override::Rate(None), 50);
         assert!(!slow_clock.is_behind(&with((Some(9), 100)), 100));
-        assert_eq!(slow_clock.at(200 + REMOVAL_RETENTION_MS), Steering::default());
+        assert_eq!(slow_clock.pruned(200 + REMOVAL_RETENTION_MS), Overrides::default());
     }
 }

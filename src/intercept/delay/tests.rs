@@ -2,26 +2,26 @@ use super::*;
 
 const NOW: EpochMs = 1_800_000_000_000;
 
-fn ask(properties: &[u8]) -> Ask<'_> {
-    Ask::of(Properties::new(properties), NOW, &Policy::default())
+fn parse_delay(properties: &[u8]) -> RequestedDelay<'_> {
+    RequestedDelay::of(Properties::new(properties), NOW, &Policy::default())
 }
 
 /// Parses one property. Returns its due time, `None` if there is no delay, or the error.
 fn due(kind: Kind, value: &str) -> Result<Option<EpochMs>, Fault> {
     let text = format!("A\x01b\x02{}\x01{value}\x02", kind.property());
-    match Ask::of(Properties::new(text.as_bytes()), NOW, &Policy::default()) {
-        Ask::Later { kind: read, due_ms, .. } => {
+    match RequestedDelay::of(Properties::new(text.as_bytes()), NOW, &Policy::default()) {
+        RequestedDelay::Later { kind: read, due_ms, .. } => {
             assert_eq!(read, kind);
             Ok(Some(due_ms))
         }
-        Ask::Bad { fault, .. } => Err(fault),
-        Ask::Past(_) | Ask::Nothing => Ok(None),
+        RequestedDelay::Bad { fault, .. } => Err(fault),
+        RequestedDelay::Past(_) | RequestedDelay::Nothing => Ok(None),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn each_kind_in_its_unit() {
+fn parses_each_kind_in_its_unit() {
     assert_eq!(due(Kind::Level, "3"), Ok(Some(NOW + 10_000)));
     assert_eq!(due(Kind::DelaySec, "5"), Ok(Some(NOW + 5_000)));
     assert_eq!(due(Kind::DelayMs, "5"), Ok(Some(NOW + 5)));
@@ -31,7 +31,7 @@ fn each_kind_in_its_unit() {
 }
 
 #[test]
-fn past_zero_and_negative() {
+fn handles_past_zero_and_negative_values() {
     for kind in [Kind::StartDeliverTime, Kind::DeliverMs] {
         for value in ["1800000000000", "1799999999999", "0", "-1", "-9223372036854775808"] {
             assert_eq!(due(kind, value), Ok(None), "{value}");
@@ -50,65 +50,66 @@ fn past_zero_and_negative() {
 }
 
 #[test]
-fn levels_above_the_table_take_its_last() {
+fn level_above_the_table_uses_the_last_level() {
     let policy = Policy { delay_levels_ms: vec![1_000, 0, 7_000], ..Policy::default() };
-    let at = |value: &'static str| {
+    let delay_of = |value: &'static str| {
         let text = format!("DELAY\x01{value}");
-        match Ask::of(Properties::new(text.as_bytes()), NOW, &policy) {
-            Ask::Later { due_ms, .. } => Some(due_ms - NOW),
-            Ask::Past(Kind::Level) => None,
+        match RequestedDelay::of(Properties::new(text.as_bytes()), NOW, &policy) {
+            RequestedDelay::Later { due_ms, .. } => Some(due_ms - NOW),
+            RequestedDelay::Past(Kind::Level) => None,
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(at("1"), Some(1_000));
-    assert_eq!(at("2"), None, "a level of 0s");
+    assert_eq!(delay_of("1"), Some(1_000));
+    assert_eq!(delay_of("2"), None, "a level of 0s");
     for above in ["3", "4", "18", "19", "20", "2147483647"] {
-        assert_eq!(at(above), Some(7_000), "{above}");
+        assert_eq!(delay_of(above), Some(7_000), "{above}");
     }
     assert_eq!(due(Kind::Level, "18"), Ok(Some(NOW + 7_200_000)));
     assert_eq!(due(Kind::Level, "19"), Ok(Some(NOW + 7_200_000)));
 }
 
 #[test]
-fn a_time_that_came_with_an_earlier_delivery_gives_way() {
+fn past_start_deliver_time_yields_to_other_delays() {
     let past = "__STARTDELIVERTIME\x011799999999999";
-    let later = |kind, value, due_ms| Ask::Later { kind, value, due_ms };
+    let later = |kind, value, due_ms| RequestedDelay::Later { kind, value, due_ms };
     for (text, expected) in [
         ("TIMER_DELAY_MS\x0150", later(Kind::DelayMs, &b"50"[..], NOW + 50)),
         ("TIMER_DELIVER_MS\x011800000000007", later(Kind::DeliverMs, b"1800000000007", NOW + 7)),
-        ("TIMER_DELIVER_MS\x011799999999998", Ask::Past(Kind::StartDeliverTime)),
+        ("TIMER_DELIVER_MS\x011799999999998", RequestedDelay::Past(Kind::StartDeliverTime)),
         (
             "TIMER_DELAY_MS\x01x",
-            Ask::Bad { kind: Kind::DelayMs, value: b"x", fault: Fault::NotANumber },
+            RequestedDelay::Bad { kind: Kind::DelayMs, value: b"x", fault: Fault::NotANumber },
         ),
     ] {
-        assert_eq!(ask(format!("{past}\x02{text}").as_bytes()), expected, "{text}");
+        assert_eq!(parse_delay(format!("{past}\x02{text}").as_bytes()), expected, "{text}");
     }
 }
 
 #[test]
-fn without_a_table_levels_are_the_brokers() {
+fn levels_are_left_to_the_broker_without_a_table() {
     let policy = Policy { delay_levels_ms: Vec::new(), ..Policy::default() };
-    let ask = |text: &'static str| Ask::of(Properties::new(text.as_bytes()), NOW, &policy);
-    assert_eq!(ask("DELAY\x013\x02TIMER_DELAY_MS\x0150"), Ask::BrokerLevel);
-    assert_eq!(ask("DELAY\x010"), Ask::Nothing);
+    let parse =
+        |text: &'static str| RequestedDelay::of(Properties::new(text.as_bytes()), NOW, &policy);
+    assert_eq!(parse("DELAY\x013\x02TIMER_DELAY_MS\x0150"), RequestedDelay::BrokerLevel);
+    assert_eq!(parse("DELAY\x010"), RequestedDelay::Nothing);
     assert_eq!(
-        ask("DELAY\x010\x02TIMER_DELAY_MS\x0150"),
-        Ask::Later { kind: Kind::DelayMs, value: b"50", due_ms: NOW + 50 }
+        parse("DELAY\x010\x02TIMER_DELAY_MS\x0150"),
+        RequestedDelay::Later { kind: Kind::DelayMs, value: b"50", due_ms: NOW + 50 }
     );
 }
 
 #[test]
-fn a_level_that_is_no_int_is_the_brokers_to_refuse() {
+fn invalid_level_is_left_for_the_broker_to_reject() {
     for value in ["x", "2147483648", "-2147483649", "1.0", " 1", "99999999999999999999"] {
         let text = format!("DELAY\x01{value}\x02__STARTDELIVERTIME\x011800000000001");
-        let ask = Ask::of(Properties::new(text.as_bytes()), NOW, &Policy::default());
-        assert_eq!(ask, Ask::BadLevel(value.as_bytes()));
+        let parsed = RequestedDelay::of(Properties::new(text.as_bytes()), NOW, &Policy::default());
+        assert_eq!(parsed, RequestedDelay::BadLevel(value.as_bytes()));
     }
 }
 
 #[test]
-fn the_limit_is_kept_to_the_millisecond_across_32_bits() {
+fn max_delay_is_exact_around_32_bit_boundaries() {
     for max in [
         1_000,
         i64::from(i32::MAX) - 1_000,
@@ -125,15 +126,19 @@ fn the_limit_is_kept_to_the_millisecond_across_32_bits() {
                 (Kind::StartDeliverTime, NOW + delay),
             ] {
                 let text = format!("{}\x01{value}", kind.property());
-                let ask = Ask::of(Properties::new(text.as_bytes()), NOW, &policy);
+                let parsed = RequestedDelay::of(Properties::new(text.as_bytes()), NOW, &policy);
                 let (value, due_ms) = (value.to_string(), NOW + delay);
                 let value = value.as_bytes();
                 let expected = if delay <= max {
-                    Ask::Later { kind, value, due_ms }
+                    RequestedDelay::Later { kind, value, due_ms }
                 } else {
-                    Ask::Bad { kind, value, fault: Fault::TooLong(Some(i128::from(delay))) }
+                    RequestedDelay::Bad {
+                        kind,
+                        value,
+                        fault: Fault::TooLong(Some(i128::from(delay))),
+                    }
                 };
-                assert_eq!(ask, expected, "{max} {delay}");
+                assert_eq!(parsed, expected, "{max} {delay}");
             }
         }
     }
@@ -143,7 +148,7 @@ fn the_limit_is_kept_to_the_millisecond_across_32_bits() {
 fn huge_delays_do_not_wrap() {
     // Seconds whose product with 1000 wraps around 64 bits to 384 ms.
     let wraps = "18446744073709552";
-    for (value, beyond) in [
+    for (value, overflows) in [
         ("2147483648", false),
         ("4294967296", false),
         ("9007199254740992", false),
@@ -153,7 +158,7 @@ fn huge_delays_do_not_wrap() {
         ("18446744073709551616", true),
         ("1000000000000000000000000000000", true),
     ] {
-        let number: Option<i128> = (!beyond).then(|| value.parse().unwrap());
+        let number: Option<i128> = (!overflows).then(|| value.parse().unwrap());
         let seconds = due(Kind::DelaySec, value);
         assert_eq!(seconds, Err(Fault::TooLong(number.map(|n| n * 1_000))));
         if number.is_none_or(|n| n > 31_622_400_000) {
@@ -169,7 +174,7 @@ fn huge_delays_do_not_wrap() {
 }
 
 #[test]
-fn seconds_in_place_of_milliseconds_are_named() {
+fn detects_epoch_seconds_given_as_milliseconds() {
     for kind in [Kind::StartDeliverTime, Kind::DeliverMs] {
         assert_eq!(due(kind, "999999999"), Ok(None));
         assert_eq!(due(kind, "1000000000"), Err(Fault::Seconds));
@@ -179,7 +184,7 @@ fn seconds_in_place_of_milliseconds_are_named() {
 }
 
 #[test]
-fn every_value_that_java_would_not_read_is_a_fault() {
+fn rejects_values_that_java_cannot_parse() {
     let digits = "9".repeat(65_536);
     for value in [
         " ",
@@ -201,8 +206,8 @@ fn every_value_that_java_would_not_read_is_a_fault() {
         assert_eq!(due(kind, ""), Ok(None), "an empty value is treated as absent");
         let text = [kind.property().as_bytes(), b"\x0150\xff"].concat();
         let fault = Fault::NotANumber;
-        let expected = Ask::Bad { kind, value: b"50\xff", fault };
-        assert_eq!(ask(&text), expected);
+        let expected = RequestedDelay::Bad { kind, value: b"50\xff", fault };
+        assert_eq!(parse_delay(&text), expected);
     }
     for value in ["+5000", "\u{ff15}\u{ff10}\u{ff10}\u{ff10}", "00005000"] {
         assert_eq!(due(Kind::DelayMs, value), Ok(Some(NOW + 5_000)), "{value}");
@@ -210,14 +215,15 @@ fn every_value_that_java_would_not_read_is_a_fault() {
 }
 
 #[test]
-fn a_level_of_nothing_leaves_the_delay_to_the_others() {
-    let zero_level = ask(b"DELAY\x010\x02TIMER_DELIVER_MS\x011800000000009");
-    assert!(matches!(zero_level, Ask::Later { kind: Kind::DeliverMs, .. }));
+fn level_zero_yields_to_other_delay_properties() {
+    let zero_level = parse_delay(b"DELAY\x010\x02TIMER_DELIVER_MS\x011800000000009");
+    assert!(matches!(zero_level, RequestedDelay::Later { kind: Kind::DeliverMs, .. }));
 }
 
 #[test]
-fn of_a_name_that_stands_twice_the_last_counts() {
-    let Ask::Later { due_ms, .. } = ask(b"TIMER_DELAY_MS\x017\x02A\x01b\x02TIMER_DELAY_MS\x019")
+fn last_duplicate_property_wins() {
+    let RequestedDelay::Later { due_ms, .. } =
+        parse_delay(b"TIMER_DELAY_MS\x017\x02A\x01b\x02TIMER_DELAY_MS\x019")
     else {
         panic!();
     };
@@ -225,7 +231,7 @@ fn of_a_name_that_stands_twice_the_last_counts() {
 }
 
 #[test]
-fn names_are_whole_and_stand_in_front_of_the_separator() {
+fn property_names_must_match_exactly() {
     for text in [
         &b""[..],
         b"A\x01DELAY",
@@ -236,7 +242,7 @@ fn names_are_whole_and_stand_in_front_of_the_separator() {
         b"DELAY\x01",
         b"\x02\x02A\x01TIMER_DELAY_MS\x015",
     ] {
-        assert_eq!(ask(text), Ask::Nothing, "{text:?}");
+        assert_eq!(parse_delay(text), RequestedDelay::Nothing, "{text:?}");
     }
 }
 

@@ -9,7 +9,7 @@ use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Saved {
+pub(super) struct EndpointsFile {
     endpoints: Vec<SavedEndpoint>,
 }
 
@@ -21,8 +21,8 @@ struct SavedEndpoint {
     port: u16,
 }
 
-impl Saved {
-    pub(super) fn of(ports: &BTreeMap<BrokerId, u16>) -> Self {
+impl EndpointsFile {
+    pub(super) fn new(ports: &BTreeMap<BrokerId, u16>) -> Self {
         let endpoints = ports.iter().map(|(broker, &port)| SavedEndpoint {
             cluster: broker.cluster.clone(),
             name: broker.name.clone(),
@@ -36,7 +36,7 @@ impl Saved {
 /// Returns an empty table if the file is missing or unreadable. Ports are derived from a stable
 /// hash, so most brokers then get the same port again.
 pub(super) fn read(file: &Path) -> BTreeMap<BrokerId, u16> {
-    let saved = json_file::read::<Saved>(file).unwrap_or_default();
+    let saved = json_file::read::<EndpointsFile>(file).unwrap_or_default();
     let endpoints = saved.endpoints.into_iter().map(|endpoint| {
         let (cluster, name, id) = (endpoint.cluster, endpoint.name, endpoint.id);
         (BrokerId { cluster, name, id }, endpoint.port)

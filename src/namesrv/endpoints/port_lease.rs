@@ -8,10 +8,10 @@ use tokio_util::sync::CancellationToken;
 /// The usage of one port pair. Sessions update it, and the endpoint table frees pairs that stay
 /// unused. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub struct Lease(Arc<Uses>);
+pub struct Lease(Arc<LeaseState>);
 
 #[derive(Debug, Default)]
-struct Uses {
+struct LeaseState {
     connections: AtomicUsize,
     /// Whether a route listed the pair, or a connection opened or closed, since the last sweep.
     touched: AtomicBool,
@@ -41,7 +41,7 @@ impl Lease {
     }
 
     /// Whether the pair is in use, or was used since the previous call.
-    pub(crate) fn was_used(&self) -> bool {
+    pub(crate) fn take_used(&self) -> bool {
         let touched = self.0.touched.swap(false, Ordering::Relaxed);
         touched || self.0.connections.load(Ordering::Relaxed) > 0
     }

@@ -10,35 +10,35 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::{TcpListener, TcpSocket};
 
-use super::{EndpointError, EndpointListener, is_taken};
+use super::{EndpointError, EndpointListener, is_port_unavailable};
 use crate::config::BrokerPorts;
 use crate::config::broker_map::{BrokerMap, VIP};
 use crate::remoting::route::BrokerId;
 
 /// The listen backlog, in connections.
-pub(crate) const BACKLOG: u32 = 1024;
+pub(crate) const LISTEN_BACKLOG: u32 = 1024;
 /// How many ephemeral ports to try when no range is configured.
-const ANY_TRIES: usize = 256;
+const MAX_EPHEMERAL_ATTEMPTS: usize = 256;
 
 #[derive(Debug)]
-pub(super) struct Ports {
+pub(super) struct PortAllocator {
     ip: IpAddr,
-    choice: BrokerPorts,
+    range: BrokerPorts,
     map: BrokerMap,
     bound: BTreeSet<u16>,
 }
 
 /// A broker's main and VIP listeners.
 #[derive(Debug)]
-pub(super) struct Pair {
+pub(super) struct PortPair {
     pub(super) port: u16,
     main: TcpListener,
     vip: TcpListener,
 }
 
-impl Ports {
-    pub(super) fn new(ip: IpAddr, choice: BrokerPorts, map: BrokerMap) -> Self {
-        Self { ip, choice, map, bound: BTreeSet::new() }
+impl PortAllocator {
+    pub(super) fn new(ip: IpAddr, range: BrokerPorts, map: BrokerMap) -> Self {
+        Self { ip, range, map, bound: BTreeSet::new() }
     }
 
     /// Binds the pair pinned for `broker`. Without a pin, tries its saved pair, then any pair that
@@ -46,8 +46,8 @@ impl Ports {
     pub(super) fn open(
         &mut self,
         broker: &BrokerId,
-        kept: &BTreeMap<BrokerId, u16>,
-    ) -> Result<Pair, EndpointError> {
+        assigned: &BTreeMap<BrokerId, u16>,
+    ) -> Result<PortPair, EndpointError> {
         if let Some(port) = self.map.port(&broker.name, broker.id) {
             return self.bind(port).ok_or_else(|| EndpointError::Pinned {
                 broker: broker.name.clone(),
@@ -55,25 +55,25 @@ impl Ports {
                 port,
             });
         }
-        if let Some(&port) = kept.get(broker)
+        if let Some(&port) = assigned.get(broker)
             && self.allows(port)
             && let Some(pair) = self.bind(port)
         {
             return Ok(pair);
         }
-        let others = kept.iter().filter(|(other, _)| *other != broker);
+        let others = assigned.iter().filter(|(other, _)| *other != broker);
         let reserved: BTreeSet<u16> =
             others.flat_map(|(_, &port)| [port, port.saturating_sub(VIP)]).collect();
         let map = self.map.clone();
-        let free = |port: &u16| {
+        let is_free = |port: &u16| {
             !reserved.contains(port) && !reserved.contains(&(port - VIP)) && !map.touches(*port)
         };
-        let pair = match self.choice {
+        let pair = match self.range {
             BrokerPorts::Range(first, last) => {
                 let mut candidates = candidates(first, last, hash(broker));
-                candidates.find_map(|port| free(&port).then(|| self.bind(port)).flatten())
+                candidates.find_map(|port| is_free(&port).then(|| self.bind(port)).flatten())
             }
-            BrokerPorts::Any => (0..ANY_TRIES).find_map(|_| self.bind_any(free)),
+            BrokerPorts::Any => (0..MAX_EPHEMERAL_ATTEMPTS).find_map(|_| self.bind_any(is_free)),
         };
         pair.ok_or_else(|| EndpointError::NoPorts {
             broker: broker.name.clone(),
@@ -83,12 +83,12 @@ impl Ports {
     }
 
     /// Closes a pair that was never published.
-    pub(super) fn release(&mut self, pair: Pair) {
-        self.freed(pair.port);
+    pub(super) fn release(&mut self, pair: PortPair) {
+        self.mark_free(pair.port);
     }
 
     /// Makes a pair available again. Its listeners are closed, or about to be.
-    pub(super) fn freed(&mut self, port: u16) {
+    pub(super) fn mark_free(&mut self, port: u16) {
         self.bound.remove(&port);
         self.bound.remove(&(port - VIP));
     }
@@ -97,7 +97,7 @@ impl Ports {
         if self.map.touches(port) {
             return false;
         }
-        match self.choice {
+        match self.range {
             BrokerPorts::Any => port > VIP,
             BrokerPorts::Range(first, last) => {
                 port <= last && port.checked_sub(VIP).is_some_and(|vip| vip >= first)
@@ -105,7 +105,7 @@ impl Ports {
         }
     }
 
-    fn bind(&mut self, port: u16) -> Option<Pair> {
+    fn bind(&mut self, port: u16) -> Option<PortPair> {
         let vip_port = port.checked_sub(VIP).filter(|vip| *vip > 0)?;
         if self.bound.contains(&port) || self.bound.contains(&vip_port) {
             return None;
@@ -113,26 +113,26 @@ impl Ports {
         let main = self.listen(port)?;
         let vip = self.listen(vip_port)?;
         self.bound.extend([port, vip_port]);
-        Some(Pair { port, main, vip })
+        Some(PortPair { port, main, vip })
     }
 
-    fn bind_any(&mut self, free: impl Fn(&u16) -> bool) -> Option<Pair> {
+    fn bind_any(&mut self, is_free: impl Fn(&u16) -> bool) -> Option<PortPair> {
         let main = self.listen(0)?;
         let port = main.local_addr().ok()?.port();
         let vip_port = port.checked_sub(VIP).filter(|vip| *vip > 0)?;
-        if !free(&port) {
+        if !is_free(&port) {
             return None;
         }
         let vip = self.listen(vip_port)?;
         self.bound.extend([port, vip_port]);
-        Some(Pair { port, main, vip })
+        Some(PortPair { port, main, vip })
     }
 
     fn listen(&self, port: u16) -> Option<TcpListener> {
         let address = SocketAddr::new(self.ip, port);
         match listen(address) {
             Ok(listener) => Some(listener),
-            Err(err) if is_taken(&err) => {
+            Err(err) if is_port_unavailable(&err) => {
                 tracing::debug!(%address, %err, "port is unavailable");
                 None
             }
@@ -144,8 +144,8 @@ impl Ports {
     }
 }
 
-impl Pair {
-    pub(super) fn listeners(self) -> [EndpointListener; 2] {
+impl PortPair {
+    pub(super) fn into_listeners(self) -> [EndpointListener; 2] {
         let main = EndpointListener { listener: self.main, port: self.port, vip: false };
         let vip = EndpointListener { listener: self.vip, port: self.port - VIP, vip: true };
         [main, vip]
@@ -153,7 +153,7 @@ impl Pair {
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    bind(address)?.listen(BACKLOG)
+    bind(address)?.listen(LISTEN_BACKLOG)
 }
 
 /// Reserves a port without listening on it, so connections to it are refused.
@@ -174,8 +174,8 @@ pub(super) fn candidates(first: u16, last: u16, hash: u32) -> impl Iterator<Item
         (first..=last).filter(|port| (port - first) % 4 >= VIP && port - VIP > 0).collect();
     let start = (hash as usize).checked_rem(all.len()).unwrap_or(0);
     let (before, after) = all.split_at(start);
-    let turned: Vec<u16> = after.iter().chain(before).copied().collect();
-    turned.into_iter()
+    let rotated: Vec<u16> = after.iter().chain(before).copied().collect();
+    rotated.into_iter()
 }
 
 /// A hash that is stable across machines and releases.

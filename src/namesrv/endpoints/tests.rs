@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use super::ports::{Ports, candidates, hash};
+use super::ports::{PortAllocator, candidates, hash};
 use super::*;
 
 fn broker(name: &str, id: i64) -> BrokerId {
@@ -30,7 +30,7 @@ fn pairs_of_a_range_never_overlap_and_fill_it() {
 }
 
 #[test]
-fn the_first_choice_is_the_same_everywhere() {
+fn first_port_choice_is_stable() {
     // The hash must never change, or a proxy that lost its file would choose different ports.
     assert_eq!(hash(&broker("broker-a", 0)), 0xAF14_5619);
     let first = candidates(20_000, 20_999, hash(&broker("broker-a", 0))).next();
@@ -38,50 +38,52 @@ fn the_first_choice_is_the_same_everywhere() {
 }
 
 #[tokio::test]
-async fn the_table_on_disk_reads_back_and_damage_gives_an_empty_one() {
+async fn file_round_trips_and_corrupt_file_reads_as_empty() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("endpoints.json");
     let ports = BTreeMap::from([(broker("broker-a", 0), 20_002), (broker("b\"\u{e9}", 1), 3)]);
     assert_eq!(file_format::read(&file), BTreeMap::new());
-    json_file::write(&file, file_format::Saved::of(&ports)).await.unwrap();
+    json_file::write(&file, file_format::EndpointsFile::new(&ports)).await.unwrap();
     assert_eq!(file_format::read(&file), ports);
-    for damage in ["", "{", r#"{"format":2,"endpoints":[]}"#] {
-        std::fs::write(&file, damage).unwrap();
-        assert_eq!(file_format::read(&file), BTreeMap::new(), "{damage:?}");
+    for corrupt in ["", "{", r#"{"format":2,"endpoints":[]}"#] {
+        std::fs::write(&file, corrupt).unwrap();
+        assert_eq!(file_format::read(&file), BTreeMap::new(), "{corrupt:?}");
     }
 }
 
 #[tokio::test]
-async fn a_pair_takes_both_ports_or_none() {
+async fn binds_both_ports_of_a_pair_or_neither() {
     let ip = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let mut any = Ports::new(ip, BrokerPorts::Any, BrokerMap::default());
+    let mut any = PortAllocator::new(ip, BrokerPorts::Any, BrokerMap::default());
     let pair = any.open(&broker("broker-a", 0), &BTreeMap::new()).unwrap();
     let port = pair.port;
     // Request the same pair while its main port is free but its VIP port is still bound.
-    let [main, vip] = pair.listeners();
+    let [main, vip] = pair.into_listeners();
     assert_eq!((main.vip, vip.vip, vip.port), (false, true, port - 2));
     assert_eq!(vip.listener.local_addr().unwrap().port(), port - 2);
     drop(main);
-    let kept = BTreeMap::from([(broker("broker-a", 0), port)]);
-    let mut again = Ports::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
-    assert!(again.open(&broker("broker-a", 0), &kept).is_err());
+    let assigned = BTreeMap::from([(broker("broker-a", 0), port)]);
+    let mut again =
+        PortAllocator::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
+    assert!(again.open(&broker("broker-a", 0), &assigned).is_err());
     drop(vip);
-    let pair = again.open(&broker("broker-a", 0), &kept).unwrap();
+    let pair = again.open(&broker("broker-a", 0), &assigned).unwrap();
     assert_eq!(pair.port, port);
 }
 
 #[tokio::test]
-async fn ports_kept_for_others_are_left_alone() {
+async fn skips_ports_assigned_to_other_brokers() {
     let ip = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let mut any = Ports::new(ip, BrokerPorts::Any, BrokerMap::default());
+    let mut any = PortAllocator::new(ip, BrokerPorts::Any, BrokerMap::default());
     let pair = any.open(&broker("x", 0), &BTreeMap::new()).unwrap();
     let port = pair.port;
     drop(pair);
-    let kept = BTreeMap::from([(broker("broker-a", 0), port)]);
-    let mut range = Ports::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
-    let refused = range.open(&broker("broker-b", 0), &kept).unwrap_err();
-    let words = "no free pair of ports in --broker-ports for broker broker-b (id 0, DefaultCluster); \
+    let assigned = BTreeMap::from([(broker("broker-a", 0), port)]);
+    let mut range =
+        PortAllocator::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
+    let err = range.open(&broker("broker-b", 0), &assigned).unwrap_err();
+    let expected = "no free pair of ports in --broker-ports for broker broker-b (id 0, DefaultCluster); \
          widen the range";
-    assert_eq!(refused.to_string(), words);
-    assert_eq!(range.open(&broker("broker-a", 0), &kept).unwrap().port, port);
+    assert_eq!(err.to_string(), expected);
+    assert_eq!(range.open(&broker("broker-a", 0), &assigned).unwrap().port, port);
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::namesrv::endpoints::Endpoints;
-use crate::remoting::route::{BrokerId, Ours, broker_addresses, queues};
+use crate::remoting::route::{AddressMapper, BrokerId, broker_addresses, queues};
 use crate::upstream::cluster::replica_ids;
 
 /// Maps the brokers of one route to proxy addresses.
@@ -26,7 +26,7 @@ impl<'a> RoutePorts<'a> {
         let mut acting = BTreeMap::new();
         // Never for a writable route: a slave's port relays delayed sends without holding them.
         let mut read_only = queues(route).unwrap_or_default();
-        read_only.retain(|queues| !queues.takes_messages());
+        read_only.retain(|queues| !queues.is_writable());
         for (broker, address) in broker_addresses(route).unwrap_or_default() {
             if broker.id == 0
                 && read_only.iter().any(|queues| queues.broker == broker.name)
@@ -40,7 +40,7 @@ impl<'a> RoutePorts<'a> {
     }
 }
 
-impl Ours for RoutePorts<'_> {
+impl AddressMapper for RoutePorts<'_> {
     fn by_id(&self, broker: &BrokerId) -> Option<String> {
         self.endpoints.by_id(self.acting.get(broker).unwrap_or(broker))
     }

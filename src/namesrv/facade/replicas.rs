@@ -20,7 +20,9 @@ pub(super) fn replace(
     let mut lists = Vec::new();
     Reader::new(route).object(|reader, key| match &*key.bytes()? {
         b"brokerDatas" if reader.null() => Ok(()),
-        b"brokerDatas" => reader.array(|reader| find_list(reader).map(|list| lists.extend(list))),
+        b"brokerDatas" => {
+            reader.array(|reader| read_addrs_span(reader).map(|list| lists.extend(list)))
+        }
         _ => Ok(reader.skip()?),
     })?;
     let mut updated = route.to_vec();
@@ -38,7 +40,9 @@ pub(super) fn replace(
 }
 
 /// Reads one element of `brokerDatas`: the broker, and the span of its `brokerAddrs`.
-fn find_list(reader: &mut Reader<'_>) -> Result<Option<(BrokerId, Range<usize>)>, RouteError> {
+fn read_addrs_span(
+    reader: &mut Reader<'_>,
+) -> Result<Option<(BrokerId, Range<usize>)>, RouteError> {
     let mut broker = BrokerId { cluster: String::new(), name: String::new(), id: 0 };
     let mut span = None;
     reader.object::<RouteError>(|reader, key| {

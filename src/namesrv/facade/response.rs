@@ -25,9 +25,9 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
-use crate::remoting::route::{Ours, broker_addresses, cluster_body, rewrite};
+use crate::remoting::route::{AddressMapper, broker_addresses, cluster_body, rewrite};
 use crate::upstream::UpstreamError;
-use crate::upstream::client::{Answer, Request};
+use crate::upstream::client::{Request, UpstreamResponse};
 use crate::upstream::cluster::{Cluster, replica_ids};
 use crate::upstream::nameservers::NameServers;
 
@@ -38,9 +38,9 @@ const OUTAGE_WAIT: Duration = Duration::from_millis(500);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 /// The `MQVersion` ordinal of 4.9.4. Name servers quote broker ids if both they and the client have
 /// at least this version.
-const STANDARD_JSON: i32 = 401;
+const STANDARD_JSON_VERSION: i32 = 401;
 
-pub(super) struct Answering {
+pub(super) struct Responder {
     pub(super) nameservers: NameServers,
     pub(super) cluster: Cluster,
     pub(super) endpoints: Endpoints,
@@ -48,178 +48,201 @@ pub(super) struct Answering {
 }
 
 #[derive(Default)]
-pub(super) struct Answered {
+pub(super) struct FacadeResponse {
     /// `None` for one-way requests, for response frames, and for requests that the name server does
     /// not respond to either.
     pub(super) frame: Option<Bytes>,
     /// Disconnect the client, because another proxy may be able to serve it.
-    pub(super) elsewhere: bool,
+    pub(super) should_disconnect: bool,
 }
 
-impl From<Option<Bytes>> for Answered {
+impl From<Option<Bytes>> for FacadeResponse {
     fn from(frame: Option<Bytes>) -> Self {
-        Self { frame, elsewhere: false }
+        Self { frame, should_disconnect: false }
     }
 }
 
 /// An error's code and remark.
-type Refusal = (i32, String);
+type ErrorReply = (i32, String);
 
-impl Answering {
-    pub(super) async fn answer(&self, frame: Frame, header: Header) -> Answered {
-        let asked =
+impl Responder {
+    pub(super) async fn respond(&self, frame: Frame, header: Header) -> FacadeResponse {
+        let command =
             Command { serialize: frame.serialize(), header: header.clone(), body: Bytes::new() };
-        if asked.is_response() {
-            return Answered::default();
+        if command.is_response() {
+            return FacadeResponse::default();
         }
         let code = header.code;
         let outcome = if matches!(code, REGISTER_BROKER | UNREGISTER_BROKER | QUERY_DATA_VERSION) {
-            Err(refused(code))
+            Err(broker_only_error(code))
         } else {
             let request = Request::Frame { frame, header };
-            if asked.is_oneway() {
-                if is_for_all(code) {
+            if command.is_oneway() {
+                if is_broadcast(code) {
                     self.nameservers.notify_all(&request).await;
                 } else if let Err(err) = self.nameservers.notify(request).await {
                     tracing::debug!(%err, code, "cannot relay a one-way request");
                 }
-                return Answered::default();
+                return FacadeResponse::default();
             }
-            self.outcome(&asked, request).await
+            self.handle(&command, request).await
         };
         match outcome {
-            Ok(answered) => answered,
-            Err(_) if asked.is_oneway() => Answered::default(),
+            Ok(response) => response,
+            Err(_) if command.is_oneway() => FacadeResponse::default(),
             Err((code, remark)) => {
-                let frame = Some(asked.reply(code, Some(&remark)).encode());
-                Answered { frame, elsewhere: code == SYSTEM_ERROR }
+                let frame = Some(command.reply(code, Some(&remark)).encode());
+                FacadeResponse { frame, should_disconnect: code == SYSTEM_ERROR }
             }
         }
     }
 
-    async fn outcome(&self, asked: &Command, request: Request) -> Result<Answered, Refusal> {
-        let frame = match asked.header.code {
-            code if is_for_all(code) => self.write(&request).await,
+    async fn handle(
+        &self,
+        command: &Command,
+        request: Request,
+    ) -> Result<FacadeResponse, ErrorReply> {
+        let frame = match command.header.code {
+            code if is_broadcast(code) => self.write_to_all(&request).await,
             GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO => {
-                return self.route(asked, request).await;
+                return self.query_route(command, request).await;
             }
             GET_SYSTEM_TOPIC_LIST_FROM_NS => match self.nameservers.ask(request).await {
-                Ok(answer) if answer.header.code == SUCCESS => self.rewritten(&answer).await,
-                answer => self.as_it_came(answer),
+                Ok(response) if response.header.code == SUCCESS => {
+                    self.rewrite_response(&response).await
+                }
+                response => self.relay_result(response),
             },
-            _ => self.as_it_came(self.nameservers.ask(request).await),
+            _ => self.relay_result(self.nameservers.ask(request).await),
         };
         Ok(frame?.into())
     }
 
     /// Serves a route or cluster info query from a name server, or else from the cache.
-    async fn route(&self, asked: &Command, request: Request) -> Result<Answered, Refusal> {
-        let mut asking = pin!(self.nameservers.ask(request));
+    async fn query_route(
+        &self,
+        command: &Command,
+        request: Request,
+    ) -> Result<FacadeResponse, ErrorReply> {
+        let mut pending = pin!(self.nameservers.ask(request));
         let known_down = self.routes.is_outage() && !*self.cluster.answered().borrow();
-        let answer = if known_down {
-            match timeout(OUTAGE_WAIT, &mut asking).await {
-                Ok(answer) => answer,
-                Err(_) => match self.last_known(asked).await? {
-                    Some(last) => return Ok(Some(last).into()),
-                    None => asking.await,
+        let response = if known_down {
+            match timeout(OUTAGE_WAIT, &mut pending).await {
+                Ok(response) => response,
+                Err(_) => match self.cached_response(command).await? {
+                    Some(cached) => return Ok(Some(cached).into()),
+                    None => pending.await,
                 },
             }
         } else {
-            asking.await
+            pending.await
         };
-        match answer {
-            Ok(answer) if self.is_blank(asked, &answer) => match self.last_known(asked).await? {
-                Some(last) => Ok(Some(last).into()),
-                None => Ok(Answered { frame: relayed(&answer)?, elsewhere: true }),
+        match response {
+            Ok(response) if self.is_from_empty_server(command, &response) => match self
+                .cached_response(command)
+                .await?
+            {
+                Some(cached) => Ok(Some(cached).into()),
+                None => Ok(FacadeResponse { frame: relay(&response)?, should_disconnect: true }),
             },
-            Ok(answer) => {
+            Ok(response) => {
                 self.routes.answered();
-                self.note(asked, &answer);
-                if answer.header.code != SUCCESS {
-                    return Ok(relayed(&answer)?.into());
+                self.update_cache(command, &response);
+                if response.header.code != SUCCESS {
+                    return Ok(relay(&response)?.into());
                 }
-                self.prepare(&answer).await?;
-                Ok(self.rewritten(&answer).await?.into())
+                self.register_brokers(&response).await?;
+                Ok(self.rewrite_response(&response).await?.into())
             }
-            Err(err) => match self.last_known(asked).await? {
-                Some(last) => Ok(Some(last).into()),
-                None => Err(self.unanswered(&err)),
+            Err(err) => match self.cached_response(command).await? {
+                Some(cached) => Ok(Some(cached).into()),
+                None => Err(self.no_response_error(&err)),
             },
         }
     }
 
     /// Whether the response comes from a name server that has just restarted, so that no broker has
     /// registered with it yet.
-    fn is_blank(&self, asked: &Command, answer: &Answer) -> bool {
-        match (asked.header.code, answer.header.code) {
+    fn is_from_empty_server(&self, command: &Command, response: &UpstreamResponse) -> bool {
+        match (command.header.code, response.header.code) {
             (GET_BROKER_CLUSTER_INFO, SUCCESS) => {
-                broker_addresses(&answer.frame.body()).is_ok_and(|brokers| brokers.is_empty())
+                broker_addresses(&response.frame.body()).is_ok_and(|brokers| brokers.is_empty())
             }
             (GET_ROUTEINFO_BY_TOPIC, TOPIC_NOT_EXIST) => self.cluster.is_blank(),
             _ => false,
         }
     }
 
-    fn note(&self, asked: &Command, answer: &Answer) {
-        let Some(topic) = topic(asked) else { return };
-        match answer.header.code {
+    fn update_cache(&self, command: &Command, response: &UpstreamResponse) {
+        let Some(topic) = topic(command) else { return };
+        match response.header.code {
             // An invalid body is reported to the client later, when rewriting fails.
-            SUCCESS => drop(self.routes.learn(topic, &answer.frame.body(), is_standard(asked))),
+            SUCCESS => drop(self.routes.learn(
+                topic,
+                &response.frame.body(),
+                expects_standard_json(command),
+            )),
             TOPIC_NOT_EXIST => self.routes.unknown(topic),
             _ => {}
         }
     }
 
     /// Builds a response from the route cache or the broker table, if they have the data.
-    async fn last_known(&self, asked: &Command) -> Result<Option<Bytes>, Refusal> {
-        let body = if asked.header.code == GET_BROKER_CLUSTER_INFO {
+    async fn cached_response(&self, command: &Command) -> Result<Option<Bytes>, ErrorReply> {
+        let body = if command.header.code == GET_BROKER_CLUSTER_INFO {
             let brokers = self.cluster.watch().borrow().clone();
             (!brokers.is_empty()).then(|| cluster_body(&brokers).into())
         } else {
-            topic(asked).and_then(|topic| self.routes.last(topic, is_standard(asked)))
+            topic(command).and_then(|topic| self.routes.last(topic, expects_standard_json(command)))
         };
         let Some(body) = body else { return Ok(None) };
         // The broker table is newer than a cached route, so it is not updated here.
-        let brokers = broker_addresses(&body).map_err(unreadable)?;
+        let brokers = broker_addresses(&body).map_err(rewrite_error)?;
         let table = self.cluster.watch().borrow().clone();
         let current = brokers.keys().flat_map(|broker| table.range(replica_ids(broker)));
         let current: BTreeSet<_> = current.map(|(replica, _)| replica).collect();
         let needed: BTreeSet<_> = brokers.keys().chain(current.iter().copied()).collect();
         let ensured = self.endpoints.ensure(needed).await;
-        ensured.map_err(|err| (SYSTEM_ERROR, ours(&err.to_string())))?;
+        ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))?;
         let ports =
             current.into_iter().filter_map(|id| Some((id.clone(), self.endpoints.by_id(id)?)));
-        let body = rewrite(&body, &self.endpoints).map_err(unreadable)?;
-        let mut answer = asked.reply(SUCCESS, None);
-        answer.body = replicas::replace(&body, &ports.collect()).map_err(unreadable)?.into();
+        let body = rewrite(&body, &self.endpoints).map_err(rewrite_error)?;
+        let mut response = command.reply(SUCCESS, None);
+        response.body = replicas::replace(&body, &ports.collect()).map_err(rewrite_error)?.into();
         self.routes.served();
-        Ok(Some(answer.encode()))
+        Ok(Some(response.encode()))
     }
 
-    fn as_it_came(&self, answer: Result<Answer, UpstreamError>) -> Result<Option<Bytes>, Refusal> {
-        match answer {
-            Ok(answer) => relayed(&answer),
+    fn relay_result(
+        &self,
+        response: Result<UpstreamResponse, UpstreamError>,
+    ) -> Result<Option<Bytes>, ErrorReply> {
+        match response {
+            Ok(response) => relay(&response),
             // A name server does not respond to unknown codes, so neither does the proxy.
             Err(UpstreamError::Timeout { .. }) => Ok(None),
-            Err(err) => Err(self.unanswered(&err)),
+            Err(err) => Err(self.no_response_error(&err)),
         }
     }
 
     /// Adds a route's brokers to the broker table, and ensures that each has its ports.
-    async fn prepare(&self, answer: &Answer) -> Result<(), Refusal> {
-        let brokers = broker_addresses(&answer.frame.body()).map_err(unreadable)?;
+    async fn register_brokers(&self, response: &UpstreamResponse) -> Result<(), ErrorReply> {
+        let brokers = broker_addresses(&response.frame.body()).map_err(rewrite_error)?;
         if self.cluster.add_unless_conflicting(&brokers) {
             // The route is valid either way, since its ports follow the table.
             drop(timeout(REFRESH_TIMEOUT, self.cluster.refresh()).await);
         }
         let ensured = self.endpoints.ensure(brokers.keys()).await;
-        ensured.map_err(|err| (SYSTEM_ERROR, ours(&err.to_string())))
+        ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))
     }
 
-    async fn rewritten(&self, answer: &Answer) -> Result<Option<Bytes>, Refusal> {
-        let body = answer.frame.body();
+    async fn rewrite_response(
+        &self,
+        response: &UpstreamResponse,
+    ) -> Result<Option<Bytes>, ErrorReply> {
+        let body = response.frame.body();
         if body.is_empty() {
-            return relayed(answer);
+            return relay(response);
         }
         let ports = RoutePorts::new(&self.endpoints, &body, &self.cluster.watch().borrow());
         let body = match rewrite(&body, &ports) {
@@ -230,49 +253,50 @@ impl Answering {
                 self.cluster.refresh().await;
                 let brokers = self.cluster.watch().borrow().clone();
                 let ensured = self.endpoints.ensure(brokers.keys()).await;
-                ensured.map_err(|err| (SYSTEM_ERROR, ours(&err.to_string())))?;
-                rewrite(&body, &ports).map_err(unreadable)?
+                ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))?;
+                rewrite(&body, &ports).map_err(rewrite_error)?
             }
         };
-        fitting(answer.to_bytes(Some(&body)))
+        check_size(response.to_bytes(Some(&body)))
     }
 
     /// Sends a write to every name server. Succeeds only if all of them do; otherwise returns the
     /// first failure with that server's address.
-    async fn write(&self, request: &Request) -> Result<Option<Bytes>, Refusal> {
+    async fn write_to_all(&self, request: &Request) -> Result<Option<Bytes>, ErrorReply> {
         let mut first = None;
         for (address, outcome) in self.nameservers.ask_all(request).await {
             match outcome {
-                Ok(answer) if answer.header.code == SUCCESS => {
-                    first.get_or_insert(answer);
+                Ok(response) if response.header.code == SUCCESS => {
+                    first.get_or_insert(response);
                 }
-                Ok(answer) => {
-                    let remark = answer.header.remark.unwrap_or_default();
+                Ok(response) => {
+                    let remark = response.header.remark.unwrap_or_default();
                     let remark = String::from_utf8_lossy(&remark);
-                    let remark =
-                        ours(&format!("name server {address} rejected the request: {remark}"));
-                    return Err((answer.header.code, remark));
+                    let remark = proxy_remark(&format!(
+                        "name server {address} rejected the request: {remark}"
+                    ));
+                    return Err((response.header.code, remark));
                 }
                 Err(err) => {
-                    let remark = ours(&format!("name server {address} failed: {err}"));
+                    let remark = proxy_remark(&format!("name server {address} failed: {err}"));
                     return Err((SYSTEM_ERROR, remark));
                 }
             }
         }
         match first {
-            Some(answer) => relayed(&answer),
-            None => Err((SYSTEM_ERROR, ours("no name server is available"))),
+            Some(response) => relay(&response),
+            None => Err((SYSTEM_ERROR, proxy_remark("no name server is available"))),
         }
     }
 
-    fn unanswered(&self, err: &UpstreamError) -> Refusal {
+    fn no_response_error(&self, err: &UpstreamError) -> ErrorReply {
         let all = self.nameservers.describe();
-        (SYSTEM_ERROR, ours(&format!("no name server responded: {err}; tried: {all}")))
+        (SYSTEM_ERROR, proxy_remark(&format!("no name server responded: {err}; tried: {all}")))
     }
 }
 
 /// Whether clients send this write to all of their name servers.
-fn is_for_all(code: i32) -> bool {
+fn is_broadcast(code: i32) -> bool {
     matches!(
         code,
         PUT_KV_CONFIG
@@ -285,42 +309,42 @@ fn is_for_all(code: i32) -> bool {
 }
 
 /// The topic of a route query.
-fn topic(asked: &Command) -> Option<&str> {
-    if asked.header.code != GET_ROUTEINFO_BY_TOPIC {
+fn topic(command: &Command) -> Option<&str> {
+    if command.header.code != GET_ROUTEINFO_BY_TOPIC {
         return None;
     }
-    asked.header.ext.get("topic").and_then(|topic| std::str::from_utf8(topic).ok())
+    command.header.ext.get("topic").and_then(|topic| std::str::from_utf8(topic).ok())
 }
 
 /// Whether the client expects standard JSON, with quoted broker ids.
-fn is_standard(asked: &Command) -> bool {
-    let flag = asked.header.ext.get("acceptStandardJsonOnly");
-    asked.header.version >= STANDARD_JSON
+fn expects_standard_json(command: &Command) -> bool {
+    let flag = command.header.ext.get("acceptStandardJsonOnly");
+    command.header.version >= STANDARD_JSON_VERSION
         || flag.is_some_and(|flag| flag.eq_ignore_ascii_case(b"true"))
 }
 
-fn relayed(answer: &Answer) -> Result<Option<Bytes>, Refusal> {
-    fitting(answer.to_bytes(None))
+fn relay(response: &UpstreamResponse) -> Result<Option<Bytes>, ErrorReply> {
+    check_size(response.to_bytes(None))
 }
 
-fn fitting(bytes: Option<Bytes>) -> Result<Option<Bytes>, Refusal> {
-    let too_large = || (SYSTEM_ERROR, ours("the response exceeds the maximum frame size"));
+fn check_size(bytes: Option<Bytes>) -> Result<Option<Bytes>, ErrorReply> {
+    let too_large = || (SYSTEM_ERROR, proxy_remark("the response exceeds the maximum frame size"));
     bytes.ok_or_else(too_large).map(Some)
 }
 
-fn refused(code: i32) -> Refusal {
+fn broker_only_error(code: i32) -> ErrorReply {
     let remark = format!(
         "request code {code} is only for brokers; set the broker's namesrvAddr to the real name \
          servers"
     );
-    (REQUEST_CODE_NOT_SUPPORTED, ours(&remark))
+    (REQUEST_CODE_NOT_SUPPORTED, proxy_remark(&remark))
 }
 
-fn unreadable(err: impl std::fmt::Display) -> Refusal {
-    (SYSTEM_ERROR, ours(&format!("cannot rewrite the route: {err}")))
+fn rewrite_error(err: impl std::fmt::Display) -> ErrorReply {
+    (SYSTEM_ERROR, proxy_remark(&format!("cannot rewrite the route: {err}")))
 }
 
 /// Prefixes a remark to show that it comes from the proxy.
-fn ours(remark: &str) -> String {
+fn proxy_remark(remark: &str) -> String {
     format!("rocketmq-timer-proxy: {remark}")
 }

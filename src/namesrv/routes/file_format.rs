@@ -10,7 +10,7 @@ use crate::disk;
 use crate::remoting::route::broker_addresses;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Saved {
+pub(super) struct RoutesFile {
     quotes: Option<bool>,
     routes: Vec<SavedRoute>,
 }
@@ -21,9 +21,9 @@ struct SavedRoute {
     body: String,
 }
 
-impl Saved {
+impl RoutesFile {
     /// Skips bodies that are not valid UTF-8.
-    pub(super) fn of(routes: &[(String, Bytes)], quotes: Option<bool>) -> Self {
+    pub(super) fn new(routes: &[(String, Bytes)], quotes: Option<bool>) -> Self {
         let routes = routes.iter().filter_map(|(topic, body)| {
             let body = String::from_utf8(body.to_vec()).ok()?;
             Some(SavedRoute { topic: topic.clone(), body })
@@ -34,10 +34,10 @@ impl Saved {
 
 /// Returns an empty table if the file is missing or unreadable.
 pub(super) fn read(file: &Path) -> RouteTable {
-    disk::json_file::read(file).map(|saved| of(saved, file)).unwrap_or_default()
+    disk::json_file::read(file).map(|saved| into_table(saved, file)).unwrap_or_default()
 }
 
-fn of(saved: Saved, file: &Path) -> RouteTable {
+fn into_table(saved: RoutesFile, file: &Path) -> RouteTable {
     let mut table = RouteTable::default();
     table.quotes = saved.quotes;
     for SavedRoute { topic, body } in saved.routes {

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 const WRITE_QUEUE: Opcode = libc::TIOCOUTQ as Opcode;
 
 /// Bytes written but not acknowledged, including unsent ones; 0 for a closed connection.
-pub(super) fn unacknowledged(stream: &TcpStream) -> io::Result<usize> {
+pub(super) fn unacked_bytes(stream: &TcpStream) -> io::Result<usize> {
     if stream.peer_addr().is_err() {
         // After a reset, the queue size never drops to zero.
         return Ok(0);
@@ -28,19 +28,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_peer_does_not_read_is_counted() {
+    async fn counts_bytes_the_peer_has_not_acknowledged() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let theirs = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (ours, _) = listener.accept().await.unwrap();
-        assert_eq!(unacknowledged(&ours).unwrap(), 0);
+        let remote = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (local, _) = listener.accept().await.unwrap();
+        assert_eq!(unacked_bytes(&local).unwrap(), 0);
         let mut written = 0;
-        while let Ok(n) = ours.try_write(&[7; 65_536]) {
+        while let Ok(n) = local.try_write(&[7; 65_536]) {
             written += n;
         }
-        let waits = unacknowledged(&ours).unwrap();
-        assert!(waits > 0 && waits < written, "{waits} of {written}");
-        theirs.set_zero_linger().unwrap();
-        drop(theirs);
-        assert_eq!(unacknowledged(&ours).unwrap(), 0);
+        let unacked = unacked_bytes(&local).unwrap();
+        assert!(unacked > 0 && unacked < written, "{unacked} of {written}");
+        remote.set_zero_linger().unwrap();
+        drop(remote);
+        assert_eq!(unacked_bytes(&local).unwrap(), 0);
     }
 }

@@ -15,37 +15,40 @@ use x509_parser::time::ASN1Time;
 use crate::clock::EpochMs;
 use crate::config::Invalid;
 use crate::config::tls::Identity;
-use crate::util::reload::look_at_mode;
+use crate::util::reload::warn_if_world_readable;
 use crate::util::text::plural;
 
 /// About five times the size of a system CA bundle.
-const MOST: u64 = 1 << 20;
+const MAX_PEM_FILE_BYTES: u64 = 1 << 20;
 
-fn at(path: &Path, why: impl fmt::Display) -> Invalid {
+fn file_error(path: &Path, why: impl fmt::Display) -> Invalid {
     Invalid(format!("{}: {why}", path.display()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MOST + 1).read_to_end(&mut bytes));
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_PEM_FILE_BYTES + 1).read_to_end(&mut bytes));
     match read {
-        Err(err) => Err(at(path, err)),
-        Ok(len) if len as u64 > MOST => {
-            Err(at(path, format_args!("file is larger than {} KiB", MOST >> 10)))
-        }
+        Err(err) => Err(file_error(path, err)),
+        Ok(len) if len as u64 > MAX_PEM_FILE_BYTES => Err(file_error(
+            path,
+            format_args!("file is larger than {} KiB", MAX_PEM_FILE_BYTES >> 10),
+        )),
         Ok(_) => Ok(bytes.strip_prefix(b"\xef\xbb\xbf").map(<[u8]>::to_vec).unwrap_or(bytes)),
     }
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invalid> {
+fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invalid> {
     let bytes = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match found {
-        Ok(found) if found.is_empty() => {
-            Err(at(path, "no certificate found; expected PEM with -----BEGIN CERTIFICATE-----"))
-        }
+        Ok(found) if found.is_empty() => Err(file_error(
+            path,
+            "no certificate found; expected PEM with -----BEGIN CERTIFICATE-----",
+        )),
         Ok(found) => Ok(found),
-        Err(err) => Err(at(path, err)),
+        Err(err) => Err(file_error(path, err)),
     }
 }
 
@@ -55,42 +58,42 @@ pub(super) fn expiry(path: &Path) -> Option<ASN1Time> {
 }
 
 fn validity(path: &Path) -> Option<Validity> {
-    let own = certificates(path).ok()?.into_iter().next()?;
-    let (_, own) = parse_x509_certificate(&own).ok()?;
-    Some(own.validity().clone())
+    let leaf = load_certificates(path).ok()?.into_iter().next()?;
+    let (_, leaf) = parse_x509_certificate(&leaf).ok()?;
+    Some(leaf.validity().clone())
 }
 
 /// A warning if the certificate is not yet valid, has expired, or expires within two weeks.
-pub(super) fn worry(path: &Path, now_ms: EpochMs) -> Option<String> {
-    const SOON_S: i64 = 14 * 86_400;
+pub(super) fn validity_warning(path: &Path, now_ms: EpochMs) -> Option<String> {
+    const EXPIRY_WARNING_SECS: i64 = 14 * 86_400;
     let Validity { not_before: from, not_after: until } = validity(path)?;
-    let left_s = until.timestamp() - now_ms / 1_000;
+    let remaining_secs = until.timestamp() - now_ms / 1_000;
     let path = path.display();
-    match left_s {
+    match remaining_secs {
         _ if from.timestamp() > now_ms / 1_000 => {
             Some(format!("{path} is not valid before {from}; check the system clock"))
         }
         ..0 => {
             Some(format!("{path} has expired ({until}); renew it, or TLS verification will fail"))
         }
-        0..SOON_S => {
-            Some(format!("{path} expires in {} ({until})", plural(left_s / 86_400, "day")))
+        0..EXPIRY_WARNING_SECS => {
+            Some(format!("{path} expires in {} ({until})", plural(remaining_secs / 86_400, "day")))
         }
         _ => None,
     }
 }
 
 /// Loads a certificate chain and its private key.
-pub(super) fn identity(
-    own: &Identity,
+pub(super) fn load_identity(
+    identity: &Identity,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Invalid> {
-    let bytes = read(&own.key)?;
+    let bytes = read(&identity.key)?;
     let key = PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
         let text = String::from_utf8_lossy(&bytes);
-        let is_locked = text.contains("ENCRYPTED");
-        at(
-            &own.key,
-            if is_locked {
+        let is_encrypted = text.contains("ENCRYPTED");
+        file_error(
+            &identity.key,
+            if is_encrypted {
                 "encrypted keys are not supported; decrypt it with openssl pkey -in KEY -out NEW"
             } else {
                 "no private key found; expected PEM with -----BEGIN PRIVATE KEY-----; check that \
@@ -98,15 +101,15 @@ pub(super) fn identity(
             },
         )
     })?;
-    look_at_mode(&own.key);
-    Ok((certificates(&own.cert)?, key))
+    warn_if_world_readable(&identity.key);
+    Ok((load_certificates(&identity.cert)?, key))
 }
 
 /// Loads the trusted CA certificates.
-pub(super) fn authorities(path: &Path) -> Result<RootCertStore, Invalid> {
+pub(super) fn load_ca_roots(path: &Path) -> Result<RootCertStore, Invalid> {
     let mut roots = RootCertStore::empty();
-    for authority in certificates(path)? {
-        roots.add(authority).map_err(|err| at(path, err))?;
+    for authority in load_certificates(path)? {
+        roots.add(authority).map_err(|err| file_error(path, err))?;
     }
     Ok(roots)
 }
@@ -127,14 +130,14 @@ mod tests {
     }
 
     fn write(dir: &Path, [cert, key]: [&str; 2]) -> Identity {
-        let own = Identity { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
-        std::fs::write(&own.cert, cert).unwrap();
-        std::fs::write(&own.key, key).unwrap();
-        own
+        let identity = Identity { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
+        std::fs::write(&identity.cert, cert).unwrap();
+        std::fs::write(&identity.key, key).unwrap();
+        identity
     }
 
     #[test]
-    fn files_are_read_as_people_save_them() {
+    fn accepts_common_pem_variations() {
         let dir = tempfile::tempdir().unwrap();
         let [cert, key] = &pair();
         let as_saved = |change: &dyn Fn(&str) -> String| [change(cert), change(key)];
@@ -145,53 +148,54 @@ mod tests {
             as_saved(&|text| format!("Bag Attributes\n    friendlyName: x\n{text}\n\n")),
             as_saved(&|text| text.trim_end().to_owned()),
         ] {
-            let own = write(dir.path(), texts.each_ref().map(String::as_str));
-            let (chain, _) = identity(&own).unwrap_or_else(|why| panic!("{why}: {texts:?}"));
+            let identity = write(dir.path(), texts.each_ref().map(String::as_str));
+            let (chain, _) =
+                load_identity(&identity).unwrap_or_else(|why| panic!("{why}: {texts:?}"));
             assert_eq!(chain.len(), 1);
-            assert_eq!(authorities(&own.cert).unwrap().len(), 1);
+            assert_eq!(load_ca_roots(&identity.cert).unwrap().len(), 1);
         }
     }
 
     #[test]
-    fn a_certificate_that_gets_old_is_a_worry() {
+    fn warns_when_certificate_is_expiring_or_invalid() {
         let dir = tempfile::tempdir().unwrap();
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.not_before = date_time_ymd(2026, 1, 1);
         params.not_after = date_time_ymd(2030, 1, 31);
         let cert = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        let own = write(dir.path(), [&cert.pem(), ""]);
-        let end = 21_945;
-        for (days, words) in [
-            (end - 2_000, Some("not valid before")),
-            (end - 15, None),
-            (end - 10, Some("10 days")),
-            (end + 1, Some("has expired")),
+        let identity = write(dir.path(), [&cert.pem(), ""]);
+        let expiry_day = 21_945;
+        for (days, expected) in [
+            (expiry_day - 2_000, Some("not valid before")),
+            (expiry_day - 15, None),
+            (expiry_day - 10, Some("10 days")),
+            (expiry_day + 1, Some("has expired")),
         ] {
-            let worry = worry(&own.cert, days * 86_400_000);
-            assert_eq!(worry.is_some(), words.is_some(), "{worry:?}");
-            assert!(worry.unwrap_or_default().contains(words.unwrap_or_default()), "{days}");
+            let warning = validity_warning(&identity.cert, days * 86_400_000);
+            assert_eq!(warning.is_some(), expected.is_some(), "{warning:?}");
+            assert!(warning.unwrap_or_default().contains(expected.unwrap_or_default()), "{days}");
         }
     }
 
     #[test]
-    fn what_is_wrong_with_a_file_is_said_with_the_remedy() {
+    fn errors_name_the_file_and_the_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let [cert, key] = &pair();
-        let locked = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-        for (texts, file, words) in [
+        let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+        for (texts, file, expected) in [
             ([cert, ""], "key.pem", "no private key"),
-            ([cert, &locked], "key.pem", "openssl pkey"),
+            ([cert, &encrypted], "key.pem", "openssl pkey"),
             (["", key], "cert.pem", "no certificate"),
             ([key, cert], "key.pem", "no private key"),
         ] {
-            let why = identity(&write(dir.path(), texts)).unwrap_err().to_string();
-            assert!(why.contains(file) && why.contains(words), "{why}");
+            let why = load_identity(&write(dir.path(), texts)).unwrap_err().to_string();
+            assert!(why.contains(file) && why.contains(expected), "{why}");
             assert!(!why.contains(&key[60..100]), "{why}");
         }
         let missing = Identity { cert: "no/cert".into(), key: "no/key".into() };
-        assert!(identity(&missing).unwrap_err().to_string().starts_with("no/key: "));
+        assert!(load_identity(&missing).unwrap_err().to_string().starts_with("no/key: "));
         let large = dir.path().join("large");
-        std::fs::write(&large, vec![b'-'; MOST as usize + 1]).unwrap();
-        assert!(authorities(&large).unwrap_err().to_string().ends_with("larger than 1024 KiB"));
+        std::fs::write(&large, vec![b'-'; MAX_PEM_FILE_BYTES as usize + 1]).unwrap();
+        assert!(load_ca_roots(&large).unwrap_err().to_string().ends_with("larger than 1024 KiB"));
     }
 }

@@ -5,7 +5,7 @@ fn frame(bytes: Bytes) -> Frame {
 }
 
 #[test]
-fn a_request_of_ours_is_a_java_4_9_7_client_s() {
+fn request_matches_java_4_9_7_client() {
     let mut request = Command::request(105, &[("topic", "T")], Bytes::new());
     request.header.opaque = 7;
     let header = r#"{"code":105,"extFields":{"topic":"T"},"flag":0,"language":"JAVA","opaque":7,"serializeTypeCurrentRPC":"JSON","version":407}"#;
@@ -17,7 +17,7 @@ fn a_request_of_ours_is_a_java_4_9_7_client_s() {
 }
 
 #[test]
-fn an_answer_takes_its_request_s_opaque_and_form() {
+fn reply_uses_request_opaque_and_format() {
     let mut request = Command::request(310, &[], Bytes::from_static(b"body"));
     request.header.opaque = -5;
     request.header.flag = FLAG_ONEWAY;
@@ -47,7 +47,7 @@ fn a_new_opaque_changes_nothing_else() {
 }
 
 #[test]
-fn a_header_that_outgrows_json_is_written_in_the_binary_form() {
+fn oversized_json_header_falls_back_to_binary() {
     let mut command = Command::request(10, &[], Bytes::new());
     let controls = Bytes::from(vec![1; 3 * 1024 * 1024]);
     command.header.ext.set(Bytes::from_static(b"properties"), controls.clone());

@@ -11,7 +11,7 @@ fn frame(serialize: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_frame_is_taken_apart() {
+fn splits_frame_into_header_and_body() {
     let bytes = frame(0, b"{}", b"abc");
     assert_eq!(bytes[..10], *b"\0\0\0\x09\0\0\0\x02{}");
     let mut buffer = BytesMut::from(&bytes[..]);
@@ -45,7 +45,7 @@ fn an_incomplete_frame_leaves_the_buffer_untouched() {
 }
 
 #[test]
-fn only_exactly_one_frame_is_whole() {
+fn whole_requires_exactly_one_frame() {
     let bytes = frame(0, b"{}", b"abc");
     let whole = Frame::whole(Bytes::from(bytes.clone())).unwrap().unwrap();
     assert_eq!(whole.body(), &b"abc"[..]);
@@ -56,19 +56,19 @@ fn only_exactly_one_frame_is_whole() {
 }
 
 #[test]
-fn lengths_out_of_bounds_are_refused_from_four_bytes() {
+fn rejects_out_of_range_length_after_four_bytes() {
     for length in [16_777_213, 0x7fff_ffff, 0x8000_0000, u32::MAX] {
-        let refused = Prefix::parse(&length.to_be_bytes());
-        assert_eq!(refused, Err(FrameError::TooLong(length)));
+        let parsed = Prefix::parse(&length.to_be_bytes());
+        assert_eq!(parsed, Err(FrameError::TooLong(length)));
     }
     for length in 0..4u32 {
-        let refused = Prefix::parse(&length.to_be_bytes());
-        assert_eq!(refused, Err(FrameError::TooShort(length)));
+        let parsed = Prefix::parse(&length.to_be_bytes());
+        assert_eq!(parsed, Err(FrameError::TooShort(length)));
     }
 }
 
 #[test]
-fn the_largest_legal_frame_is_netty_s_16_mib() {
+fn max_frame_size_is_16_mib() {
     let prefix = Prefix::parse(b"\x00\xff\xff\xfc\x00\x00\x00\x02").unwrap().unwrap();
     assert_eq!(prefix.frame_len(), 16 * 1024 * 1024);
     assert_eq!(prefix.to_bytes(), Some(*b"\x00\xff\xff\xfc\x00\x00\x00\x02"));
@@ -80,7 +80,7 @@ fn the_largest_legal_frame_is_netty_s_16_mib() {
 }
 
 #[test]
-fn headers_longer_than_their_frame_and_unknown_types_are_refused() {
+fn rejects_oversized_header_and_unknown_type() {
     assert_eq!(
         Prefix::parse(b"\0\0\0\x06\0\0\0\x03"),
         Err(FrameError::HeaderTooLong { header: 3, room: 2 })
@@ -89,8 +89,8 @@ fn headers_longer_than_their_frame_and_unknown_types_are_refused() {
 }
 
 #[test]
-fn foreign_protocols_are_named_by_their_first_bytes() {
-    let guesses: [(&[u8], &str); 9] = [
+fn detects_foreign_protocols_from_first_bytes() {
+    let cases: [(&[u8], &str); 9] = [
         (b"GET / HTTP/1.1\r\n", "an HTTP/1 request"),
         (b"POST", "an HTTP/1 request"),
         (b"OPTIONS * HTTP/1.1", "an HTTP/1 request"),
@@ -101,13 +101,13 @@ fn foreign_protocols_are_named_by_their_first_bytes() {
         (b"PROXY TCP4 10.0.0.1", "a PROXY protocol header"),
         (b"\r\n\r\n\0\r\nQUIT\n\x21\x11", "a PROXY protocol header"),
     ];
-    for (first, what) in guesses {
+    for (first, what) in cases {
         assert_eq!(foreign_protocol(first), Some(what), "{first:?}");
         if first.len() >= 4 {
             assert!(matches!(Prefix::parse(first), Err(FrameError::TooLong(_))));
         }
     }
-    for ours in [&b""[..], b"\0\0\0\x06\0\0\0\x02{}", b"GE", b"PRIVATE", b"\r\n\r\r"] {
-        assert_eq!(foreign_protocol(ours), None, "{ours:?}");
+    for unrecognized in [&b""[..], b"\0\0\0\x06\0\0\0\x02{}", b"GE", b"PRIVATE", b"\r\n\r\r"] {
+        assert_eq!(foreign_protocol(unrecognized), None, "{unrecognized:?}");
     }
 }

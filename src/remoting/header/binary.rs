@@ -26,7 +26,7 @@ pub(super) struct BinaryError {
 }
 
 pub(super) fn decode(bytes: &Bytes) -> Result<Header, BinaryError> {
-    let mut reader = Reader { bytes, at: 0 };
+    let mut reader = BinaryReader { bytes, at: 0 };
     let code = i32::from(reader.i16("code")?);
     let language = language_name(reader.u8("language")?);
     let version = i32::from(reader.i16("version")?);
@@ -40,18 +40,18 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Header, BinaryError> {
         opaque,
         flag,
         remark: (!remark.is_empty()).then_some(remark),
-        ext: ext(&mut reader)?,
+        ext: read_ext(&mut reader)?,
     })
 }
 
 /// Java treats a negative length as "no fields" and ignores any bytes after the fields.
-fn ext(reader: &mut Reader<'_>) -> Result<ExtFields, BinaryError> {
+fn read_ext(reader: &mut BinaryReader<'_>) -> Result<ExtFields, BinaryError> {
     let length = reader.i32("ext length")?;
     let Ok(length) = usize::try_from(length) else {
         return Ok(ExtFields::default());
     };
     let fields = reader.take(length, "ext")?;
-    let mut reader = Reader { bytes: &fields, at: 0 };
+    let mut reader = BinaryReader { bytes: &fields, at: 0 };
     let mut ext = ExtCollector::default();
     while reader.at < fields.len() {
         let key = reader.short_bytes("ext key")?;
@@ -67,7 +67,7 @@ pub(super) fn encode(header: &Header, out: &mut Vec<u8>) {
     out.extend_from_slice(&low_16_bits(header.version));
     out.extend_from_slice(&header.opaque.to_be_bytes());
     out.extend_from_slice(&header.flag.to_be_bytes());
-    put_long(header.remark.as_deref().unwrap_or_default(), out);
+    put_long_bytes(header.remark.as_deref().unwrap_or_default(), out);
     let length_at = out.len();
     out.extend_from_slice(&[0; 4]);
     for (key, value) in header.ext.iter() {
@@ -76,15 +76,15 @@ pub(super) fn encode(header: &Header, out: &mut Vec<u8>) {
         };
         out.extend_from_slice(&key_len.to_be_bytes());
         out.extend_from_slice(key);
-        put_long(value, out);
+        put_long_bytes(value, out);
     }
     let length = length_field(out.len() - length_at - 4);
-    if let Some(place) = out.get_mut(length_at..).and_then(<[u8]>::first_chunk_mut) {
-        *place = length;
+    if let Some(target) = out.get_mut(length_at..).and_then(<[u8]>::first_chunk_mut) {
+        *target = length;
     }
 }
 
-fn put_long(bytes: &[u8], out: &mut Vec<u8>) {
+fn put_long_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&length_field(bytes.len()));
     out.extend_from_slice(bytes);
 }
@@ -118,12 +118,12 @@ fn language_code(name: &[u8]) -> u8 {
     code.or_else(decimal).unwrap_or(OTHER)
 }
 
-struct Reader<'a> {
+struct BinaryReader<'a> {
     bytes: &'a Bytes,
     at: usize,
 }
 
-impl Reader<'_> {
+impl BinaryReader<'_> {
     fn take(&mut self, length: usize, what: &'static str) -> Result<Bytes, BinaryError> {
         let end = self.at.checked_add(length);
         let end = end.filter(|end| *end <= self.bytes.len());

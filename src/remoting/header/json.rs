@@ -10,15 +10,15 @@ use std::io::Write;
 
 use bytes::Bytes;
 
-use super::{ExtCollector, ExtFields, Header, Member, letter};
+use super::{ExtCollector, ExtFields, Header, HeaderMember, static_letter_key};
 use crate::remoting::json::{JsonError, Reader, Text, write_string};
 
 /// For a duplicate member, fastjson 1.2.29 uses the last value, and 1.2.69 sometimes the last and
 /// sometimes the first. A duplicate is accepted only if the choice makes no difference.
 pub(super) fn decode(bytes: &Bytes) -> Result<Header, JsonError> {
-    let (header, again) = read(bytes, Counts::First)?;
-    match again {
-        Some(at) if read(bytes, Counts::Last)?.0 != header => {
+    let (header, duplicate_at) = read(bytes, Occurrence::First)?;
+    match duplicate_at {
+        Some(at) if read(bytes, Occurrence::Last)?.0 != header => {
             Err(JsonError { at, expected: "the same value for a duplicate member" })
         }
         _ => Ok(header),
@@ -27,52 +27,54 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Header, JsonError> {
 
 /// Which occurrence of a duplicate member to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Counts {
+enum Occurrence {
     First,
     Last,
 }
 
 /// Returns the header and the offset of the first duplicate member, if any.
-fn read(bytes: &Bytes, counts: Counts) -> Result<(Header, Option<usize>), JsonError> {
+fn read(bytes: &Bytes, occurrence: Occurrence) -> Result<(Header, Option<usize>), JsonError> {
     let mut header = Header::default();
     let mut reader = Reader::new(bytes);
     let mut seen = 0_u8;
-    let mut again = None;
+    let mut duplicate_at = None;
     reader.object(|reader, key| {
         let name = key.bytes()?;
-        let Some(member) = Member::of(&name) else {
-            if is_special(&name) || is_nearly_a_member(&name) {
+        let Some(member) = HeaderMember::from_name(&name) else {
+            if is_directive(&name) || is_member_alias(&name) {
                 return Err(JsonError { at: key.span().start, expected: "a member's exact name" });
             }
-            value(bytes, reader)?;
+            read_value(bytes, reader)?;
             return Ok(());
         };
         if seen & member as u8 != 0 {
-            again.get_or_insert(key.span().start);
-            if counts == Counts::First {
-                value(bytes, reader)?;
+            duplicate_at.get_or_insert(key.span().start);
+            if occurrence == Occurrence::First {
+                read_value(bytes, reader)?;
                 return Ok(());
             }
         }
         seen |= member as u8;
         match member {
-            Member::Code => integer(reader, &mut header.code)?,
-            Member::Language => header.language = text(bytes, reader)?.unwrap_or_default(),
-            Member::Version => integer(reader, &mut header.version)?,
-            Member::Opaque => integer(reader, &mut header.opaque)?,
-            Member::Flag => integer(reader, &mut header.flag)?,
-            Member::Remark => header.remark = text(bytes, reader)?,
-            Member::ExtFields => header.ext = ext(bytes, reader)?,
-            Member::Form => reader.skip()?,
+            HeaderMember::Code => read_integer(reader, &mut header.code)?,
+            HeaderMember::Language => {
+                header.language = read_text(bytes, reader)?.unwrap_or_default()
+            }
+            HeaderMember::Version => read_integer(reader, &mut header.version)?,
+            HeaderMember::Opaque => read_integer(reader, &mut header.opaque)?,
+            HeaderMember::Flag => read_integer(reader, &mut header.flag)?,
+            HeaderMember::Remark => header.remark = read_text(bytes, reader)?,
+            HeaderMember::ExtFields => header.ext = read_ext(bytes, reader)?,
+            HeaderMember::Format => reader.skip()?,
         }
         Ok::<(), JsonError>(())
     })?;
     reader.end()?;
-    Ok((header, again))
+    Ok((header, duplicate_at))
 }
 
 /// The member names, normalized as fastjson compares them.
-const FOLDED: [&str; 8] = [
+const NORMALIZED_MEMBERS: [&str; 8] = [
     "code",
     "language",
     "version",
@@ -85,7 +87,7 @@ const FOLDED: [&str; 8] = [
 
 /// Whether fastjson might match an unknown name to a member. It ignores case, `_` and `-`, and
 /// 1.2.29 also folds a few non-ASCII letters to ASCII.
-fn is_nearly_a_member(name: &[u8]) -> bool {
+fn is_member_alias(name: &[u8]) -> bool {
     let name = String::from_utf8_lossy(name);
     let letters = name.chars().filter(|letter| !matches!(letter, '_' | '-'));
     let folded = letters.map(|letter| match letter {
@@ -94,30 +96,30 @@ fn is_nearly_a_member(name: &[u8]) -> bool {
         '\u{212a}' => 'k',
         other => other.to_ascii_lowercase(),
     });
-    FOLDED.iter().any(|member| folded.clone().eq(member.chars()))
+    NORMALIZED_MEMBERS.iter().any(|member| folded.clone().eq(member.chars()))
 }
 
 /// Whether fastjson may treat this key as a directive, such as a class name (`@type`) or a
 /// reference (`$ref`). No RocketMQ version uses such an ext field name, or an empty one.
-fn is_special(key: &[u8]) -> bool {
+fn is_directive(key: &[u8]) -> bool {
     matches!(key, [] | [b'@' | b'$', ..])
 }
 
 /// Parses the ext fields. All versions read them as a map, so the last duplicate wins.
-fn ext(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<ExtFields, JsonError> {
+fn read_ext(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<ExtFields, JsonError> {
     let mut ext = ExtCollector::default();
     if reader.null() {
         return Ok(ext.finish());
     }
     reader.object(|reader, key| {
-        if is_special(key.bytes()?.as_ref()) {
+        if is_directive(key.bytes()?.as_ref()) {
             return Err(JsonError { at: key.span().start, expected: "a valid ext field name" });
         }
-        let value = text(bytes, reader)?;
+        let value = read_text(bytes, reader)?;
         let name = ext_key(bytes, &key)?;
         match value {
             Some(value) => ext.set(name, value),
-            None if ext.has(&name) => {
+            None if ext.contains(&name) => {
                 return Err(JsonError {
                     at: key.span().start,
                     expected: "a non-null value for a duplicate field",
@@ -131,18 +133,18 @@ fn ext(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<ExtFields, JsonError> {
 }
 
 fn ext_key(bytes: &Bytes, key: &Text<'_>) -> Result<Bytes, JsonError> {
-    let letter = letter(&key.bytes()?);
-    letter.map_or_else(|| shared(bytes, key), Ok)
+    let letter = static_letter_key(&key.bytes()?);
+    letter.map_or_else(|| unescape_shared(bytes, key), Ok)
 }
 
 #[inline]
-fn text(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<Option<Bytes>, JsonError> {
-    value(bytes, reader)?.map(|text| shared(bytes, &text)).transpose()
+fn read_text(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<Option<Bytes>, JsonError> {
+    read_value(bytes, reader)?.map(|text| unescape_shared(bytes, &text)).transpose()
 }
 
 /// Reads a value as text, rejecting nested directives that fastjson would resolve.
 #[inline]
-fn value<'a>(bytes: &Bytes, reader: &mut Reader<'a>) -> Result<Option<Text<'a>>, JsonError> {
+fn read_value<'a>(bytes: &Bytes, reader: &mut Reader<'a>) -> Result<Option<Text<'a>>, JsonError> {
     let value = reader.text()?;
     let plain = value.as_ref().filter(|text| text.quote().is_none());
     if let Some(range) = plain.map(Text::inner)
@@ -161,7 +163,7 @@ fn value<'a>(bytes: &Bytes, reader: &mut Reader<'a>) -> Result<Option<Text<'a>>,
 
 /// Unescapes `text`. Without escapes, the result shares the memory of `bytes`.
 #[inline]
-fn shared(bytes: &Bytes, text: &Text<'_>) -> Result<Bytes, JsonError> {
+fn unescape_shared(bytes: &Bytes, text: &Text<'_>) -> Result<Bytes, JsonError> {
     Ok(match text.bytes()? {
         Cow::Borrowed(_) => bytes.slice(text.inner()),
         Cow::Owned(unescaped) => Bytes::from(unescaped),
@@ -171,7 +173,7 @@ fn shared(bytes: &Bytes, text: &Text<'_>) -> Result<Bytes, JsonError> {
 /// Parses a quoted or unquoted integer into `member`. Null or an empty string leaves it unchanged.
 /// An unquoted fraction is truncated. A quoted fraction, on which versions disagree, and an
 /// exponent are errors.
-fn integer(reader: &mut Reader<'_>, member: &mut i32) -> Result<(), JsonError> {
+fn read_integer(reader: &mut Reader<'_>, member: &mut i32) -> Result<(), JsonError> {
     let Some(text) = reader.text()? else {
         return Ok(());
     };
@@ -196,13 +198,13 @@ pub(super) fn encode(header: &Header, out: &mut Vec<u8>) {
     put_integer(header.code, out);
     if !header.ext.is_empty() {
         out.extend_from_slice(b",\"extFields\":");
-        let mut before = b'{';
+        let mut separator = b'{';
         for (key, value) in header.ext.iter() {
-            out.push(before);
+            out.push(separator);
             write_string(key, out);
             out.push(b':');
             write_string(value, out);
-            before = b',';
+            separator = b',';
         }
         out.push(b'}');
     }

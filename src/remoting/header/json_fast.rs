@@ -4,43 +4,43 @@
 
 use bytes::Bytes;
 
-use super::{ExtCollector, ExtFields, Header, Member, letter};
+use super::{ExtCollector, ExtFields, Header, HeaderMember, static_letter_key};
 use crate::remoting::byte_search::first_of;
 
 /// Returns the same header as [`super::json`], or `None` if the input needs the general parser.
 pub(super) fn decode(bytes: &Bytes) -> Option<Header> {
-    let mut reader = Reader { text: bytes, at: 0 };
+    let mut reader = FastReader { text: bytes, at: 0 };
     let mut header = Header::default();
     let mut seen = 0;
     reader.eat(b'{')?;
     loop {
-        let member = Member::of(reader.key()?)?;
+        let member = HeaderMember::from_name(reader.key()?)?;
         if seen & member as u8 != 0 {
             return None;
         }
         seen |= member as u8;
         match member {
-            Member::Code => header.code = reader.integer()?,
-            Member::Language => header.language = reader.text()?,
-            Member::Version => header.version = reader.integer()?,
-            Member::Opaque => header.opaque = reader.integer()?,
-            Member::Flag => header.flag = reader.integer()?,
-            Member::Remark => header.remark = Some(reader.text()?),
-            Member::ExtFields => header.ext = reader.ext()?,
-            Member::Form => drop(reader.text()?),
+            HeaderMember::Code => header.code = reader.integer()?,
+            HeaderMember::Language => header.language = reader.text()?,
+            HeaderMember::Version => header.version = reader.integer()?,
+            HeaderMember::Opaque => header.opaque = reader.integer()?,
+            HeaderMember::Flag => header.flag = reader.integer()?,
+            HeaderMember::Remark => header.remark = Some(reader.text()?),
+            HeaderMember::ExtFields => header.ext = reader.ext()?,
+            HeaderMember::Format => drop(reader.text()?),
         }
-        if reader.is_last()? {
+        if reader.eat_separator()? {
             return (reader.at == bytes.len()).then_some(header);
         }
     }
 }
 
-struct Reader<'a> {
+struct FastReader<'a> {
     text: &'a Bytes,
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> FastReader<'a> {
     fn rest(&self) -> &'a [u8] {
         self.text.get(self.at..).unwrap_or_default()
     }
@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes a `,` or `}` and returns whether it ended the object.
-    fn is_last(&mut self) -> Option<bool> {
+    fn eat_separator(&mut self) -> Option<bool> {
         let next = self.text.get(self.at)?;
         self.at += 1;
         matches!(next, b'}' | b',').then_some(*next == b'}')
@@ -61,9 +61,9 @@ impl<'a> Reader<'a> {
     fn key(&mut self) -> Option<&'a [u8]> {
         self.eat(b'"')?;
         let rest = self.rest();
-        let (key, behind) = rest.split_at_checked(first_of(b'"', b'\\', rest)?)?;
+        let (key, after) = rest.split_at_checked(first_of(b'"', b'\\', rest)?)?;
         self.at += key.len() + 2;
-        behind.starts_with(b"\":").then_some(key)
+        after.starts_with(b"\":").then_some(key)
     }
 
     fn integer(&mut self) -> Option<i32> {
@@ -78,14 +78,14 @@ impl<'a> Reader<'a> {
         let start = self.at;
         self.at += first_of(b'"', b'\\', self.rest())?;
         if self.rest().first() != Some(&b'"') {
-            return self.unescaped(start);
+            return self.read_escaped(start);
         }
         self.at += 1;
         Some(self.text.slice(start..self.at - 1))
     }
 
     /// Finishes the string that began at `start`, after reaching its first escape.
-    fn unescaped(&mut self, start: usize) -> Option<Bytes> {
+    fn read_escaped(&mut self, start: usize) -> Option<Bytes> {
         let mut out = Vec::with_capacity(256);
         out.extend_from_slice(self.text.get(start..self.at)?);
         loop {
@@ -119,10 +119,11 @@ impl<'a> Reader<'a> {
             let key = match self.key()? {
                 // Reserved by fastjson; see `super::json`.
                 [] | [b'@' | b'$', ..] => return None,
-                key => letter(key).unwrap_or_else(|| self.text.slice(start..start + key.len())),
+                key => static_letter_key(key)
+                    .unwrap_or_else(|| self.text.slice(start..start + key.len())),
             };
             ext.set(key, self.text()?);
-            if self.is_last()? {
+            if self.eat_separator()? {
                 return Some(ext.finish());
             }
         }

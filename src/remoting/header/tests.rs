@@ -25,7 +25,7 @@ fn ext(pairs: &[(&'static str, &'static str)]) -> ExtFields {
 }
 
 #[test]
-fn java_s_json_headers_are_read_and_written_byte_for_byte() {
+fn java_json_headers_round_trip_byte_for_byte() {
     for text in [JAVA_SEND, SEND_REPLY] {
         let header = Header::decode(Json, text.as_bytes()).unwrap();
         assert_eq!(String::from_utf8(encoded(&header, Json)).unwrap(), text);
@@ -40,7 +40,7 @@ fn java_s_json_headers_are_read_and_written_byte_for_byte() {
 }
 
 #[test]
-fn the_binary_form_is_java_s() {
+fn binary_format_matches_java() {
     let reply = Header {
         language: Bytes::from_static(b"JAVA"),
         version: 409,
@@ -75,7 +75,7 @@ fn absent_members_have_defaults_and_unknown_ones_are_skipped() {
 }
 
 #[test]
-fn fastjson_s_habits_are_accepted() {
+fn accepts_fastjson_syntax() {
     let text = br#"{code:'10','language':"RUST\u002dX",version:2147483459,"opaque":-7,flag:0,
         extFields:{queueId:3,unitMode:false,batch:null,"topic":'T\x41',"o":{"p":1}},remark:""}"#;
     let header = Header::decode(Json, text).unwrap();
@@ -87,7 +87,7 @@ fn fastjson_s_habits_are_accepted() {
 }
 
 #[test]
-fn integers_are_what_fastjson_makes_of_them() {
+fn parses_integers_like_fastjson() {
     for (text, code) in [
         ("0320", 320),
         ("+320", 320),
@@ -109,7 +109,7 @@ fn integers_are_what_fastjson_makes_of_them() {
 }
 
 #[test]
-fn names_that_fastjson_would_take_for_a_member_are_no_guesswork() {
+fn rejects_member_name_aliases() {
     for name in ["Code", "CODE", "_code", "co-de", "ext_fields", "EXTFIELDS", "ext-Fields", "FLAG"]
     {
         let header = Header::decode(Json, format!("{{\"{name}\":310}}").as_bytes());
@@ -120,7 +120,7 @@ fn names_that_fastjson_would_take_for_a_member_are_no_guesswork() {
 }
 
 #[test]
-fn a_repeated_member_has_to_say_the_same() {
+fn duplicate_members_must_be_equal() {
     for (text, at) in [
         (r#"{"code":1,"code":310}"#, 10),
         (r#"{"code":310,"\u0063ode":311}"#, 12),
@@ -130,8 +130,8 @@ fn a_repeated_member_has_to_say_the_same() {
         ("{opaque:1,flag:0,opaque:2,opaque:1,flag:1}", 17),
     ] {
         let error = Header::decode(Json, text.as_bytes()).unwrap_err();
-        let words = format!("expected the same value for a duplicate member at byte {at}");
-        assert_eq!(error.why, words, "{text}");
+        let message = format!("expected the same value for a duplicate member at byte {at}");
+        assert_eq!(error.why, message, "{text}");
     }
     for text in [
         "{code:310,code:310}",
@@ -146,7 +146,7 @@ fn a_repeated_member_has_to_say_the_same() {
 }
 
 #[test]
-fn of_an_ext_field_that_stands_twice_the_last_counts() {
+fn last_duplicate_ext_field_wins() {
     let text = br#"{"code":310,"extFields":{"i":"DELAY\u00013\u0002","b":"T","i":"KEYS\u0001k"}}"#;
     let header = Header::decode(Json, text).unwrap();
     assert_eq!(header.ext, ext(&[("i", "KEYS\u{1}k"), ("b", "T")]));
@@ -159,7 +159,7 @@ fn of_an_ext_field_that_stands_twice_the_last_counts() {
 }
 
 #[test]
-fn what_fastjson_may_take_for_a_member_is_unreadable() {
+fn rejects_aliases_and_directives_with_offset() {
     for name in [
         "Code",
         "CODE",
@@ -199,7 +199,7 @@ fn what_fastjson_may_take_for_a_member_is_unreadable() {
 }
 
 #[test]
-fn numbers_that_are_no_integers_are_unreadable() {
+fn rejects_non_integer_numbers() {
     for member in ["code", "version", "opaque", "flag"] {
         for value in [
             "3.1e2",
@@ -222,7 +222,7 @@ fn numbers_that_are_no_integers_are_unreadable() {
 }
 
 #[test]
-fn ext_fields_with_a_meaning_of_their_own_are_unreadable() {
+fn rejects_directives_in_ext_fields() {
     for field in ["'@type':'java.util.HashMap'", "'$ref':'$'", "$x:1", "'@x':null", "'':1"] {
         let text = format!("{{extFields:{{{field},i:1}}}}");
         let error = Header::decode(Json, text.as_bytes()).unwrap_err();
@@ -239,7 +239,7 @@ fn ext_fields_with_a_meaning_of_their_own_are_unreadable() {
 }
 
 #[test]
-fn a_repeated_key_replaces_in_its_old_place() {
+fn duplicate_key_keeps_its_position() {
     let header = Header::decode(Json, br#"{"extFields":{"a":"1","b":"2","a":"3"}}"#).unwrap();
     assert_eq!(header.ext, ext(&[("a", "3"), ("b", "2")]));
 
@@ -255,7 +255,7 @@ fn a_repeated_key_replaces_in_its_old_place() {
 }
 
 #[test]
-fn values_that_are_no_utf_8_survive_binary_and_are_replaced_in_json() {
+fn invalid_utf8_is_kept_in_binary_and_replaced_in_json() {
     let mut header = Header::default();
     header.ext.set(Bytes::from_static(b"i"), Bytes::from_static(b"a\xff"));
     let again = Header::decode(RocketMq, &encoded(&header, RocketMq)).unwrap();
@@ -284,14 +284,14 @@ fn languages_keep_their_name_or_their_code() {
 }
 
 #[test]
-fn the_binary_form_cuts_what_java_cuts() {
+fn binary_format_truncates_like_java() {
     let header = Header { version: 2147483459, code: 200_050, ..Header::default() };
     let cut = Header::decode(RocketMq, &encoded(&header, RocketMq)).unwrap();
     assert_eq!((cut.version, cut.code), (-189, 3442));
 }
 
 #[test]
-fn unreadable_headers_say_where() {
+fn errors_include_byte_offset() {
     let why = |serialize, bytes: &[u8]| Header::decode(serialize, bytes).unwrap_err().to_string();
     assert_eq!(
         why(Json, br#"{"code":4294967296}"#),
@@ -319,12 +319,12 @@ fn unreadable_headers_say_where() {
 // === JSON fast path ===
 
 /// Generates an object from `members`, sometimes with missing commas.
-fn object(members: &'static [&'static str], most: usize) -> impl Strategy<Value = String> {
+fn object(members: &'static [&'static str], max_len: usize) -> impl Strategy<Value = String> {
     let member = (
         prop::sample::select(members),
         prop::sample::select(&[",", ",", ",", ",", ",", ",", ", ", ""][..]),
     );
-    vec(member, 1..most).prop_map(|all| {
+    vec(member, 1..max_len).prop_map(|all| {
         let text: String = all.into_iter().flat_map(|(member, comma)| [member, comma]).collect();
         format!("{{{}}}", text.trim_end_matches([',', ' ']))
     })
@@ -371,7 +371,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     #[test]
-    fn what_is_read_as_usual_is_what_it_means(text in object(MEMBERS, 6), ext in object(EXT, 4)) {
+    fn fast_path_matches_general_parser(text in object(MEMBERS, 6), ext in object(EXT, 4)) {
         let bytes = Bytes::from(text.replace("EXT", &ext));
         if let Some(header) = json_fast::decode(&bytes) {
             prop_assert_eq!(json::decode(&bytes), Ok(header), "{:?}", bytes);
@@ -380,7 +380,7 @@ proptest! {
 }
 
 #[test]
-fn headers_of_java_are_usual() {
+fn java_headers_take_fast_path() {
     for text in [JAVA_SEND, SEND_REPLY] {
         let bytes = Bytes::from_static(text.as_bytes());
         assert_eq!(json_fast::decode(&bytes), json::decode(&bytes).ok());

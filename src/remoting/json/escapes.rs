@@ -69,7 +69,7 @@ fn push_char(code: u32, out: &mut Vec<u8>) {
 /// UTF-8 becomes U+FFFD, as it would on a Java peer.
 pub fn write_string(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
-    if bytes.iter().all(|byte| byte.is_ascii() && !MAY_BE_SPECIAL[usize::from(*byte)]) {
+    if bytes.iter().all(|byte| byte.is_ascii() && !MAY_NEED_ESCAPE[usize::from(*byte)]) {
         out.extend_from_slice(bytes);
     } else {
         write_escaped(&String::from_utf8_lossy(bytes), out);
@@ -109,7 +109,7 @@ fn write_escaped(text: &str, out: &mut Vec<u8>) {
 
 /// Leading bytes of characters that may need escaping. 0xc2 starts the C1 controls and 0xe2 the two
 /// line separators, but both also start ordinary characters.
-const MAY_BE_SPECIAL: [bool; 256] = {
+const MAY_NEED_ESCAPE: [bool; 256] = {
     let mut special = [false; 256];
     let mut byte = 0;
     while byte < 256 {
@@ -124,7 +124,8 @@ fn next_special(text: &str) -> Option<(usize, char)> {
     let bytes = text.as_bytes();
     let mut from = 0;
     loop {
-        let step = bytes.get(from..)?.iter().position(|byte| MAY_BE_SPECIAL[usize::from(*byte)])?;
+        let step =
+            bytes.get(from..)?.iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)])?;
         let at = from + step;
         let character = text.get(at..)?.chars().next()?;
         match character {

@@ -1,11 +1,11 @@
 use super::*;
 
 fn members(text: &str) -> Result<Vec<(String, Option<String>)>, JsonError> {
-    let own = |text: Text| Ok(String::from_utf8(text.bytes()?.into_owned()).unwrap());
+    let to_owned = |text: Text| Ok(String::from_utf8(text.bytes()?.into_owned()).unwrap());
     let mut found = Vec::new();
     let mut reader = Reader::new(text.as_bytes());
     reader.object(|reader, key| {
-        found.push((own(key)?, reader.text()?.map(own).transpose()?));
+        found.push((to_owned(key)?, reader.text()?.map(to_owned).transpose()?));
         Ok::<(), JsonError>(())
     })?;
     reader.end()?;
@@ -19,7 +19,7 @@ fn written(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn what_fastjson_accepts_is_read() {
+fn accepts_fastjson_syntax() {
     let text =
         r#" {'a' : "1", b:2,"c":true,,d:null, 0:'x"y', "e":-1.5e+3,"f":{"g":[1,{}]},$_h:007,} "#;
     let expected = [
@@ -37,7 +37,7 @@ fn what_fastjson_accepts_is_read() {
 }
 
 #[test]
-fn what_fastjson_refuses_is_an_error_with_its_place() {
+fn rejects_invalid_json_with_offset() {
     for (text, at, expected) in [
         ("", 0, "an object"),
         ("[]", 0, "an object"),
@@ -76,7 +76,7 @@ fn nesting_is_limited_without_recursion() {
 }
 
 #[test]
-fn spans_say_where_a_value_stood() {
+fn spans_locate_keys_and_values() {
     let text = br#"{"a":'b',0:1}"#;
     let mut spans = Vec::new();
     let mut reader = Reader::new(text);

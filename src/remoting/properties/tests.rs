@@ -7,8 +7,8 @@ fn raw(text: &str) -> Vec<u8> {
 
 fn entries(text: &str) -> Vec<(String, String)> {
     let raw = raw(text);
-    let own = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    Properties::new(&raw).iter().map(|(name, value)| (own(name), own(value))).collect()
+    let to_owned = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    Properties::new(&raw).iter().map(|(name, value)| (to_owned(name), to_owned(value))).collect()
 }
 
 fn without(text: &str, names: &[&str]) -> String {
@@ -17,8 +17,8 @@ fn without(text: &str, names: &[&str]) -> String {
 }
 
 #[test]
-fn entries_are_what_a_broker_sees() {
-    let own = |pairs: &[(&str, &str)]| -> Vec<(String, String)> {
+fn parses_entries_like_a_broker() {
+    let to_owned = |pairs: &[(&str, &str)]| -> Vec<(String, String)> {
         pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect()
     };
     for (text, expected) in [
@@ -31,12 +31,12 @@ fn entries_are_what_a_broker_sees() {
         ("a=1;a=2", &[("a", "1"), ("a", "2")]),
         (" a = 1 ", &[(" a ", " 1 ")]),
     ] {
-        assert_eq!(entries(text), own(expected), "{text}");
+        assert_eq!(entries(text), to_owned(expected), "{text}");
     }
 }
 
 #[test]
-fn the_last_of_two_names_counts() {
+fn last_duplicate_name_wins() {
     let text = raw("DELAY=1;TIMER_DELAY_SEC=9;DELAY=2;DELAY=;delay=4");
     let properties = Properties::new(&text);
     assert_eq!(properties.get("DELAY"), Some(&b"2"[..]));
@@ -46,7 +46,7 @@ fn the_last_of_two_names_counts() {
 }
 
 #[test]
-fn what_goes_takes_one_separator_with_it() {
+fn removing_an_entry_removes_one_separator() {
     let delay = ["DELAY", "TIMER_DELAY_SEC"];
     for (text, kept) in [
         ("a=1;b=2;", "a=1;b=2;"),

@@ -12,7 +12,7 @@ const CLUSTER: &str = r#"{"brokerAddrTable":{"broker-a":{"brokerAddrs":{0:"10.0.
 /// A fixed table of (broker, real address, proxy endpoint).
 struct Listeners(Vec<(BrokerId, &'static str, &'static str)>);
 
-impl Ours for Listeners {
+impl AddressMapper for Listeners {
     fn by_id(&self, broker: &BrokerId) -> Option<String> {
         let found = self.0.iter().find(|(id, ..)| id == broker);
         found.map(|(_, _, listener)| (*listener).to_owned())
@@ -28,26 +28,26 @@ fn broker(cluster: &str, name: &str, id: i64) -> BrokerId {
     BrokerId { cluster: cluster.to_owned(), name: name.to_owned(), id }
 }
 
-fn one() -> Listeners {
+fn one_listener() -> Listeners {
     let id = broker("DefaultCluster", "broker-a", 0);
     Listeners(vec![(id, "127.0.0.1:30911", "192.168.0.1:20003")])
 }
 
-fn rewritten(body: &str, ours: &dyn Ours) -> String {
-    String::from_utf8(rewrite(body.as_bytes(), ours).unwrap()).unwrap()
+fn rewritten(body: &str, mapper: &dyn AddressMapper) -> String {
+    String::from_utf8(rewrite(body.as_bytes(), mapper).unwrap()).unwrap()
 }
 
 #[test]
 fn only_the_address_changes_and_the_quoting_stays() {
     for body in [UNQUOTED, QUOTED, SYSTEM_TOPICS] {
         let expected = body.replace("127.0.0.1:30911", "192.168.0.1:20003");
-        assert_eq!(rewritten(body, &one()), expected);
+        assert_eq!(rewritten(body, &one_listener()), expected);
     }
 }
 
 #[test]
-fn slaves_clusters_and_members_of_later_releases_are_kept() {
-    let ours = Listeners(vec![
+fn rewrite_handles_slaves_and_keeps_unknown_fields() {
+    let mapper = Listeners(vec![
         (broker("C", "broker-a", 0), "10.0.0.1:10911", "p:1"),
         (broker("C", "broker-a", 1), "10.0.0.2:10911", "p:4"),
         (broker("D", "b", 0), "10.0.0.3:10911", "p:7"),
@@ -56,7 +56,7 @@ fn slaves_clusters_and_members_of_later_releases_are_kept() {
         .replace("10.0.0.1:10911", "p:1")
         .replace("10.0.0.2:10911", "p:4")
         .replace("10.0.0.3:10911", "p:7");
-    assert_eq!(rewritten(CLUSTER, &ours), expected);
+    assert_eq!(rewritten(CLUSTER, &mapper), expected);
 
     let body = r#" {"brokerDatas": [{"cluster":"C","zoneName":null,"enableActingMaster":false,
         brokerAddrs:{ '1' : '10.0.0.2:10911' , 0:"10.0.0.1\u003a10911"},'brokerName':'broker\u002da'}],
@@ -66,30 +66,33 @@ fn slaves_clusters_and_members_of_later_releases_are_kept() {
         .replace("'10.0.0.2:10911'", "\"p:4\"")
         .replace(r"10.0.0.1\u003a10911", "p:1")
         .replace("{\"10.0.0.3:10911\":", "{\"p:7\":");
-    assert_eq!(rewritten(body, &ours), expected);
+    assert_eq!(rewritten(body, &mapper), expected);
 }
 
 /// A cached route may contain a broker's former address.
 #[test]
-fn an_address_of_a_broker_in_the_body_needs_no_table() {
+fn address_listed_in_body_maps_without_table() {
     let body = |at: &str| {
         let brokers = format!(
             r#""brokerDatas":[{{"brokerAddrs":{{0:"{at}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}]"#
         );
         format!(r#"{{{brokers},"filterServerTable":{{"{at}":[]}}}}"#)
     };
-    assert_eq!(rewritten(&body("10.0.0.1:1"), &one()), body("192.168.0.1:20003"));
+    assert_eq!(rewritten(&body("10.0.0.1:1"), &one_listener()), body("192.168.0.1:20003"));
     // The order of the fields does not matter.
-    let turned = |at: &str| {
+    let reordered = |at: &str| {
         format!(
             r#"{{"filterServerTable":{{"{at}":[]}},"brokerDatas":[{{"brokerAddrs":{{0:"{at}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}]}}"#
         )
     };
-    assert_eq!(rewritten(&turned("10.0.0.1:1"), &one()), turned("192.168.0.1:20003"));
+    assert_eq!(
+        rewritten(&reordered("10.0.0.1:1"), &one_listener()),
+        reordered("192.168.0.1:20003")
+    );
 }
 
 #[test]
-fn an_address_nobody_stands_for_is_never_handed_out() {
+fn unmapped_address_is_an_error() {
     let none = Listeners(Vec::new());
     let filters = r#"{"brokerDatas":[],"filterServerTable":{"10.0.0.9:1":[]}}"#;
     for (body, why) in [
@@ -100,11 +103,11 @@ fn an_address_nobody_stands_for_is_never_handed_out() {
         assert_eq!(rewrite(body.as_bytes(), &none).unwrap_err().to_string(), why);
     }
     let other_cluster = UNQUOTED.replace("DefaultCluster", "Other");
-    assert!(rewrite(other_cluster.as_bytes(), &one()).is_err());
+    assert!(rewrite(other_cluster.as_bytes(), &one_listener()).is_err());
 }
 
 #[test]
-fn what_has_no_address_stays_as_it_is() {
+fn body_without_addresses_is_unchanged() {
     let none = Listeners(Vec::new());
     for body in [
         "{}",
@@ -142,12 +145,12 @@ fn addresses_and_queues_are_read() {
         (QUOTED, "b", None),
         ("{", "b", None),
     ] {
-        assert_eq!(queue_ids(body.as_bytes(), broker), count, "{body}");
+        assert_eq!(queue_count(body.as_bytes(), broker), count, "{body}");
     }
 }
 
 #[test]
-fn other_shapes_are_errors() {
+fn malformed_bodies_are_errors() {
     for (body, why) in [
         ("", "expected an object at byte 0"),
         (r#"{"brokerDatas":{}}"#, "expected an array at byte 15"),
@@ -158,7 +161,7 @@ fn other_shapes_are_errors() {
     ] {
         let expected = RouteError(why.to_owned());
         assert_eq!(broker_addresses(body.as_bytes()), Err(expected.clone()), "{body}");
-        assert_eq!(rewrite(body.as_bytes(), &one()), Err(expected), "{body}");
+        assert_eq!(rewrite(body.as_bytes(), &one_listener()), Err(expected), "{body}");
     }
     for (body, why) in [
         (r#"{"queueDatas":[{"perm":6}]}"#, "queueDatas entry has no brokerName"),
@@ -169,7 +172,7 @@ fn other_shapes_are_errors() {
 }
 
 #[test]
-fn a_kv_table_is_read_by_its_keys() {
+fn reads_kv_table_keys() {
     let keys = |body: &str| {
         let mut keys: Vec<_> = kv_keys(body.as_bytes()).unwrap().into_iter().collect();
         keys.sort_unstable();
@@ -185,7 +188,7 @@ fn a_kv_table_is_read_by_its_keys() {
 }
 
 #[test]
-fn ids_change_their_quotes_and_nothing_else() {
+fn requoting_ids_preserves_other_bytes() {
     let body = |q: &str| {
         format!(
             r#"{{"x":{{1:2}}, "brokerDatas":[{{"brokerAddrs":{{{q}0{q}:"a:1",{q}12{q} :"b:2"}},"brokerName":"n"}},{{"brokerAddrs":null}}],"orderTopicConf":"n:4"}}"#
@@ -204,7 +207,7 @@ fn ids_change_their_quotes_and_nothing_else() {
 }
 
 #[test]
-fn a_cluster_is_written_as_a_name_server_writes_it() {
+fn cluster_body_matches_name_server_format() {
     let brokers = BTreeMap::from([
         (broker("c", "a", 0), "h:1".to_owned()),
         (broker("c", "a", 1), "h:2".to_owned()),

@@ -11,13 +11,13 @@ fn plain_with(from: &str, to: &str) -> String {
 }
 
 #[test]
-fn a_plain_java_send_is_neither() {
+fn plain_java_send_is_not_delayed_or_batch() {
     assert!(!may_ask_for_delay(Json, PLAIN.as_bytes()));
     assert!(!may_be_batch(Json, PLAIN.as_bytes()));
 }
 
 #[test]
-fn each_delay_property_is_seen_in_either_form() {
+fn detects_each_delay_property_in_both_formats() {
     use super::super::properties::name;
     for name in [
         name::START_DELIVER_TIME,
@@ -41,7 +41,7 @@ fn each_delay_property_is_seen_in_either_form() {
 }
 
 #[test]
-fn names_hidden_by_escapes_are_a_maybe() {
+fn escaped_names_count_as_positive() {
     for hidden in [
         r"\u0044ELAY\u00015",
         r"D\u0045LAY\u00015",
@@ -57,7 +57,7 @@ fn names_hidden_by_escapes_are_a_maybe() {
 }
 
 #[test]
-fn batches_are_seen_however_they_are_written() {
+fn detects_batches_in_any_spelling() {
     for (from, to) in [
         ("\"code\":310", "\"code\":320"),
         ("\"code\":310", "'code' : '320'"),

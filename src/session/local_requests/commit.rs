@@ -23,16 +23,16 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 
 use self::fetch_half::{broker_would_commit, fetch_half};
-use self::locks::Locks;
+use self::locks::TransactionLocks;
 use self::pending_retries::{OpenCommit, OpenCommits};
-use super::{ANSWER_WITHIN, Origin, Requests, number, text};
+use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number};
 use crate::acl::{Grant, Signer, is_denial};
-use crate::admission::{Action, Admission, Scope};
+use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
-use crate::intercept::half_message::{Committed, committed, names_a_time};
+use crate::intercept::half_message::{CommittedMessage, committed_message, has_delay_property};
 use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
-use crate::intercept::transaction_marks::Marks;
+use crate::intercept::transaction_marks::TransactionMarks;
 use crate::metrics::{Metrics, Why};
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::response::{
@@ -43,7 +43,7 @@ use crate::remoting::properties::name;
 use crate::remoting::send::Send;
 use crate::remoting::stored;
 use crate::shutdown::Stage;
-use crate::store::{LookupError, Outcome, WantedEnds};
+use crate::store::{HistoryQuery, LookupError, Outcome};
 use crate::timers::PendingCommit;
 use crate::upstream::client::Client;
 use crate::util::backoff::Backoff;
@@ -68,7 +68,7 @@ type TransactionKey = (String, Bytes);
 
 /// The state of all commits.
 pub(super) struct Commits {
-    locks: Locks,
+    locks: TransactionLocks,
     open: Arc<OpenCommits>,
     /// Marks of records that were written but whose sync is not confirmed.
     unconfirmed: DashSet<String>,
@@ -78,7 +78,7 @@ pub(super) struct Commits {
 impl Commits {
     pub(super) fn new(metrics: &Metrics) -> Self {
         Self {
-            locks: Locks::default(),
+            locks: TransactionLocks::default(),
             open: Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone())),
             unconfirmed: DashSet::new(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
@@ -111,15 +111,15 @@ struct Commit {
     is_held: bool,
 }
 
-impl Requests {
+impl LocalRequests {
     /// Whether an END_TRANSACTION request has to be handled here rather than relayed. This applies
     /// to a slave's port too, since that broker may just have been promoted.
     pub(crate) fn must_inspect(&self, request: &Command, broker: &str) -> bool {
-        let offset = number(request, "commitLogOffset");
-        match number(request, "commitOrRollback") {
-            Some(COMMIT) => {
-                !offset.is_some_and(|at| self.plain_halves.take(broker, at, text(request, "msgId")))
-            }
+        let offset = ext_number(request, "commitLogOffset");
+        match ext_number(request, "commitOrRollback") {
+            Some(COMMIT) => !offset.is_some_and(|at| {
+                self.relayed_halves.take(broker, at, ext_bytes(request, "msgId"))
+            }),
             Some(ROLLBACK) => self.commits.open.contains(&key_of(request, broker)),
             _ => false,
         }
@@ -131,18 +131,18 @@ impl Requests {
         self.parts
             .timers
             .commits
-            .note_half(unique_key.unwrap_or_default(), keys.unwrap_or_default());
+            .record_half_message(unique_key.unwrap_or_default(), keys.unwrap_or_default());
     }
 
     /// Call it before the connection's next request is read, which may be a cancel.
     pub(crate) fn announce_commit(&self, request: &Command) -> PendingCommit {
-        self.parts.timers.commits.begin(text(request, "msgId"))
+        self.parts.timers.commits.begin(ext_bytes(request, "msgId"))
     }
 
     pub(crate) async fn end_transaction(
         self: &Arc<Self>,
         request: &Command,
-        origin: &Origin,
+        origin: &RequestOrigin,
         pending: PendingCommit,
     ) -> Command {
         let Ok(_permit) = self.commits.in_flight.try_acquire() else {
@@ -152,15 +152,15 @@ impl Requests {
         let key = key_of(request, &admission.broker.name);
         let _lock = self.commits.locks.acquire(key.clone()).await;
         let mut commit = Commit { request: request.clone(), admission, key, is_held: false };
-        match self.attempt(&mut commit, &origin.address, ANSWER_WITHIN).await {
+        match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
                 // Clients send commits one-way, so only the log shows this.
-                self.log_open(&commit, &remark);
+                self.log_incomplete(&commit, &remark);
                 request.reply(code, Some(&remark))
             }
             Err(CommitError::Retry(cause)) => {
-                self.log_open(&commit, &cause);
+                self.log_incomplete(&commit, &cause);
                 let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
                 let pending = (!commit.is_held).then_some(pending);
                 self.retry_in_background(commit, pending);
@@ -210,7 +210,7 @@ impl Requests {
                     if commit.is_held {
                         open.mark_held();
                     }
-                    self.log_open(&commit, &cause)
+                    self.log_incomplete(&commit, &cause)
                 }
                 Err(CommitError::Retry(cause) | CommitError::Final { remark: cause, .. }) => {
                     break cause;
@@ -223,7 +223,7 @@ impl Requests {
         }
     }
 
-    fn log_open(&self, commit: &Commit, cause: &str) {
+    fn log_incomplete(&self, commit: &Commit, cause: &str) {
         if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
             let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
             let (client, is_held) = (&commit.admission.client, commit.is_held);
@@ -243,9 +243,9 @@ impl Requests {
         let grant = admission.read_grant(request);
         let half = fetch_half(&client, request, grant, timeout).await?;
         let is_delayed = broker_would_commit(&half, request)
-            && admission.scope(real_topic(&half)) == Scope::Held
-            && names_a_time(&half, self.now_ms(), &self.parts.policy);
-        if is_delayed && !*is_held && number(request, "commitOrRollback") == Some(COMMIT) {
+            && admission.scope(real_topic(&half)) == HoldScope::Held
+            && has_delay_property(&half, self.now_ms(), &self.parts.policy);
+        if is_delayed && !*is_held && ext_number(request, "commitOrRollback") == Some(COMMIT) {
             *is_held = self.hold_once(&half, request, admission).await?;
         }
         if *is_held {
@@ -264,7 +264,7 @@ impl Requests {
         request: &Command,
         admission: &Admission,
     ) -> Result<bool, CommitError> {
-        let admitted = match admission.admit(request, Action::Commit).await {
+        let admitted = match admission.admit(request, AdmissionAction::Commit).await {
             Err(rejection) if rejection.is_denial() => {
                 return Err(CommitError::Final { code: rejection.code, remark: rejection.remark });
             }
@@ -274,7 +274,7 @@ impl Requests {
             // The store has failed, so a record found now may be missing after a restart.
             return Err(CommitError::Retry(cause));
         }
-        let marks = Marks::of(half, &admission.broker.name, is_check_back(request));
+        let marks = TransactionMarks::of(half, &admission.broker.name, is_check_back(request));
         let unconfirmed = &self.commits.unconfirmed;
         if self.was_held(real_topic(half), &marks).await.map_err(CommitError::retry)? {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
@@ -284,7 +284,9 @@ impl Requests {
             return Err(CommitError::retry("the disk has not confirmed the write yet"));
         }
         let now_ms = self.now_ms();
-        let Some(message) = committed(half, now_ms, &self.parts.policy) else { return Ok(false) };
+        let Some(message) = committed_message(half, now_ms, &self.parts.policy) else {
+            return Ok(false);
+        };
         match admitted {
             Ok(it) => self.hold(&message, marks, it.signer, now_ms, admission).await.map(|()| true),
             Err(_) if message.due_ms <= now_ms => Ok(false),
@@ -292,7 +294,7 @@ impl Requests {
         }
     }
 
-    async fn was_held(&self, topic: &[u8], marks: &Marks) -> Result<bool, LookupError> {
+    async fn was_held(&self, topic: &[u8], marks: &TransactionMarks) -> Result<bool, LookupError> {
         let (store, started) = (&self.parts.store, Instant::now());
         let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
         loop {
@@ -305,26 +307,26 @@ impl Requests {
                 Err(err) => return Err(err),
             }
         }
-        let wanted =
-            names.iter().fold(WantedEnds::default(), |all, name| all.or_key(Some(topic), name));
-        Ok(!store.lives(wanted, 1).await?.is_empty())
+        let filter =
+            names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
+        Ok(!store.query_history(filter, 1).await?.is_empty())
     }
 
     async fn hold(
         &self,
-        message: &Committed,
-        marks: Marks,
+        message: &CommittedMessage,
+        marks: TransactionMarks,
         signer: Signer,
         now_ms: EpochMs,
         admission: &Admission,
     ) -> Result<(), CommitError> {
-        let Committed { send, due_ms, kind } = message;
+        let CommittedMessage { send, due_ms, kind } = message;
         let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
             return Err(CommitError::Retry(cause));
         }
         let _budget = parts.budget.take(send.body.len()).await;
-        let ordered = is_ordered(send, &parts.policy.ordered_topics, &parts.ordered.borrow());
+        let ordered = is_ordered(send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
         let mut hold =
             signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
         hold.keys = marks.append_to(&hold.keys);
@@ -357,7 +359,7 @@ async fn roll_back(
     let mut rollback = commit.clone();
     rollback.header.ext.set("commitOrRollback".into(), ROLLBACK.to_string().into());
     let response =
-        client.call(client.signed(rollback, grant), timeout).await.map_err(CommitError::retry)?;
+        client.call(client.sign(rollback, grant), timeout).await.map_err(CommitError::retry)?;
     match response.header.code {
         SUCCESS => Ok(()),
         code => Err(CommitError::Retry(format!(
@@ -380,7 +382,7 @@ async fn forward(
     }
     let mut result = client.call(request.clone(), timeout).await;
     if grant.is_some() && result.as_ref().is_ok_and(|it| is_denial(it.header.code, &it.remark())) {
-        result = client.call(client.signed(request.clone(), grant), timeout).await;
+        result = client.call(client.sign(request.clone(), grant), timeout).await;
     }
     match result.map(|response| (response.header.code, response.remark())) {
         Ok((SUCCESS, _)) => Ok(()),
@@ -394,11 +396,11 @@ async fn forward(
 }
 
 fn key_of(request: &Command, broker: &str) -> TransactionKey {
-    (broker.to_owned(), Bytes::copy_from_slice(text(request, "msgId")))
+    (broker.to_owned(), Bytes::copy_from_slice(ext_bytes(request, "msgId")))
 }
 
 fn is_check_back(request: &Command) -> bool {
-    text(request, "fromTransactionCheck").eq_ignore_ascii_case(b"true")
+    ext_bytes(request, "fromTransactionCheck").eq_ignore_ascii_case(b"true")
 }
 
 fn real_topic(half: &BrokerMessage) -> &[u8] {

@@ -7,163 +7,178 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use tokio::time::timeout;
 
-use super::{ANSWER_WITHIN, Origin, Requests, SEARCHED_WITHIN, number, reply, text};
+use super::{
+    LocalRequests, QUERY_TIMEOUT, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number,
+    reply_with_ext,
+};
 use crate::acl::Grant;
 use crate::admission::Admitted;
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::remoting::broker_message::BrokerMessage;
-use crate::remoting::code::request::{PULL_AT_ONCE, PULL_MESSAGE};
+use crate::remoting::code::request::{IMMEDIATE_PULL_FIELDS, PULL_MESSAGE};
 use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::stored;
-use crate::store::{Held, Life, LookupError, TimerId};
-use crate::timers::{State, Timer};
-use crate::upstream::broker_config::Signatures;
+use crate::store::{Held, HistoryRecord, LookupError, TimerId};
+use crate::timers::{Timer, TimerState};
+use crate::upstream::broker_config::BrokerAclMode;
 use crate::upstream::config_cache::ConfigState;
 
 /// How long the search of held messages may delay the broker's response.
-const WITHIN: Duration = Duration::from_millis(1_500);
+const HELD_SEARCH_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Limits on the held messages in one response. Brokers also return at most 64.
-const MOST: usize = 64;
-const BYTES: usize = 4 << 20;
+const MAX_RESULTS: usize = 64;
+const MAX_RESULT_BYTES: usize = 4 << 20;
 /// How many messages with the key are examined, including those held for other brokers.
-const LOOKED_AT: usize = 1_000;
+const MAX_EXAMINED_MESSAGES: usize = 1_000;
 /// The property that marks a result as not yet delivered.
 const HELD_UNTIL: &str = "HELD_UNTIL";
 
-impl Requests {
+impl LocalRequests {
     /// Looks up a message by id: in the store if it is held, or at its broker if it was delivered.
     pub(super) async fn view(
         &self,
         request: &Command,
-        origin: &Origin,
+        origin: &RequestOrigin,
         grant: Option<Grant>,
     ) -> Command {
-        let id = TimerId(number(request, "offset").unwrap_or_default() & !TIMER_BIT);
-        let nothing = |why: &str| request.reply(SYSTEM_ERROR, Some(why));
+        let id = TimerId(ext_number(request, "offset").unwrap_or_default() & !TIMER_BIT);
+        let error_response = |why: &str| request.reply(SYSTEM_ERROR, Some(why));
         let timer = match self.parts.timers.find_id(id).await {
             Ok(timer) => timer,
-            Err(err) => return nothing(&err.to_string()),
+            Err(err) => return error_response(&err.to_string()),
         };
         let body = match &timer.history {
-            Some(history) => self.delivered(history, grant).await,
-            None => self.encoded(&timer, origin).await.ok().flatten().map(Bytes::from),
+            Some(history) => self.fetch_delivered(history, grant).await,
+            None => self.encode_held(&timer, origin).await.ok().flatten().map(Bytes::from),
         };
         let at = timer.ended_at().unwrap_or_default();
         match (body, &timer.state) {
-            (Some(body), _) => Command { body, ..reply(request, SUCCESS, &[]) },
-            (None, State::Delivered) => nothing(&format!(
+            (Some(body), _) => Command { body, ..reply_with_ext(request, SUCCESS, &[]) },
+            (None, TimerState::Delivered) => error_response(&format!(
                 "the message was delivered at {at}, but the broker did not return it"
             )),
-            (None, State::Cancelled | State::MaybeDelivered) => {
-                nothing(&format!("the message was cancelled at {at}"))
+            (None, TimerState::Cancelled | TimerState::MaybeDelivered) => {
+                error_response(&format!("the message was cancelled at {at}"))
             }
-            (None, state) => {
-                nothing(state.explanation().as_deref().unwrap_or("cannot read the held message"))
-            }
+            (None, state) => error_response(
+                state.explanation().as_deref().unwrap_or("cannot read the held message"),
+            ),
         }
     }
 
     /// A held message in a broker's format.
-    async fn encoded(
+    async fn encode_held(
         &self,
         timer: &Timer,
-        origin: &Origin,
+        origin: &RequestOrigin,
     ) -> Result<Option<Vec<u8>>, LookupError> {
         if !timer.state.may_be_held() {
             return Ok(None);
         }
-        let (held, mut bytes) = (self.parts.store.whole(timer.local_id).await?, Vec::new());
-        Ok(held.and_then(|held| shown(&held, origin)?.write(&mut bytes)).map(|()| bytes))
+        let (held, mut bytes) =
+            (self.parts.store.find_with_body(timer.local_id).await?, Vec::new());
+        Ok(held
+            .and_then(|held| to_broker_message(&held, origin)?.write(&mut bytes))
+            .map(|()| bytes))
     }
 
     /// Pulls a delivered message from its broker, at the queue offset recorded in the history.
-    async fn delivered(&self, life: &Life, grant: Option<Grant>) -> Option<Bytes> {
-        let story = life.story.as_ref()?;
-        let (queue, offset) = (story.queue.to_string(), story.offset?.to_string());
+    async fn fetch_delivered(
+        &self,
+        history: &HistoryRecord,
+        grant: Option<Grant>,
+    ) -> Option<Bytes> {
+        let details = history.details.as_ref()?;
+        let (queue, offset) = (details.queue.to_string(), details.offset?.to_string());
         let text = |name| std::str::from_utf8(name).ok();
-        let place = [
-            ("topic", text(&story.topic)?),
+        let position = [
+            ("topic", text(&details.topic)?),
             ("queueId", &queue),
             ("queueOffset", &offset),
             ("maxMsgNums", "1"),
         ];
-        let pull = [&place[..], &PULL_AT_ONCE].concat();
+        let pull = [&position[..], &IMMEDIATE_PULL_FIELDS].concat();
         let pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
-        let broker = self.parts.cluster.master(text(&story.broker)?)?;
-        let found = self.ask(&broker, pull, grant, ANSWER_WITHIN).await?;
-        let size = usize::try_from(found.body.as_ref().try_get_i32().ok()?).ok()?;
-        (found.header.code == SUCCESS && size <= found.body.len()).then(|| found.body.slice(..size))
+        let broker = self.parts.cluster.master(text(&details.broker)?)?;
+        let response = self.call_broker(&broker, pull, grant, RESPONSE_TIMEOUT).await?;
+        let size = usize::try_from(response.body.as_ref().try_get_i32().ok()?).ok()?;
+        (response.header.code == SUCCESS && size <= response.body.len())
+            .then(|| response.body.slice(..size))
     }
 
     /// Looks up messages by key, and appends the held ones to the broker's results.
     pub(super) async fn query(
         &self,
         request: &Command,
-        origin: &Origin,
+        origin: &RequestOrigin,
         admitted: &Admitted,
     ) -> Command {
-        let held = timeout(WITHIN, self.held_messages(request, origin));
-        let found = self.ask(&origin.address, request.clone(), None, SEARCHED_WITHIN);
-        let (found, held) = tokio::join!(found, held);
+        let held = timeout(HELD_SEARCH_TIMEOUT, self.held_messages(request, origin));
+        let response = self.call_broker(&origin.address, request.clone(), None, QUERY_TIMEOUT);
+        let (response, held) = tokio::join!(response, held);
         let busy = |cause: &str| request.reply(SYSTEM_BUSY, Some(&format!("{cause}; retry later")));
         let held = held.ok().and_then(Result::ok);
         // Under ACL, only the broker's response shows that the client may read the topic.
-        let is_public = matches!(&admitted.config, ConfigState::Current(it) if it.signatures == Signatures::Unchecked);
-        let found = match found {
-            Some(found) => found,
+        let is_public = matches!(&admitted.config, ConfigState::Current(it) if it.acl == BrokerAclMode::Disabled);
+        let response = match response {
+            Some(response) => response,
             None if is_public && held.as_ref().is_some_and(|held| !held.is_empty()) => {
                 request.reply(QUERY_NOT_FOUND, None)
             }
             None => return busy("the broker did not respond"),
         };
-        if held.is_none() && found.header.code == QUERY_NOT_FOUND {
+        if held.is_none() && response.header.code == QUERY_NOT_FOUND {
             return busy("held messages cannot be searched at the moment");
         }
         let held = held.unwrap_or_default();
-        let takes_more = matches!(found.header.code, SUCCESS | QUERY_NOT_FOUND);
-        if held.is_empty() || found.body.len() > BYTES || !takes_more {
-            return found;
+        let can_append = matches!(response.header.code, SUCCESS | QUERY_NOT_FOUND);
+        if held.is_empty() || response.body.len() > MAX_RESULT_BYTES || !can_append {
+            return response;
         }
-        if found.header.code == SUCCESS {
-            return Command { body: [found.body, held.into()].concat().into(), ..found };
+        if response.header.code == SUCCESS {
+            return Command { body: [response.body, held.into()].concat().into(), ..response };
         }
         let now = self.now_ms().to_string();
         let ext = [("indexLastUpdateTimestamp", &*now), ("indexLastUpdatePhyoffset", "0")];
-        Command { body: held.into(), ..reply(request, SUCCESS, &ext) }
+        Command { body: held.into(), ..reply_with_ext(request, SUCCESS, &ext) }
     }
 
     /// The messages with the key that are held for this broker, encoded and concatenated.
     async fn held_messages(
         &self,
         request: &Command,
-        origin: &Origin,
+        origin: &RequestOrigin,
     ) -> Result<Vec<u8>, LookupError> {
-        let (topic, key) = (text(request, "topic"), text(request, "key"));
-        let is_unique = text(request, "_UNIQUE_KEY_QUERY") == b"true";
-        let time = |key, none| {
-            let text = std::str::from_utf8(text(request, key)).ok();
-            text.and_then(|text| text.parse::<EpochMs>().ok()).unwrap_or(none)
+        let (topic, key) = (ext_bytes(request, "topic"), ext_bytes(request, "key"));
+        let is_unique = ext_bytes(request, "_UNIQUE_KEY_QUERY") == b"true";
+        let time = |key, default| {
+            let text = std::str::from_utf8(ext_bytes(request, key)).ok();
+            text.and_then(|text| text.parse::<EpochMs>().ok()).unwrap_or(default)
         };
         let accepted = time("beginTimestamp", 0)..=time("endTimestamp", EpochMs::MAX);
-        let most = number(request, "maxNum").map_or(MOST, |most| MOST.min(most as usize));
-        let mut records = self.parts.store.lookup_key(Some(topic), key, LOOKED_AT).await?;
-        records.retain(|found| {
-            let hold = &found.held.hold;
+        let limit = ext_number(request, "maxNum")
+            .map_or(MAX_RESULTS, |limit| MAX_RESULTS.min(limit as usize));
+        let mut records =
+            self.parts.store.lookup_key(Some(topic), key, MAX_EXAMINED_MESSAGES).await?;
+        records.retain(|record| {
+            let hold = &record.held.hold;
             hold.lane.broker == origin.admission.broker.name
                 && accepted.contains(&hold.accepted_ms)
                 && (hold.unique_key == key) == is_unique
         });
         let (mut timers, mut body) = (Timer::join(records, Vec::new()), Vec::new());
         self.parts.timers.inspect(&mut timers).await;
-        for timer in timers.iter().filter(|it| it.state.may_be_held()).take(most) {
+        for timer in timers.iter().filter(|it| it.state.may_be_held()).take(limit) {
             // Skip messages that would exceed the size limit.
-            let fitting =
-                self.encoded(timer, origin).await?.filter(|one| body.len() + one.len() <= BYTES);
+            let fitting = self
+                .encode_held(timer, origin)
+                .await?
+                .filter(|one| body.len() + one.len() <= MAX_RESULT_BYTES);
             body.extend(fitting.unwrap_or_default());
         }
         Ok(body)
@@ -171,7 +186,7 @@ impl Requests {
 }
 
 /// Converts a held message to the form in which a broker returns stored messages.
-fn shown(held: &Held, origin: &Origin) -> Option<BrokerMessage> {
+fn to_broker_message(held: &Held, origin: &RequestOrigin) -> Option<BrokerMessage> {
     let header = stored::decode(&held.hold.header).ok()?;
     let send = Send::of(&header)?;
     let number =
@@ -180,7 +195,8 @@ fn shown(held: &Held, origin: &Origin) -> Option<BrokerMessage> {
         |field| number(field).and_then(|number| i32::try_from(number).ok()).unwrap_or_default();
     let due_ms = held.hold.due_ms;
     let (until, due) = (stamp(due_ms), due_ms.to_string());
-    let properties = send.properties().with(&[(HELD_UNTIL, &until), (name::DUE_TIMESTAMP, &due)]);
+    let properties =
+        send.properties().with_entries(&[(HELD_UNTIL, &until), (name::DUE_TIMESTAMP, &due)]);
     Some(BrokerMessage {
         queue: held.hold.lane.queue.max(0),
         flag: int(SendField::Flag),
@@ -188,14 +204,14 @@ fn shown(held: &Held, origin: &Origin) -> Option<BrokerMessage> {
         log_offset: (held.public_id().0 | TIMER_BIT).cast_signed(),
         sys_flag: int(SendField::SysFlag),
         born_ms: number(SendField::BornTimestamp).unwrap_or(held.hold.accepted_ms),
-        born_at: held
+        born_host: held
             .hold
             .client
             .parse()
             .unwrap_or(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0)),
         stored_ms: held.hold.accepted_ms,
-        stored_at: origin.door(),
-        reconsumed: 0,
+        store_host: origin.store_host(),
+        reconsume_times: 0,
         topic: held.hold.lane.topic.clone(),
         properties: properties.into(),
         body: held.hold.body.clone(),

@@ -3,12 +3,12 @@
 
 use hyper::Method;
 
-use super::{Origin, Requests, reply, text};
+use super::{LocalRequests, RequestOrigin, ext_bytes, reply_with_ext};
 use crate::admission::Rejection;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
 use crate::api::client::Request;
 use crate::api::path;
-use crate::intercept::hold::Pending;
+use crate::intercept::hold::PendingResponse;
 use crate::metrics::why;
 use crate::remoting::code::response::{ILLEGAL_OPERATION, SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
@@ -18,19 +18,23 @@ use crate::remoting::send::{Send, is_send};
 use crate::store::{LookupError, TimerId};
 use crate::timers::TimerError;
 
-impl Requests {
+impl LocalRequests {
     /// Executes a recall or a cancelling send. `None`: it needs no response.
-    pub(crate) async fn cancel(&self, request: &Command, origin: &Origin) -> Option<Command> {
+    pub(crate) async fn cancel(
+        &self,
+        request: &Command,
+        origin: &RequestOrigin,
+    ) -> Option<Command> {
         let result = match target_of(request) {
             Ok(recall) => self.recall(&recall).await.map(|()| recall.key),
             Err(cause) => Err(illegal(cause)),
         };
-        let send = is_send(request).then(|| Pending::of(request, origin.host, origin.port));
+        let send = is_send(request).then(|| PendingResponse::of(request, origin.host, origin.port));
         match (result, send) {
             // Clients expect a message id, although nothing is stored.
             (Ok(_), Some(send)) => send.answer(Ok(TimerId(0))),
-            (Ok(key), None) => Some(reply(request, SUCCESS, &[("msgId", &key)])),
-            (Err(err), Some(send)) => send.refused(err.code, &err.remark),
+            (Ok(key), None) => Some(reply_with_ext(request, SUCCESS, &[("msgId", &key)])),
+            (Err(err), Some(send)) => send.error_response(err.code, &err.remark),
             (Err(err), None) => Some(request.reply(err.code, Some(&err.remark))),
         }
     }
@@ -51,18 +55,19 @@ impl Requests {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
         let request = Request::new(Method::POST, path::RECALL).json(recall);
         let local = || async { Ok(self.parts.timers.recall(recall).await?) };
-        let mut all = self
+        let mut merged = self
             .parts
             .peers
             .fan_out()
             .change(&request, local)
             .await
             .map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
-        all.body.results.finish();
+        merged.body.results.finish();
         let Recalled { outcome, why, .. } =
-            Recalled::new(all.body.results, all.body.outcome.min(RecallOutcome::Mismatch));
-        let unanswered = all.unanswered.iter().map(|peer| format!("proxy {peer} does not respond"));
-        let missing = unanswered.chain(all.problems).collect::<Vec<_>>().join("; ");
+            Recalled::new(merged.body.results, merged.body.outcome.min(RecallOutcome::Mismatch));
+        let unanswered =
+            merged.unanswered.iter().map(|peer| format!("proxy {peer} does not respond"));
+        let missing = unanswered.chain(merged.problems).collect::<Vec<_>>().join("; ");
         Err(match outcome {
             RecallOutcome::Late => illegal(why.unwrap_or_default()),
             RecallOutcome::Undecided => undecided(why.unwrap_or_default()),
@@ -88,14 +93,14 @@ fn illegal(remark: impl Into<String>) -> Rejection {
 
 /// Parses the target of a recall or a cancelling send.
 fn target_of(request: &Command) -> Result<Recall, String> {
-    if let Some(named) = names_others(request) {
-        return Ok(named);
+    if let Some(recall) = cancel_target(request) {
+        return Ok(recall);
     }
     let handle =
-        std::str::from_utf8(text(request, "recallHandle")).ok().and_then(RecallHandle::decode);
+        std::str::from_utf8(ext_bytes(request, "recallHandle")).ok().and_then(RecallHandle::decode);
     let handle = handle.ok_or("recallHandle: corrupt, or not the handle of a delayed message")?;
     // Authorization has checked the request's topic, not the handle's.
-    let topic = String::from_utf8_lossy(text(request, "topic"));
+    let topic = String::from_utf8_lossy(ext_bytes(request, "topic"));
     if topic != handle.topic {
         return Err(format!("recallHandle: issued for topic {:?}, not {topic:?}", handle.topic));
     }
@@ -108,14 +113,14 @@ fn target_of(request: &Command) -> Result<Recall, String> {
 }
 
 /// The target of a send with `TIMER_DEL_UNIQKEY`. Such a send is not delivered itself.
-pub(crate) fn names_others(send: &Command) -> Option<Recall> {
+pub(crate) fn cancel_target(send: &Command) -> Option<Recall> {
     let view = Send::of(&send.header).filter(|view| !view.is_batch())?;
     let properties = view.properties();
-    let named = properties.get(name::TIMER_DEL_UNIQKEY)?;
+    let target = properties.get(name::TIMER_DEL_UNIQKEY)?;
     let topic = view.topic();
     // Since 5.3.2, the key is prefixed with `topic+`.
-    let with_topic = named.strip_prefix(topic).and_then(|rest| rest.strip_prefix(b"+"));
-    let key = with_topic.unwrap_or(named);
+    let with_topic = target.strip_prefix(topic).and_then(|rest| rest.strip_prefix(b"+"));
+    let key = with_topic.unwrap_or(target);
     // Brokers only match messages with this due time.
     let due = properties.get(name::TIMER_DELIVER_MS).and_then(|due| std::str::from_utf8(due).ok());
     Some(Recall {
@@ -133,15 +138,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_names_others_with_or_without_its_topic() {
+    fn parses_cancel_key_with_or_without_topic_prefix() {
         for (value, key) in [("A1", "A1"), ("Orders+A1", "A1"), ("Other+A1", "Other+A1")] {
             let properties = format!("TIMER_DELIVER_MS\u{1}5\u{2}TIMER_DEL_UNIQKEY\u{1}{value}");
             let send = Command::request(310, &[("b", "Orders"), ("i", &properties)], Bytes::new());
             let (topic, key) = ("Orders".into(), key.into());
-            let named = Recall { topic, key, due_ms: Some(5), broker: None };
-            assert_eq!(names_others(&send), Some(named));
+            let expected = Recall { topic, key, due_ms: Some(5), broker: None };
+            assert_eq!(cancel_target(&send), Some(expected));
         }
         let send = Command::request(310, &[("b", "Orders"), ("i", "DELAY\u{1}3")], Bytes::new());
-        assert_eq!(names_others(&send), None);
+        assert_eq!(cancel_target(&send), None);
     }
 }

@@ -22,13 +22,13 @@ pub(crate) struct ConnectionToken(Arc<()>);
 pub(crate) struct KeyHash(u64);
 
 #[derive(Default)]
-pub(crate) struct PlainHalves {
+pub(crate) struct RelayedHalfCache {
     /// The current generation, then the previous one.
     generations: Mutex<[HashMap<u64, Weak<()>>; 2]>,
     hasher: RandomState,
 }
 
-impl PlainHalves {
+impl RelayedHalfCache {
     pub(crate) fn hash(&self, unique_key: &[u8]) -> KeyHash {
         KeyHash(self.hasher.hash_one(unique_key))
     }
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_hit_needs_the_same_broker_offset_key_and_an_open_connection() {
-        let (cache, token) = (PlainHalves::default(), ConnectionToken::default());
+        let (cache, token) = (RelayedHalfCache::default(), ConnectionToken::default());
         let last = 2 * GENERATION_SIZE as u64;
         (0..=last).for_each(|offset| cache.insert("a", offset, cache.hash(b"K"), &token));
         assert!(!cache.take("a", 0, b"K"), "evicted");

@@ -15,40 +15,40 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::clock::Clock;
 use crate::metrics::Metrics;
-use crate::store::corruption::Damage;
+use crate::store::corruption::Corruption;
 use crate::store::encoding::u32_at;
 use crate::store::far::{Checkpoint, SlotFile};
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::Codec;
+use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::scan;
 use crate::store::log::segment::{HEADER_LEN, Segment};
-use crate::store::log::segment_index::Contents;
+use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
 
 /// Size of each read, unless a record is larger.
-const BLOCK: usize = 256 << 10;
+const READ_BLOCK_BYTES: usize = 256 << 10;
 /// Idle time between the end of one pass and the start of the next.
-const REST: Duration = Duration::from_secs(3_600);
+const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Limit on the corrupt locations that are remembered to avoid reporting them twice.
-const TOLD: usize = 10_000;
+const MAX_REPORTED_LOCATIONS: usize = 10_000;
 
 /// Shutdown signal for the scrub thread.
 #[derive(Debug, Default)]
-pub(crate) struct Stop {
+pub(crate) struct ScrubStop {
     stopped: Mutex<bool>,
-    bell: Condvar,
+    condvar: Condvar,
 }
 
-impl Stop {
+impl ScrubStop {
     pub(crate) fn stop(&self) {
         *self.stopped.lock() = true;
-        self.bell.notify_all();
+        self.condvar.notify_all();
     }
 
     /// Sleeps for `time`, or returns `Err` as soon as shutdown is requested.
-    fn rest(&self, time: Duration) -> Result<(), Stopped> {
+    fn sleep(&self, time: Duration) -> Result<(), Stopped> {
         let mut stopped = self.stopped.lock();
-        self.bell.wait_while_for(&mut stopped, |stopped| !*stopped, time);
+        self.condvar.wait_while_for(&mut stopped, |stopped| !*stopped, time);
         if *stopped { Err(Stopped) } else { Ok(()) }
     }
 }
@@ -66,10 +66,10 @@ pub(crate) struct Scrubber {
     pub(crate) metrics: Metrics,
     /// Read rate limit in bytes per second.
     pub(crate) rate: u64,
-    pub(crate) stop: Arc<Stop>,
-    pub(crate) told: HashSet<(PathBuf, u64)>,
+    pub(crate) stop: Arc<ScrubStop>,
+    pub(crate) reported: HashSet<(PathBuf, u64)>,
     /// Bytes read since the last sleep.
-    pub(crate) owed: Cell<u64>,
+    pub(crate) unthrottled_bytes: Cell<u64>,
 }
 
 // === impl Scrubber ===
@@ -77,7 +77,7 @@ pub(crate) struct Scrubber {
 impl Scrubber {
     /// Repeats passes until shutdown.
     pub(crate) fn run(mut self) {
-        while self.pass().and_then(|()| self.stop.rest(REST)).is_ok() {}
+        while self.pass().and_then(|()| self.stop.sleep(PASS_INTERVAL)).is_ok() {}
     }
 
     fn pass(&mut self) -> Result<(), Stopped> {
@@ -86,24 +86,24 @@ impl Scrubber {
         numbers.pop();
         for seq in numbers {
             let Some(segment) = self.segments.get(seq) else { continue };
-            let found = self.segment(&segment)?;
-            self.tell(&segment.path, found);
+            let found = self.verify_segment(&segment)?;
+            self.report(&segment.path, found);
         }
         // Corrupt checkpoints are reported by recovery.
         let checkpoint = Checkpoint::read(&self.far_dir, &self.format, &mut |_, _| {});
         for state in checkpoint.ok().flatten().unwrap_or_default().files {
             // The file may have been removed since the checkpoint.
             let Ok(file) = SlotFile::open_to_read(&self.far_dir, state.number) else { continue };
-            let codec = Codec::new(self.format.store_id);
+            let codec = RecordCodec::new(self.format.store_id);
             let mut found = Vec::new();
-            let mut at = state.split;
-            while at < state.len {
-                let (end, bad) = file.check_block(at, state.len, &codec);
-                found.extend(bad);
-                self.pace(end - at)?;
-                at = end;
+            let mut offset = state.split;
+            while offset < state.len {
+                let (end, corruptions) = file.check_block(offset, state.len, &codec);
+                found.extend(corruptions);
+                self.throttle(end - offset)?;
+                offset = end;
             }
-            self.tell(&file.path, found);
+            self.report(&file.path, found);
         }
         let now_s = self.clock.wall_ms() / 1_000;
         self.metrics.store_scrubbed_at.set(now_s);
@@ -111,89 +111,92 @@ impl Scrubber {
     }
 
     /// Verifies a sealed segment record by record. Falls back to a full scan on any error.
-    fn segment(&self, segment: &Segment) -> Result<Vec<Damage>, Stopped> {
-        let codec = Codec::new(self.format.store_id);
+    fn verify_segment(&self, segment: &Segment) -> Result<Vec<Corruption>, Stopped> {
+        let codec = RecordCodec::new(self.format.store_id);
         let len = self.format.segment_bytes;
-        let mut window = Window { segment, len, start: 0, bytes: Vec::new() };
-        let mut at = HEADER_LEN;
-        while at < len {
-            let Ok(bytes) = window.at(at, 16) else { return self.whole(segment) };
+        let mut window = ReadWindow { segment, len, start: 0, bytes: Vec::new() };
+        let mut offset = HEADER_LEN;
+        while offset < len {
+            let Ok(bytes) = window.read_at(offset, 16) else { return self.scan_segment(segment) };
             let record_len = u32_at(bytes, 0).unwrap_or_default() as usize;
             if record_len == 0 {
                 break;
             }
-            let lsn = self.format.lsn(segment.seq, at);
-            match window.at(at, record_len) {
-                Ok(record) if codec.check(record, lsn).is_ok() => at += record_len as u64,
-                _ => return self.whole(segment),
+            let lsn = self.format.lsn(segment.seq, offset);
+            match window.read_at(offset, record_len) {
+                Ok(record) if codec.check(record, lsn).is_ok() => offset += record_len as u64,
+                _ => return self.scan_segment(segment),
             }
-            self.pace(record_len as u64)?;
+            self.throttle(record_len as u64)?;
         }
         // A recycled segment has stale data after its last record, so check the end by the index.
         let log_dir = segment.path.parent().unwrap_or(Path::new("."));
-        let index = Contents::read(log_dir, segment.seq, &self.format);
-        if index.is_some_and(|index| index.end == at) {
+        let index = SegmentContents::read(log_dir, segment.seq, &self.format);
+        if index.is_some_and(|index| index.end == offset) {
             Ok(Vec::new())
         } else {
-            self.whole(segment)
+            self.scan_segment(segment)
         }
     }
 
     /// Reads the whole segment into memory and returns all corrupt ranges.
-    fn whole(&self, segment: &Segment) -> Result<Vec<Damage>, Stopped> {
-        self.pace(self.format.segment_bytes)?;
+    fn scan_segment(&self, segment: &Segment) -> Result<Vec<Corruption>, Stopped> {
+        self.throttle(self.format.segment_bytes)?;
         let mut bytes = vec![0; usize::try_from(self.format.segment_bytes).unwrap_or_default()];
         if let Err(err) = segment.read_at(&mut bytes, 0) {
             tracing::error!(file = %segment.path.display(), %err, "scrub cannot read a segment");
             let why = "I/O error while reading the segment";
-            return Ok(vec![Damage { offset: 0, len: self.format.segment_bytes, why }]);
+            return Ok(vec![Corruption { offset: 0, len: self.format.segment_bytes, reason: why }]);
         }
-        let codec = Codec::new(self.format.store_id);
+        let codec = RecordCodec::new(self.format.store_id);
         let mut found = scan(&Bytes::from(bytes), segment.seq, &self.format, &codec);
-        found.nothing_is_torn();
-        Ok(found.damaged)
+        found.treat_as_sealed();
+        Ok(found.corruptions)
     }
 
     /// Accounts for `bytes` read and sleeps as needed to respect the rate limit.
-    fn pace(&self, bytes: u64) -> Result<(), Stopped> {
+    fn throttle(&self, bytes: u64) -> Result<(), Stopped> {
         self.metrics.store_scrubbed_bytes.inc_by(bytes);
-        let owed = self.owed.get() + bytes;
+        let unthrottled = self.unthrottled_bytes.get() + bytes;
         // Each sleep overshoots by about 60 us, so sleep once per block, not per record.
-        let (rest, owed) = if owed < BLOCK as u64 { (0, owed) } else { (owed, 0) };
-        self.owed.set(owed);
-        self.stop.rest(Duration::from_secs_f64(rest as f64 / self.rate as f64))
+        let (sleep_bytes, unthrottled) =
+            if unthrottled < READ_BLOCK_BYTES as u64 { (0, unthrottled) } else { (unthrottled, 0) };
+        self.unthrottled_bytes.set(unthrottled);
+        self.stop.sleep(Duration::from_secs_f64(sleep_bytes as f64 / self.rate as f64))
     }
 
-    fn tell(&mut self, path: &Path, found: Vec<Damage>) {
-        for bad in found {
-            if self.told.len() < TOLD && self.told.insert((path.to_path_buf(), bad.offset)) {
+    fn report(&mut self, path: &Path, found: Vec<Corruption>) {
+        for corruption in found {
+            if self.reported.len() < MAX_REPORTED_LOCATIONS
+                && self.reported.insert((path.to_path_buf(), corruption.offset))
+            {
                 self.metrics.store_damaged.inc();
-                bad.log(path, "found by the background scrub");
+                corruption.log(path, "found by the background scrub");
             }
         }
     }
 }
 
 /// A read buffer over part of a segment.
-struct Window<'a> {
+struct ReadWindow<'a> {
     segment: &'a Segment,
     len: u64,
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl Window<'_> {
+impl ReadWindow<'_> {
     /// Returns `count` bytes at `offset`, or fewer at the end of the segment.
-    fn at(&mut self, at: u64, count: usize) -> io::Result<&[u8]> {
-        let count = count.min(usize::try_from(self.len - at).unwrap_or(usize::MAX));
+    fn read_at(&mut self, offset: u64, count: usize) -> io::Result<&[u8]> {
+        let count = count.min(usize::try_from(self.len - offset).unwrap_or(usize::MAX));
         let have = self.start..self.start + self.bytes.len() as u64;
-        if !have.contains(&at) || at + count as u64 > have.end {
-            let take = (self.len - at).min(count.max(BLOCK) as u64);
+        if !have.contains(&offset) || offset + count as u64 > have.end {
+            let take = (self.len - offset).min(count.max(READ_BLOCK_BYTES) as u64);
             self.bytes.resize(usize::try_from(take).unwrap_or_default(), 0);
-            self.start = at;
-            self.segment.read_at(&mut self.bytes, at)?;
+            self.start = offset;
+            self.segment.read_at(&mut self.bytes, offset)?;
         }
-        let from = usize::try_from(at - self.start).unwrap_or(usize::MAX);
+        let from = usize::try_from(offset - self.start).unwrap_or(usize::MAX);
         Ok(self.bytes.get(from..from + count).unwrap_or_default())
     }
 }

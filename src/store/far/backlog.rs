@@ -4,101 +4,105 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Parts;
+use super::FarContext;
 use crate::metrics::Metrics;
-use crate::store::counts::Counts;
+use crate::store::counts::PendingCounts;
 use crate::store::message::{LaneKey, Place};
-use crate::store::near::lane_ids::Lanes;
+use crate::store::near::lane_ids::LaneIds;
 use crate::store::near::order_gate::Notice;
-use crate::store::queues::to_wheel::Timer;
+use crate::store::queues::to_wheel::WheelHandle;
 
 /// Maximum number of messages loaded per lane while memory is low.
-const FEW: u64 = 256;
+const LOW_MEMORY_LANE_LIMIT: u64 = 256;
 
 /// The lanes that have overdue messages waiting on disk.
-pub(super) struct Backlog {
-    lanes: Arc<Lanes>,
-    counts: Arc<Counts>,
-    timer: Arc<Timer>,
+pub(super) struct DiskBacklog {
+    lanes: Arc<LaneIds>,
+    counts: Arc<PendingCounts>,
+    timer: Arc<WheelHandle>,
     metrics: Metrics,
     /// The first message on disk of each such lane.
-    from: HashMap<LaneKey, Place>,
+    stops: HashMap<LaneKey, Place>,
 }
 
 // === impl DiskBacklog ===
 
-impl Backlog {
-    pub(super) fn new(parts: &Parts) -> Self {
+impl DiskBacklog {
+    pub(super) fn new(ctx: &FarContext) -> Self {
         Self {
-            lanes: Arc::clone(&parts.lanes),
-            counts: Arc::clone(&parts.counts),
-            timer: Arc::clone(&parts.timer),
-            metrics: parts.metrics.clone(),
-            from: HashMap::new(),
+            lanes: Arc::clone(&ctx.lanes),
+            counts: Arc::clone(&ctx.counts),
+            timer: Arc::clone(&ctx.timer),
+            metrics: ctx.metrics.clone(),
+            stops: HashMap::new(),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.from.is_empty()
+        self.stops.is_empty()
     }
 
     pub(super) fn contains(&self, lane: &LaneKey) -> bool {
-        self.from.contains_key(lane)
+        self.stops.contains_key(lane)
     }
 
     /// Returns how many more messages may be loaded for an overdue lane.
-    pub(super) fn room(&self, lane: &LaneKey) -> u64 {
-        self.room_of_each().saturating_sub(self.lanes.fed(lane))
+    pub(super) fn lane_capacity(&self, lane: &LaneKey) -> u64 {
+        self.lane_limit().saturating_sub(self.lanes.loaded(lane))
     }
 
     /// Returns how many messages each overdue lane may have in memory: an equal share of a quarter
     /// of the budget.
     pub(super) fn share(&self) -> u64 {
-        let lanes = (self.lanes.len() + self.from.len()).max(1) as u64;
+        let lanes = (self.lanes.len() + self.stops.len()).max(1) as u64;
         (self.counts.limit / 4 / lanes).max(1)
     }
 
-    fn room_of_each(&self) -> u64 {
-        if self.counts.is_tight() { self.share().min(FEW) } else { self.share() }
+    fn lane_limit(&self) -> u64 {
+        if self.counts.is_memory_low() {
+            self.share().min(LOW_MEMORY_LANE_LIMIT)
+        } else {
+            self.share()
+        }
     }
 
     /// Records that the lane's messages from `key` onward wait on disk.
-    pub(super) fn hold_back(&mut self, lane: &LaneKey, place: Place) {
-        match self.from.get_mut(lane) {
-            Some(from) if *from <= place => return,
-            Some(from) => *from = place,
-            None => drop(self.from.insert(lane.clone(), place)),
+    pub(super) fn lower_stop(&mut self, lane: &LaneKey, key: Place) {
+        match self.stops.get_mut(lane) {
+            Some(stop) if *stop <= key => return,
+            Some(stop) => *stop = key,
+            None => drop(self.stops.insert(lane.clone(), key)),
         }
-        self.tell(lane);
+        self.publish_stop(lane);
     }
 
     /// Records that the lane's messages before `key` have been loaded.
-    pub(super) fn put_off(&mut self, lane: &LaneKey, place: Place) {
-        self.from.insert(lane.clone(), place);
-        self.tell(lane);
+    pub(super) fn advance_stop(&mut self, lane: &LaneKey, key: Place) {
+        self.stops.insert(lane.clone(), key);
+        self.publish_stop(lane);
     }
 
     /// Records that the lane has no more messages waiting on disk.
-    pub(super) fn release(&mut self, lane: &LaneKey) {
-        self.from.remove(lane);
-        self.tell(lane);
+    pub(super) fn clear_stop(&mut self, lane: &LaneKey) {
+        self.stops.remove(lane);
+        self.publish_stop(lane);
     }
 
     /// Publishes the lane's stop: the first message that waits on disk, if any.
-    pub(super) fn tell(&self, lane: &LaneKey) {
-        self.metrics.store_backlog_lanes.set(self.from.len() as i64);
-        self.timer.tell(Notice::Stop(lane.clone(), self.from.get(lane).copied()));
+    pub(super) fn publish_stop(&self, lane: &LaneKey) {
+        self.metrics.store_backlog_lanes.set(self.stops.len() as i64);
+        self.timer.notify(Notice::Stop(lane.clone(), self.stops.get(lane).copied()));
     }
 
     /// Returns the lanes that have drained to half of their limit, and their earliest message on
     /// disk.
-    pub(super) fn with_room(&self) -> (Vec<LaneKey>, Option<Place>) {
-        let room = self.room_of_each();
-        let ready = self.from.iter().filter(|(lane, _)| self.lanes.fed(lane) <= room / 2);
+    pub(super) fn lanes_to_refill(&self) -> (Vec<LaneKey>, Option<Place>) {
+        let limit = self.lane_limit();
+        let ready = self.stops.iter().filter(|(lane, _)| self.lanes.loaded(lane) <= limit / 2);
         let (mut lanes, mut first) = (Vec::new(), None);
-        for (lane, place) in ready {
+        for (lane, key) in ready {
             lanes.push(lane.clone());
-            first = Some(first.map_or(*place, |first: Place| first.min(*place)));
+            first = Some(first.map_or(*key, |first: Place| first.min(*key)));
         }
         (lanes, first)
     }

@@ -2,22 +2,22 @@
 
 /// A set of ordinals, one bit each. Setting and clearing are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Bits {
+pub(super) struct BitSet {
     words: Vec<u64>,
     count: u64,
 }
 
 // === impl BitSet ===
 
-impl Bits {
+impl BitSet {
     /// Creates a set with `len` cleared bits.
-    pub(super) fn none_of(len: u64) -> Self {
-        Self::from_words(vec![0; words_of(len)])
+    pub(super) fn new(len: u64) -> Self {
+        Self::from_words(vec![0; word_count(len)])
     }
 
     /// Creates a set that contains `0..len`.
-    pub(super) fn all_of(len: u64) -> Self {
-        let mut all = Self::none_of(len);
+    pub(super) fn full(len: u64) -> Self {
+        let mut all = Self::new(len);
         for ordinal in 0..len {
             all.set(ordinal);
         }
@@ -48,27 +48,27 @@ impl Bits {
 
     /// Returns `true` if the ordinal was present.
     pub(super) fn clear(&mut self, ordinal: u64) -> bool {
-        let there = self.contains(ordinal);
-        if there && let Some(word) = self.words.get_mut((ordinal / 64) as usize) {
+        let present = self.contains(ordinal);
+        if present && let Some(word) = self.words.get_mut((ordinal / 64) as usize) {
             *word &= !(1 << (ordinal % 64));
             self.count -= 1;
         }
-        there
+        present
     }
 
     pub(super) fn contains(&self, ordinal: u64) -> bool {
         self.words.get((ordinal / 64) as usize).is_some_and(|word| word >> (ordinal % 64) & 1 == 1)
     }
 
-    pub(super) fn join(&mut self, other: &Self) {
-        self.words.iter_mut().zip(&other.words).for_each(|(mine, its)| *mine |= its);
+    pub(super) fn union_with(&mut self, other: &Self) {
+        self.words.iter_mut().zip(&other.words).for_each(|(mine, theirs)| *mine |= theirs);
         *self = Self::from_words(std::mem::take(&mut self.words));
     }
 
     /// Returns the size of the union with `other`.
-    pub(super) fn count_with(&self, other: &Self) -> u64 {
+    pub(super) fn union_count(&self, other: &Self) -> u64 {
         let both = self.words.iter().zip(&other.words);
-        both.map(|(mine, its)| u64::from((mine | its).count_ones())).sum()
+        both.map(|(mine, theirs)| u64::from((mine | theirs).count_ones())).sum()
     }
 
     /// Returns the number of set bits.
@@ -78,7 +78,7 @@ impl Bits {
 }
 
 /// Returns the number of words needed for `len` bits.
-pub(super) fn words_of(len: u64) -> usize {
+pub(super) fn word_count(len: u64) -> usize {
     usize::try_from(len.div_ceil(64)).unwrap_or(usize::MAX)
 }
 
@@ -93,7 +93,7 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_set(len in 0u64..300, steps in prop::collection::vec((0u64..300, any::<bool>()), 0..200)) {
-            let mut bits = Bits::none_of(len);
+            let mut bits = BitSet::new(len);
             let mut model = BTreeSet::new();
             for (ordinal, set) in steps {
                 if ordinal >= len {
@@ -107,7 +107,7 @@ mod tests {
                 prop_assert_eq!(bits.count(), model.len() as u64);
             }
             prop_assert!((0..len).filter(|o| bits.contains(*o)).eq(model.iter().copied()));
-            prop_assert_eq!(Bits::all_of(len).count(), len);
+            prop_assert_eq!(BitSet::full(len).count(), len);
             prop_assert!(!bits.contains(1 << 40));
         }
     }

@@ -19,14 +19,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::disk::Disk;
-use crate::store::encoding::{FileKind, Put, i64_at, u32_at, u32_of, u64_at, unseal};
+use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::{Level, Slot};
 use crate::store::log::lock_and_format::Format;
 use crate::store::message::Lsn;
 
 const KIND: FileKind = FileKind { magic: b"RMQTCKPT", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 64;
-const FILE_LEN: usize = 48;
+const FILE_ENTRY_LEN: usize = 48;
 
 /// The checkpointed state of one slot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(in super::super) struct FileState {
     /// Data before this offset has been copied to hour files and is obsolete.
     pub(in super::super) split: u64,
     /// Whether the index has been written and appends have ended.
-    pub(in super::super) closed: bool,
+    pub(in super::super) sealed: bool,
 }
 
 /// The committed state of the far levels.
@@ -54,9 +54,9 @@ pub(in super::super) struct Checkpoint {
     pub(in super::super) next_number: u32,
     pub(in super::super) files: Vec<FileState>,
     /// Before this LSN, pending near messages have been copied to slot files too.
-    pub(in super::super) moved: Lsn,
+    pub(in super::super) compacted_before: Lsn,
     /// Exceptions to both positions: messages that remain only in the timerlog. Sorted.
-    pub(in super::super) kept: Vec<Lsn>,
+    pub(in super::super) retained: Vec<Lsn>,
 }
 
 /// Returns which of the two checkpoint files stores `generation`.
@@ -66,9 +66,13 @@ fn path_of(far_dir: &Path, generation: u64) -> PathBuf {
 
 impl Checkpoint {
     /// Whether the slot files contain the message at `lsn`, which was accepted at `level`.
-    pub(in super::super) fn has(&self, lsn: Lsn, level: Level) -> bool {
-        let before = if level == Level::Near { self.moved } else { self.moved.max(self.position) };
-        lsn < before && self.kept.binary_search(&lsn).is_err()
+    pub(in super::super) fn covers(&self, lsn: Lsn, level: Level) -> bool {
+        let before = if level == Level::Near {
+            self.compacted_before
+        } else {
+            self.compacted_before.max(self.position)
+        };
+        lsn < before && self.retained.binary_search(&lsn).is_err()
     }
 
     /// Returns the number of messages in all files.
@@ -76,15 +80,15 @@ impl Checkpoint {
         self.files.iter().map(|state| state.messages).sum()
     }
 
-    fn names(&self, file: &str) -> bool {
+    fn references(&self, file: &str) -> bool {
         let parts = file.split_once('.');
         let number = parts.and_then(|(number, _)| number.parse::<u32>().ok());
         let kind = parts.map_or("", |(_, kind)| kind);
         let state = self.files.iter().find(|state| Some(state.number) == number);
         state.is_some_and(|state| match kind {
             "slot" => true,
-            "idx" | "done" => state.closed,
-            "ends" => !state.closed,
+            "idx" | "done" => state.sealed,
+            "ends" => !state.sealed,
             _ => false,
         })
     }
@@ -98,7 +102,7 @@ impl Checkpoint {
     pub(in super::super) fn read(
         far_dir: &Path,
         format: &Format,
-        bad: &mut dyn FnMut(&Path, &str),
+        on_corruption: &mut dyn FnMut(&Path, &str),
     ) -> io::Result<Option<Self>> {
         let mut newest: Option<Self> = None;
         for path in Self::paths(far_dir) {
@@ -112,7 +116,7 @@ impl Checkpoint {
                     let newer = newest.as_ref().is_none_or(|n| n.generation < found.generation);
                     newest = if newer { Some(found) } else { newest };
                 }
-                None => bad(&path, "checkpoint is corrupt or belongs to another store"),
+                None => on_corruption(&path, "checkpoint is corrupt or belongs to another store"),
             }
         }
         Ok(newest)
@@ -124,43 +128,50 @@ impl Checkpoint {
     }
 
     fn encode(&self, format: &Format) -> Vec<u8> {
-        let mut out = KIND.begin(format.store_id);
+        let mut out = KIND.encode_header(format.store_id);
         out.put_u64s([self.generation, self.position.0]);
-        out.put_u32s([self.next_number, u32_of(self.files.len()), u32_of(self.kept.len()), 0]);
-        out.put_u64s([self.moved.0]);
+        out.put_u32s([self.next_number, u32_of(self.files.len()), u32_of(self.retained.len()), 0]);
+        out.put_u64s([self.compacted_before.0]);
         for file in &self.files {
             out.put_i64(file.slot.start_ms);
             out.put_u64s([file.len, file.messages, file.split]);
-            out.put_u32s([file.number, file.slot.level as u32, u32::from(file.closed), 0]);
+            out.put_u32s([file.number, file.slot.level as u32, u32::from(file.sealed), 0]);
         }
-        for lsn in &self.kept {
+        for lsn in &self.retained {
             out.put_u64s([lsn.0]);
         }
-        out.seal();
+        out.append_crc();
         out
     }
 
     fn decode(bytes: &[u8], format: &Format) -> Option<Self> {
-        let body = unseal(bytes)?;
-        let ours = KIND.begins(body, format.store_id);
-        let (files, kept) =
-            body.get(HEADER_LEN..)?.split_at_checked(u32_at(body, 44)? as usize * FILE_LEN)?;
-        if !ours || kept.len() != u32_at(body, 48)? as usize * 8 {
+        let body = verify_crc(bytes)?;
+        let ours = KIND.has_header(body, format.store_id);
+        let (files, retained) = body
+            .get(HEADER_LEN..)?
+            .split_at_checked(u32_at(body, 44)? as usize * FILE_ENTRY_LEN)?;
+        if !ours || retained.len() != u32_at(body, 48)? as usize * 8 {
             return None;
         }
         Some(Self {
             generation: u64_at(body, 24)?,
             position: Lsn(u64_at(body, 32)?),
             next_number: u32_at(body, 40)?,
-            moved: Lsn(u64_at(body, 56)?),
-            files: files.chunks_exact(FILE_LEN).map(file).collect::<Option<_>>()?,
-            kept: kept.chunks_exact(8).map(|lsn| u64_at(lsn, 0).map(Lsn)).collect::<Option<_>>()?,
+            compacted_before: Lsn(u64_at(body, 56)?),
+            files: files
+                .chunks_exact(FILE_ENTRY_LEN)
+                .map(decode_file_state)
+                .collect::<Option<_>>()?,
+            retained: retained
+                .chunks_exact(8)
+                .map(|lsn| u64_at(lsn, 0).map(Lsn))
+                .collect::<Option<_>>()?,
         })
     }
 }
 
 /// Lists the store's files that `checkpoint` does not reference. They are removed at startup.
-pub(in super::super) fn unnamed(
+pub(in super::super) fn unreferenced_files(
     far_dir: &Path,
     checkpoint: &Checkpoint,
 ) -> io::Result<Vec<PathBuf>> {
@@ -170,13 +181,13 @@ pub(in super::super) fn unnamed(
         let name = entry.file_name().into_string().unwrap_or_default();
         let ours =
             [".slot", ".idx", ".done", ".ends", ".new"].iter().any(|kind| name.ends_with(kind));
-        found.extend((ours && !checkpoint.names(&name)).then(|| entry.path()));
+        found.extend((ours && !checkpoint.references(&name)).then(|| entry.path()));
     }
     found.sort_unstable();
     Ok(found)
 }
 
-fn file(bytes: &[u8]) -> Option<FileState> {
+fn decode_file_state(bytes: &[u8]) -> Option<FileState> {
     Some(FileState {
         slot: Slot {
             level: Level::from_number(u32_at(bytes, 36)?.into())?,
@@ -186,7 +197,7 @@ fn file(bytes: &[u8]) -> Option<FileState> {
         messages: u64_at(bytes, 16)?,
         split: u64_at(bytes, 24)?,
         number: u32_at(bytes, 32)?,
-        closed: u32_at(bytes, 40)? != 0,
+        sealed: u32_at(bytes, 40)? != 0,
     })
 }
 
@@ -194,17 +205,24 @@ fn file(bytes: &[u8]) -> Option<FileState> {
 mod tests {
     use super::*;
 
-    const FORMAT: Format = Format::of_test(5, 8192);
+    const FORMAT: Format = Format::for_test(5, 8192);
 
     fn sample(generation: u64) -> Checkpoint {
         let slot = Slot { level: Level::Day, start_ms: -86_400_000 };
-        let file = FileState { number: 7, slot, len: 6_400, messages: 3, split: 64, closed: true };
-        let (position, moved, kept) = (Lsn(99), Lsn(64), vec![Lsn(8), Lsn(80)]);
-        Checkpoint { generation, position, next_number: 8, files: vec![file], moved, kept }
+        let file = FileState { number: 7, slot, len: 6_400, messages: 3, split: 64, sealed: true };
+        let (position, compacted_before, retained) = (Lsn(99), Lsn(64), vec![Lsn(8), Lsn(80)]);
+        Checkpoint {
+            generation,
+            position,
+            next_number: 8,
+            files: vec![file],
+            compacted_before,
+            retained,
+        }
     }
 
     #[test]
-    fn which_messages_are_in_files() {
+    fn covers_messages_by_level_and_position() {
         let checkpoint = sample(1);
         for (lsn, near, far) in [
             (0, true, true),
@@ -215,32 +233,32 @@ mod tests {
             (98, false, true),
             (99, false, false),
         ] {
-            assert_eq!(checkpoint.has(Lsn(lsn), Level::Near), near, "{lsn}");
-            assert_eq!(checkpoint.has(Lsn(lsn), Level::Day), far, "{lsn}");
+            assert_eq!(checkpoint.covers(Lsn(lsn), Level::Near), near, "{lsn}");
+            assert_eq!(checkpoint.covers(Lsn(lsn), Level::Day), far, "{lsn}");
         }
     }
 
     #[test]
-    fn the_newer_one_counts_and_a_damaged_one_costs_nothing() {
+    fn reads_newest_and_falls_back_when_it_is_corrupt() {
         let dir = tempfile::tempdir().unwrap();
-        let mut none = |_: &Path, _: &str| panic!("unexpected corruption");
-        assert_eq!(Checkpoint::read(dir.path(), &FORMAT, &mut none).unwrap(), None);
+        let mut unexpected = |_: &Path, _: &str| panic!("unexpected corruption");
+        assert_eq!(Checkpoint::read(dir.path(), &FORMAT, &mut unexpected).unwrap(), None);
         for generation in 1..5 {
             sample(generation).write(dir.path(), &FORMAT, &Disk::default()).unwrap();
-            let read = Checkpoint::read(dir.path(), &FORMAT, &mut none).unwrap();
+            let read = Checkpoint::read(dir.path(), &FORMAT, &mut unexpected).unwrap();
             assert_eq!(read, Some(sample(generation)));
         }
         let newest = path_of(dir.path(), 4);
         let bytes = std::fs::read(&newest).unwrap();
         for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            std::fs::write(&newest, damaged).unwrap();
-            let mut bad = Vec::new();
-            let mut note = |path: &Path, _: &str| bad.push(path.to_path_buf());
-            let read = Checkpoint::read(dir.path(), &FORMAT, &mut note).unwrap();
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 1;
+            std::fs::write(&newest, corrupt).unwrap();
+            let mut reported = Vec::new();
+            let mut on_corruption = |path: &Path, _: &str| reported.push(path.to_path_buf());
+            let read = Checkpoint::read(dir.path(), &FORMAT, &mut on_corruption).unwrap();
             assert_eq!(read, Some(sample(3)), "byte {at}");
-            assert_eq!(bad, [newest.as_path()]);
+            assert_eq!(reported, [newest.as_path()]);
         }
     }
 }

@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 
 use super::checkpoint::FileState;
-use super::sealed_slot::Closed;
+use super::sealed_slot::SealedSlot;
 use crate::store::message::Lsn;
 
 /// Changes that the next checkpoint commits atomically. Dropping the value discards them.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct CheckpointDelta {
     pub(super) states: BTreeMap<u32, FileState>,
-    pub(super) closed: Vec<(u32, Closed)>,
+    pub(super) sealed: Vec<(u32, SealedSlot)>,
     pub(super) next_number: u32,
     pub(super) created: bool,
-    pub(super) kept: Vec<Lsn>,
+    pub(super) retained: Vec<Lsn>,
     /// Messages before this LSN are in slot files, except the retained ones.
-    pub(super) moved: Lsn,
+    pub(super) compacted_before: Lsn,
     /// Bytes appended to slot files.
     pub(super) bytes: u64,
     /// The number of checkpointed messages found unreadable.
     pub(super) lost: u64,
 }
 
-impl Changes {
+impl CheckpointDelta {
     /// Returns the numbers of the modified files.
-    pub(super) fn touched(&self) -> Vec<u32> {
+    pub(super) fn modified_files(&self) -> Vec<u32> {
         self.states.keys().copied().collect()
     }
 

@@ -9,28 +9,28 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::bitset::{Bits, words_of};
-use crate::store::corruption::Damage;
-use crate::store::encoding::{FileKind, Put, u32_at, u64_at, unseal};
+use super::bitset::{BitSet, word_count};
+use crate::store::corruption::Corruption;
+use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 
 const KIND: FileKind = FileKind { magic: b"RMQTDONE", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;
 
-pub(in super::super) fn done_path(far_dir: &Path, number: u32) -> PathBuf {
+pub(in super::super) fn completed_set_path(far_dir: &Path, number: u32) -> PathBuf {
     far_dir.join(format!("{number:010}.done"))
 }
 
 /// The ordinals of the completed entries. Marking is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Done {
-    bits: Bits,
+pub(in super::super) struct CompletedSet {
+    bits: BitSet,
     entries: u64,
 }
 
-impl Done {
-    pub(super) fn none_of(entries: u64) -> Self {
-        Self { bits: Bits::none_of(entries), entries }
+impl CompletedSet {
+    pub(super) fn new(entries: u64) -> Self {
+        Self { bits: BitSet::new(entries), entries }
     }
 
     /// Marks an entry as completed. Returns `false` if it already was.
@@ -42,13 +42,13 @@ impl Done {
         self.bits.contains(ordinal)
     }
 
-    pub(super) fn bits(&self) -> &Bits {
+    pub(super) fn bits(&self) -> &BitSet {
         &self.bits
     }
 
     /// Adds the completions of another set for the same index.
-    pub(super) fn join(&mut self, other: &Self) {
-        self.bits.join(&other.bits);
+    pub(super) fn union_with(&mut self, other: &Self) {
+        self.bits.union_with(&other.bits);
     }
 
     /// Returns the number of completed entries.
@@ -56,19 +56,19 @@ impl Done {
         self.bits.count()
     }
 
-    pub(super) fn is_all(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.count() == self.entries
     }
 
     pub(super) fn encode(&self, number: u32, format: &Format) -> Vec<u8> {
-        let mut out = KIND.begin(format.store_id);
+        let mut out = KIND.encode_header(format.store_id);
         out.reserve(self.bits.words().len() * 8 + 20);
         out.put_u32s([number, 0]);
         out.put_u64s([self.entries]);
         for word in self.bits.words() {
             out.put_u64s([*word]);
         }
-        out.seal();
+        out.append_crc();
         out
     }
 
@@ -79,34 +79,34 @@ impl Done {
         number: u32,
         entries: u64,
         format: &Format,
-    ) -> io::Result<(Self, Option<Damage>)> {
-        let bytes = match std::fs::read(done_path(far_dir, number)) {
+    ) -> io::Result<(Self, Option<Corruption>)> {
+        let bytes = match std::fs::read(completed_set_path(far_dir, number)) {
             Ok(bytes) => bytes,
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                return Ok((Self::none_of(entries), None));
+                return Ok((Self::new(entries), None));
             }
             Err(err) => return Err(err),
         };
         Ok(match Self::decode(&bytes, number, entries, format) {
-            Some(done) => (done, None),
+            Some(completed) => (completed, None),
             None => {
                 let why = "completed set is corrupt; completed messages may be delivered again";
-                let damage = Damage { offset: 0, len: 0, why };
-                (Self::none_of(entries), Some(damage))
+                let corruption = Corruption { offset: 0, len: 0, reason: why };
+                (Self::new(entries), Some(corruption))
             }
         })
     }
 
     /// Returns `None` if the bytes are corrupt or belong to another slot file.
     fn decode(bytes: &[u8], number: u32, entries: u64, format: &Format) -> Option<Self> {
-        let body = unseal(bytes)?;
-        let ours = KIND.begins(body, format.store_id)
+        let body = verify_crc(bytes)?;
+        let ours = KIND.has_header(body, format.store_id)
             && u32_at(body, 24)? == number
             && u64_at(body, 32)? == entries;
         let words = body.get(HEADER_LEN..)?.chunks_exact(8);
         let words: Vec<_> = words.map(|word| u64_at(word, 0)).collect::<Option<_>>()?;
-        let fits = words.len() == words_of(entries);
-        (ours && fits).then(|| Self { bits: Bits::from_words(words), entries })
+        let fits = words.len() == word_count(entries);
+        (ours && fits).then(|| Self { bits: BitSet::from_words(words), entries })
     }
 }
 
@@ -115,26 +115,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_last_and_damage_is_seen() {
-        let format = Format::of_test(5, 8192);
-        let mut done = Done::none_of(130);
+    fn round_trips_and_detects_corruption() {
+        let format = Format::for_test(5, 8192);
+        let mut completed = CompletedSet::new(130);
         for ordinal in [0, 63, 64, 129] {
-            assert!(done.mark(ordinal));
-            assert!(!done.mark(ordinal));
+            assert!(completed.mark(ordinal));
+            assert!(!completed.mark(ordinal));
         }
-        assert!(!done.mark(1_000));
-        assert_eq!(done.count(), 4);
-        let bytes = done.encode(3, &format);
-        assert_eq!(Done::decode(&bytes, 3, 130, &format), Some(done.clone()));
-        assert_eq!(Done::decode(&bytes, 4, 130, &format), None);
-        assert_eq!(Done::decode(&bytes, 3, 131, &format), None);
+        assert!(!completed.mark(1_000));
+        assert_eq!(completed.count(), 4);
+        let bytes = completed.encode(3, &format);
+        assert_eq!(CompletedSet::decode(&bytes, 3, 130, &format), Some(completed.clone()));
+        assert_eq!(CompletedSet::decode(&bytes, 4, 130, &format), None);
+        assert_eq!(CompletedSet::decode(&bytes, 3, 131, &format), None);
         for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 4;
-            assert_eq!(Done::decode(&damaged, 3, 130, &format), None, "byte {at}");
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 4;
+            assert_eq!(CompletedSet::decode(&corrupt, 3, 130, &format), None, "byte {at}");
         }
-        assert!((0..130).filter(|ordinal| done.contains(*ordinal)).eq([0, 63, 64, 129]));
-        assert_eq!((0..130).filter(|ordinal| done.mark(*ordinal)).count(), 126);
-        assert!(done.is_all());
+        assert!((0..130).filter(|ordinal| completed.contains(*ordinal)).eq([0, 63, 64, 129]));
+        assert_eq!((0..130).filter(|ordinal| completed.mark(*ordinal)).count(), 126);
+        assert!(completed.is_full());
     }
 }

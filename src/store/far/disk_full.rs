@@ -5,18 +5,18 @@
 use std::io;
 
 use super::Far;
-use super::copy_from_log::{PIECE_BYTES, fitting};
+use super::copy_from_log::{DISK_FULL_PASS_BYTES, count_fitting};
 use crate::disk::is_full;
 
 impl Far {
     /// Removes uncommitted data and writes a checkpoint. Copies as many messages as fit into half
     /// of the free space, so that their segments can be removed, or none if that fails.
-    pub(super) fn make_room(&mut self) -> io::Result<()> {
-        self.remove_void()?;
-        let room = self.catalog.disk.free(&self.catalog.dir)? / 2;
-        match self.pass(fitting(&self.fresh, room.min(PIECE_BYTES))) {
+    pub(super) fn reclaim_space(&mut self) -> io::Result<()> {
+        self.discard_uncommitted()?;
+        let budget = self.catalog.disk.free(&self.catalog.dir)? / 2;
+        match self.pass(count_fitting(&self.uncopied, budget.min(DISK_FULL_PASS_BYTES))) {
             Err(err) if is_full(&err) => {
-                self.remove_void()?;
+                self.discard_uncommitted()?;
                 self.pass(0)
             }
             outcome => outcome,
@@ -24,8 +24,8 @@ impl Far {
     }
 
     /// Removes files that neither checkpoint references, and truncates uncommitted appends.
-    fn remove_void(&self) -> io::Result<()> {
-        self.catalog.cut_void()?;
+    fn discard_uncommitted(&self) -> io::Result<()> {
+        self.catalog.truncate_uncommitted()?;
         let disk = &self.catalog.disk;
         for entry in std::fs::read_dir(&self.catalog.dir)? {
             let path = entry?.path();
@@ -35,7 +35,7 @@ impl Far {
             match self.catalog.get(number) {
                 _ if kind.ends_with("new") => disk.unlink(&path)?,
                 None if matches!(kind, "slot" | "idx" | "done" | "ends")
-                    && !self.catalog.leaving().contains(&number) =>
+                    && !self.catalog.obsolete_files().contains(&number) =>
                 {
                     disk.unlink(&path)?;
                 }

@@ -9,8 +9,8 @@
 use std::collections::HashMap;
 
 use crate::clock::EpochMs;
-use crate::store::corruption::Damage;
-use crate::store::encoding::{Put, i64_at, u32_at, u32_of, u64_at};
+use crate::store::corruption::Corruption;
+use crate::store::encoding::{PutFields, i64_at, u32_at, u32_of, u64_at};
 use crate::store::log::lane_encoding::{decode_lane, encode_lane};
 use crate::store::log::record::ALIGN;
 use crate::store::message::{LaneKey, Lsn};
@@ -20,23 +20,23 @@ pub(in super::super) const ENTRY_LEN: usize = 32;
 
 /// Describes one message in a slot file. Sorts in delivery order: by (due, LSN).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) struct Entry {
+pub(in super::super) struct SlotEntry {
     pub(in super::super) due_ms: EpochMs,
     pub(in super::super) lsn: Lsn,
     /// The record's file offset, divided by [`ALIGN`].
-    pub(in super::super) at: u32,
+    pub(in super::super) offset_units: u32,
     /// The record's length in bytes.
     pub(in super::super) len: u32,
     /// Index into the accompanying lane table.
     pub(in super::super) lane: u32,
     /// How many of the block's key hashes belong to this message.
-    pub(in super::super) names: u32,
+    pub(in super::super) hash_count: u32,
 }
 
-impl Entry {
+impl SlotEntry {
     /// Returns the record's file offset in bytes.
     pub(in super::super) fn offset(&self) -> u64 {
-        u64::from(self.at) * ALIGN as u64
+        u64::from(self.offset_units) * ALIGN as u64
     }
 
     /// Returns the key that defines delivery order.
@@ -45,18 +45,18 @@ impl Entry {
     }
 
     /// Returns a corruption report for this entry's record.
-    pub(super) fn bad(&self) -> Damage {
-        Damage {
+    pub(super) fn corruption(&self) -> Corruption {
+        Corruption {
             offset: self.offset(),
             len: self.len.into(),
-            why: "record is corrupt or unreadable",
+            reason: "record is corrupt or unreadable",
         }
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_i64(self.due_ms);
         out.put_u64s([self.lsn.0]);
-        out.put_u32s([self.at, self.len, self.lane, self.names]);
+        out.put_u32s([self.offset_units, self.len, self.lane, self.hash_count]);
     }
 
     /// Returns `None` if `bytes` is shorter than [`ENTRY_LEN`].
@@ -64,10 +64,10 @@ impl Entry {
         Some(Self {
             due_ms: i64_at(bytes, 0)?,
             lsn: Lsn(u64_at(bytes, 8)?),
-            at: u32_at(bytes, 16)?,
+            offset_units: u32_at(bytes, 16)?,
             len: u32_at(bytes, 20)?,
             lane: u32_at(bytes, 24)?,
-            names: u32_at(bytes, 28)?,
+            hash_count: u32_at(bytes, 28)?,
         })
     }
 }
@@ -116,4 +116,4 @@ impl LaneTable {
 }
 
 /// Entries with their ordinals.
-pub(super) type Numbered = Vec<(u64, Entry)>;
+pub(super) type OrdinalEntries = Vec<(u64, SlotEntry)>;

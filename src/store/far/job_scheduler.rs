@@ -2,54 +2,56 @@
 
 use std::io;
 
-use super::{Far, ROUND_WITHIN_MS};
+use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::store::level::Boundaries;
-use crate::store::queues::to_far::Glance;
+use crate::store::queues::to_far::FarInboxStatus;
 
 /// A unit of work for the far thread.
-pub(super) enum Job {
+pub(super) enum FarJob {
     /// Apply new level boundaries.
-    Move(Boundaries),
+    MoveBoundaries(Boundaries),
     /// Free memory that is filled with overdue messages.
-    Relieve,
+    Spill,
     /// Copy new messages to slot files.
     Advance,
     /// Only load messages into the wheel.
-    Feed,
+    Load,
 }
 
 impl Far {
     /// Returns the most urgent job.
-    pub(super) fn next_job(&self, now: EpochMs, news: Glance) -> Job {
+    pub(super) fn next_job(&self, now: EpochMs, status: FarInboxStatus) -> FarJob {
         let due = |at: EpochMs| at <= now;
         // `since > now` means that the clock was set back after the updates arrived.
-        let news_due = news
+        let updates_due = status
             .since_ms
-            .is_some_and(|since| due(since.saturating_add(ROUND_WITHIN_MS)) || since > now);
-        let moved = self.boundaries.moved_to(now);
-        if moved != self.boundaries {
-            Job::Move(moved)
-        } else if self.is_jammed() && due(self.relieve_at) {
-            Job::Relieve
-        } else if (news.are_enough || news_due) && !self.full || self.round_at.is_some_and(due) {
-            Job::Advance
+            .is_some_and(|since| due(since.saturating_add(MAX_ROUND_DELAY_MS)) || since > now);
+        let boundaries = self.boundaries.advanced_to(now);
+        if boundaries != self.boundaries {
+            FarJob::MoveBoundaries(boundaries)
+        } else if self.should_spill() && due(self.next_spill_at) {
+            FarJob::Spill
+        } else if (status.should_flush || updates_due) && !self.disk_full
+            || self.round_at.is_some_and(due)
+        {
+            FarJob::Advance
         } else {
-            Job::Feed
+            FarJob::Load
         }
     }
 
-    pub(super) fn work(&mut self, job: Job, now: EpochMs) -> io::Result<()> {
+    pub(super) fn run_job(&mut self, job: FarJob, now: EpochMs) -> io::Result<()> {
         match job {
-            Job::Move(moved) => {
-                self.parts.queue.move_boundaries(moved);
-                self.boundaries = moved;
+            FarJob::MoveBoundaries(boundaries) => {
+                self.ctx.queue.move_boundaries(boundaries);
+                self.boundaries = boundaries;
                 self.advance()?;
-                self.evacuate(false)
+                self.compact(false)
             }
-            Job::Relieve => self.relieve(now),
-            Job::Advance => self.advance(),
-            Job::Feed => {
+            FarJob::Spill => self.spill(now),
+            FarJob::Advance => self.advance(),
+            FarJob::Load => {
                 self.load_wheel();
                 Ok(())
             }

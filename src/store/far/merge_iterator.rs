@@ -3,14 +3,14 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use super::catalog::Catalog;
-use super::index_entry::{Entry, Numbered};
+use super::index_entry::{OrdinalEntries, SlotEntry};
 use crate::clock::EpochMs;
 use crate::store::message::{Lsn, Place};
 
 /// A k-way merge over slot indexes.
 #[derive(Debug, Default)]
-pub(super) struct Merge {
-    cursors: HashMap<u32, Cursor>,
+pub(super) struct MergeIterator {
+    cursors: HashMap<u32, FileCursor>,
     /// The next key of each file, or a lower bound for it. A file is read only when it reaches the
     /// front.
     order: BTreeSet<(Place, u32)>,
@@ -18,19 +18,19 @@ pub(super) struct Merge {
 
 /// The read position in one file.
 #[derive(Debug)]
-struct Cursor {
+struct FileCursor {
     from: Place,
     /// Entries read but not yet returned.
-    buffer: VecDeque<(u64, Entry)>,
+    buffer: VecDeque<(u64, SlotEntry)>,
     next_chunk: Option<u64>,
 }
 
 // === impl MergeIterator ===
 
-impl Merge {
+impl MergeIterator {
     /// Adds a file, skipping entries before `from`. `start_ms` is a lower bound of its due times.
     pub(super) fn add(&mut self, number: u32, from: Place, start_ms: EpochMs) {
-        let cursor = Cursor { from, buffer: VecDeque::new(), next_chunk: None };
+        let cursor = FileCursor { from, buffer: VecDeque::new(), next_chunk: None };
         self.cursors.insert(number, cursor);
         self.order.insert((from.max((start_ms, Lsn(0))), number));
     }
@@ -58,7 +58,7 @@ impl Merge {
         catalog: &mut Catalog,
         end: Place,
         count: usize,
-    ) -> Option<(u32, Numbered)> {
+    ) -> Option<(u32, OrdinalEntries)> {
         self.first(catalog).filter(|first| *first < end)?;
         let (_, number) = self.order.pop_first()?;
         let end = self.order.first().map_or(end, |(other, _)| end.min(*other));
@@ -79,7 +79,7 @@ impl Merge {
     }
 }
 
-impl Cursor {
+impl FileCursor {
     /// Returns the key of the next unloaded entry.
     fn peek(&mut self, catalog: &mut Catalog, number: u32) -> Option<Place> {
         while self.buffer.is_empty() {
@@ -87,9 +87,9 @@ impl Cursor {
                 Some(chunk) => chunk,
                 None => catalog.chunk_of(number, self.from)?,
             };
-            let waiting = catalog.waiting_in(number, chunk)?.into_iter();
+            let unloaded = catalog.unloaded_in_chunk(number, chunk)?.into_iter();
             self.next_chunk = Some(chunk + 1);
-            self.buffer.extend(waiting.filter(|(_, entry)| entry.key() >= self.from));
+            self.buffer.extend(unloaded.filter(|(_, entry)| entry.key() >= self.from));
         }
         self.buffer.front().map(|(_, entry)| entry.key())
     }

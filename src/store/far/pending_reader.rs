@@ -7,49 +7,51 @@ use std::io;
 use std::path::Path;
 
 use super::checkpoint::FileState;
-use super::completed_set::Done;
+use super::completed_set::CompletedSet;
 use super::early_completions;
-use super::index_entry::Entry;
-use super::slot_file::{HEADER_LEN, Head, SlotFile};
-use super::slot_index::{CHUNK, Sorted};
+use super::index_entry::SlotEntry;
+use super::slot_file::{BlockHeader, HEADER_LEN, SlotFile};
+use super::slot_index::{CHUNK_ENTRIES, SlotIndex};
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::Codec;
+use crate::store::log::record::RecordCodec;
 use crate::store::message::{LaneKey, Lsn, Place};
 
 /// Reads pending entries from checkpointed slot files.
-pub(in super::super) struct Unended<'a> {
+pub(in super::super) struct PendingReader<'a> {
     pub(in super::super) dir: &'a Path,
     pub(in super::super) format: &'a Format,
     /// Completions in the timerlog that may be missing from the files.
-    pub(in super::super) ended: &'a HashSet<Lsn>,
+    pub(in super::super) completions: &'a HashSet<Lsn>,
     /// Messages at or after this LSN are skipped.
     pub(in super::super) before: Lsn,
 }
 
 /// Returns the pending entries of an index chunk.
-pub(super) fn of_chunk<'a>(
-    (chunk, entries): (u64, &'a [Entry]),
-    done: &'a Done,
-    ended: &'a HashSet<Lsn>,
-) -> impl Iterator<Item = &'a Entry> {
-    let waits =
-        |(entry, ordinal): &(&Entry, u64)| !done.contains(*ordinal) && !ended.contains(&entry.lsn);
-    entries.iter().zip(chunk * CHUNK..).filter(waits).map(|(entry, _)| entry)
+pub(super) fn pending_in_chunk<'a>(
+    (chunk, entries): (u64, &'a [SlotEntry]),
+    completed: &'a CompletedSet,
+    completions: &'a HashSet<Lsn>,
+) -> impl Iterator<Item = &'a SlotEntry> {
+    let is_pending = |(entry, ordinal): &(&SlotEntry, u64)| {
+        !completed.contains(*ordinal) && !completions.contains(&entry.lsn)
+    };
+    entries.iter().zip(chunk * CHUNK_ENTRIES..).filter(is_pending).map(|(entry, _)| entry)
 }
 
 /// Returns the pending entries of a block in an unsealed file.
-pub(super) fn of_block<'a>(
-    head: &'a Head,
+pub(super) fn pending_in_block<'a>(
+    header: &'a BlockHeader,
     listed: &'a BTreeSet<Place>,
-    ended: &'a HashSet<Lsn>,
-) -> impl Iterator<Item = &'a Entry> {
-    let waits = |entry: &&Entry| !ended.contains(&entry.lsn) && !listed.contains(&entry.key());
-    head.entries.iter().filter(waits)
+    completions: &'a HashSet<Lsn>,
+) -> impl Iterator<Item = &'a SlotEntry> {
+    let is_pending =
+        |entry: &&SlotEntry| !completions.contains(&entry.lsn) && !listed.contains(&entry.key());
+    header.entries.iter().filter(is_pending)
 }
 
 // === impl PendingReader ===
 
-impl Unended<'_> {
+impl PendingReader<'_> {
     /// Calls `visit` with batches of pending entries at or after `from`, and their lane table. A
     /// sealed file is read in order until `visit` returns `false`. A missing file is treated as
     /// empty.
@@ -57,30 +59,31 @@ impl Unended<'_> {
         &self,
         state: &FileState,
         from: Place,
-        each: &mut dyn FnMut(&[LaneKey], &[Entry]) -> bool,
+        visit: &mut dyn FnMut(&[LaneKey], &[SlotEntry]) -> bool,
     ) -> io::Result<()> {
         let file = match SlotFile::open_to_read(self.dir, state.number) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
             file => file?,
         };
-        let codec = Codec::new(self.format.store_id);
-        if state.closed {
-            return self.read_index(&file, state, from, &codec, each);
+        let codec = RecordCodec::new(self.format.store_id);
+        if state.sealed {
+            return self.read_index(&file, state, from, &codec, visit);
         }
         // Treat a corrupt list as empty, as recovery does.
         let listed =
             early_completions::read(self.dir, state.number, self.format)?.unwrap_or_default();
-        let mut block = |head: Head| {
-            let left = of_block(&head, &listed, self.ended).filter(|one| self.counts(one, from));
-            each(head.lanes.lanes(), &left.copied().collect::<Vec<_>>());
+        let mut on_block = |header: BlockHeader| {
+            let pending = pending_in_block(&header, &listed, self.completions)
+                .filter(|entry| self.is_in_range(entry, from));
+            visit(header.lanes.lanes(), &pending.copied().collect::<Vec<_>>());
             Ok(())
         };
         let start = state.split.max(HEADER_LEN);
-        file.walk(start, state.len, state.len, &codec, &mut block, &mut |_| {})?;
+        file.walk(start, state.len, state.len, &codec, &mut on_block, &mut |_| {})?;
         Ok(())
     }
 
-    fn counts(&self, entry: &Entry, from: Place) -> bool {
+    fn is_in_range(&self, entry: &SlotEntry, from: Place) -> bool {
         entry.key() >= from && entry.lsn < self.before
     }
 
@@ -89,27 +92,29 @@ impl Unended<'_> {
         file: &SlotFile,
         state: &FileState,
         from: Place,
-        codec: &Codec,
-        each: &mut dyn FnMut(&[LaneKey], &[Entry]) -> bool,
+        codec: &RecordCodec,
+        visit: &mut dyn FnMut(&[LaneKey], &[SlotEntry]) -> bool,
     ) -> io::Result<()> {
         // A rebuilt index has the same ordinals.
-        let again = || Sorted::in_memory(file, state, codec, &mut |_| {});
-        let mut index = match Sorted::open(self.dir, state.number, state.len, self.format)? {
+        let rebuild = || SlotIndex::in_memory(file, state, codec, &mut |_| {});
+        let mut index = match SlotIndex::open(self.dir, state.number, state.len, self.format)? {
             Some(index) => index,
-            None => again()?,
+            None => rebuild()?,
         };
-        let (done, _) = Done::read(self.dir, state.number, index.entries, self.format)?;
+        let (completed, _) =
+            CompletedSet::read(self.dir, state.number, index.entries, self.format)?;
         for chunk in index.chunk_before(from).unwrap_or_default()..index.chunks() {
             let entries = match index.chunk(chunk) {
                 Ok(Some(entries)) => entries,
                 Ok(None) | Err(_) => {
-                    index = again()?;
+                    index = rebuild()?;
                     index.chunk(chunk)?.unwrap_or_default()
                 }
             };
-            let left = of_chunk((chunk, &entries), &done, self.ended);
-            let left: Vec<_> = left.filter(|one| self.counts(one, from)).copied().collect();
-            if !each(index.lanes.lanes(), &left) {
+            let pending = pending_in_chunk((chunk, &entries), &completed, self.completions);
+            let pending: Vec<_> =
+                pending.filter(|entry| self.is_in_range(entry, from)).copied().collect();
+            if !visit(index.lanes.lanes(), &pending) {
                 break;
             }
         }

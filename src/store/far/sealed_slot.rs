@@ -2,122 +2,128 @@
 
 use std::io;
 
-use super::bitset::Bits;
-use super::completed_set::Done;
-use super::index_entry::{Entry, Numbered};
-use super::slot_index::{CHUNK, Sorted};
+use super::bitset::BitSet;
+use super::completed_set::CompletedSet;
+use super::index_entry::{OrdinalEntries, SlotEntry};
+use super::slot_index::{CHUNK_ENTRIES, SlotIndex};
 use crate::store::message::{Home, Lsn, Place};
 
 /// The index of a sealed file, and which of its entries are completed or loaded.
 #[derive(Debug)]
-pub(super) struct Closed {
-    pub(super) sorted: Sorted,
-    pub(super) done: Done,
+pub(super) struct SealedSlot {
+    pub(super) index: SlotIndex,
+    pub(super) completed: CompletedSet,
     /// Entries that are in memory and must not be loaded again.
-    out: Bits,
+    loaded: BitSet,
     /// Whether the completed set has changed since it was written.
     pub(super) dirty: bool,
 }
 
 // === impl SealedSlot ===
 
-impl Closed {
+impl SealedSlot {
     /// Creates the state of a newly sealed file from its completions and unconfirmed withdrawals,
     /// both sorted.
     pub(super) fn new(
-        sorted: Sorted,
-        (ended, taken): (Vec<Place>, Vec<Place>),
+        index: SlotIndex,
+        (completions, withdrawn): (Vec<Place>, Vec<Place>),
     ) -> io::Result<Self> {
-        let done = Done::none_of(sorted.entries);
-        let mut closed = Self { dirty: true, ..Self::reopened(sorted, done) };
-        closed.mark(&ended)?;
-        let mut out = Vec::with_capacity(taken.len());
-        closed.sorted.ordinals(&taken, &mut |ordinal| out.push(ordinal))?;
-        closed.take_out(out);
-        Ok(closed)
+        let completed = CompletedSet::new(index.entries);
+        let mut sealed = Self { dirty: true, ..Self::from_disk(index, completed) };
+        sealed.mark_completed(&completions)?;
+        let mut ordinals = Vec::with_capacity(withdrawn.len());
+        sealed.index.ordinals(&withdrawn, &mut |ordinal| ordinals.push(ordinal))?;
+        sealed.mark_loaded(ordinals);
+        Ok(sealed)
     }
 
     /// Creates the state of a file read from disk, with no entries loaded.
-    pub(super) fn reopened(sorted: Sorted, done: Done) -> Self {
-        Self { out: Bits::none_of(sorted.entries), sorted, done, dirty: false }
+    pub(super) fn from_disk(index: SlotIndex, completed: CompletedSet) -> Self {
+        Self { loaded: BitSet::new(index.entries), index, completed, dirty: false }
     }
 
     /// Carries over the state of the same file, sealed in memory while the disk was full.
-    pub(super) fn take_over(&mut self, known: &Self) {
-        if self.sorted.entries == known.sorted.entries {
-            self.done.join(&known.done);
-            self.out.join(&known.out);
+    pub(super) fn merge_state(&mut self, previous: &Self) {
+        if self.index.entries == previous.index.entries {
+            self.completed.union_with(&previous.completed);
+            self.loaded.union_with(&previous.loaded);
         }
     }
 
     /// Installs a rebuilt index. Returns `false` if its entry count differs.
-    pub(super) fn reindexed(&mut self, sorted: Sorted) -> bool {
-        let same = self.sorted.entries == sorted.entries;
+    pub(super) fn replace_index(&mut self, index: SlotIndex) -> bool {
+        let same = self.index.entries == index.entries;
         if !same {
             // The old ordinals now refer to different messages.
-            self.done = Done::none_of(sorted.entries);
-            self.out = match self.out.count() {
-                0 => Bits::none_of(sorted.entries),
-                _ => Bits::all_of(sorted.entries),
+            self.completed = CompletedSet::new(index.entries);
+            self.loaded = match self.loaded.count() {
+                0 => BitSet::new(index.entries),
+                _ => BitSet::full(index.entries),
             };
         }
-        (self.sorted, self.dirty) = (sorted, true);
+        (self.index, self.dirty) = (index, true);
         same
     }
 
     /// Returns the chunk's entries that are neither completed nor loaded, with their ordinals.
-    pub(super) fn waiting(&self, chunk: u64, entries: Vec<Entry>) -> Numbered {
-        let waits = |ordinal| !self.done.contains(ordinal) && !self.out.contains(ordinal);
-        (chunk * CHUNK..).zip(entries).filter(|(ordinal, _)| waits(*ordinal)).collect()
+    pub(super) fn unloaded(&self, chunk: u64, entries: Vec<SlotEntry>) -> OrdinalEntries {
+        let is_unloaded =
+            |ordinal| !self.completed.contains(ordinal) && !self.loaded.contains(ordinal);
+        (chunk * CHUNK_ENTRIES..)
+            .zip(entries)
+            .filter(|(ordinal, _)| is_unloaded(*ordinal))
+            .collect()
     }
 
     /// Counts the entries that are neither completed nor loaded.
-    pub(super) fn count_waiting(&self) -> u64 {
-        self.sorted.entries.saturating_sub(self.out.count_with(self.done.bits()))
+    pub(super) fn count_unloaded(&self) -> u64 {
+        self.index.entries.saturating_sub(self.loaded.union_count(self.completed.bits()))
     }
 
     /// Returns the location of each message's record.
-    pub(super) fn places(&self, number: u32) -> io::Result<Vec<(Lsn, Home)>> {
-        let mut places = Vec::new();
-        for chunk in 0..self.sorted.chunks() {
-            let entries = self.sorted.chunk(chunk)?.unwrap_or_default();
-            places.extend(entries.iter().map(|entry| (entry.lsn, Home::slot(number, entry.at))));
+    pub(super) fn locations(&self, number: u32) -> io::Result<Vec<(Lsn, Home)>> {
+        let mut locations = Vec::new();
+        for chunk in 0..self.index.chunks() {
+            let entries = self.index.chunk(chunk)?.unwrap_or_default();
+            locations.extend(
+                entries.iter().map(|entry| (entry.lsn, Home::slot(number, entry.offset_units))),
+            );
         }
-        Ok(places)
+        Ok(locations)
     }
 
     /// Returns the ordinal of a message if it is in this file.
-    pub(super) fn ordinal(&self, place: Place) -> io::Result<Option<u64>> {
+    pub(super) fn ordinal(&self, key: Place) -> io::Result<Option<u64>> {
         let mut found = None;
-        self.sorted.ordinals(&[place], &mut |ordinal| found = Some(ordinal))?;
+        self.index.ordinals(&[key], &mut |ordinal| found = Some(ordinal))?;
         Ok(found)
     }
 
     /// Marks messages as completed. `keys` must be sorted.
-    pub(super) fn mark(&mut self, places: &[Place]) -> io::Result<()> {
-        let Self { sorted, done, dirty, .. } = self;
-        sorted.ordinals(places, &mut |ordinal| *dirty |= done.mark(ordinal))
+    pub(super) fn mark_completed(&mut self, keys: &[Place]) -> io::Result<()> {
+        let Self { index, completed, dirty, .. } = self;
+        index.ordinals(keys, &mut |ordinal| *dirty |= completed.mark(ordinal))
     }
 
-    pub(super) fn is_out(&self, ordinal: u64) -> bool {
-        self.out.contains(ordinal)
+    pub(super) fn is_loaded(&self, ordinal: u64) -> bool {
+        self.loaded.contains(ordinal)
     }
 
-    pub(super) fn take_out(&mut self, ordinals: impl IntoIterator<Item = u64>) {
+    pub(super) fn mark_loaded(&mut self, ordinals: impl IntoIterator<Item = u64>) {
         for ordinal in ordinals {
-            self.out.set(ordinal);
+            self.loaded.set(ordinal);
         }
     }
 
     /// Marks messages as no longer in memory. `keys` must be sorted. Returns `false` and changes
     /// nothing unless all of them are in this file.
-    pub(super) fn put_back(&mut self, places: &[Place]) -> bool {
-        let mut ordinals = Vec::with_capacity(places.len());
-        let read = self.sorted.ordinals(places, &mut |ordinal| ordinals.push(ordinal));
-        let found = read.is_ok() && ordinals.len() == places.len();
+    pub(super) fn mark_unloaded(&mut self, keys: &[Place]) -> bool {
+        let mut ordinals = Vec::with_capacity(keys.len());
+        let read = self.index.ordinals(keys, &mut |ordinal| ordinals.push(ordinal));
+        let found = read.is_ok() && ordinals.len() == keys.len();
         if found {
             for ordinal in ordinals {
-                self.out.clear(ordinal);
+                self.loaded.clear(ordinal);
             }
         }
         found

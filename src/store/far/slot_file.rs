@@ -24,14 +24,14 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::index_entry::{ENTRY_LEN, Entry, LaneTable};
+use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use crate::clock::EpochMs;
-use crate::disk::{Disk, want};
-use crate::store::corruption::Damage;
-use crate::store::encoding::{FileKind, Put, u32_at, u32_of, u64_at};
+use crate::disk::{Disk, prefetch};
+use crate::store::corruption::Corruption;
+use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::level::Slot;
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::{ALIGN, Codec, Record};
+use crate::store::log::record::{ALIGN, Record, RecordCodec};
 use crate::store::message::{Held, LaneKey, Lsn};
 
 /// Bytes before the first block.
@@ -39,21 +39,21 @@ pub(super) const HEADER_LEN: u64 = 64;
 const KIND: FileKind = FileKind { magic: b"RMQTSLOT", version: 1, header_len: HEADER_LEN as usize };
 const BLOCK_MAGIC: u32 = u32::from_le_bytes(*b"BLCK");
 /// Size of the fixed part of a block header.
-const BLOCK_FIXED: usize = 40;
+const BLOCK_FIXED_LEN: usize = 40;
 /// Maximum file size. Entries store offsets in 32 bits, in units of [`ALIGN`].
 pub(super) const MAX_LEN: u64 = 16 << 30;
 /// Maximum record bytes per combined read.
-const BODY: u64 = 4 << 20;
+const MAX_READ_BYTES: u64 = 4 << 20;
 /// A record is never larger than a timerlog segment.
-const LARGEST: u64 = 64 << 20;
+const MAX_RECORD_BYTES: u64 = 64 << 20;
 /// Bytes read for a record of unknown length. Enough for most records.
-const USUAL: u64 = 4096;
+const TYPICAL_RECORD_BYTES: u64 = 4096;
 /// Records at most this many bytes apart are read with one call.
-const GAP: u64 = 64 << 10;
+const MAX_READ_GAP_BYTES: u64 = 64 << 10;
 /// Records are read one by one if a combined read would exceed their size by this factor.
-const SPARSE: u64 = 4;
+const SPARSE_READ_FACTOR: u64 = 4;
 /// Bytes skipped after a read error.
-const SECTOR: u64 = 4096;
+const SECTOR_BYTES: u64 = 4096;
 
 pub(in super::super) fn slot_path(far_dir: &Path, number: u32) -> PathBuf {
     far_dir.join(format!("{number:010}.slot"))
@@ -69,23 +69,25 @@ pub(in super::super) struct SlotFile {
 
 /// A decoded block header.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Head {
-    pub(super) entries: Vec<Entry>,
+pub(in super::super) struct BlockHeader {
+    pub(super) entries: Vec<SlotEntry>,
     /// The key hashes of all entries, in entry order.
-    names: Vec<u64>,
+    key_hashes: Vec<u64>,
     pub(in super::super) lanes: LaneTable,
     /// The file offset at which the block ends.
     pub(in super::super) end: u64,
 }
 
-impl Head {
+impl BlockHeader {
     /// Returns each entry with its key hashes.
-    pub(in super::super) fn named(&self) -> impl Iterator<Item = (&Entry, &[u64])> {
-        let mut names = self.names.as_slice();
+    pub(in super::super) fn entries_with_hashes(
+        &self,
+    ) -> impl Iterator<Item = (&SlotEntry, &[u64])> {
+        let mut hashes = self.key_hashes.as_slice();
         self.entries.iter().map(move |entry| {
-            let (its, rest) = names.split_at(names.len().min(entry.names as usize));
-            names = rest;
-            (entry, its)
+            let (own, rest) = hashes.split_at(hashes.len().min(entry.hash_count as usize));
+            hashes = rest;
+            (entry, own)
         })
     }
 }
@@ -103,7 +105,7 @@ impl SlotFile {
     ) -> io::Result<Self> {
         let path = slot_path(far_dir, number);
         let file = disk.create(&path)?;
-        disk.write_at(&file, &path, &header(number, slot, format), 0)?;
+        disk.write_at(&file, &path, &encode_file_header(number, slot, format), 0)?;
         Ok(Self { number, path, file })
     }
 
@@ -127,7 +129,7 @@ impl SlotFile {
     ) -> io::Result<Result<(), &'static str>> {
         let mut found = [0; HEADER_LEN as usize];
         match self.file.read_exact_at(&mut found, 0) {
-            Ok(()) if found == *header(self.number, slot, format) => Ok(Ok(())),
+            Ok(()) if found == *encode_file_header(self.number, slot, format) => Ok(Ok(())),
             Ok(()) => Ok(Err("header is corrupt or belongs to another file")),
             Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => {
                 Ok(Err("header is missing or truncated"))
@@ -145,25 +147,25 @@ impl SlotFile {
     /// Calls `visit` with the records at `locations`, which must be sorted by offset.
     pub(in super::super) fn records_at(
         &self,
-        places: &[(u64, Lsn)],
+        locations: &[(u64, Lsn)],
         file_len: u64,
-        each: &mut dyn FnMut(Lsn, Bytes),
+        visit: &mut dyn FnMut(Lsn, Bytes),
     ) {
         // Reading across a small gap is cheaper than a second read.
         let near = |(offset, _): &(u64, Lsn), (next, _): &(u64, Lsn)| {
-            next - offset <= GAP && next / BODY == offset / BODY
+            next - offset <= MAX_READ_GAP_BYTES && next / MAX_READ_BYTES == offset / MAX_READ_BYTES
         };
-        let runs: Vec<_> = places
+        let runs: Vec<_> = locations
             .chunk_by(near)
             .filter_map(|run| {
                 let ((start, _), (last, _)) = (run.first()?, run.last()?);
-                let len = (last + USUAL).min(file_len).checked_sub(*start)?;
+                let len = (last + TYPICAL_RECORD_BYTES).min(file_len).checked_sub(*start)?;
                 Some((run, *start, len))
             })
             .collect();
         if runs.len() > 1 {
             // Prefetch, so that the disk serves the reads in parallel.
-            runs.iter().for_each(|(_, start, len)| want(&self.file, *start, *len));
+            runs.iter().for_each(|(_, start, len)| prefetch(&self.file, *start, *len));
         }
         for (run, start, len) in runs {
             let Ok(bytes) = self.read(start, len) else { continue };
@@ -175,11 +177,11 @@ impl SlotFile {
                     continue;
                 }
                 if len <= here.len() as u64 {
-                    each(*lsn, here.slice(..len as usize));
-                } else if len <= LARGEST.min(file_len - offset)
+                    visit(*lsn, here.slice(..len as usize));
+                } else if len <= MAX_RECORD_BYTES.min(file_len - offset)
                     && let Ok(record) = self.read(*offset, len)
                 {
-                    each(*lsn, record);
+                    visit(*lsn, record);
                 }
             }
         }
@@ -188,34 +190,36 @@ impl SlotFile {
     /// Calls `visit` with each entry of a block and its record, or `None` if that is unreadable.
     pub(super) fn records(
         &self,
-        head: &Head,
-        codec: &Codec,
-        each: &mut dyn FnMut(&Entry, Option<Record<'_>>),
+        header: &BlockHeader,
+        codec: &RecordCodec,
+        visit: &mut dyn FnMut(&SlotEntry, Option<Record<'_>>),
     ) {
-        let start = head.entries.iter().map(Entry::offset).min().unwrap_or(head.end);
-        let len = head.end.saturating_sub(start);
-        let wanted: u64 = head.entries.iter().map(|entry| u64::from(entry.len)).sum();
-        let is_sparse = len > SPARSE * wanted;
+        let start = header.entries.iter().map(SlotEntry::offset).min().unwrap_or(header.end);
+        let len = header.end.saturating_sub(start);
+        let wanted: u64 = header.entries.iter().map(|entry| u64::from(entry.len)).sum();
+        let is_sparse = len > SPARSE_READ_FACTOR * wanted;
         if is_sparse {
             // Prefetch, so that the disk serves the reads in parallel.
-            head.entries
+            header
+                .entries
                 .iter()
-                .for_each(|entry| want(&self.file, entry.offset(), entry.len.into()));
+                .for_each(|entry| prefetch(&self.file, entry.offset(), entry.len.into()));
         }
         // Fall back to single reads to isolate a bad sector, and to bound memory for a large
         // salvaged block.
-        let body = if len <= BODY && !is_sparse { self.read(start, len).ok() } else { None };
-        for entry in &head.entries {
-            let own;
+        let body =
+            if len <= MAX_READ_BYTES && !is_sparse { self.read(start, len).ok() } else { None };
+        for entry in &header.entries {
+            let single;
             let bytes = match &body {
                 Some(body) => body.get((entry.offset() - start) as usize..),
                 None => {
-                    own = self.read(entry.offset(), entry.len.into()).ok();
-                    own.as_deref()
+                    single = self.read(entry.offset(), entry.len.into()).ok();
+                    single.as_deref()
                 }
             };
             let record = bytes.and_then(|bytes| bytes.get(..entry.len as usize));
-            each(entry, record.and_then(|record| codec.check(record, entry.lsn).ok()));
+            visit(entry, record.and_then(|record| codec.check(record, entry.lsn).ok()));
         }
     }
 
@@ -224,20 +228,21 @@ impl SlotFile {
         &self,
         offset: u64,
         len: u64,
-        codec: &Codec,
-    ) -> (u64, Vec<Damage>) {
-        let (mut bad, mut damaged) = (Vec::new(), Vec::new());
-        let mut block = |head: Head| {
-            self.records(&head, codec, &mut |entry, record| {
-                bad.extend(record.is_none().then(|| entry.bad()));
+        codec: &RecordCodec,
+    ) -> (u64, Vec<Corruption>) {
+        let (mut corruptions, mut bad_headers) = (Vec::new(), Vec::new());
+        let mut on_block = |header: BlockHeader| {
+            self.records(&header, codec, &mut |entry, record| {
+                corruptions.extend(record.is_none().then(|| entry.corruption()));
             });
             Ok(())
         };
         let offset = offset.max(HEADER_LEN);
-        let end = self.walk(offset, offset + 1, len, codec, &mut block, &mut |b| damaged.push(b));
-        bad.append(&mut damaged);
+        let end =
+            self.walk(offset, offset + 1, len, codec, &mut on_block, &mut |b| bad_headers.push(b));
+        corruptions.append(&mut bad_headers);
         // After an error, skip the rest of the file.
-        (end.unwrap_or(len), bad)
+        (end.unwrap_or(len), corruptions)
     }
 
     /// Calls `visit` with the `wanted` records of the block at `offset` (0 means the first).
@@ -246,51 +251,56 @@ impl SlotFile {
         &self,
         offset: u64,
         len: u64,
-        codec: &Codec,
+        codec: &RecordCodec,
         wanted: &dyn Fn(Lsn) -> bool,
-        each: &mut dyn FnMut(Lsn, &[u8]),
+        visit: &mut dyn FnMut(Lsn, &[u8]),
     ) -> u64 {
-        let Ok(mut head) = self.read_head(offset, len, codec) else { return len };
-        let end = head.end;
-        head.entries.retain(|entry| wanted(entry.lsn));
-        let ends = head.entries.iter().map(|entry| entry.offset() + u64::from(entry.len));
-        head.end = ends.max().unwrap_or_default();
-        self.records(&head, codec, &mut |entry, record| {
+        let Ok(mut header) = self.read_block_header(offset, len, codec) else { return len };
+        let end = header.end;
+        header.entries.retain(|entry| wanted(entry.lsn));
+        let ends = header.entries.iter().map(|entry| entry.offset() + u64::from(entry.len));
+        header.end = ends.max().unwrap_or_default();
+        self.records(&header, codec, &mut |entry, record| {
             if let Some(record) = record {
-                each(entry.lsn, record.bytes());
+                visit(entry.lsn, record.bytes());
             }
         });
         end
     }
 
     /// Reads the header of the block at `offset` (0 means the first), salvaging it if corrupt.
-    pub(in super::super) fn read_head(
+    pub(in super::super) fn read_block_header(
         &self,
         offset: u64,
         len: u64,
-        codec: &Codec,
-    ) -> io::Result<Head> {
+        codec: &RecordCodec,
+    ) -> io::Result<BlockHeader> {
         let offset = offset.max(HEADER_LEN);
-        let mut found = Head { end: len, ..Head::default() };
-        let mut block = |head| {
-            found = head;
+        let mut found = BlockHeader { end: len, ..BlockHeader::default() };
+        let mut on_block = |header| {
+            found = header;
             Ok(())
         };
-        self.walk(offset, offset + 1, len, codec, &mut block, &mut |_| {})?;
+        self.walk(offset, offset + 1, len, codec, &mut on_block, &mut |_| {})?;
         Ok(found)
     }
 
     /// Reads the block header at `offset` in a file of `len` bytes. Returns `None` if invalid.
-    pub(super) fn head(&self, offset: u64, len: u64, codec: &Codec) -> io::Result<Option<Head>> {
-        if offset + BLOCK_FIXED as u64 > len {
+    pub(super) fn try_block_header(
+        &self,
+        offset: u64,
+        len: u64,
+        codec: &RecordCodec,
+    ) -> io::Result<Option<BlockHeader>> {
+        if offset + BLOCK_FIXED_LEN as u64 > len {
             return Ok(None);
         }
-        let fixed = self.read(offset, BLOCK_FIXED as u64)?;
-        let Some(head_len) = block_head_len(&fixed, offset, len) else {
+        let fixed = self.read(offset, BLOCK_FIXED_LEN as u64)?;
+        let Some(header_len) = block_header_len(&fixed, offset, len) else {
             return Ok(None);
         };
-        let bytes = self.read(offset, head_len)?;
-        Ok(decode_head(&bytes, offset, len, codec))
+        let bytes = self.read(offset, header_len)?;
+        Ok(decode_block_header(&bytes, offset, len, codec))
     }
 
     /// Calls `on_block` for each block from `offset` until one ends at or after `stop` or `len`,
@@ -301,20 +311,20 @@ impl SlotFile {
         mut offset: u64,
         stop: u64,
         len: u64,
-        codec: &Codec,
-        block: &mut dyn FnMut(Head) -> io::Result<()>,
-        bad: &mut dyn FnMut(Damage),
+        codec: &RecordCodec,
+        on_block: &mut dyn FnMut(BlockHeader) -> io::Result<()>,
+        on_corruption: &mut dyn FnMut(Corruption),
     ) -> io::Result<u64> {
         while offset < stop.min(len) {
-            match self.head(offset, len, codec) {
-                Ok(Some(head)) => {
-                    offset = head.end;
-                    block(head)?;
+            match self.try_block_header(offset, len, codec) {
+                Ok(Some(header)) => {
+                    offset = header.end;
+                    on_block(header)?;
                 }
                 Ok(None) | Err(_) => {
-                    let salvaged = self.salvage(offset, len, codec, bad);
+                    let salvaged = self.salvage(offset, len, codec, on_corruption);
                     offset = salvaged.end;
-                    block(salvaged)?;
+                    on_block(salvaged)?;
                 }
             }
         }
@@ -322,35 +332,45 @@ impl SlotFile {
     }
 
     /// Builds a block header by scanning for valid records from `from` to the next valid block.
-    fn salvage(&self, from: u64, len: u64, codec: &Codec, bad: &mut dyn FnMut(Damage)) -> Head {
-        let mut found = Head { end: len, ..Head::default() };
+    fn salvage(
+        &self,
+        from: u64,
+        len: u64,
+        codec: &RecordCodec,
+        on_corruption: &mut dyn FnMut(Corruption),
+    ) -> BlockHeader {
+        let mut found = BlockHeader { end: len, ..BlockHeader::default() };
         let mut offset = from;
-        let mut damaged = from;
-        let mut note = |from: u64, to: u64| {
+        let mut corrupt_from = from;
+        let mut report = |from: u64, to: u64| {
             if to > from {
-                bad(Damage { offset: from, len: to - from, why: "no valid block or record" });
+                on_corruption(Corruption {
+                    offset: from,
+                    len: to - from,
+                    reason: "no valid block or record",
+                });
             }
         };
         while offset < len {
-            if offset > from && matches!(self.head(offset, len, codec), Ok(Some(_))) {
+            if offset > from && matches!(self.try_block_header(offset, len, codec), Ok(Some(_))) {
                 found.end = offset;
                 break;
             }
             match self.record(offset, len, codec) {
-                Ok(Some((entry, lane, mut names))) => {
-                    note(damaged, offset);
+                Ok(Some((entry, lane, mut hashes))) => {
+                    report(corrupt_from, offset);
                     let lane = found.lanes.position(&lane);
-                    found.entries.push(Entry { lane, ..entry });
-                    found.names.append(&mut names);
+                    found.entries.push(SlotEntry { lane, ..entry });
+                    found.key_hashes.append(&mut hashes);
                     offset += u64::from(entry.len);
-                    damaged = offset;
+                    corrupt_from = offset;
                 }
                 Ok(None) => offset += ALIGN as u64,
                 // Skip the bad sector.
-                Err(_) => offset = (offset + 1).next_multiple_of(SECTOR),
+                Err(_) => offset = (offset + 1).next_multiple_of(SECTOR_BYTES),
             }
         }
-        note(damaged, found.end.min(offset));
+        report(corrupt_from, found.end.min(offset));
         found
     }
 
@@ -359,8 +379,8 @@ impl SlotFile {
         &self,
         offset: u64,
         len: u64,
-        codec: &Codec,
-    ) -> io::Result<Option<(Entry, LaneKey, Vec<u64>)>> {
+        codec: &RecordCodec,
+    ) -> io::Result<Option<(SlotEntry, LaneKey, Vec<u64>)>> {
         if offset + 16 > len {
             return Ok(None);
         }
@@ -371,79 +391,98 @@ impl SlotFile {
         if bytes == 0 || offset + u64::from(bytes) > len {
             return Ok(None);
         }
-        let within = self.read(offset, bytes.into())?;
-        let Ok(record) = codec.check(&within, Lsn(lsn)) else { return Ok(None) };
-        let Ok(Held { hold, .. }) = record.held(&within) else { return Ok(None) };
-        let (at, names): (_, Vec<_>) = (place(offset), record.names().collect());
-        let (due_ms, count) = (hold.due_ms, u32_of(names.len()));
-        let entry = Entry { due_ms, lsn: Lsn(lsn), at, len: bytes, lane: 0, names: count };
-        Ok(Some((entry, hold.lane, names)))
+        let buffer = self.read(offset, bytes.into())?;
+        let Ok(record) = codec.check(&buffer, Lsn(lsn)) else { return Ok(None) };
+        let Ok(Held { hold, .. }) = record.decode_message(&buffer) else { return Ok(None) };
+        let (at, hashes): (_, Vec<_>) = (offset_units(offset), record.lookup_hashes().collect());
+        let (due_ms, count) = (hold.due_ms, u32_of(hashes.len()));
+        let entry = SlotEntry {
+            due_ms,
+            lsn: Lsn(lsn),
+            offset_units: at,
+            len: bytes,
+            lane: 0,
+            hash_count: count,
+        };
+        Ok(Some((entry, hold.lane, hashes)))
     }
 }
 
 /// Returns the length of the block header that starts with `fixed`, if it is plausible.
-fn block_head_len(fixed: &[u8], offset: u64, len: u64) -> Option<u64> {
-    let head_len = u64::from(u32_at(fixed, 24)?);
+fn block_header_len(fixed: &[u8], offset: u64, len: u64) -> Option<u64> {
+    let header_len = u64::from(u32_at(fixed, 24)?);
     let fits = u32_at(fixed, 0)? == BLOCK_MAGIC
         && u64_at(fixed, 8)? == offset
-        && head_len >= BLOCK_FIXED as u64 + u64::from(u32_at(fixed, 16)?) * ENTRY_LEN as u64
-        && offset.checked_add(head_len)?.checked_add(u64_at(fixed, 32)?)? <= len;
-    fits.then_some(head_len)
+        && header_len >= BLOCK_FIXED_LEN as u64 + u64::from(u32_at(fixed, 16)?) * ENTRY_LEN as u64
+        && offset.checked_add(header_len)?.checked_add(u64_at(fixed, 32)?)? <= len;
+    fits.then_some(header_len)
 }
 
-fn decode_head(bytes: &[u8], offset: u64, len: u64, codec: &Codec) -> Option<Head> {
-    let head_len = block_head_len(bytes, offset, len)?;
+fn decode_block_header(
+    bytes: &[u8],
+    offset: u64,
+    len: u64,
+    codec: &RecordCodec,
+) -> Option<BlockHeader> {
+    let header_len = block_header_len(bytes, offset, len)?;
     if u32_at(bytes, 4)? != codec.checksum(bytes.get(8..)?) {
         return None;
     }
     let count = |at| u32_at(bytes, at).map(|count| count as usize);
-    let tables = bytes.get(BLOCK_FIXED..)?;
+    let tables = bytes.get(BLOCK_FIXED_LEN..)?;
     let (entries, tables) = tables.split_at_checked(count(16)? * ENTRY_LEN)?;
-    let (names, lanes) = tables.split_at_checked(count(28)? * 8)?;
-    Some(Head {
-        entries: entries.chunks_exact(ENTRY_LEN).map(Entry::decode).collect::<Option<_>>()?,
-        names: names.chunks_exact(8).map(|name| u64_at(name, 0)).collect::<Option<_>>()?,
+    let (hashes, lanes) = tables.split_at_checked(count(28)? * 8)?;
+    Some(BlockHeader {
+        entries: entries.chunks_exact(ENTRY_LEN).map(SlotEntry::decode).collect::<Option<_>>()?,
+        key_hashes: hashes.chunks_exact(8).map(|hash| u64_at(hash, 0)).collect::<Option<_>>()?,
         lanes: LaneTable::decode(lanes, count(20)?)?,
-        end: offset + head_len + u64_at(bytes, 32)?,
+        end: offset + header_len + u64_at(bytes, 32)?,
     })
 }
 
-fn header(number: u32, slot: Slot, format: &Format) -> Vec<u8> {
-    let mut bytes = KIND.begin(format.store_id);
+fn encode_file_header(number: u32, slot: Slot, format: &Format) -> Vec<u8> {
+    let mut bytes = KIND.encode_header(format.store_id);
     bytes.put_u32s([number, slot.level as u32]);
     bytes.put_i64(slot.start_ms);
     bytes.put_u32s([0; 5]);
-    bytes.seal();
+    bytes.append_crc();
     bytes
 }
 
-fn place(offset: u64) -> u32 {
+fn offset_units(offset: u64) -> u32 {
     u32_of(usize::try_from(offset / ALIGN as u64).unwrap_or(usize::MAX))
 }
 
 /// A block under construction.
 #[derive(Debug, Default)]
-pub(super) struct Block {
+pub(super) struct BlockBuilder {
     lanes: LaneTable,
     /// Offsets are relative to the first record until the block is encoded.
-    entries: Vec<Entry>,
-    names: Vec<u64>,
+    entries: Vec<SlotEntry>,
+    key_hashes: Vec<u64>,
     records: Vec<u8>,
 }
 
-impl Block {
+impl BlockBuilder {
     /// Preallocates `bytes` for records, to avoid copying as the block grows.
-    pub(super) fn with_room(bytes: usize) -> Self {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
         Self { records: Vec::with_capacity(bytes), ..Self::default() }
     }
 
     /// Appends a timerlog record verbatim.
     pub(super) fn add(&mut self, due_ms: EpochMs, lane: &LaneKey, record: Record<'_>) {
-        let (lane, at) = (self.lanes.position(lane), place(self.records.len() as u64));
-        let before = self.names.len();
-        self.names.extend(record.names());
-        let (len, names) = (u32_of(record.len()), u32_of(self.names.len() - before));
-        self.entries.push(Entry { due_ms, lsn: record.lsn, at, len, lane, names });
+        let (lane, at) = (self.lanes.position(lane), offset_units(self.records.len() as u64));
+        let before = self.key_hashes.len();
+        self.key_hashes.extend(record.lookup_hashes());
+        let (len, hashes) = (u32_of(record.len()), u32_of(self.key_hashes.len() - before));
+        self.entries.push(SlotEntry {
+            due_ms,
+            lsn: record.lsn,
+            offset_units: at,
+            len,
+            lane,
+            hash_count: hashes,
+        });
         self.records.extend_from_slice(record.bytes());
     }
 
@@ -456,24 +495,25 @@ impl Block {
     }
 
     /// Encodes the block for writing at `offset`. Returns its header and its records.
-    pub(super) fn encode(self, offset: u64, codec: &Codec) -> [Vec<u8>; 2] {
-        let Self { lanes, entries, names, records } = self;
+    pub(super) fn encode(self, offset: u64, codec: &RecordCodec) -> [Vec<u8>; 2] {
+        let Self { lanes, entries, key_hashes: hashes, records } = self;
         let mut lane_bytes = Vec::new();
         lanes.encode(&mut lane_bytes);
-        let tables = BLOCK_FIXED + entries.len() * ENTRY_LEN + names.len() * 8 + lane_bytes.len();
-        let head_len = tables.next_multiple_of(ALIGN);
-        let mut out = Vec::with_capacity(head_len);
+        let tables =
+            BLOCK_FIXED_LEN + entries.len() * ENTRY_LEN + hashes.len() * 8 + lane_bytes.len();
+        let header_len = tables.next_multiple_of(ALIGN);
+        let mut out = Vec::with_capacity(header_len);
         out.put_u32s([BLOCK_MAGIC, 0]);
         out.put_u64s([offset]);
-        out.put_u32s([entries.len(), lanes.lanes().len(), head_len, names.len()].map(u32_of));
+        out.put_u32s([entries.len(), lanes.lanes().len(), header_len, hashes.len()].map(u32_of));
         out.put_u64s([records.len() as u64]);
-        let first = place(offset + head_len as u64);
+        let first = offset_units(offset + header_len as u64);
         for entry in &entries {
-            Entry { at: entry.at + first, ..*entry }.encode(&mut out);
+            SlotEntry { offset_units: entry.offset_units + first, ..*entry }.encode(&mut out);
         }
-        out.extend(names.into_iter().flat_map(u64::to_le_bytes));
+        out.extend(hashes.into_iter().flat_map(u64::to_le_bytes));
         out.extend_from_slice(&lane_bytes);
-        out.resize(head_len, 0);
+        out.resize(header_len, 0);
         let crc = codec.checksum(&out[8..]);
         out[4..8].copy_from_slice(&crc.to_le_bytes());
         [out, records]

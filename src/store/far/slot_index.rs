@@ -19,23 +19,23 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::FileState;
-use super::index_entry::{ENTRY_LEN, Entry, LaneTable};
+use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use super::slot_file::{self, SlotFile};
 use crate::clock::EpochMs;
 use crate::disk::{Disk, temporary};
-use crate::store::corruption::Damage;
-use crate::store::encoding::{FileKind, Put, u32_at, u32_of, u64_at};
+use crate::store::corruption::Corruption;
+use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::{ALIGN, Codec};
+use crate::store::log::record::{ALIGN, RecordCodec};
 use crate::store::message::Lsn;
 
 const KIND: FileKind = FileKind { magic: b"RMQTFIDX", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 64;
 /// Entries per chunk, the unit of reading and checksumming.
-pub(super) const CHUNK: u64 = 1024;
-const CHUNK_BYTES: u64 = CHUNK * ENTRY_LEN as u64 + 8;
+pub(super) const CHUNK_ENTRIES: u64 = 1024;
+const CHUNK_BYTES: u64 = CHUNK_ENTRIES * ENTRY_LEN as u64 + 8;
 /// Maximum number of entries sorted in memory.
-const RUN: usize = 1 << 20;
+const MAX_RUN_ENTRIES: usize = 1 << 20;
 
 pub(in super::super) fn index_path(far_dir: &Path, number: u32) -> PathBuf {
     far_dir.join(format!("{number:010}.idx"))
@@ -43,24 +43,24 @@ pub(in super::super) fn index_path(far_dir: &Path, number: u32) -> PathBuf {
 
 /// An open slot index.
 #[derive(Debug)]
-pub(in super::super) struct Sorted {
-    chunks: Chunks,
+pub(in super::super) struct SlotIndex {
+    chunks: ChunkStorage,
     pub(super) entries: u64,
     pub(super) lanes: LaneTable,
 }
 
 #[derive(Debug)]
-enum Chunks {
+enum ChunkStorage {
     /// `base` is the offset of the first chunk. The file is opened for each read, because a backlog
     /// can span many files.
-    File { path: PathBuf, codec: Codec, base: u64 },
+    File { path: PathBuf, codec: RecordCodec, base: u64 },
     /// Used when the index cannot be written.
-    Memory(Vec<Entry>),
+    Memory(Vec<SlotEntry>),
 }
 
 // === impl SlotIndex ===
 
-impl Sorted {
+impl SlotIndex {
     /// Opens the index for the first `len` bytes of a slot file. Returns `None` if it is missing,
     /// corrupt or does not match.
     pub(in super::super) fn open(
@@ -79,7 +79,7 @@ impl Sorted {
         let read = file.read_exact_at(&mut header, 0).is_ok();
         let lane_bytes = u64_at(&header, 48).unwrap_or_default();
         let ours = read
-            && KIND.begins(&header, format.store_id)
+            && KIND.has_header(&header, format.store_id)
             && u64_at(&header, 24) == Some(len)
             && u32_at(&header, 32) == Some(number)
             && lane_bytes <= file.metadata()?.len();
@@ -97,8 +97,8 @@ impl Sorted {
             return Ok(None);
         };
         let entries = u64_at(&header, 40).unwrap_or_default();
-        let codec = Codec::new(format.store_id);
-        let chunks = Chunks::File { path, codec, base: HEADER_LEN as u64 + lane_bytes };
+        let codec = RecordCodec::new(format.store_id);
+        let chunks = ChunkStorage::File { path, codec, base: HEADER_LEN as u64 + lane_bytes };
         Ok(Some(Self { chunks, entries, lanes }))
     }
 
@@ -109,13 +109,14 @@ impl Sorted {
         state: &FileState,
         format: &Format,
         disk: &Disk,
-        bad: &mut dyn FnMut(Damage),
+        on_corruption: &mut dyn FnMut(Corruption),
     ) -> io::Result<Self> {
-        let codec = Codec::new(format.store_id);
-        let mut runs = Runs::new(far_dir, slot.number, disk);
-        let lanes = gather(slot, state, &codec, &mut |entry| runs.add(entry), bad)?;
+        let codec = RecordCodec::new(format.store_id);
+        let mut runs = ExternalSort::new(far_dir, slot.number, disk);
+        let lanes =
+            collect_entries(slot, state, &codec, &mut |entry| runs.add(entry), on_corruption)?;
         let path = index_path(far_dir, slot.number);
-        let header = header_of(slot.number, state.len, format, &lanes, runs.entries);
+        let header = encode_header(slot.number, state.len, format, &lanes, runs.entries);
         write(&path, &header, runs, &codec, disk)?;
         let built = Self::open(far_dir, slot.number, state.len, format)?;
         built.ok_or_else(|| {
@@ -128,34 +129,34 @@ impl Sorted {
 
     /// Returns an empty index, used for a missing slot file.
     pub(super) fn empty() -> Self {
-        Self { chunks: Chunks::Memory(Vec::new()), entries: 0, lanes: LaneTable::default() }
+        Self { chunks: ChunkStorage::Memory(Vec::new()), entries: 0, lanes: LaneTable::default() }
     }
 
     /// Like [`SlotIndex::build`], but in memory. Uses [`ENTRY_LEN`] bytes per message.
     pub(super) fn in_memory(
         slot: &SlotFile,
         state: &FileState,
-        codec: &Codec,
-        bad: &mut dyn FnMut(Damage),
+        codec: &RecordCodec,
+        on_corruption: &mut dyn FnMut(Corruption),
     ) -> io::Result<Self> {
         let mut all = Vec::new();
         let mut add = |entry| {
             all.push(entry);
             Ok(())
         };
-        let lanes = gather(slot, state, codec, &mut add, bad)?;
+        let lanes = collect_entries(slot, state, codec, &mut add, on_corruption)?;
         all.sort_unstable();
-        Ok(Self { entries: all.len() as u64, chunks: Chunks::Memory(all), lanes })
+        Ok(Self { entries: all.len() as u64, chunks: ChunkStorage::Memory(all), lanes })
     }
 
     /// Reads the chunk that starts at ordinal `chunk` x [`CHUNK_ENTRIES`]; `None` if it is corrupt.
-    pub(super) fn chunk(&self, chunk: u64) -> io::Result<Option<Vec<Entry>>> {
-        let count = self.entries.saturating_sub(chunk * CHUNK).min(CHUNK);
+    pub(super) fn chunk(&self, chunk: u64) -> io::Result<Option<Vec<SlotEntry>>> {
+        let count = self.entries.saturating_sub(chunk * CHUNK_ENTRIES).min(CHUNK_ENTRIES);
         let (path, codec, base) = match &self.chunks {
-            Chunks::File { path, codec, base } => (path, codec, *base),
-            Chunks::Memory(entries) => {
-                let all = entries.chunks(CHUNK as usize);
-                return Ok(all.skip(chunk as usize).map(<[Entry]>::to_vec).next());
+            ChunkStorage::File { path, codec, base } => (path, codec, *base),
+            ChunkStorage::Memory(entries) => {
+                let all = entries.chunks(CHUNK_ENTRIES as usize);
+                return Ok(all.skip(chunk as usize).map(<[SlotEntry]>::to_vec).next());
             }
         };
         let len = usize::try_from(count).unwrap_or_default() * ENTRY_LEN;
@@ -171,12 +172,12 @@ impl Sorted {
         if u64_at(crc, 0) != Some(codec.checksum(entries).into()) {
             return Ok(None);
         }
-        Ok(entries.chunks_exact(ENTRY_LEN).map(Entry::decode).collect())
+        Ok(entries.chunks_exact(ENTRY_LEN).map(SlotEntry::decode).collect())
     }
 
     /// Returns the number of chunks.
     pub(super) fn chunks(&self) -> u64 {
-        self.entries.div_ceil(CHUNK)
+        self.entries.div_ceil(CHUNK_ENTRIES)
     }
 
     /// Calls `found` with the ordinal of each key in `wanted`, which must be sorted. Skips keys
@@ -194,11 +195,11 @@ impl Sorted {
                 rest = &rest[1..];
                 continue;
             };
-            let here = rest.partition_point(|one| *one <= last).max(1);
-            for one in &rest[..here] {
-                if let Ok(at) = entries.binary_search_by_key(one, |entry| (entry.due_ms, entry.lsn))
+            let here = rest.partition_point(|key| *key <= last).max(1);
+            for key in &rest[..here] {
+                if let Ok(at) = entries.binary_search_by_key(key, |entry| (entry.due_ms, entry.lsn))
                 {
-                    found(chunk * CHUNK + at as u64);
+                    found(chunk * CHUNK_ENTRIES + at as u64);
                 }
             }
             rest = &rest[here..];
@@ -211,7 +212,7 @@ impl Sorted {
         let (mut low, mut high) = (0, self.chunks());
         while low + 1 < high {
             let middle = low.midpoint(high);
-            let first = self.first_of(middle)?.map(|entry| (entry.due_ms, entry.lsn));
+            let first = self.first_entry(middle)?.map(|entry| (entry.due_ms, entry.lsn));
             if first.is_some_and(|first| first <= wanted) {
                 low = middle;
             } else {
@@ -237,36 +238,38 @@ impl Sorted {
         Ok(low)
     }
 
-    fn first_of(&self, chunk: u64) -> io::Result<Option<Entry>> {
+    fn first_entry(&self, chunk: u64) -> io::Result<Option<SlotEntry>> {
         match &self.chunks {
-            Chunks::Memory(entries) => Ok(entries.get((chunk * CHUNK) as usize).copied()),
-            Chunks::File { path, base, .. } => {
+            ChunkStorage::Memory(entries) => {
+                Ok(entries.get((chunk * CHUNK_ENTRIES) as usize).copied())
+            }
+            ChunkStorage::File { path, base, .. } => {
                 let mut bytes = [0; ENTRY_LEN];
                 File::open(path)?.read_exact_at(&mut bytes, base + chunk * CHUNK_BYTES)?;
-                Ok(Entry::decode(&bytes))
+                Ok(SlotEntry::decode(&bytes))
             }
         }
     }
 }
 
 /// Calls `add` with each committed entry of a slot file. Returns their lane table.
-fn gather(
+fn collect_entries(
     slot: &SlotFile,
     state: &FileState,
-    codec: &Codec,
-    add: &mut dyn FnMut(Entry) -> io::Result<()>,
-    bad: &mut dyn FnMut(Damage),
+    codec: &RecordCodec,
+    add: &mut dyn FnMut(SlotEntry) -> io::Result<()>,
+    on_corruption: &mut dyn FnMut(Corruption),
 ) -> io::Result<LaneTable> {
     let mut lanes = LaneTable::default();
-    let mut block = |head: slot_file::Head| {
-        let mapped: Vec<_> = head.lanes.lanes().iter().map(|lane| lanes.position(lane)).collect();
-        head.entries.into_iter().try_for_each(|entry| {
+    let mut on_block = |header: slot_file::BlockHeader| {
+        let mapped: Vec<_> = header.lanes.lanes().iter().map(|lane| lanes.position(lane)).collect();
+        header.entries.into_iter().try_for_each(|entry| {
             let lane = mapped.get(entry.lane as usize).copied();
-            lane.map_or(Ok(()), |lane| add(Entry { lane, ..entry }))
+            lane.map_or(Ok(()), |lane| add(SlotEntry { lane, ..entry }))
         })
     };
     let from = state.split.max(slot_file::HEADER_LEN);
-    slot.walk(from, state.len, state.len, codec, &mut block, bad)?;
+    slot.walk(from, state.len, state.len, codec, &mut on_block, on_corruption)?;
     Ok(lanes)
 }
 
@@ -278,11 +281,17 @@ fn header_crc(header: &[u8], lanes: &[u8]) -> u32 {
 }
 
 /// Encodes the header and the lane table.
-fn header_of(number: u32, len: u64, format: &Format, lanes: &LaneTable, entries: u64) -> Vec<u8> {
+fn encode_header(
+    number: u32,
+    len: u64,
+    format: &Format,
+    lanes: &LaneTable,
+    entries: u64,
+) -> Vec<u8> {
     let mut lane_bytes = Vec::new();
     lanes.encode(&mut lane_bytes);
     lane_bytes.resize(lane_bytes.len().next_multiple_of(ALIGN), 0);
-    let mut out = KIND.begin(format.store_id);
+    let mut out = KIND.encode_header(format.store_id);
     out.put_u64s([len]);
     out.put_u32s([number, u32_of(lanes.lanes().len())]);
     out.put_u64s([entries, lane_bytes.len() as u64]);
@@ -293,7 +302,13 @@ fn header_of(number: u32, len: u64, format: &Format, lanes: &LaneTable, entries:
     out
 }
 
-fn write(path: &Path, header: &[u8], runs: Runs<'_>, codec: &Codec, disk: &Disk) -> io::Result<()> {
+fn write(
+    path: &Path,
+    header: &[u8],
+    runs: ExternalSort<'_>,
+    codec: &RecordCodec,
+    disk: &Disk,
+) -> io::Result<()> {
     let temporary = temporary(path);
     let file = disk.create(&temporary)?;
     disk.write_at(&file, &temporary, header, 0)?;
@@ -307,9 +322,9 @@ fn write(path: &Path, header: &[u8], runs: Runs<'_>, codec: &Codec, disk: &Disk)
         chunk.clear();
         io::Result::Ok(())
     };
-    runs.merged(&mut |entry| {
+    runs.merge(&mut |entry| {
         entry.encode(&mut chunk);
-        if chunk.len() as u64 == CHUNK * ENTRY_LEN as u64 {
+        if chunk.len() as u64 == CHUNK_ENTRIES * ENTRY_LEN as u64 {
             flush(&mut chunk)?;
         }
         Ok(())
@@ -323,22 +338,22 @@ fn write(path: &Path, header: &[u8], runs: Runs<'_>, codec: &Codec, disk: &Disk)
 // === external sort ===
 
 /// An external merge sort of entries. Removes its temporary files when dropped.
-struct Runs<'a> {
+struct ExternalSort<'a> {
     far_dir: &'a Path,
     number: u32,
     disk: &'a Disk,
-    current: Vec<Entry>,
+    current: Vec<SlotEntry>,
     files: Vec<(PathBuf, File, u64)>,
     entries: u64,
 }
 
-impl<'a> Runs<'a> {
+impl<'a> ExternalSort<'a> {
     fn new(far_dir: &'a Path, number: u32, disk: &'a Disk) -> Self {
         Self { far_dir, number, disk, current: Vec::new(), files: Vec::new(), entries: 0 }
     }
 
-    fn add(&mut self, entry: Entry) -> io::Result<()> {
-        if self.current.len() == RUN {
+    fn add(&mut self, entry: SlotEntry) -> io::Result<()> {
+        if self.current.len() == MAX_RUN_ENTRIES {
             self.spill()?;
         }
         self.current.push(entry);
@@ -361,27 +376,34 @@ impl<'a> Runs<'a> {
         Ok(())
     }
 
-    fn merged(mut self, each: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
+    fn merge(mut self, visit: &mut dyn FnMut(SlotEntry) -> io::Result<()>) -> io::Result<()> {
         self.current.sort_unstable();
         let current = std::mem::take(&mut self.current);
-        let mut cursors = vec![Cursor { file: None, at: 0, left: 0, buffer: current, next: 0 }];
+        let mut cursors =
+            vec![RunCursor { file: None, offset: 0, remaining: 0, buffer: current, next: 0 }];
         for (_, file, entries) in &self.files {
-            let left = *entries;
-            cursors.push(Cursor { file: Some(file), at: 0, left, buffer: Vec::new(), next: 0 });
+            let remaining = *entries;
+            cursors.push(RunCursor {
+                file: Some(file),
+                offset: 0,
+                remaining,
+                buffer: Vec::new(),
+                next: 0,
+            });
         }
         let mut heap = BinaryHeap::new();
         for (i, cursor) in cursors.iter_mut().enumerate() {
             heap.extend(cursor.next()?.map(|entry| Reverse((entry, i))));
         }
         while let Some(Reverse((entry, i))) = heap.pop() {
-            each(entry)?;
+            visit(entry)?;
             heap.extend(cursors[i].next()?.map(|entry| Reverse((entry, i))));
         }
         Ok(())
     }
 }
 
-impl Drop for Runs<'_> {
+impl Drop for ExternalSort<'_> {
     fn drop(&mut self) {
         for (path, _, _) in &self.files {
             // Leftover files are removed at startup.
@@ -391,27 +413,27 @@ impl Drop for Runs<'_> {
 }
 
 /// Reads one sorted run.
-struct Cursor<'a> {
+struct RunCursor<'a> {
     file: Option<&'a File>,
-    at: u64,
+    offset: u64,
     /// Entries not yet read into the buffer.
-    left: u64,
-    buffer: Vec<Entry>,
+    remaining: u64,
+    buffer: Vec<SlotEntry>,
     next: usize,
 }
 
-impl Cursor<'_> {
-    fn next(&mut self) -> io::Result<Option<Entry>> {
+impl RunCursor<'_> {
+    fn next(&mut self) -> io::Result<Option<SlotEntry>> {
         if self.next == self.buffer.len() {
-            let count = self.left.min(CHUNK);
+            let count = self.remaining.min(CHUNK_ENTRIES);
             let (Some(file), true) = (self.file, count > 0) else {
                 return Ok(None);
             };
             let mut bytes = vec![0; usize::try_from(count).unwrap_or_default() * ENTRY_LEN];
-            file.read_exact_at(&mut bytes, self.at)?;
-            self.at += bytes.len() as u64;
-            self.left -= count;
-            self.buffer = bytes.chunks_exact(ENTRY_LEN).filter_map(Entry::decode).collect();
+            file.read_exact_at(&mut bytes, self.offset)?;
+            self.offset += bytes.len() as u64;
+            self.remaining -= count;
+            self.buffer = bytes.chunks_exact(ENTRY_LEN).filter_map(SlotEntry::decode).collect();
             self.next = 0;
         }
         self.next += 1;

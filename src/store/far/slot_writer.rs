@@ -3,45 +3,46 @@
 
 use std::io;
 
-use super::checkpoint_delta::Changes;
-use super::compact::Emptied;
-use super::{Far, ROUND_WITHIN_MS, noting};
+use super::checkpoint_delta::CheckpointDelta;
+use super::compact::CompactionResult;
+use super::{Far, MAX_ROUND_DELAY_MS, corruption_reporter};
 use crate::store::message::Lsn;
 
 impl Far {
     /// Calls `fill`, which appends messages and returns the files to seal, then commits with the
     /// new timerlog `position`. Nothing takes effect if a step fails.
-    pub(super) fn refile<T>(
+    pub(super) fn write_and_commit<T>(
         &mut self,
         position: Lsn,
-        fill: impl FnOnce(&mut Self, &mut Changes) -> io::Result<(Vec<u32>, T)>,
+        fill: impl FnOnce(&mut Self, &mut CheckpointDelta) -> io::Result<(Vec<u32>, T)>,
     ) -> io::Result<T> {
-        let mut changes = self.catalog.begin();
-        let (complete, filled) = fill(self, &mut changes)?;
-        for number in complete {
-            self.catalog.close(&mut changes, number, &mut noting(&self.parts.metrics))?;
+        let mut delta = self.catalog.begin();
+        let (to_seal, result) = fill(self, &mut delta)?;
+        for number in to_seal {
+            self.catalog.seal(&mut delta, number, &mut corruption_reporter(&self.ctx.metrics))?;
         }
-        self.commit(changes, position)?;
-        Ok(filled)
+        self.commit(delta, position)?;
+        Ok(result)
     }
 
-    fn commit(&mut self, changes: Changes, position: Lsn) -> io::Result<()> {
-        self.parts.metrics.store_far_bytes.inc_by(changes.bytes);
-        let changed = changes.bytes > 0 || position != self.catalog.position();
-        self.catalog.now_ms = self.parts.clock.wall_ms();
-        let safe = self.catalog.commit(changes, position, self.oldest)?;
-        self.recount = true;
-        (self.parts.follower)(&self.catalog.checkpoint);
-        self.parts.queue.checkpointed(safe);
-        if let Some(Emptied { upto, unread }) = self.emptied.take() {
-            self.parts.queue.moved(upto, unread);
+    fn commit(&mut self, delta: CheckpointDelta, position: Lsn) -> io::Result<()> {
+        self.ctx.metrics.store_far_bytes.inc_by(delta.bytes);
+        let changed = delta.bytes > 0 || position != self.catalog.position();
+        self.catalog.now_ms = self.ctx.clock.wall_ms();
+        let safe_position = self.catalog.commit(delta, position, self.oldest)?;
+        self.needs_recount = true;
+        (self.ctx.on_checkpoint)(&self.catalog.checkpoint);
+        self.ctx.queue.report_checkpoint(safe_position);
+        if let Some(CompactionResult { upto, unreadable: unread }) = self.compaction.take() {
+            self.ctx.queue.report_compacted(upto, unread);
         }
-        self.parts.moved.forget(self.catalog.leaving());
-        self.parts.metrics.store_checkpoints.inc();
-        self.parts.metrics.store_slot_files.set(self.catalog.files().count() as i64);
+        self.ctx.relocations.remove_files(self.catalog.obsolete_files());
+        self.ctx.metrics.store_checkpoints.inc();
+        self.ctx.metrics.store_slot_files.set(self.catalog.files().count() as i64);
         // Data made obsolete by this checkpoint is only released by the next, so schedule one.
-        let again = changed || !self.catalog.leaving().is_empty();
-        self.round_at = again.then(|| self.parts.clock.wall_ms().saturating_add(ROUND_WITHIN_MS));
+        let needs_another = changed || !self.catalog.obsolete_files().is_empty();
+        self.round_at =
+            needs_another.then(|| self.ctx.clock.wall_ms().saturating_add(MAX_ROUND_DELAY_MS));
         Ok(())
     }
 }

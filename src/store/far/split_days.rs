@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::slot_file::{Block, HEADER_LEN, Head};
-use super::{Far, noting};
+use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN};
+use super::{Far, corruption_reporter};
 use crate::store::level::{Level, Slot};
-use crate::store::log::record::Codec;
+use crate::store::log::record::RecordCodec;
 
 /// Bytes of a day file that are split per checkpoint.
-const STRETCH: u64 = 64 << 20;
+const SPLIT_STEP_BYTES: u64 = 64 << 20;
 
 impl Far {
     /// Runs one step on the first day file that needs splitting. Returns `false` if there is none.
@@ -20,53 +20,60 @@ impl Far {
         };
         // Keep the checkpoint position, because there may be uncopied messages.
         let position = self.catalog.position();
-        let codec = Codec::new(self.parts.format.store_id);
+        let codec = RecordCodec::new(self.ctx.format.store_id);
         let file = match self.catalog.file(state.number) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
                 // Sealing reports the missing file and its messages.
-                self.refile(position, |_, _| Ok((vec![state.number], ())))?;
+                self.write_and_commit(position, |_, _| Ok((vec![state.number], ())))?;
                 return Ok(true);
             }
             file => file?,
         };
         let from = state.split.max(HEADER_LEN);
-        let mut note = noting(&self.parts.metrics);
-        let mut blocks: BTreeMap<Slot, Block> = BTreeMap::new();
-        let mut ended = Vec::new();
-        let mut block = |head: Head| {
-            file.records(&head, &codec, &mut |entry, record| {
-                let lane = head.lanes.lanes().get(entry.lane as usize);
+        let mut on_bad_record = corruption_reporter(&self.ctx.metrics);
+        let mut blocks: BTreeMap<Slot, BlockBuilder> = BTreeMap::new();
+        let mut completions = Vec::new();
+        let mut on_block = |header: BlockHeader| {
+            file.records(&header, &codec, &mut |entry, record| {
+                let lane = header.lanes.lanes().get(entry.lane as usize);
                 let (Some(lane), Some(record)) = (lane, record) else {
-                    return note(&file.path, entry.bad());
+                    return on_bad_record(&file.path, entry.corruption());
                 };
                 let slot = Slot::of(Level::Hour, entry.due_ms);
-                if self.catalog.has_ended(state.number, entry.key()) {
+                if self.catalog.is_completed(state.number, entry.key()) {
                     // Carry the completion over to the hour file.
-                    ended.push((slot, entry.key()));
+                    completions.push((slot, entry.key()));
                 }
                 let hour = blocks.entry(slot).or_default();
                 hour.add(entry.due_ms, lane, record);
             });
             Ok(())
         };
-        let mut bad = noting(&self.parts.metrics);
-        let mut bad = |found| bad(&file.path, found);
-        let end = file.walk(from, from + STRETCH, state.len, &codec, &mut block, &mut bad)?;
-        let moved: u64 = blocks.values().map(Block::count).sum();
+        let mut on_corruption = corruption_reporter(&self.ctx.metrics);
+        let mut on_corruption = |corruption| on_corruption(&file.path, corruption);
+        let end = file.walk(
+            from,
+            from + SPLIT_STEP_BYTES,
+            state.len,
+            &codec,
+            &mut on_block,
+            &mut on_corruption,
+        )?;
+        let moved: u64 = blocks.values().map(BlockBuilder::count).sum();
         state.split = end;
         state.messages = state.messages.saturating_sub(moved);
-        self.refile(position, |far, changes| {
-            let mut since = far.parts.clock.monotonic();
-            far.catalog.append(changes, blocks, &mut || {
-                Self::pace(&far.parts, far.fresh.len(), &mut since)
+        self.write_and_commit(position, |far, delta| {
+            let mut since = far.ctx.clock.monotonic();
+            far.catalog.append(delta, blocks, &mut || {
+                Self::throttle(&far.ctx, far.uncopied.len(), &mut since)
             })?;
-            for (slot, place) in ended {
-                far.catalog.note_end_in(changes, slot, place);
+            for (slot, key) in completions {
+                far.catalog.record_completion_in(delta, slot, key);
             }
             if end >= state.len {
-                changes.lost += std::mem::take(&mut state.messages);
+                delta.lost += std::mem::take(&mut state.messages);
             }
-            changes.set(state);
+            delta.set(state);
             Ok((Vec::new(), ()))
         })?;
         tracing::debug!(

@@ -3,51 +3,54 @@
 use bytes::Bytes;
 
 use super::Far;
-use super::catalog::Whereabouts;
-use crate::store::level::Fresh;
+use super::catalog::SlotWithdrawal;
+use crate::store::level::UncopiedMessage;
 use crate::store::message::{Due, Home, LaneKey, Lsn};
 use crate::store::near::order_gate::{Notice, Withdrawal, Withdrawn};
-use crate::store::queues::to_far::take_out;
+use crate::store::queues::to_far::extract_withdrawn;
 
 impl Far {
     /// Handles withdrawals of messages in the far levels and forwards the rest to the wheel.
-    pub(super) fn withdraw(&mut self) {
-        for place in self.parts.inbox.take_returned() {
-            self.recount = true;
-            if !self.catalog.give_back(place) {
-                let lsn = place.1.0;
+    pub(super) fn handle_withdrawals(&mut self) {
+        for key in self.ctx.inbox.take_returned() {
+            self.needs_recount = true;
+            if !self.catalog.undo_withdrawal(key) {
+                let lsn = key.1.0;
                 tracing::error!(
                     lsn,
                     "disk full: cannot undo a withdrawal; restart to deliver the message"
                 );
             }
         }
-        let (all, mut new) = self.parts.inbox.take_withdrawals();
-        new.extend(take_out(&mut self.fresh, &all));
-        for wanted in all {
-            let (lsn, is_probe) = (wanted.place.1, wanted.is_probe());
-            if is_probe && (new.contains_key(&lsn) || self.is_fresh(lsn)) {
-                wanted.report(true);
+        let (withdrawals, mut uncopied) = self.ctx.inbox.take_withdrawals();
+        uncopied.extend(extract_withdrawn(&mut self.uncopied, &withdrawals));
+        for withdrawal in withdrawals {
+            let (lsn, is_probe) = (withdrawal.place.1, withdrawal.is_probe());
+            if is_probe && (uncopied.contains_key(&lsn) || self.is_uncopied(lsn)) {
+                withdrawal.reply_to_probe(true);
                 continue;
             }
-            if let Some(due) = new.remove(&wanted.place.1) {
+            if let Some(due) = uncopied.remove(&withdrawal.place.1) {
                 // It will never be copied, so the next checkpoint must not claim to cover it.
-                self.catalog.keep([due.lsn]);
-                self.give(wanted, due);
+                self.catalog.retain_in_log([due.lsn]);
+                self.grant_withdrawal(withdrawal, due);
                 continue;
             }
-            match self.catalog.take_out_one(wanted.place, is_probe) {
-                Ok(Whereabouts::File(_)) if is_probe => wanted.report(true),
-                Ok(Whereabouts::File(number)) => {
-                    let (due_ms, lsn) = wanted.place;
-                    let lane = self.parts.lanes.take_fed(&nobody(wanted.topic.clone()), 1);
-                    self.parts.counts.taken_in(1);
+            match self.catalog.withdraw(withdrawal.place, is_probe) {
+                Ok(SlotWithdrawal::File(_)) if is_probe => withdrawal.reply_to_probe(true),
+                Ok(SlotWithdrawal::File(number)) => {
+                    let (due_ms, lsn) = withdrawal.place;
+                    let lane = self
+                        .ctx
+                        .lanes
+                        .acquire_loaded(&placeholder_lane(withdrawal.topic.clone()), 1);
+                    self.ctx.counts.record_loaded(1);
                     let home = Home::slot(number, 0);
-                    self.give(wanted, Due { due_ms, lsn, len: 0, lane, home });
+                    self.grant_withdrawal(withdrawal, Due { due_ms, lsn, len: 0, lane, home });
                 }
-                Ok(Whereabouts::Ended) => wanted.answer(Withdrawn::Gone),
-                Ok(Whereabouts::Elsewhere) => {
-                    self.parts.timer.tell(Notice::Withdraw(wanted));
+                Ok(SlotWithdrawal::Completed) => withdrawal.answer(Withdrawn::Gone),
+                Ok(SlotWithdrawal::Elsewhere) => {
+                    self.ctx.timer.notify(Notice::Withdraw(withdrawal));
                 }
                 // Drop the request without a response: the message's state is unknown.
                 Err(err) => tracing::error!(%err, "cannot read slot index to withdraw a message"),
@@ -55,17 +58,18 @@ impl Far {
         }
     }
 
-    fn is_fresh(&self, lsn: Lsn) -> bool {
-        self.fresh.binary_search_by_key(&lsn, Fresh::lsn).is_ok() || self.parts.inbox.has_fresh(lsn)
+    fn is_uncopied(&self, lsn: Lsn) -> bool {
+        self.uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).is_ok()
+            || self.ctx.inbox.has_uncopied(lsn)
     }
 
-    fn give(&self, wanted: Withdrawal, due: Due) {
-        self.parts.counts.handed_over(1);
-        wanted.answer(Withdrawn::Here { due, maybe_sent: false });
+    fn grant_withdrawal(&self, withdrawal: Withdrawal, due: Due) {
+        self.ctx.counts.add_overdue(1);
+        withdrawal.answer(Withdrawn::Here { due, maybe_sent: false });
     }
 }
 
 /// Returns a lane for a withdrawn message, of which only the topic matters.
-fn nobody(topic: Bytes) -> LaneKey {
+fn placeholder_lane(topic: Bytes) -> LaneKey {
     LaneKey { broker: String::new(), topic, queue: 0, ordered: false }
 }

@@ -36,7 +36,7 @@ pub(crate) fn decode_lane(rest: &mut &[u8]) -> Option<LaneKey> {
 
 /// Takes `len` bytes off the front of `rest`.
 pub(crate) fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
-    let (taken, left) = rest.split_at_checked(len)?;
-    *rest = left;
+    let (taken, tail) = rest.split_at_checked(len)?;
+    *rest = tail;
     Some(taken)
 }

@@ -16,16 +16,16 @@ use crate::disk::Disk;
 use crate::store::error::OpenError;
 
 /// The format this release reads and writes.
-const KNOWN: u64 = 2;
+const FORMAT_VERSION: u64 = 2;
 
 /// Tests need tiny segments, so the largest client frame is not required to fit.
 pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
 /// Offsets within a segment must fit 32 bits.
 pub(crate) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 /// Ids have 62 bits. Starting in the lower half leaves each log at least 2^61 bytes.
-const FIRST_BYTES: u64 = 1 << 61;
+const MAX_FIRST_LSN: u64 = 1 << 61;
 /// Default segment size for a new directory.
-pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
+pub(crate) const DEFAULT_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Sequence number of a segment, consecutive from [`Format::first`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -49,7 +49,7 @@ pub(crate) struct Format {
 }
 
 #[derive(Serialize, Deserialize)]
-struct OnDisk {
+struct FormatFile {
     format: u64,
     store: String,
     segment_bytes: u64,
@@ -64,12 +64,12 @@ pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
 
 /// A lock on a data directory. Released on drop or when the process exits, even by a crash.
 #[derive(Debug)]
-pub(crate) struct Lock {
+pub(crate) struct DirLock {
     _file: File,
 }
 
 /// Locks the directory exclusively, creating it with mode 0700 if needed.
-pub(crate) fn lock(dir: &Path) -> Result<Lock, OpenError> {
+pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -84,14 +84,14 @@ pub(crate) fn lock(dir: &Path) -> Result<Lock, OpenError> {
         .open(&path)
         .map_err(OpenError::io("cannot open", &path))?;
     match file.try_lock() {
-        Ok(()) => Ok(Lock { _file: file }),
+        Ok(()) => Ok(DirLock { _file: file }),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked(dir.to_path_buf())),
         Err(TryLockError::Error(err)) => Err(OpenError::io("cannot lock", &path)(err)),
     }
 }
 
 /// Takes a shared lock for inspection. Returns `None` if there is no LOCK file.
-pub(crate) fn lock_to_read(dir: &Path) -> Result<Option<Lock>, OpenError> {
+pub(crate) fn lock_shared(dir: &Path) -> Result<Option<DirLock>, OpenError> {
     let path = dir.join("LOCK");
     let file = match File::open(&path) {
         Ok(file) => file,
@@ -99,7 +99,7 @@ pub(crate) fn lock_to_read(dir: &Path) -> Result<Option<Lock>, OpenError> {
         Err(err) => return Err(OpenError::io("cannot open", &path)(err)),
     };
     match file.try_lock_shared() {
-        Ok(()) => Ok(Some(Lock { _file: file })),
+        Ok(()) => Ok(Some(DirLock { _file: file })),
         Err(TryLockError::WouldBlock) => Err(OpenError::Serving(dir.to_path_buf())),
         Err(TryLockError::Error(err)) => Err(OpenError::io("cannot lock", &path)(err)),
     }
@@ -118,7 +118,7 @@ pub(crate) fn read(dir: &Path) -> Result<Format, OpenError> {
 }
 
 /// Rejects an invalid or newer FORMAT file before anything in the directory is modified.
-pub(crate) fn refuse_unusable(dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn check_format(dir: &Path) -> Result<(), OpenError> {
     let path = dir.join("FORMAT");
     match std::fs::read(&path) {
         Ok(bytes) => parse(&path, &bytes).map(|_| ()),
@@ -137,8 +137,8 @@ pub(crate) fn read_or_create(
     match std::fs::read(&path) {
         Ok(bytes) => parse(&path, &bytes),
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
-            refuse_orphans(dir, &path)?;
-            let first = SegmentSeq(rand::random_range(0..FIRST_BYTES / segment_bytes));
+            reject_orphaned_log(dir, &path)?;
+            let first = SegmentSeq(rand::random_range(0..MAX_FIRST_LSN / segment_bytes));
             let format = Format { store_id: rand::random(), segment_bytes, first };
             write(&path, format, disk)?;
             Ok(format)
@@ -150,14 +150,14 @@ pub(crate) fn read_or_create(
 fn write(path: &Path, format: Format, disk: &Disk) -> Result<(), OpenError> {
     let Format { store_id, segment_bytes, first } = format;
     let (store, first_segment) = (format!("{store_id:016x}"), first.0);
-    let on_disk = OnDisk { format: KNOWN, store, segment_bytes, first_segment };
+    let on_disk = FormatFile { format: FORMAT_VERSION, store, segment_bytes, first_segment };
     let mut text = serde_json::to_vec(&on_disk).unwrap_or_default();
     text.push(b'\n');
     disk.replace(path, &text).map_err(OpenError::io("cannot write", path))
 }
 
 /// A timerlog without FORMAT means that the file was lost, not that the directory is new.
-fn refuse_orphans(dir: &Path, format: &Path) -> Result<(), OpenError> {
+fn reject_orphaned_log(dir: &Path, format: &Path) -> Result<(), OpenError> {
     let log: PathBuf = dir_of(dir);
     let is_empty = std::fs::read_dir(&log).map_or(true, |mut entries| entries.next().is_none());
     if is_empty {
@@ -168,27 +168,32 @@ fn refuse_orphans(dir: &Path, format: &Path) -> Result<(), OpenError> {
 }
 
 fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
-    let refuse = |why: String| OpenError::Format { path: path.to_path_buf(), why };
+    let invalid = |why: String| OpenError::Format { path: path.to_path_buf(), why };
     let value: serde_json::Value =
-        serde_json::from_slice(bytes).map_err(|err| refuse(err.to_string()))?;
+        serde_json::from_slice(bytes).map_err(|err| invalid(err.to_string()))?;
     match value.get("format").and_then(serde_json::Value::as_u64) {
-        Some(KNOWN) => {}
-        Some(found) if found > KNOWN => {
-            return Err(OpenError::Newer { path: path.to_path_buf(), found, known: KNOWN });
+        Some(FORMAT_VERSION) => {}
+        Some(found) if found > FORMAT_VERSION => {
+            return Err(OpenError::Newer {
+                path: path.to_path_buf(),
+                found,
+                known: FORMAT_VERSION,
+            });
         }
-        _ => return Err(refuse("missing or unsupported format version".into())),
+        _ => return Err(invalid("missing or unsupported format version".into())),
     }
-    let on_disk: OnDisk = serde_json::from_value(value).map_err(|err| refuse(err.to_string()))?;
+    let on_disk: FormatFile =
+        serde_json::from_value(value).map_err(|err| invalid(err.to_string()))?;
     let store_id = u64::from_str_radix(&on_disk.store, 16)
-        .map_err(|err| refuse(format!("invalid store id {:?}: {err}", on_disk.store)))?;
+        .map_err(|err| invalid(format!("invalid store id {:?}: {err}", on_disk.store)))?;
     let segment_bytes = on_disk.segment_bytes;
     if !(MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&segment_bytes)
         || !segment_bytes.is_multiple_of(4096)
     {
-        return Err(refuse(format!("unsupported segment_bytes {segment_bytes}")));
+        return Err(invalid(format!("unsupported segment_bytes {segment_bytes}")));
     }
-    if on_disk.first_segment >= FIRST_BYTES / segment_bytes {
-        return Err(refuse(format!("first_segment {} is out of bounds", on_disk.first_segment)));
+    if on_disk.first_segment >= MAX_FIRST_LSN / segment_bytes {
+        return Err(invalid(format!("first_segment {} is out of bounds", on_disk.first_segment)));
     }
     Ok(Format { store_id, segment_bytes, first: SegmentSeq(on_disk.first_segment) })
 }
@@ -196,15 +201,15 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
 #[cfg(test)]
 impl Format {
     /// A format whose log starts at segment 0.
-    pub(crate) const fn of_test(store_id: u64, segment_bytes: u64) -> Self {
+    pub(crate) const fn for_test(store_id: u64, segment_bytes: u64) -> Self {
         Self { store_id, segment_bytes, first: SegmentSeq(0) }
     }
 
     /// Initializes `dir` with a log that starts at segment 0, unless it already has a store.
-    pub(crate) fn begin_at_0(dir: &Path, segment_bytes: u64, disk: &Disk) {
+    pub(crate) fn init_at_segment_0(dir: &Path, segment_bytes: u64, disk: &Disk) {
         if !dir_of(dir).exists() && !dir.join("FORMAT").exists() {
             std::fs::create_dir_all(dir).unwrap();
-            let format = Self::of_test(rand::random(), segment_bytes);
+            let format = Self::for_test(rand::random(), segment_bytes);
             write(&dir.join("FORMAT"), format, disk).unwrap();
         }
     }
@@ -219,19 +224,19 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_keeps_its_identity_and_geometry() {
+    fn directory_keeps_its_store_id_and_segment_size() {
         let dir = tempfile::tempdir().unwrap();
-        let made = read_or_create(dir.path(), 1 << 20, &disk()).unwrap();
+        let created = read_or_create(dir.path(), 1 << 20, &disk()).unwrap();
         let read = read_or_create(dir.path(), 1 << 26, &disk()).unwrap();
-        assert_eq!(made, read);
+        assert_eq!(created, read);
         assert_eq!(read.segment_bytes, 1 << 20);
         let other = tempfile::tempdir().unwrap();
         let other = read_or_create(other.path(), 1 << 20, &disk()).unwrap();
-        assert_ne!(other.first, made.first, "the id ranges of two stores must not overlap");
+        assert_ne!(other.first, created.first, "the id ranges of two stores must not overlap");
     }
 
     #[test]
-    fn an_older_directory_began_at_the_first_place() {
+    fn first_segment_defaults_to_zero() {
         let dir = tempfile::tempdir().unwrap();
         let text = br#"{"format":2,"store":"00","segment_bytes":1048576}"#;
         std::fs::write(dir.path().join("FORMAT"), text).unwrap();
@@ -239,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_and_left_alone() {
+    fn newer_format_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let text = br#"{"format":3,"surprise":true}"#;
         std::fs::write(dir.path().join("FORMAT"), text).unwrap();
@@ -249,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_the_reason() {
+    fn invalid_format_file_is_rejected() {
         for text in [
             "",
             "{}",
@@ -266,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_lock_is_refused_until_the_first_is_gone() {
+    fn second_lock_fails_until_the_first_is_released() {
         let dir = tempfile::tempdir().unwrap();
         let held = lock(dir.path()).unwrap();
         assert!(matches!(lock(dir.path()), Err(OpenError::Locked(_))));
@@ -275,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_without_format_are_not_taken_for_a_new_directory() {
+    fn segments_without_format_file_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir_of(dir.path())).unwrap();
         std::fs::write(dir_of(dir.path()).join("x"), b"").unwrap();

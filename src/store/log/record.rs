@@ -36,17 +36,17 @@ pub(crate) const HEADER_LEN: usize = 24;
 pub(crate) const ALIGN: usize = 8;
 const VERSION: u8 = 1;
 /// Size of a HOLD record without its variable-length fields.
-const HOLD_FIXED: usize = HEADER_LEN + 48;
+const HOLD_FIXED_LEN: usize = HEADER_LEN + 48;
 /// Position of the two level bits in a HOLD's flags. Records that predate levels decode as near.
 const LEVEL_SHIFT: u32 = 1;
 /// Size of a BATCH record.
 pub(crate) const BATCH_LEN: usize = HEADER_LEN + 16;
 /// Maximum number of entries in one COMPLETE record.
-pub(crate) const COMPLETE_MAX: usize = 4096;
+pub(crate) const MAX_COMPLETIONS: usize = 4096;
 
 /// The type of a record. The discriminant is stored on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     /// Starts a commit batch: `u64` synced position before the batch, then `u32` size and `u32`
     /// count of the records that follow.
     Batch = 1,
@@ -62,14 +62,14 @@ pub(crate) enum Kind {
 
 /// Identifies the record that a RESCHEDULE replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Former {
+pub(crate) struct ReplacedRecord {
     pub(crate) id: TimerId,
-    pub(crate) place: Place,
+    pub(crate) key: Place,
 }
 
 /// Why bytes are not a valid record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Invalid {
+pub(crate) enum InvalidRecord {
     #[error("zeros instead of a record")]
     Empty,
     #[error("invalid record length")]
@@ -84,8 +84,8 @@ pub(crate) enum Invalid {
     Payload,
 }
 
-impl Invalid {
-    pub(crate) fn why(self) -> &'static str {
+impl InvalidRecord {
+    pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Empty => "zeros instead of a record",
             Self::Length => "invalid record length",
@@ -100,7 +100,7 @@ impl Invalid {
 /// A record whose checksum and LSN have been verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
-    pub(crate) kind: Kind,
+    pub(crate) kind: RecordKind,
     pub(crate) lsn: Lsn,
     bytes: &'a [u8],
 }
@@ -108,11 +108,11 @@ pub(crate) struct Record<'a> {
 /// Encodes and validates the records of one store. The store id seeds every checksum, so records
 /// from another store are invalid.
 #[derive(Debug, Clone)]
-pub(crate) struct Codec {
+pub(crate) struct RecordCodec {
     seed: crc32fast::Hasher,
 }
 
-impl Codec {
+impl RecordCodec {
     pub(crate) fn new(store_id: u64) -> Self {
         let mut seed = crc32fast::Hasher::new();
         seed.update(&store_id.to_le_bytes());
@@ -131,32 +131,32 @@ impl Codec {
     }
 
     /// Validates the record at the start of `bytes`, which is expected to have this `lsn`.
-    pub(crate) fn check<'a>(&self, bytes: &'a [u8], lsn: Lsn) -> Result<Record<'a>, Invalid> {
-        let len = u32_at(bytes, 0).ok_or(Invalid::Length)? as usize;
+    pub(crate) fn check<'a>(&self, bytes: &'a [u8], lsn: Lsn) -> Result<Record<'a>, InvalidRecord> {
+        let len = u32_at(bytes, 0).ok_or(InvalidRecord::Length)? as usize;
         if len == 0 {
-            return Err(Invalid::Empty);
+            return Err(InvalidRecord::Empty);
         }
         if len < HEADER_LEN || !len.is_multiple_of(ALIGN) || len > bytes.len() {
-            return Err(Invalid::Length);
+            return Err(InvalidRecord::Length);
         }
         if u64_at(bytes, 8) != Some(lsn.0) {
-            return Err(Invalid::Misplaced);
+            return Err(InvalidRecord::Misplaced);
         }
-        let bytes = bytes.get(..len).ok_or(Invalid::Length)?;
+        let bytes = bytes.get(..len).ok_or(InvalidRecord::Length)?;
         if u32_at(bytes, 4) != Some(self.crc(bytes)) {
-            return Err(Invalid::Checksum);
+            return Err(InvalidRecord::Checksum);
         }
         let kind = match (bytes.get(16), bytes.get(17)) {
-            (Some(&VERSION), Some(1)) => Kind::Batch,
-            (Some(&VERSION), Some(2)) => Kind::Hold,
-            (Some(&VERSION), Some(3)) => Kind::Complete,
-            (Some(&VERSION), Some(4)) => Kind::Reschedule,
-            _ => return Err(Invalid::Unknown),
+            (Some(&VERSION), Some(1)) => RecordKind::Batch,
+            (Some(&VERSION), Some(2)) => RecordKind::Hold,
+            (Some(&VERSION), Some(3)) => RecordKind::Complete,
+            (Some(&VERSION), Some(4)) => RecordKind::Reschedule,
+            _ => return Err(InvalidRecord::Unknown),
         };
         Ok(Record { kind, lsn, bytes })
     }
 
-    /// Appends a BATCH record whose sizes are filled in by [`Codec::finish_batch`].
+    /// Appends a BATCH record whose sizes are filled in by [`RecordCodec::finish_batch`].
     pub(crate) fn begin_batch(&self, out: &mut Vec<u8>) {
         out.resize(out.len() + BATCH_LEN, 0);
     }
@@ -168,21 +168,21 @@ impl Codec {
         record[HEADER_LEN..HEADER_LEN + 8].copy_from_slice(&synced.0.to_le_bytes());
         record[HEADER_LEN + 8..HEADER_LEN + 12].copy_from_slice(&following.to_le_bytes());
         record[HEADER_LEN + 12..].copy_from_slice(&records.to_le_bytes());
-        self.seal(record, Kind::Batch, lsn);
+        self.seal(record, RecordKind::Batch, lsn);
     }
 
     /// Appends a HOLD record for position `lsn`, or a RESCHEDULE record if `replaced` is set.
-    pub(crate) fn hold(
+    pub(crate) fn encode_hold(
         &self,
         hold: &Hold,
-        former: Option<Former>,
+        replaced: Option<ReplacedRecord>,
         level: Level,
         lsn: Lsn,
         out: &mut Vec<u8>,
     ) {
         let start = out.len();
         out.resize(start + HEADER_LEN, 0);
-        let id = former.map_or(lsn.0, |former| former.id.0);
+        let id = replaced.map_or(lsn.0, |replaced| replaced.id.0);
         out.extend_from_slice(&id.to_le_bytes());
         out.extend_from_slice(&hold.due_ms.to_le_bytes());
         out.extend_from_slice(&hold.accepted_ms.to_le_bytes());
@@ -202,28 +202,33 @@ impl Codec {
         out.extend_from_slice(&hold.header);
         out.extend_from_slice(&hold.body);
         out.resize(start + (out.len() - start).next_multiple_of(ALIGN), 0);
-        let Some(Former { place: (due_ms, former), .. }) = former else {
-            return self.seal(&mut out[start..], Kind::Hold, lsn);
+        let Some(ReplacedRecord { key: (due_ms, replaced), .. }) = replaced else {
+            return self.seal(&mut out[start..], RecordKind::Hold, lsn);
         };
-        out.extend_from_slice(&former.0.to_le_bytes());
+        out.extend_from_slice(&replaced.0.to_le_bytes());
         out.extend_from_slice(&due_ms.to_le_bytes());
-        self.seal(&mut out[start..], Kind::Reschedule, lsn);
+        self.seal(&mut out[start..], RecordKind::Reschedule, lsn);
     }
 
     /// Appends a COMPLETE record for position `lsn`, with at most [`MAX_COMPLETIONS`] entries.
-    pub(crate) fn complete(&self, ended: &[(Lsn, EpochMs)], lsn: Lsn, out: &mut Vec<u8>) {
+    pub(crate) fn encode_complete(
+        &self,
+        completions: &[(Lsn, EpochMs)],
+        lsn: Lsn,
+        out: &mut Vec<u8>,
+    ) {
         let start = out.len();
         out.resize(start + HEADER_LEN, 0);
-        out.extend_from_slice(&u32_of(ended.len()).to_le_bytes());
+        out.extend_from_slice(&u32_of(completions.len()).to_le_bytes());
         out.extend_from_slice(&[0; 4]);
-        for (lsn, due_ms) in ended {
+        for (lsn, due_ms) in completions {
             out.extend_from_slice(&lsn.0.to_le_bytes());
             out.extend_from_slice(&due_ms.to_le_bytes());
         }
-        self.seal(&mut out[start..], Kind::Complete, lsn);
+        self.seal(&mut out[start..], RecordKind::Complete, lsn);
     }
 
-    fn seal(&self, record: &mut [u8], kind: Kind, lsn: Lsn) {
+    fn seal(&self, record: &mut [u8], kind: RecordKind, lsn: Lsn) {
         let len = u32_of(record.len());
         record[..4].copy_from_slice(&len.to_le_bytes());
         record[8..16].copy_from_slice(&lsn.0.to_le_bytes());
@@ -250,12 +255,12 @@ pub(crate) fn complete_len(entries: usize) -> usize {
 }
 
 /// Size of the trailer that a RESCHEDULE record adds to the HOLD layout.
-pub(crate) const FORMER_LEN: u64 = 16;
+pub(crate) const RESCHEDULE_TRAILER_LEN: u64 = 16;
 
 /// Returns the size of the HOLD record, or an error that names the field that is too long.
 pub(crate) fn hold_len(hold: &Hold) -> Result<u64, HoldError> {
     const NAMES: [&str; 5] = ["broker name", "topic", "unique key", "keys", "client address"];
-    let mut len = HOLD_FIXED as u64;
+    let mut len = HOLD_FIXED_LEN as u64;
     for (part, section) in NAMES.into_iter().zip(short_sections(hold)) {
         let too_long = |_| HoldError::TooLong { part, len: section.len(), limit: u16::MAX };
         len += u64::from(u16::try_from(section.len()).map_err(too_long)?);
@@ -276,59 +281,59 @@ impl<'a> Record<'a> {
     }
 
     /// Decodes the synced position of a BATCH record.
-    pub(crate) fn synced_end(&self) -> Result<Lsn, Invalid> {
-        u64_at(self.bytes, HEADER_LEN).map(Lsn).ok_or(Invalid::Payload)
+    pub(crate) fn synced_end(&self) -> Result<Lsn, InvalidRecord> {
+        u64_at(self.bytes, HEADER_LEN).map(Lsn).ok_or(InvalidRecord::Payload)
     }
 
     /// Decodes the entries of a COMPLETE record.
-    pub(crate) fn ended(&self) -> Result<Vec<(Lsn, EpochMs)>, Invalid> {
-        let count = u32_at(self.bytes, HEADER_LEN).ok_or(Invalid::Payload)? as usize;
+    pub(crate) fn completions(&self) -> Result<Vec<(Lsn, EpochMs)>, InvalidRecord> {
+        let count = u32_at(self.bytes, HEADER_LEN).ok_or(InvalidRecord::Payload)? as usize;
         if complete_len(count) != self.bytes.len() {
-            return Err(Invalid::Payload);
+            return Err(InvalidRecord::Payload);
         }
         let entries = self.bytes.get(HEADER_LEN + 8..).unwrap_or_default().chunks_exact(16);
         entries
             .map(|entry| Some((Lsn(u64_at(entry, 0)?), i64_at(entry, 8)?)))
             .collect::<Option<_>>()
-            .ok_or(Invalid::Payload)
+            .ok_or(InvalidRecord::Payload)
     }
 
     pub(crate) fn is_message(&self) -> bool {
-        matches!(self.kind, Kind::Hold | Kind::Reschedule)
+        matches!(self.kind, RecordKind::Hold | RecordKind::Reschedule)
     }
 
     /// Returns the record that a RESCHEDULE replaces, or `None` for other kinds.
-    pub(crate) fn former(&self) -> Result<Option<Former>, Invalid> {
-        if self.kind != Kind::Reschedule {
+    pub(crate) fn replaced(&self) -> Result<Option<ReplacedRecord>, InvalidRecord> {
+        if self.kind != RecordKind::Reschedule {
             return Ok(None);
         }
-        let at = self.bytes.len().saturating_sub(FORMER_LEN as usize);
+        let at = self.bytes.len().saturating_sub(RESCHEDULE_TRAILER_LEN as usize);
         let read = || {
-            let place = (i64_at(self.bytes, at + 8)?, Lsn(u64_at(self.bytes, at)?));
-            Some(Former { id: TimerId(u64_at(self.bytes, HEADER_LEN)?), place })
+            let key = (i64_at(self.bytes, at + 8)?, Lsn(u64_at(self.bytes, at)?));
+            Some(ReplacedRecord { id: TimerId(u64_at(self.bytes, HEADER_LEN)?), key })
         };
-        read().map(Some).ok_or(Invalid::Payload)
+        read().map(Some).ok_or(InvalidRecord::Payload)
     }
 
     /// Decodes the level of a message record.
-    pub(crate) fn level(&self) -> Result<Level, Invalid> {
-        let flags = u16_at(self.bytes, HEADER_LEN + 38).ok_or(Invalid::Payload)?;
-        Level::from_number(u64::from(flags >> LEVEL_SHIFT & 3)).ok_or(Invalid::Payload)
+    pub(crate) fn level(&self) -> Result<Level, InvalidRecord> {
+        let flags = u16_at(self.bytes, HEADER_LEN + 38).ok_or(InvalidRecord::Payload)?;
+        Level::from_number(u64::from(flags >> LEVEL_SHIFT & 3)).ok_or(InvalidRecord::Payload)
     }
 
     /// Decodes the message. Its header and body are slices of `buffer`, which contains the record.
-    pub(crate) fn held(&self, within: &Bytes) -> Result<Held, Invalid> {
-        self.try_held(within).ok_or(Invalid::Payload)
+    pub(crate) fn decode_message(&self, buffer: &Bytes) -> Result<Held, InvalidRecord> {
+        self.try_decode_message(buffer).ok_or(InvalidRecord::Payload)
     }
 
     /// The values that index this message besides its LSN: its key hashes and, if it was
     /// rescheduled, its timer id. A malformed payload yields no key hashes.
-    pub(crate) fn names(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn lookup_hashes(&self) -> impl Iterator<Item = u64> {
         let keys = self
             .sections()
             .map(|[_, topic, unique_key, keys, ..]| key_hashes(unique_key, topic, keys));
-        let former = self.former().ok().flatten();
-        keys.into_iter().flatten().chain(former.map(|former| former.id.0))
+        let replaced = self.replaced().ok().flatten();
+        keys.into_iter().flatten().chain(replaced.map(|replaced| replaced.id.0))
     }
 
     /// The variable-length fields of a message record.
@@ -341,7 +346,7 @@ impl<'a> Record<'a> {
         }
         lens[5] = u32_at(bytes, at(40))? as usize;
         lens[6] = u32_at(bytes, at(44))? as usize;
-        let mut offset = HOLD_FIXED;
+        let mut offset = HOLD_FIXED_LEN;
         let mut sections = [&bytes[..0]; 7];
         for (section, len) in sections.iter_mut().zip(lens) {
             let end = offset.checked_add(len)?;
@@ -351,7 +356,7 @@ impl<'a> Record<'a> {
         Some(sections)
     }
 
-    fn try_held(&self, within: &Bytes) -> Option<Held> {
+    fn try_decode_message(&self, buffer: &Bytes) -> Option<Held> {
         let bytes = self.bytes;
         let at = |offset| HEADER_LEN + offset;
         let [broker, topic, unique_key, keys, client, header, body] = self.sections()?;
@@ -368,8 +373,8 @@ impl<'a> Record<'a> {
             unique_key: Bytes::copy_from_slice(unique_key),
             keys: Bytes::copy_from_slice(keys),
             client: String::from_utf8(client.to_vec()).ok()?,
-            header: within.slice_ref(header),
-            body: within.slice_ref(body),
+            header: buffer.slice_ref(header),
+            body: buffer.slice_ref(body),
         };
         Some(Held { id: TimerId(u64_at(bytes, at(0))?), hold })
     }

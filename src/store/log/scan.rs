@@ -11,62 +11,67 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::lock_and_format::Format;
-use super::record::{ALIGN, Codec, Former, Invalid, Kind};
-use super::segment::{END, HEADER_LEN, Segment, SegmentSeq};
-use super::segment_index::Contents;
-use crate::store::corruption::Damage;
+use super::record::{ALIGN, InvalidRecord, RecordCodec, RecordKind, ReplacedRecord};
+use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
+use super::segment_index::SegmentContents;
+use crate::store::corruption::Corruption;
 use crate::store::encoding::{u32_at, u32_of, u64_at};
 use crate::store::message::{LaneId, LaneKey, Lsn};
 
 /// The result of scanning a segment.
 #[derive(Debug, Default)]
-pub(crate) struct Scan {
-    names: HashMap<LaneKey, LaneId>,
-    pub(crate) contents: Contents,
+pub(crate) struct SegmentScan {
+    lane_ids: HashMap<LaneKey, LaneId>,
+    pub(crate) contents: SegmentContents,
     /// Corrupt ranges that were skipped.
-    pub(crate) damaged: Vec<Damage>,
+    pub(crate) corruptions: Vec<Corruption>,
     /// Length of the torn tail, up to its last nonzero byte.
     pub(crate) torn: u64,
     /// Why the segment's header or length is invalid. Set by the caller.
-    pub(crate) foreign: Option<&'static str>,
+    pub(crate) header_error: Option<&'static str>,
 }
 
 /// Scans `bytes`, the contents of segment `seq`.
-pub(crate) fn scan(bytes: &Bytes, seq: SegmentSeq, format: &Format, codec: &Codec) -> Scan {
-    let mut found = Scan::default();
-    let mut at = HEADER_LEN as usize;
-    while at < bytes.len() {
-        let lsn = format.lsn(seq, at as u64);
-        match codec.check(&bytes[at..], lsn) {
+pub(crate) fn scan(
+    bytes: &Bytes,
+    seq: SegmentSeq,
+    format: &Format,
+    codec: &RecordCodec,
+) -> SegmentScan {
+    let mut found = SegmentScan::default();
+    let mut offset = HEADER_LEN as usize;
+    while offset < bytes.len() {
+        let lsn = format.lsn(seq, offset as u64);
+        match codec.check(&bytes[offset..], lsn) {
             Ok(record) => {
-                if let Err(invalid) = take(&mut found, record, bytes, at) {
-                    found.note(at, record.len(), invalid);
+                if let Err(invalid) = add_record(&mut found, record, bytes, offset) {
+                    found.add_corruption(offset, record.len(), invalid);
                 }
-                at += record.len();
+                offset += record.len();
             }
-            Err(invalid) => match next_valid(bytes, at, seq, format, codec) {
+            Err(invalid) => match next_valid(bytes, offset, seq, format, codec) {
                 Some(next) => {
-                    found.note(at, next - at, invalid);
-                    at = next;
+                    found.add_corruption(offset, next - offset, invalid);
+                    offset = next;
                 }
                 None => break,
             },
         }
     }
-    let end = at.min(bytes.len());
+    let end = offset.min(bytes.len());
     found.contents.end = end as u64;
-    found.torn = torn(&bytes[end..], format.lsn(seq, end as u64));
+    found.torn = torn_len(&bytes[end..], format.lsn(seq, end as u64));
     found
 }
 
 /// Returns the length of a partially written record for `lsn` at the start of `rest`. Stale data
 /// after it, in a recycled segment, is not counted.
-fn torn(rest: &[u8], lsn: Lsn) -> u64 {
-    if rest.iter().take(END).all(|byte| *byte == 0) {
+fn torn_len(rest: &[u8], lsn: Lsn) -> u64 {
+    if rest.iter().take(END_MARKER_LEN).all(|byte| *byte == 0) {
         return 0;
     }
     let len = u32_at(rest, 0).filter(|_| u64_at(rest, 8) == Some(lsn.0));
-    let len = len.map_or(END, |len| (len as usize).max(END)).min(rest.len());
+    let len = len.map_or(END_MARKER_LEN, |len| (len as usize).max(END_MARKER_LEN)).min(rest.len());
     let last = rest[..len].iter().rposition(|byte| *byte != 0);
     last.map_or(0, |last| last as u64 + 1)
 }
@@ -77,76 +82,83 @@ pub(crate) fn contents_of(
     segment: &Segment,
     end: Option<u64>,
     format: &Format,
-) -> io::Result<Contents> {
+) -> io::Result<SegmentContents> {
     if end.is_none()
-        && let Some(contents) = Contents::read(log_dir, segment.seq, format)
+        && let Some(contents) = SegmentContents::read(log_dir, segment.seq, format)
     {
         return Ok(contents);
     }
     let len = end.unwrap_or(format.segment_bytes);
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     segment.read_at(&mut bytes, 0)?;
-    Ok(scan(&Bytes::from(bytes), segment.seq, format, &Codec::new(format.store_id)).contents)
+    Ok(scan(&Bytes::from(bytes), segment.seq, format, &RecordCodec::new(format.store_id)).contents)
 }
 
-impl Scan {
-    fn note(&mut self, at: usize, len: usize, invalid: Invalid) {
-        let why = invalid.why();
-        self.damaged.push(Damage { offset: at as u64, len: len as u64, why });
+impl SegmentScan {
+    fn add_corruption(&mut self, offset: usize, len: usize, invalid: InvalidRecord) {
+        let why = invalid.reason();
+        self.corruptions.push(Corruption { offset: offset as u64, len: len as u64, reason: why });
     }
 
     /// Whether no record was ever written. The file may even lack a header.
     pub(crate) fn is_blank(&self) -> bool {
-        self.contents.end <= HEADER_LEN && self.torn == 0 && self.damaged.is_empty()
+        self.contents.end <= HEADER_LEN && self.torn == 0 && self.corruptions.is_empty()
     }
 
     /// The result for a sealed segment with a bad header, which has an index and was not scanned.
-    pub(crate) fn of_foreign(why: &'static str) -> Self {
-        let mut found = Self { foreign: Some(why), ..Self::default() };
-        found.nothing_is_torn();
+    pub(crate) fn from_header_error(why: &'static str) -> Self {
+        let mut found = Self { header_error: Some(why), ..Self::default() };
+        found.treat_as_sealed();
         found
     }
 
     /// Reclassifies a torn tail or a bad header as corruption. In a sealed segment, neither can be
     /// caused by an interrupted write.
-    pub(crate) fn nothing_is_torn(&mut self) {
-        if let Some(why) = self.foreign {
-            self.damaged.push(Damage { offset: 0, len: HEADER_LEN, why });
+    pub(crate) fn treat_as_sealed(&mut self) {
+        if let Some(why) = self.header_error {
+            self.corruptions.push(Corruption { offset: 0, len: HEADER_LEN, reason: why });
         }
         if self.torn > 0 {
             let why = "unexpected data after the last record of a sealed segment";
-            self.damaged.push(Damage { offset: self.contents.end, len: self.torn, why });
+            self.corruptions.push(Corruption {
+                offset: self.contents.end,
+                len: self.torn,
+                reason: why,
+            });
             self.torn = 0;
         }
     }
 }
 
-fn take(
-    found: &mut Scan,
+fn add_record(
+    found: &mut SegmentScan,
     record: super::record::Record<'_>,
     bytes: &Bytes,
-    at: usize,
-) -> Result<(), Invalid> {
+    offset: usize,
+) -> Result<(), InvalidRecord> {
     match record.kind {
-        Kind::Batch => {
+        RecordKind::Batch => {
             record.synced_end()?;
         }
-        Kind::Hold | Kind::Reschedule => {
-            let held = record.held(bytes)?;
-            let next = LaneId(u32_of(found.names.len()));
-            let lane = *found.names.entry(held.hold.lane.clone()).or_insert(next);
-            let former = record.former()?;
-            found.contents.ended.extend(former.map(|Former { place: (due, lsn), .. }| (lsn, due)));
+        RecordKind::Hold | RecordKind::Reschedule => {
+            let held = record.decode_message(bytes)?;
+            let next = LaneId(u32_of(found.lane_ids.len()));
+            let lane = *found.lane_ids.entry(held.hold.lane.clone()).or_insert(next);
+            let replaced = record.replaced()?;
+            found
+                .contents
+                .completions
+                .extend(replaced.map(|ReplacedRecord { key: (due, lsn), .. }| (lsn, due)));
             found.contents.add_hold(
                 &held.hold,
-                former,
+                replaced,
                 record.level()?,
                 lane,
-                u32_of(at),
+                u32_of(offset),
                 u32_of(record.len()),
             );
         }
-        Kind::Complete => found.contents.ended.extend(record.ended()?),
+        RecordKind::Complete => found.contents.completions.extend(record.completions()?),
     }
     Ok(())
 }
@@ -155,14 +167,14 @@ fn take(
 /// equal the position, which rules out almost every candidate.
 fn next_valid(
     bytes: &[u8],
-    at: usize,
+    offset: usize,
     seq: SegmentSeq,
     format: &Format,
-    codec: &Codec,
+    codec: &RecordCodec,
 ) -> Option<usize> {
-    (at + ALIGN..bytes.len()).step_by(ALIGN).find(|&at| {
-        let lsn = format.lsn(seq, at as u64);
-        u64_at(bytes, at + 8) == Some(lsn.0) && codec.check(&bytes[at..], lsn).is_ok()
+    (offset + ALIGN..bytes.len()).step_by(ALIGN).find(|&offset| {
+        let lsn = format.lsn(seq, offset as u64);
+        u64_at(bytes, offset + 8) == Some(lsn.0) && codec.check(&bytes[offset..], lsn).is_ok()
     })
 }
 
@@ -174,12 +186,12 @@ mod tests {
     use crate::store::level::Level;
     use crate::store::message::Hold;
 
-    const FORMAT: Format = Format::of_test(5, 8192);
+    const FORMAT: Format = Format::for_test(5, 8192);
     const SEQ: SegmentSeq = SegmentSeq(1);
 
     /// A segment with five holds; returns it with the offsets of the holds.
     fn sample() -> (Vec<u8>, Vec<usize>) {
-        let codec = Codec::new(FORMAT.store_id);
+        let codec = RecordCodec::new(FORMAT.store_id);
         let mut bytes = vec![0; HEADER_LEN as usize];
         let mut offsets = Vec::new();
         for i in 0..5u8 {
@@ -195,32 +207,32 @@ mod tests {
             };
             offsets.push(bytes.len());
             let lsn = FORMAT.lsn(SEQ, bytes.len() as u64);
-            codec.hold(&hold, None, Level::Near, lsn, &mut bytes);
+            codec.encode_hold(&hold, None, Level::Near, lsn, &mut bytes);
         }
         offsets.push(bytes.len());
         bytes.resize(FORMAT.segment_bytes as usize, 0);
         (bytes, offsets)
     }
 
-    fn scanned(bytes: Vec<u8>) -> Scan {
-        scan(&Bytes::from(bytes), SEQ, &FORMAT, &Codec::new(FORMAT.store_id))
+    fn scanned(bytes: Vec<u8>) -> SegmentScan {
+        scan(&Bytes::from(bytes), SEQ, &FORMAT, &RecordCodec::new(FORMAT.store_id))
     }
 
-    fn dues(scan: &Scan) -> Vec<i64> {
+    fn dues(scan: &SegmentScan) -> Vec<i64> {
         scan.contents.holds.iter().map(|hold| hold.due_ms).collect()
     }
 
     #[test]
-    fn a_clean_end_is_neither_torn_nor_damaged() {
+    fn clean_end_is_neither_torn_nor_corrupt() {
         let (bytes, offsets) = sample();
         let scan = scanned(bytes);
         assert_eq!(dues(&scan), [0, 1, 2, 3, 4]);
         assert_eq!((scan.torn, scan.contents.end), (0, offsets[5] as u64));
-        assert!(scan.damaged.is_empty());
+        assert!(scan.corruptions.is_empty());
     }
 
     #[test]
-    fn every_cut_in_the_last_record_is_a_torn_tail() {
+    fn truncated_last_record_is_a_torn_tail() {
         let (bytes, offsets) = sample();
         for cut in offsets[4] + 1..offsets[5] {
             let mut bytes = bytes.clone();
@@ -233,46 +245,50 @@ mod tests {
             }
             assert_eq!(dues(&scan), [0, 1, 2, 3], "cut at {cut}");
             assert_eq!((scan.contents.end, scan.torn), (offsets[4] as u64, torn));
-            assert!(scan.damaged.is_empty());
+            assert!(scan.corruptions.is_empty());
         }
     }
 
     #[test]
-    fn a_bad_record_with_a_valid_one_behind_is_damage_and_costs_one_entry() {
+    fn corrupt_record_is_skipped_and_later_ones_are_kept() {
         let (bytes, offsets) = sample();
         for at in offsets[2]..offsets[3] {
             let mut bytes = bytes.clone();
             bytes[at] ^= 0x41;
             let scan = scanned(bytes);
             assert_eq!(dues(&scan), [0, 1, 3, 4], "flipped at {at}");
-            let damage = scan.damaged[0];
-            assert_eq!((damage.offset, damage.len), (offsets[2] as u64, 176), "at {at}");
-            assert_eq!((scan.damaged.len(), scan.torn), (1, 0));
+            let corruption = scan.corruptions[0];
+            assert_eq!((corruption.offset, corruption.len), (offsets[2] as u64, 176), "at {at}");
+            assert_eq!((scan.corruptions.len(), scan.torn), (1, 0));
         }
     }
 
     #[test]
-    fn the_tail_of_a_full_segment_is_damage() {
+    fn torn_tail_of_a_sealed_segment_is_corruption() {
         let (mut bytes, offsets) = sample();
         bytes[offsets[5]..offsets[5] + 5].fill(7);
         let mut scan = scanned(bytes);
         assert_eq!(scan.torn, 5);
-        scan.nothing_is_torn();
-        assert_eq!((scan.damaged[0].len, scan.torn), (5, 0));
+        scan.treat_as_sealed();
+        assert_eq!((scan.corruptions[0].len, scan.torn), (5, 0));
     }
 
     /// After recycling, the log can end at any offset within the stale data.
     #[test]
-    fn nothing_of_a_former_life_counts() {
-        let (former, offsets) = sample();
+    fn stale_records_of_a_recycled_segment_are_ignored() {
+        let (stale, offsets) = sample();
         for end in (offsets[0]..offsets[5]).step_by(ALIGN) {
-            let mut bytes = former.clone();
-            bytes[end..end + END].fill(0);
+            let mut bytes = stale.clone();
+            bytes[end..end + END_MARKER_LEN].fill(0);
             let next = SegmentSeq(SEQ.0 + 1);
-            let scan = scan(&Bytes::from(bytes), next, &FORMAT, &Codec::new(FORMAT.store_id));
-            let found = (scan.contents.holds.len(), scan.damaged.len(), scan.torn);
+            let scan = scan(&Bytes::from(bytes), next, &FORMAT, &RecordCodec::new(FORMAT.store_id));
+            let found = (scan.contents.holds.len(), scan.corruptions.len(), scan.torn);
             // Recycling writes the end marker directly after the header.
-            assert_eq!(found, (0, 0, if end == offsets[0] { 0 } else { END as u64 }), "{end}");
+            assert_eq!(
+                found,
+                (0, 0, if end == offsets[0] { 0 } else { END_MARKER_LEN as u64 }),
+                "{end}"
+            );
         }
     }
 }

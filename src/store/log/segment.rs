@@ -23,11 +23,11 @@ use super::lock_and_format::Format;
 pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
 use crate::disk::{Disk, temporary};
-use crate::store::encoding::{FileKind, Put, u32_at, u64_at};
+use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
 use crate::store::message::Lsn;
 
 /// Number of zero bytes written after the last record. No record starts with them.
-pub(crate) const END: usize = 8;
+pub(crate) const END_MARKER_LEN: usize = 8;
 /// Size of the segment header.
 pub(crate) const HEADER_LEN: u64 = 64;
 const KIND: FileKind = FileKind { magic: b"RMQTIMER", version: 1, header_len: HEADER_LEN as usize };
@@ -39,7 +39,7 @@ impl Format {
     }
 
     /// Converts an LSN to a segment and offset.
-    pub(crate) fn place(&self, lsn: Lsn) -> (SegmentSeq, u64) {
+    pub(crate) fn locate(&self, lsn: Lsn) -> (SegmentSeq, u64) {
         (SegmentSeq(lsn.0 / self.segment_bytes), lsn.0 % self.segment_bytes)
     }
 }
@@ -65,7 +65,7 @@ pub(crate) fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
 }
 
 /// Whether the log still has its first segment. That is always so before the first checkpoint.
-pub(crate) fn are_all(segments: &[SegmentSeq], format: &Format) -> bool {
+pub(crate) fn has_first_segment(segments: &[SegmentSeq], format: &Format) -> bool {
     segments.first().is_none_or(|first| *first == format.first)
 }
 
@@ -78,22 +78,22 @@ pub(crate) fn missing_before(used: bool, blank: SegmentSeq, format: &Format) -> 
 
 /// Files in the timerlog directory that do not belong to a segment.
 #[derive(Debug, Default)]
-pub(crate) struct Beside {
+pub(crate) struct StrayFiles {
     /// Indexes whose segment is missing.
     pub(crate) orphans: Vec<PathBuf>,
     /// Temporary files left by a crash before their rename.
-    pub(crate) unnamed: Vec<PathBuf>,
+    pub(crate) temporary: Vec<PathBuf>,
 }
 
 /// Finds the files that do not belong to `segments`, which must be sorted.
-pub(crate) fn beside(log_dir: &Path, segments: &[SegmentSeq]) -> io::Result<Beside> {
-    let mut found = Beside::default();
+pub(crate) fn stray_files(log_dir: &Path, segments: &[SegmentSeq]) -> io::Result<StrayFiles> {
+    let mut found = StrayFiles::default();
     for entry in std::fs::read_dir(log_dir)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let index = name.strip_suffix(".idx").and_then(|seq| seq.parse().ok()).map(SegmentSeq);
         if name.ends_with(".idx.new") || name.ends_with(".log.new") {
-            found.unnamed.push(path);
+            found.temporary.push(path);
         } else if index.is_some_and(|seq| segments.binary_search(&seq).is_err()) {
             found.orphans.push(path);
         }
@@ -127,13 +127,13 @@ impl Segment {
     ) -> io::Result<Self> {
         let path = log_path(log_dir, seq);
         disk.unlink(&path)?;
-        let made = disk.allocate(&path, format.segment_bytes).and_then(|file| {
-            disk.write_at(&file, &path, &header(seq, format, now_ms), 0)?;
+        let created = disk.allocate(&path, format.segment_bytes).and_then(|file| {
+            disk.write_at(&file, &path, &encode_header(seq, format, now_ms), 0)?;
             disk.sync(&file, &path)?;
             disk.sync_dir(log_dir)?;
             Ok(file)
         });
-        match made {
+        match created {
             Ok(file) => Ok(Self::new(seq, path, file)),
             Err(err) => {
                 // Remove the partial file and report the original error.
@@ -154,8 +154,8 @@ impl Segment {
     ) -> io::Result<Self> {
         let path = log_path(log_dir, seq);
         disk.withdraw(&self.path, &path)?;
-        let mut start = header(seq, format, now_ms);
-        start.extend([0; END]);
+        let mut start = encode_header(seq, format, now_ms);
+        start.extend([0; END_MARKER_LEN]);
         disk.write_at(&self.file, &temporary(&path), &start, 0)?;
         disk.publish(&self.file, &path)?;
         Ok(Self::new(seq, path, self.file))
@@ -182,13 +182,13 @@ impl Segment {
         }
         let mut bytes = [0; HEADER_LEN as usize];
         self.file.read_exact_at(&mut bytes, 0)?;
-        let wanted = header(self.seq, format, 0);
-        let sound = Some(crc32fast::hash(&bytes[..60])) == u32_at(&bytes, 60);
-        Ok(match sound {
+        let expected = encode_header(self.seq, format, 0);
+        let intact = Some(crc32fast::hash(&bytes[..60])) == u32_at(&bytes, 60);
+        Ok(match intact {
             false => Err("header checksum mismatch"),
-            true if bytes[..16] != wanted[..16] => Err("unsupported segment format"),
+            true if bytes[..16] != expected[..16] => Err("unsupported segment format"),
             true if u64_at(&bytes, 16) != Some(format.store_id) => Err("wrong store id"),
-            true if bytes[24..40] != wanted[24..40] => Err("wrong segment number or size"),
+            true if bytes[24..40] != expected[24..40] => Err("wrong segment number or size"),
             true => Ok(()),
         })
     }
@@ -199,12 +199,12 @@ impl Segment {
     }
 }
 
-fn header(seq: SegmentSeq, format: &Format, now_ms: EpochMs) -> Vec<u8> {
-    let mut bytes = KIND.begin(format.store_id);
+fn encode_header(seq: SegmentSeq, format: &Format, now_ms: EpochMs) -> Vec<u8> {
+    let mut bytes = KIND.encode_header(format.store_id);
     bytes.put_u64s([seq.0, format.segment_bytes]);
     bytes.put_i64(now_ms);
     bytes.put_u32s([0; 3]);
-    bytes.seal();
+    bytes.append_crc();
     bytes
 }
 
@@ -212,31 +212,31 @@ fn header(seq: SegmentSeq, format: &Format, now_ms: EpochMs) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    const FORMAT: Format = Format::of_test(5, 8192);
+    const FORMAT: Format = Format::for_test(5, 8192);
 
     #[test]
-    fn a_segment_knows_its_store_and_place() {
+    fn check_detects_wrong_store_number_size_and_checksum() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Disk::default();
-        let made = Segment::create(dir.path(), SegmentSeq(3), &FORMAT, 9, &disk).unwrap();
-        assert_eq!(made.check(&FORMAT).unwrap(), Ok(()));
+        let created = Segment::create(dir.path(), SegmentSeq(3), &FORMAT, 9, &disk).unwrap();
+        assert_eq!(created.check(&FORMAT).unwrap(), Ok(()));
         assert_eq!(list(dir.path()).unwrap(), [SegmentSeq(3)]);
 
         let other = Format { store_id: 6, ..FORMAT };
-        assert_eq!(made.check(&other).unwrap(), Err("wrong store id"));
-        std::fs::copy(&made.path, log_path(dir.path(), SegmentSeq(4))).unwrap();
+        assert_eq!(created.check(&other).unwrap(), Err("wrong store id"));
+        std::fs::copy(&created.path, log_path(dir.path(), SegmentSeq(4))).unwrap();
         let moved = Segment::open(dir.path(), SegmentSeq(4)).unwrap();
         assert_eq!(moved.check(&FORMAT).unwrap(), Err("wrong segment number or size"));
-        made.file.write_all_at(b"x", 41).unwrap();
-        assert_eq!(made.check(&FORMAT).unwrap(), Err("header checksum mismatch"));
-        made.file.set_len(10).unwrap();
-        assert_eq!(made.check(&FORMAT).unwrap(), Err("wrong segment file size"));
+        created.file.write_all_at(b"x", 41).unwrap();
+        assert_eq!(created.check(&FORMAT).unwrap(), Err("header checksum mismatch"));
+        created.file.set_len(10).unwrap();
+        assert_eq!(created.check(&FORMAT).unwrap(), Err("wrong segment file size"));
     }
 
     #[test]
-    fn places_and_lsns_are_two_names_for_one_thing() {
+    fn converts_between_lsn_and_segment_offset() {
         let lsn = FORMAT.lsn(SegmentSeq(7), 72);
         assert_eq!(lsn, Lsn(7 * 8192 + 72));
-        assert_eq!(FORMAT.place(lsn), (SegmentSeq(7), 72));
+        assert_eq!(FORMAT.locate(lsn), (SegmentSeq(7), 72));
     }
 }

@@ -11,34 +11,34 @@ use std::time::Duration;
 
 use super::lock_and_format::Format;
 use super::segment::{Segment, SegmentSeq, index_path, log_path};
-use super::segment_index::Contents;
+use super::segment_index::SegmentContents;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::store::thread::spawn;
 
 /// Reclaimed segments kept for reuse. A checkpoint releases several at once, and new segments are
 /// usually needed soon afterwards.
-const KEPT: usize = 4;
+const MAX_RECYCLABLE_SEGMENTS: usize = 4;
 /// Idle time after which reclaimed segments are removed. The last one is kept until it is reused.
-const KEPT_FOR: Duration = Duration::from_secs(45);
+const RECYCLE_IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 
-enum Chore {
+enum AllocatorTask {
     Prepare(SegmentSeq),
-    Seal(SegmentSeq, Box<Contents>),
+    Seal(SegmentSeq, Box<SegmentContents>),
     Remove(Arc<Segment>),
 }
 
 /// The writer's handle to the thread. Dropping it waits for all queued tasks, so that nothing
 /// modifies the directory after the store has closed.
-pub(crate) struct Keeper {
-    chores: Option<Sender<Chore>>,
+pub(crate) struct SegmentAllocator {
+    tasks: Option<Sender<AllocatorTask>>,
     spares: Receiver<io::Result<Segment>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Keeper {
+impl Drop for SegmentAllocator {
     fn drop(&mut self) {
-        self.chores = None;
+        self.tasks = None;
         if let Some(thread) = self.thread.take() {
             // A panic in the thread would have aborted the process.
             drop(thread.join());
@@ -46,7 +46,7 @@ impl Drop for Keeper {
     }
 }
 
-struct Chores {
+struct AllocatorThread {
     log_dir: PathBuf,
     format: Format,
     disk: Disk,
@@ -54,7 +54,7 @@ struct Chores {
     spares: Sender<io::Result<Segment>>,
 }
 
-impl Keeper {
+impl SegmentAllocator {
     /// Starts the thread.
     pub(crate) fn start(
         log_dir: PathBuf,
@@ -62,16 +62,16 @@ impl Keeper {
         disk: Disk,
         clock: Arc<dyn Clock>,
     ) -> io::Result<Self> {
-        let (chores, incoming) = channel();
+        let (tasks, incoming) = channel();
         let (outgoing, spares) = channel();
-        let worker = Chores { log_dir, format, disk, clock, spares: outgoing };
+        let worker = AllocatorThread { log_dir, format, disk, clock, spares: outgoing };
         let thread = spawn("store-keeper", move || worker.run(&incoming))?;
-        Ok(Self { chores: Some(chores), spares, thread: Some(thread) })
+        Ok(Self { tasks: Some(tasks), spares, thread: Some(thread) })
     }
 
     /// Requests preallocation of segment `seq`. Collect it with [`SegmentAllocator::spare`].
     pub(crate) fn prepare(&self, seq: SegmentSeq) {
-        self.send(Chore::Prepare(seq));
+        self.send(AllocatorTask::Prepare(seq));
     }
 
     /// Returns the requested segment, blocking if its allocation has not finished.
@@ -80,68 +80,78 @@ impl Keeper {
     }
 
     /// Writes the index of a full segment.
-    pub(crate) fn seal(&self, seq: SegmentSeq, contents: Contents) {
-        self.send(Chore::Seal(seq, Box::new(contents)));
+    pub(crate) fn seal(&self, seq: SegmentSeq, contents: SegmentContents) {
+        self.send(AllocatorTask::Seal(seq, Box::new(contents)));
     }
 
     /// Recycles or removes a reclaimed segment, and removes its index.
     pub(crate) fn remove(&self, segment: Arc<Segment>) {
-        self.send(Chore::Remove(segment));
+        self.send(AllocatorTask::Remove(segment));
     }
 
-    fn send(&self, chore: Chore) {
-        if let Some(chores) = &self.chores {
+    fn send(&self, task: AllocatorTask) {
+        if let Some(tasks) = &self.tasks {
             // If the thread has exited, the next `spare` call reports it.
-            drop(chores.send(chore));
+            drop(tasks.send(task));
         }
     }
 }
 
-impl Chores {
+impl AllocatorThread {
     /// Removing files is slow on some disks and must not delay the next allocation, so reclaimed
     /// segments are removed one at a time while idle. The newest few are kept for recycling. The
     /// oldest always goes first, because newer segments may contain the completions of its
     /// messages.
-    fn run(&self, incoming: &Receiver<Chore>) {
-        let mut finished = VecDeque::new();
+    fn run(&self, incoming: &Receiver<AllocatorTask>) {
+        let mut reclaimed = VecDeque::new();
         loop {
-            let chore = match finished.len() {
+            let task = match reclaimed.len() {
                 0 | 1 => incoming.recv().ok(),
-                2..=KEPT => incoming.recv_timeout(KEPT_FOR).ok(),
+                2..=MAX_RECYCLABLE_SEGMENTS => incoming.recv_timeout(RECYCLE_IDLE_TIMEOUT).ok(),
                 _ => incoming.try_recv().ok(),
             };
-            match chore {
-                Some(Chore::Prepare(seq)) => drop(self.spares.send(self.make(seq, &mut finished))),
-                Some(Chore::Seal(seq, contents)) => self.seal(seq, *contents),
-                Some(Chore::Remove(segment)) => finished.push_back(segment),
-                None if finished.is_empty() => return,
+            match task {
+                Some(AllocatorTask::Prepare(seq)) => {
+                    drop(self.spares.send(self.allocate(seq, &mut reclaimed)))
+                }
+                Some(AllocatorTask::Seal(seq, contents)) => self.seal(seq, *contents),
+                Some(AllocatorTask::Remove(segment)) => reclaimed.push_back(segment),
+                None if reclaimed.is_empty() => return,
                 None => {
                     // The last segment is removed only at shutdown.
-                    let gone = if finished.len() > KEPT { 1 } else { 1.max(finished.len() - 1) };
-                    finished.drain(..gone).for_each(|segment| self.remove(segment.seq));
+                    let count = if reclaimed.len() > MAX_RECYCLABLE_SEGMENTS {
+                        1
+                    } else {
+                        1.max(reclaimed.len() - 1)
+                    };
+                    reclaimed.drain(..count).for_each(|segment| self.remove(segment.seq));
                 }
             }
         }
     }
 
     /// Recycles the oldest reclaimed segment that has no readers, or creates a new one.
-    fn make(&self, seq: SegmentSeq, finished: &mut VecDeque<Arc<Segment>>) -> io::Result<Segment> {
+    fn allocate(
+        &self,
+        seq: SegmentSeq,
+        reclaimed: &mut VecDeque<Arc<Segment>>,
+    ) -> io::Result<Segment> {
         let (dir, now_ms) = (&self.log_dir, self.clock.wall_ms());
-        while let Some(segment) = finished.pop_front() {
+        while let Some(segment) = reclaimed.pop_front() {
             match Arc::try_unwrap(segment) {
                 Ok(old) => {
                     self.disk.unlink(&index_path(dir, old.seq))?;
                     return old.recycle(dir, seq, &self.format, now_ms, &self.disk);
                 }
-                Err(read) => self.remove(read.seq),
+                Err(in_use) => self.remove(in_use.seq),
             }
         }
         Segment::create(dir, seq, &self.format, now_ms, &self.disk)
     }
 
     /// Writes the index. If that fails, the next startup scans the segment instead.
-    fn seal(&self, seq: SegmentSeq, mut contents: Contents) {
-        contents.settle(seq, &self.format);
+    fn seal(&self, seq: SegmentSeq, mut contents: SegmentContents) {
+        contents.prune(seq, &self.format);
         let path = index_path(&self.log_dir, seq);
         if let Err(err) = self.disk.replace(&path, &contents.encode(seq, &self.format)) {
             tracing::warn!(file = %path.display(), %err, "cannot write a segment's index");
@@ -169,30 +179,30 @@ mod tests {
     use super::*;
     use crate::clock::SystemClock;
 
-    const FORMAT: Format = Format::of_test(5, 8192);
+    const FORMAT: Format = Format::for_test(5, 8192);
 
     #[test]
-    fn all_that_finish_at_once_become_the_next_ones() {
+    fn segments_reclaimed_together_are_all_recycled() {
         let dir = tempfile::tempdir().unwrap();
         let log_dir = dir.path().to_owned();
         let clock = Arc::new(SystemClock::new());
-        let keeper = Keeper::start(log_dir, FORMAT, Disk::default(), clock).unwrap();
+        let allocator = SegmentAllocator::start(log_dir, FORMAT, Disk::default(), clock).unwrap();
         let next = |seq| {
-            keeper.prepare(SegmentSeq(seq));
-            keeper.spare().unwrap()
+            allocator.prepare(SegmentSeq(seq));
+            allocator.spare().unwrap()
         };
-        let finished: Vec<_> = (0..KEPT as u64).map(next).collect();
-        for segment in finished {
-            segment.file.write_all_at(b"of its former life", 4096).unwrap();
-            keeper.remove(Arc::new(segment));
+        let reclaimed: Vec<_> = (0..MAX_RECYCLABLE_SEGMENTS as u64).map(next).collect();
+        for segment in reclaimed {
+            segment.file.write_all_at(b"stale segment data", 4096).unwrap();
+            allocator.remove(Arc::new(segment));
         }
-        for seq in 10..10 + KEPT as u64 {
-            let mut there = [0; 18];
-            next(seq).file.read_exact_at(&mut there, 4096).unwrap();
-            assert_eq!(&there, b"of its former life", "{seq}");
+        for seq in 10..10 + MAX_RECYCLABLE_SEGMENTS as u64 {
+            let mut bytes = [0; 18];
+            next(seq).file.read_exact_at(&mut bytes, 4096).unwrap();
+            assert_eq!(&bytes, b"stale segment data", "{seq}");
         }
-        let mut there = [1; 18];
-        next(20).file.read_exact_at(&mut there, 4096).unwrap();
-        assert_eq!(there, [0; 18]);
+        let mut bytes = [1; 18];
+        next(20).file.read_exact_at(&mut bytes, 4096).unwrap();
+        assert_eq!(bytes, [0; 18]);
     }
 }

@@ -23,23 +23,23 @@ use std::path::Path;
 use super::key_hash::key_hashes;
 use super::lane_encoding::{decode_lane, encode_lane, take};
 use super::lock_and_format::Format;
-use super::record::Former;
+use super::record::ReplacedRecord;
 use super::segment::{SegmentSeq, index_path};
 use crate::clock::EpochMs;
-use crate::store::encoding::{FileKind, Put, i64_at, u32_at, u32_of, u64_at, unseal};
+use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::Level;
 use crate::store::message::{Hold, LaneId, LaneKey, Lsn};
-use crate::util::background::let_others_go_first;
+use crate::util::background::yield_cpu;
 
 const KIND: FileKind = FileKind { magic: b"RMQTINDX", version: 3, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 64;
 const HOLD_LEN: usize = 32;
 /// Number of entries copied or decoded before yielding to other threads.
-const PIECE: usize = 4 << 10;
+const ENTRIES_PER_YIELD: usize = 4 << 10;
 
 /// One message of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Entry {
+pub(crate) struct SegmentEntry {
     pub(crate) due_ms: EpochMs,
     pub(crate) offset: u32,
     pub(crate) len: u32,
@@ -52,33 +52,33 @@ pub(crate) struct Entry {
 
 /// A segment's index in memory. Grows with the open segment and is written when that is sealed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Contents {
-    pub(crate) holds: Vec<Entry>,
+pub(crate) struct SegmentContents {
+    pub(crate) holds: Vec<SegmentEntry>,
     pub(crate) lanes: Vec<LaneKey>,
     key_hashes: Vec<u64>,
-    pub(crate) ended: Vec<(Lsn, EpochMs)>,
+    pub(crate) completions: Vec<(Lsn, EpochMs)>,
     /// Whether the segment contains RESCHEDULE records.
     pub(crate) rescheduled: bool,
     /// Offset of the end of the last record.
     pub(crate) end: u64,
     /// Number of messages removed by [`SegmentContents::prune`].
-    pub(crate) settled: u64,
+    pub(crate) pruned: u64,
     by_id: HashMap<LaneId, u32>,
 }
 
 /// A point-in-time view of the log: the open segment and how much it contained.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Cut {
+pub(crate) struct LogSnapshot {
     pub(crate) seq: SegmentSeq,
     /// Offset of the end of its last record.
     pub(crate) end: u64,
     /// Number of its messages.
     pub(crate) holds: usize,
     /// Number of its completions.
-    pub(crate) ended: usize,
+    pub(crate) completions: usize,
 }
 
-impl Contents {
+impl SegmentContents {
     /// The contents of a segment without records.
     pub(crate) fn empty() -> Self {
         Self { end: super::segment::HEADER_LEN, ..Self::default() }
@@ -92,7 +92,7 @@ impl Contents {
     pub(crate) fn add_hold(
         &mut self,
         hold: &Hold,
-        former: Option<Former>,
+        replaced: Option<ReplacedRecord>,
         level: Level,
         id: LaneId,
         offset: u32,
@@ -102,11 +102,11 @@ impl Contents {
         let first_key = u32_of(self.key_hashes.len());
         self.key_hashes.extend(key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys));
         // A rescheduled message's LSN is no longer its id, so index the id too.
-        self.key_hashes.extend(former.map(|former| former.id.0));
-        self.rescheduled |= former.is_some();
+        self.key_hashes.extend(replaced.map(|replaced| replaced.id.0));
+        self.rescheduled |= replaced.is_some();
         let keys = u32_of(self.key_hashes.len()) - first_key;
         let due_ms = hold.due_ms;
-        self.holds.push(Entry { due_ms, offset, len, lane, first_key, keys, level });
+        self.holds.push(SegmentEntry { due_ms, offset, len, lane, first_key, keys, level });
     }
 
     /// Returns the lane's index, adding the lane if needed. The id makes the lookup cheap, but ids
@@ -124,38 +124,38 @@ impl Contents {
 
     /// Removes the messages that completed within segment `seq`, and their completions. With short
     /// delays, that is most of them. Completions that the far levels may need are kept.
-    pub(crate) fn settle(&mut self, seq: SegmentSeq, format: &Format) {
+    pub(crate) fn prune(&mut self, seq: SegmentSeq, format: &Format) {
         let offset_here = |(lsn, due_ms): &(Lsn, EpochMs)| {
-            let (of, offset) = format.place(*lsn);
-            (of == seq && *due_ms == EpochMs::MIN).then_some(offset)
+            let (segment, offset) = format.locate(*lsn);
+            (segment == seq && *due_ms == EpochMs::MIN).then_some(offset)
         };
-        let gone: HashSet<u64> = self.ended.iter().filter_map(offset_here).collect();
-        self.ended.retain(|end| offset_here(end).is_none());
+        let completed: HashSet<u64> = self.completions.iter().filter_map(offset_here).collect();
+        self.completions.retain(|completion| offset_here(completion).is_none());
         let (hashes, before) = (std::mem::take(&mut self.key_hashes), self.holds.len());
         let kept = &mut self.key_hashes;
         self.holds.retain_mut(|hold| {
-            let stays = !gone.contains(&hold.offset.into());
+            let stays = !completed.contains(&hold.offset.into());
             if stays {
-                let its = hashes.iter().skip(hold.first_key as usize).take(hold.keys as usize);
+                let own = hashes.iter().skip(hold.first_key as usize).take(hold.keys as usize);
                 hold.first_key = u32_of(kept.len());
-                kept.extend(its);
+                kept.extend(own);
             }
             stays
         });
-        self.settled += (before - self.holds.len()) as u64;
+        self.pruned += (before - self.holds.len()) as u64;
     }
 
     /// Number of messages written to the segment, including pruned ones.
     pub(crate) fn held(&self) -> u64 {
-        self.settled + self.holds.len() as u64
+        self.pruned + self.holds.len() as u64
     }
 
     /// Whether this index, read from its file, matches the result of scanning the segment.
-    pub(crate) fn is_of(&self, scanned: &Self) -> bool {
+    pub(crate) fn matches(&self, scanned: &Self) -> bool {
         let mut holds = scanned.holds.clone();
         holds.sort_unstable();
         self.end == scanned.end
-            && self.ended == scanned.ended
+            && self.completions == scanned.completions
             && self.holds.len() == holds.len()
             && self.holds.iter().zip(&holds).all(|(mine, other)| {
                 (mine.due_ms, mine.offset, mine.len, mine.level)
@@ -165,24 +165,27 @@ impl Contents {
     }
 
     /// Appends the next chunk of the entries in `snapshot` to `copy`, without key hashes.
-    pub(crate) fn copy_piece(&self, cut: &Cut, copy: &mut Self) {
-        let next = |have: usize, all: usize| have..all.min(have + PIECE);
-        let (holds, ended) = (next(copy.holds.len(), cut.holds), next(copy.ended.len(), cut.ended));
+    pub(crate) fn copy_chunk(&self, snapshot: &LogSnapshot, copy: &mut Self) {
+        let next = |have: usize, all: usize| have..all.min(have + ENTRIES_PER_YIELD);
+        let (holds, completions) = (
+            next(copy.holds.len(), snapshot.holds),
+            next(copy.completions.len(), snapshot.completions),
+        );
         copy.holds.extend_from_slice(self.holds.get(holds).unwrap_or_default());
-        copy.ended.extend_from_slice(self.ended.get(ended).unwrap_or_default());
+        copy.completions.extend_from_slice(self.completions.get(completions).unwrap_or_default());
         copy.lanes.extend_from_slice(self.lanes.get(copy.lanes.len()..).unwrap_or_default());
     }
 
     /// Discards everything added after `snapshot`, which was taken while this segment was open.
-    pub(crate) fn as_of(&mut self, cut: &Cut) {
-        self.holds.retain(|hold| u64::from(hold.offset) < cut.end);
-        self.ended.truncate(cut.ended);
-        self.end = cut.end;
+    pub(crate) fn truncate_to(&mut self, snapshot: &LogSnapshot) {
+        self.holds.retain(|hold| u64::from(hold.offset) < snapshot.end);
+        self.completions.truncate(snapshot.completions);
+        self.end = snapshot.end;
     }
 
     /// Returns the offset and key hashes of the message at `index`.
-    pub(crate) fn keys_of(&self, at: usize) -> (u32, &[u64]) {
-        let Some(hold) = self.holds.get(at) else { return (0, &[]) };
+    pub(crate) fn keys_of(&self, index: usize) -> (u32, &[u64]) {
+        let Some(hold) = self.holds.get(index) else { return (0, &[]) };
         let first = hold.first_key as usize;
         let hashes = self.key_hashes.get(first..first + hold.keys as usize);
         (hold.offset, hashes.unwrap_or_default())
@@ -192,7 +195,7 @@ impl Contents {
     pub(crate) fn encode(&self, seq: SegmentSeq, format: &Format) -> Vec<u8> {
         let mut holds = self.holds.clone();
         holds.sort_unstable();
-        let mut out = KIND.begin(format.store_id);
+        let mut out = KIND.encode_header(format.store_id);
         out.reserve(HOLD_LEN * holds.len() + 4096);
         out.put_u64s([seq.0, self.end]);
         let rescheduled = usize::from(self.rescheduled);
@@ -201,12 +204,12 @@ impl Contents {
             rescheduled,
             self.lanes.len(),
             self.key_hashes.len(),
-            self.ended.len(),
-            usize::try_from(self.settled).unwrap_or(usize::MAX),
+            self.completions.len(),
+            usize::try_from(self.pruned).unwrap_or(usize::MAX),
         ];
         out.put_u32s(counts.map(u32_of));
         for hold in &holds {
-            let Entry { due_ms, offset, len, lane, first_key, keys, level } = *hold;
+            let SegmentEntry { due_ms, offset, len, lane, first_key, keys, level } = *hold;
             out.put_i64(due_ms);
             out.put_u32s([offset, len, lane, first_key, keys, level as u32]);
         }
@@ -216,11 +219,11 @@ impl Contents {
         for hash in &self.key_hashes {
             out.put_u64s([*hash]);
         }
-        for (lsn, due_ms) in &self.ended {
+        for (lsn, due_ms) in &self.completions {
             out.put_u64s([lsn.0]);
             out.put_i64(*due_ms);
         }
-        out.seal();
+        out.append_crc();
         out
     }
 
@@ -231,22 +234,22 @@ impl Contents {
 
     /// Decodes the index file of segment `seq`. Returns `None` if it is invalid.
     pub(crate) fn decode(bytes: &[u8], seq: SegmentSeq, format: &Format) -> Option<Self> {
-        let body = unseal(bytes)?;
-        if !KIND.begins(body, format.store_id) || u64_at(body, 24)? != seq.0 {
+        let body = verify_crc(bytes)?;
+        if !KIND.has_header(body, format.store_id) || u64_at(body, 24)? != seq.0 {
             return None;
         }
         let count = |at| u32_at(body, at).map(|count| count as usize);
         let mut contents =
             Self { end: u64_at(body, 32)?, rescheduled: u32_at(body, 44)? != 0, ..Self::default() };
-        contents.settled = u32_at(body, 60)?.into();
+        contents.pruned = u32_at(body, 60)?.into();
         let mut rest = body.get(HEADER_LEN..)?;
         let holds = take(&mut rest, count(40)?.checked_mul(HOLD_LEN)?)?;
         contents.holds.reserve(holds.len() / HOLD_LEN);
         for (at, hold) in holds.chunks_exact(HOLD_LEN).enumerate() {
-            if at % PIECE == 0 {
-                let_others_go_first();
+            if at % ENTRIES_PER_YIELD == 0 {
+                yield_cpu();
             }
-            contents.holds.push(Entry {
+            contents.holds.push(SegmentEntry {
                 due_ms: i64_at(hold, 0)?,
                 offset: u32_at(hold, 8)?,
                 len: u32_at(hold, 12)?,
@@ -261,16 +264,16 @@ impl Contents {
         }
         let hashes = take(&mut rest, count(52)?.checked_mul(8)?)?;
         contents.key_hashes.reserve(hashes.len() / 8);
-        let_others_go_first();
+        yield_cpu();
         for hash in hashes.chunks_exact(8) {
             contents.key_hashes.push(u64_at(hash, 0)?);
         }
-        for ended in take(&mut rest, count(56)?.checked_mul(16)?)?.chunks_exact(16) {
-            contents.ended.push((Lsn(u64_at(ended, 0)?), i64_at(ended, 8)?));
+        for completion in take(&mut rest, count(56)?.checked_mul(16)?)?.chunks_exact(16) {
+            contents.completions.push((Lsn(u64_at(completion, 0)?), i64_at(completion, 8)?));
         }
         let lanes = u32_of(contents.lanes.len());
-        let sound = rest.is_empty() && contents.holds.iter().all(|hold| hold.lane < lanes);
-        sound.then_some(contents)
+        let intact = rest.is_empty() && contents.holds.iter().all(|hold| hold.lane < lanes);
+        intact.then_some(contents)
     }
 }
 
@@ -279,10 +282,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::store::log::key_hash::word_hash;
+    use crate::store::log::key_hash::key_hash;
     use crate::store::log::segments::Segments;
 
-    const FORMAT: Format = Format::of_test(5, 8192);
+    const FORMAT: Format = Format::for_test(5, 8192);
 
     fn hold(due_ms: i64, topic: &'static str, keys: &'static str) -> Hold {
         Hold {
@@ -302,12 +305,12 @@ mod tests {
         }
     }
 
-    fn sample() -> Contents {
-        let mut contents = Contents { end: 4000, ..Contents::default() };
+    fn sample() -> SegmentContents {
+        let mut contents = SegmentContents { end: 4000, ..SegmentContents::default() };
         contents.add_hold(&hold(30, "t1", "k1 k2"), None, Level::Near, LaneId(0), 64, 100);
         contents.add_hold(&hold(-10, "t2", ""), None, Level::Day, LaneId(1), 164, 100);
         contents.add_hold(&hold(30, "t1", " k1 "), None, Level::Near, LaneId(0), 264, 100);
-        contents.ended.push((Lsn(64), 30));
+        contents.completions.push((Lsn(64), 30));
         contents
     }
 
@@ -315,7 +318,7 @@ mod tests {
     fn reads_back_sorted_by_due_time() {
         let contents = sample();
         let bytes = contents.encode(SegmentSeq(2), &FORMAT);
-        let read = Contents::decode(&bytes, SegmentSeq(2), &FORMAT).unwrap();
+        let read = SegmentContents::decode(&bytes, SegmentSeq(2), &FORMAT).unwrap();
         let order: Vec<_> = read.holds.iter().map(|hold| (hold.due_ms, hold.offset)).collect();
         assert_eq!(order, [(-10, 164), (30, 64), (30, 264)]);
         assert_eq!(read.holds.iter().map(|hold| hold.level).max(), Some(Level::Day));
@@ -325,61 +328,68 @@ mod tests {
         let mut again = sample();
         again.add_hold(&hold(30, "t3", ""), None, Level::Near, LaneId(1), 364, 100);
         assert_eq!(again.lanes.len(), 3, "a lane id can be reused for another lane");
-        assert_eq!(read.ended, contents.ended);
+        assert_eq!(read.completions, contents.completions);
         assert_eq!(read.end, 4000);
         assert_eq!(read.key_hashes, contents.key_hashes);
         assert_eq!(read.key_hashes.len(), 6);
-        assert_eq!(read.key_hashes[1], read.key_hashes[5], "same topic, same word");
+        assert_eq!(read.key_hashes[1], read.key_hashes[5], "same topic, same key");
     }
 
     /// The segment may be sealed between taking a snapshot and reading it.
     #[test]
-    fn what_was_there_at_a_moment_is_the_same_once_more_has_come() {
+    fn snapshot_is_unaffected_by_later_appends() {
         let segments = Segments::default();
         segments.open_next(SegmentSeq(2), sample());
-        let cut = segments.cut();
+        let snapshot = segments.snapshot();
         let mut sealed = segments.with_open(|_, contents| {
             contents.add_hold(&hold(5, "t1", "k1"), None, Level::Near, LaneId(0), 4000, 100);
-            contents.ended.push((Lsn(164), -10));
+            contents.completions.push((Lsn(164), -10));
             contents.end = 4100;
-            Contents::decode(&contents.encode(SegmentSeq(2), &FORMAT), SegmentSeq(2), &FORMAT)
+            SegmentContents::decode(
+                &contents.encode(SegmentSeq(2), &FORMAT),
+                SegmentSeq(2),
+                &FORMAT,
+            )
         });
-        let copy = segments.copy_open(&cut).unwrap();
+        let copy = segments.copy_open(&snapshot).unwrap();
         let sealed = sealed.as_mut().unwrap();
-        assert!(!sealed.is_of(&copy));
-        sealed.as_of(&cut);
-        assert!(sealed.is_of(&copy) && copy.holds.len() == 3);
-        segments.open_next(SegmentSeq(3), Contents::default());
-        assert!(segments.copy_open(&cut).is_none());
+        assert!(!sealed.matches(&copy));
+        sealed.truncate_to(&snapshot);
+        assert!(sealed.matches(&copy) && copy.holds.len() == 3);
+        segments.open_next(SegmentSeq(3), SegmentContents::default());
+        assert!(segments.copy_open(&snapshot).is_none());
     }
 
     #[test]
-    fn what_ended_in_its_own_segment_is_left_out() {
+    fn prunes_messages_completed_in_the_same_segment() {
         let seq = SegmentSeq(0);
         let mut contents = sample();
-        contents.ended.extend([(Lsn(64), EpochMs::MIN), (Lsn(8_256), EpochMs::MIN)]);
-        contents.settle(seq, &FORMAT);
-        let read = Contents::decode(&contents.encode(seq, &FORMAT), seq, &FORMAT).unwrap();
-        let left: Vec<_> = read.holds.iter().map(|hold| hold.offset).collect();
-        assert_eq!(left, [164, 264]);
-        assert_eq!(read.ended, [(Lsn(64), 30), (Lsn(8_256), EpochMs::MIN)]);
-        assert_eq!((read.settled, read.held(), read.key_hashes.len()), (1, 3, 3));
-        let word = word_hash(b"t1", b"k1");
-        let with_word = (0..read.holds.len()).filter(|at| read.keys_of(*at).1.contains(&word));
-        assert_eq!(with_word.count(), 1);
+        contents.completions.extend([(Lsn(64), EpochMs::MIN), (Lsn(8_256), EpochMs::MIN)]);
+        contents.prune(seq, &FORMAT);
+        let read = SegmentContents::decode(&contents.encode(seq, &FORMAT), seq, &FORMAT).unwrap();
+        let remaining: Vec<_> = read.holds.iter().map(|hold| hold.offset).collect();
+        assert_eq!(remaining, [164, 264]);
+        assert_eq!(read.completions, [(Lsn(64), 30), (Lsn(8_256), EpochMs::MIN)]);
+        assert_eq!((read.pruned, read.held(), read.key_hashes.len()), (1, 3, 3));
+        let hash = key_hash(b"t1", b"k1");
+        let with_hash = (0..read.holds.len()).filter(|at| read.keys_of(*at).1.contains(&hash));
+        assert_eq!(with_hash.count(), 1);
     }
 
     #[test]
-    fn any_damage_and_any_other_place_is_seen() {
+    fn rejects_corruption_and_wrong_segment_or_store() {
         let bytes = sample().encode(SegmentSeq(2), &FORMAT);
-        assert!(Contents::decode(&bytes, SegmentSeq(3), &FORMAT).is_none());
+        assert!(SegmentContents::decode(&bytes, SegmentSeq(3), &FORMAT).is_none());
         let other = Format { store_id: 6, ..FORMAT };
-        assert!(Contents::decode(&bytes, SegmentSeq(2), &other).is_none());
+        assert!(SegmentContents::decode(&bytes, SegmentSeq(2), &other).is_none());
         for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 0x10;
-            assert!(Contents::decode(&damaged, SegmentSeq(2), &FORMAT).is_none(), "byte {at}");
-            assert!(Contents::decode(&bytes[..at], SegmentSeq(2), &FORMAT).is_none());
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 0x10;
+            assert!(
+                SegmentContents::decode(&corrupt, SegmentSeq(2), &FORMAT).is_none(),
+                "byte {at}"
+            );
+            assert!(SegmentContents::decode(&bytes[..at], SegmentSeq(2), &FORMAT).is_none());
         }
     }
 }

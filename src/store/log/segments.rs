@@ -6,15 +6,15 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 
 use super::segment::{Segment, SegmentSeq};
-use super::segment_index::{Contents, Cut};
-use crate::util::background::let_others_go_first;
+use super::segment_index::{LogSnapshot, SegmentContents};
+use crate::util::background::yield_cpu;
 
 /// The segment files by number, for readers.
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     files: RwLock<BTreeMap<SegmentSeq, Arc<Segment>>>,
     /// The open segment and its contents. It has no index file yet.
-    open: Mutex<(SegmentSeq, Contents)>,
+    open: Mutex<(SegmentSeq, SegmentContents)>,
 }
 
 impl Segments {
@@ -36,42 +36,45 @@ impl Segments {
     }
 
     /// Calls `access` with the open segment's contents. Blocks the writer meanwhile.
-    pub(crate) fn with_open<T>(&self, look: impl FnOnce(SegmentSeq, &mut Contents) -> T) -> T {
+    pub(crate) fn with_open<T>(
+        &self,
+        access: impl FnOnce(SegmentSeq, &mut SegmentContents) -> T,
+    ) -> T {
         let mut open = self.open.lock();
         let (seq, contents) = &mut *open;
-        look(*seq, contents)
+        access(*seq, contents)
     }
 
     /// Takes a snapshot. Only the writer knows when it is consistent: between a batch's write and
     /// its sync, a rescheduled message appears at neither its old nor its new position.
-    pub(crate) fn cut(&self) -> Cut {
-        self.with_open(|seq, contents| Cut {
+    pub(crate) fn snapshot(&self) -> LogSnapshot {
+        self.with_open(|seq, contents| LogSnapshot {
             seq,
             end: contents.end,
             holds: contents.holds.len(),
-            ended: contents.ended.len(),
+            completions: contents.completions.len(),
         })
     }
 
     /// Copies the open segment's contents as of `snapshot`, without keys, or returns `None` if it
     /// has been sealed. Works in chunks, because the lock blocks the writer.
-    pub(crate) fn copy_open(&self, cut: &Cut) -> Option<Contents> {
-        let mut copy = Contents::default();
-        copy.holds.reserve(cut.holds);
-        copy.ended.reserve(cut.ended);
-        while copy.holds.len() < cut.holds || copy.ended.len() < cut.ended {
+    pub(crate) fn copy_open(&self, snapshot: &LogSnapshot) -> Option<SegmentContents> {
+        let mut copy = SegmentContents::default();
+        copy.holds.reserve(snapshot.holds);
+        copy.completions.reserve(snapshot.completions);
+        while copy.holds.len() < snapshot.holds || copy.completions.len() < snapshot.completions {
             // Yield first: being preempted while holding the lock would stall the writer.
-            let_others_go_first();
+            yield_cpu();
             self.with_open(|seq, contents| {
-                (seq == cut.seq).then(|| contents.copy_piece(cut, &mut copy))
+                (seq == snapshot.seq).then(|| contents.copy_chunk(snapshot, &mut copy))
             })?;
         }
-        copy.end = cut.end;
+        copy.end = snapshot.end;
         Some(copy)
     }
 
     /// Makes `seq` the open segment and returns the contents of the previous one.
-    pub(crate) fn open_next(&self, seq: SegmentSeq, contents: Contents) -> Contents {
+    pub(crate) fn open_next(&self, seq: SegmentSeq, contents: SegmentContents) -> SegmentContents {
         let mut open = self.open.lock();
         std::mem::replace(&mut *open, (seq, contents)).1
     }

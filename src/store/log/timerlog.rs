@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::lock_and_format::Format;
-use super::positions::Positions;
-use super::record::{self, Codec, Former};
-use super::segment::{END, HEADER_LEN, Segment, SegmentSeq};
-use super::segment_allocator::Keeper;
-use super::segment_index::{Contents, Cut};
+use super::positions::LogPositions;
+use super::record::{self, RecordCodec, ReplacedRecord};
+use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
+use super::segment_allocator::SegmentAllocator;
+use super::segment_index::{LogSnapshot, SegmentContents};
 use super::segments::Segments;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
@@ -20,18 +20,18 @@ use crate::store::message::{Due, Hold, Lsn, TimerId};
 
 /// Number of preallocated segments. The last one is reserved for control records, so that
 /// completions, which free space, can be written even on a full disk.
-const AHEAD: usize = 2;
+const SPARE_SEGMENTS: usize = 2;
 /// If a segment took longer than this to fill, preallocation waits until the next is half full. By
 /// then an old one may be recyclable, and recycled segments sync faster.
-const SLOWLY_MS: i64 = 60_000;
+const SLOW_FILL_MS: i64 = 60_000;
 
 /// After this time a sealed segment's near messages are all overdue, because the near boundary is
 /// at most 15 minutes ahead.
 const OLD_AFTER_MS: i64 = 16 * 60_000;
 /// Minimum number of old segments that makes compaction worthwhile.
-const OLD_SEGMENTS: usize = 4;
+const MIN_SEGMENTS_TO_COMPACT: usize = 4;
 /// Segments compacted at a time when memory is low; compaction itself needs memory temporarily.
-const JAMMED_SEGMENTS: usize = 4;
+const BACKLOG_COMPACT_SEGMENTS: usize = 4;
 
 impl Format {
     pub(crate) fn largest_record(&self) -> u64 {
@@ -40,11 +40,11 @@ impl Format {
 }
 
 /// Whether memory is low because brokers are not accepting due messages.
-pub(crate) type Jammed = bool;
+pub(crate) type Backlogged = bool;
 
 /// The oldest segments, selected for compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Old {
+pub(crate) struct CompactionRange {
     /// End of the selected segments.
     pub(crate) upto: Lsn,
     /// End of the log at selection. Earlier completions are not sent to the far levels.
@@ -53,7 +53,7 @@ pub(crate) struct Old {
 
 /// The state that decides when a segment can be reclaimed.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Live {
+pub(crate) struct SegmentUsage {
     pub(crate) pending: u64,
     /// Number of messages written to the segment.
     pub(crate) held: u64,
@@ -67,99 +67,99 @@ pub(crate) struct Live {
 /// The writer's view of the log.
 pub(crate) struct Timerlog {
     format: Format,
-    codec: Codec,
+    codec: RecordCodec,
     disk: Disk,
-    keeper: Keeper,
+    allocator: SegmentAllocator,
     /// Preallocated segments, oldest first.
     spares: VecDeque<Segment>,
     /// Whether a preallocation is outstanding.
-    asked: bool,
+    allocating: bool,
     segments: Arc<Segments>,
     open: Arc<Segment>,
     /// When the open segment was started; 0 if before startup.
     opened_ms: EpochMs,
     /// Offset in the open segment where the next batch starts.
     end: u64,
-    positions: Positions,
-    live: BTreeMap<SegmentSeq, Live>,
+    positions: LogPositions,
+    usage: BTreeMap<SegmentSeq, SegmentUsage>,
     /// The far levels have durably stored everything they need before this LSN.
     checkpoint: Lsn,
     /// Messages before this LSN are being or were compacted; the far levels get their completions.
-    watched: Lsn,
-    batch: Batch,
+    compacted_before: Lsn,
+    batch: WriteBatch,
 }
 
 /// The batch being built.
 #[derive(Default)]
-struct Batch {
+struct WriteBatch {
     bytes: Vec<u8>,
     records: u32,
-    ended: Vec<(Lsn, EpochMs)>,
+    completions: Vec<(Lsn, EpochMs)>,
     /// Completed messages whose record is in the timerlog, not in a slot file.
-    ended_here: Vec<Lsn>,
+    completed_in_log: Vec<Lsn>,
     /// Whether the far levels need any of the completions.
     concerns_far: bool,
 }
 
 /// The state that recovery passes to the writer.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     pub(crate) open: Arc<Segment>,
-    pub(crate) contents: Contents,
-    pub(crate) live: BTreeMap<SegmentSeq, Live>,
+    pub(crate) contents: SegmentContents,
+    pub(crate) usage: BTreeMap<SegmentSeq, SegmentUsage>,
 }
 
 impl Timerlog {
     pub(crate) fn new(
         format: Format,
         disk: Disk,
-        keeper: Keeper,
+        allocator: SegmentAllocator,
         segments: Arc<Segments>,
-        found: Recovered,
+        recovered: RecoveredLog,
     ) -> Self {
-        let end = found.contents.end;
-        segments.open_next(found.open.seq, found.contents);
+        let end = recovered.contents.end;
+        segments.open_next(recovered.open.seq, recovered.contents);
         let mut log = Self {
-            codec: Codec::new(format.store_id),
-            positions: Positions::at(format.lsn(found.open.seq, end)),
+            codec: RecordCodec::new(format.store_id),
+            positions: LogPositions::at(format.lsn(recovered.open.seq, end)),
             format,
             disk,
-            keeper,
+            allocator,
             spares: VecDeque::new(),
-            asked: false,
+            allocating: false,
             segments,
-            open: found.open,
+            open: recovered.open,
             opened_ms: 0,
             end,
-            live: found.live,
+            usage: recovered.usage,
             checkpoint: Lsn(0),
-            watched: Lsn(0),
-            batch: Batch::default(),
+            compacted_before: Lsn(0),
+            batch: WriteBatch::default(),
         };
-        log.ask();
+        log.request_spare();
         log
     }
 
-    fn ask(&mut self) {
+    fn request_spare(&mut self) {
         let last = self.spares.back().map_or(self.open.seq, |spare| spare.seq);
-        self.keeper.prepare(last.next());
-        self.asked = true;
+        self.allocator.prepare(last.next());
+        self.allocating = true;
     }
 
     /// Ensures that a spare segment exists for completions. Required before writing holds.
-    pub(crate) fn keep_spare(&mut self) -> io::Result<()> {
-        self.stock(1)
+    pub(crate) fn ensure_spare(&mut self) -> io::Result<()> {
+        self.wait_for_spares(1)
     }
 
     /// Blocks until `count` spare segments exist. Fails only if a new attempt fails.
-    fn stock(&mut self, count: usize) -> io::Result<()> {
+    fn wait_for_spares(&mut self, count: usize) -> io::Result<()> {
         let mut tried = false;
         while self.spares.len() < count {
-            if !self.asked {
-                self.ask();
+            if !self.allocating {
+                self.request_spare();
                 tried = true;
             }
-            self.asked = false;
-            match self.keeper.spare() {
+            self.allocating = false;
+            match self.allocator.spare() {
                 Ok(segment) => self.spares.push_back(segment),
                 Err(err) if tried => return Err(err),
                 // A stale failure: space may have been freed since.
@@ -167,8 +167,8 @@ impl Timerlog {
             }
         }
         let is_half_full = self.end >= self.format.segment_bytes / 2;
-        if self.spares.len() < AHEAD && !self.asked && is_half_full {
-            self.ask();
+        if self.spares.len() < SPARE_SEGMENTS && !self.allocating && is_half_full {
+            self.request_spare();
         }
         Ok(())
     }
@@ -184,8 +184,8 @@ impl Timerlog {
 
     /// Adds a HOLD record of `len` bytes. Returns its LSN, or `None` if the segment is too full.
     pub(crate) fn add_hold(&mut self, hold: &Hold, level: Level, len: u64) -> Option<Lsn> {
-        let lsn = self.begin(len)?;
-        self.codec.hold(hold, None, level, lsn, &mut self.batch.bytes);
+        let lsn = self.begin_record(len)?;
+        self.codec.encode_hold(hold, None, level, lsn, &mut self.batch.bytes);
         Some(lsn)
     }
 
@@ -197,50 +197,50 @@ impl Timerlog {
         level: Level,
         len: u64,
     ) -> Option<Lsn> {
-        let lsn = self.begin(len)?;
-        let (former, due_ms) = self.end_of(due);
-        let former = Former { id, place: (due_ms, former) };
-        self.codec.hold(hold, Some(former), level, lsn, &mut self.batch.bytes);
-        self.end_in_batch(&[due]);
+        let lsn = self.begin_record(len)?;
+        let (replaced, due_ms) = self.completion_entry(due);
+        let replaced = ReplacedRecord { id, key: (due_ms, replaced) };
+        self.codec.encode_hold(hold, Some(replaced), level, lsn, &mut self.batch.bytes);
+        self.complete_in_batch(&[due]);
         Some(lsn)
     }
 
     /// Adds a COMPLETE record. Returns its LSN, or `None` if the segment is too full.
-    pub(crate) fn add_complete(&mut self, ended: &[Due]) -> Option<Lsn> {
-        let lsn = self.begin(record::complete_len(ended.len()) as u64)?;
-        let from = self.batch.ended.len();
-        self.end_in_batch(ended);
-        self.codec.complete(&self.batch.ended[from..], lsn, &mut self.batch.bytes);
+    pub(crate) fn add_complete(&mut self, completed: &[Due]) -> Option<Lsn> {
+        let lsn = self.begin_record(record::complete_len(completed.len()) as u64)?;
+        let from = self.batch.completions.len();
+        self.complete_in_batch(completed);
+        self.codec.encode_complete(&self.batch.completions[from..], lsn, &mut self.batch.bytes);
         Some(lsn)
     }
 
     /// Builds a completion entry. `EpochMs::MIN` marks a message that was never in a slot file.
-    fn end_of(&self, due: Due) -> (Lsn, EpochMs) {
+    fn completion_entry(&self, due: Due) -> (Lsn, EpochMs) {
         (due.lsn, if self.concerns_far(due) { due.due_ms } else { EpochMs::MIN })
     }
 
-    fn end_in_batch(&mut self, ended: &[Due]) {
-        let ends: Vec<_> = ended.iter().map(|due| self.end_of(*due)).collect();
-        self.batch.ended.extend(ends);
-        let here = ended.iter().filter(|due| due.home.is_log()).map(|due| due.lsn);
-        self.batch.ended_here.extend(here);
-        self.batch.concerns_far |= ended.iter().any(|due| self.concerns_far(*due));
+    fn complete_in_batch(&mut self, completed: &[Due]) {
+        let entries: Vec<_> = completed.iter().map(|due| self.completion_entry(*due)).collect();
+        self.batch.completions.extend(entries);
+        let in_log = completed.iter().filter(|due| due.home.is_log()).map(|due| due.lsn);
+        self.batch.completed_in_log.extend(in_log);
+        self.batch.concerns_far |= completed.iter().any(|due| self.concerns_far(*due));
     }
 
-    fn next(&self) -> u64 {
+    fn next_offset(&self) -> u64 {
         self.end + self.batch.bytes.len().max(record::BATCH_LEN) as u64
     }
 
     /// Bytes left in the open segment after the current batch.
-    pub(crate) fn room(&self) -> u64 {
-        self.format.segment_bytes.saturating_sub(self.next())
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.format.segment_bytes.saturating_sub(self.next_offset())
     }
 
-    fn begin(&mut self, len: u64) -> Option<Lsn> {
-        if len > self.room() {
+    fn begin_record(&mut self, len: u64) -> Option<Lsn> {
+        if len > self.free_bytes() {
             return None;
         }
-        let next = self.next();
+        let next = self.next_offset();
         if self.batch.bytes.is_empty() {
             self.codec.begin_batch(&mut self.batch.bytes);
         }
@@ -266,8 +266,8 @@ impl Timerlog {
             self.batch.records,
         );
         let len = self.batch.bytes.len() as u64;
-        let room = self.format.segment_bytes - self.end - len;
-        let end = usize::try_from(room).unwrap_or(usize::MAX).min(END);
+        let free = self.format.segment_bytes - self.end - len;
+        let end = usize::try_from(free).unwrap_or(usize::MAX).min(END_MARKER_LEN);
         self.batch.bytes.resize(self.batch.bytes.len() + end, 0);
         let (file, path) = (&self.open.file, &self.open.path);
         if let Err(err) = self.disk.write_at(file, path, &self.batch.bytes, self.end) {
@@ -276,24 +276,24 @@ impl Timerlog {
             return Err(err);
         }
         self.end += len;
-        let (end, ended) = (self.end, &mut self.batch.ended);
+        let (end, completed) = (self.end, &mut self.batch.completions);
         self.segments.with_open(|_, contents| {
             contents.end = end;
-            contents.ended.append(ended);
+            contents.completions.append(completed);
         });
-        self.positions.wrote(Lsn(start.0 + len));
+        self.positions.set_written(Lsn(start.0 + len));
         if std::mem::take(&mut self.batch.concerns_far) {
-            self.live.entry(self.open.seq).or_default().far_until = self.positions.written;
+            self.usage.entry(self.open.seq).or_default().far_until = self.positions.written;
         }
-        for lsn in self.batch.ended_here.drain(..) {
-            let Some(live) = self.live.get_mut(&self.format.place(lsn).0) else {
+        for lsn in self.batch.completed_in_log.drain(..) {
+            let Some(usage) = self.usage.get_mut(&self.format.locate(lsn).0) else {
                 continue;
             };
-            match live.pending.checked_sub(1) {
-                Some(pending) => live.pending = pending,
+            match usage.pending.checked_sub(1) {
+                Some(pending) => usage.pending = pending,
                 None => tracing::error!(lsn = lsn.0, "a message was completed twice"),
             }
-            live.finished_at = self.positions.written;
+            usage.finished_at = self.positions.written;
         }
         self.batch.bytes.clear();
         self.batch.records = 0;
@@ -301,34 +301,34 @@ impl Timerlog {
     }
 
     /// Registers a written message as pending.
-    pub(crate) fn note_hold(
+    pub(crate) fn register_hold(
         &mut self,
         hold: &Hold,
-        former: Option<Former>,
+        replaced: Option<ReplacedRecord>,
         level: Level,
         due: Due,
     ) {
         let Due { lsn, len, lane, .. } = due;
-        let (seq, offset) = self.format.place(lsn);
-        if former.is_some() {
+        let (seq, offset) = self.format.locate(lsn);
+        if replaced.is_some() {
             self.open.rescheduled.store(true, Ordering::Release);
         }
         self.segments.with_open(|_, contents| {
-            contents.add_hold(hold, former, level, lane, offset as u32, len);
+            contents.add_hold(hold, replaced, level, lane, offset as u32, len);
         });
-        let live = self.live.entry(seq).or_default();
-        live.pending += 1;
-        live.held += 1;
+        let usage = self.usage.entry(seq).or_default();
+        usage.pending += 1;
+        usage.held += 1;
         if level != Level::Near {
-            live.far_until = Lsn(lsn.0 + u64::from(len));
+            usage.far_until = Lsn(lsn.0 + u64::from(len));
         }
     }
 
     /// Subtracts each segment's count of messages that were copied to slot files.
-    pub(crate) fn note_materialised(&mut self, by_segment: BTreeMap<SegmentSeq, u64>) {
+    pub(crate) fn record_copied(&mut self, by_segment: BTreeMap<SegmentSeq, u64>) {
         for (seq, count) in by_segment {
-            if let Some(live) = self.live.get_mut(&seq) {
-                live.pending = live.pending.saturating_sub(count);
+            if let Some(usage) = self.usage.get_mut(&seq) {
+                usage.pending = usage.pending.saturating_sub(count);
             }
         }
         self.reclaim();
@@ -336,62 +336,66 @@ impl Timerlog {
 
     /// Whether the far levels must record this message's completion.
     pub(crate) fn concerns_far(&self, due: Due) -> bool {
-        !due.home.is_log() || due.lsn < self.watched
+        !due.home.is_log() || due.lsn < self.compacted_before
     }
 
     /// Selects old segments in which at most half of the messages are pending or, if `backlogged`,
     /// the oldest few sealed ones regardless. Their completions go to the far levels from now on.
     /// The log must be synced.
-    pub(crate) fn watch_old(&mut self, now_ms: EpochMs, jammed: Jammed) -> Option<Old> {
-        let is_old = |live: &Live| live.sealed_ms.saturating_add(OLD_AFTER_MS) <= now_ms;
-        let sealed = self.live.iter().take_while(|(seq, _)| **seq != self.open.seq);
-        let moved = self.format.place(self.watched).0;
+    pub(crate) fn select_old(
+        &mut self,
+        now_ms: EpochMs,
+        backlogged: Backlogged,
+    ) -> Option<CompactionRange> {
+        let is_old = |usage: &SegmentUsage| usage.sealed_ms.saturating_add(OLD_AFTER_MS) <= now_ms;
+        let sealed = self.usage.iter().take_while(|(seq, _)| **seq != self.open.seq);
+        let compacted = self.format.locate(self.compacted_before).0;
         let (mut segments, mut pending, mut held, mut last) = (0, 0, 0, None);
-        for (seq, live) in sealed.take_while(|(_, live)| jammed || is_old(live)) {
-            if jammed && *seq < moved {
+        for (seq, usage) in sealed.take_while(|(_, usage)| backlogged || is_old(usage)) {
+            if backlogged && *seq < compacted {
                 continue;
             }
-            if jammed && segments == JAMMED_SEGMENTS {
+            if backlogged && segments == BACKLOG_COMPACT_SEGMENTS {
                 break;
             }
             segments += 1;
-            pending += live.pending;
-            held += live.held;
+            pending += usage.pending;
+            held += usage.held;
             last = Some(*seq);
         }
-        let few = segments >= OLD_SEGMENTS && pending * 2 <= held;
-        let worth_it = pending > 0 && (jammed || few);
+        let mostly_completed = segments >= MIN_SEGMENTS_TO_COMPACT && pending * 2 <= held;
+        let worth_it = pending > 0 && (backlogged || mostly_completed);
         let upto = self.format.lsn(last.filter(|_| worth_it)?.next(), 0);
         // Do not compact the same segments again just to retry unreadable records.
-        if upto <= self.watched {
+        if upto <= self.compacted_before {
             return None;
         }
-        self.watched = upto;
-        Some(Old { upto, end: self.positions.synced })
+        self.compacted_before = upto;
+        Some(CompactionRange { upto, end: self.positions.synced })
     }
 
     pub(crate) fn pending_in_open(&self) -> u64 {
-        self.live.get(&self.open.seq).map_or(0, |live| live.pending)
+        self.usage.get(&self.open.seq).map_or(0, |usage| usage.pending)
     }
 
     /// Records that the messages before `upto` are in slot files, except the `unreadable` ones.
-    pub(crate) fn note_moved(&mut self, upto: Lsn, unread: &BTreeMap<SegmentSeq, u64>) {
-        for (seq, live) in self.live.range_mut(..self.format.place(upto).0) {
-            live.pending = unread.get(seq).copied().unwrap_or_default();
+    pub(crate) fn record_compacted(&mut self, upto: Lsn, unreadable: &BTreeMap<SegmentSeq, u64>) {
+        for (seq, usage) in self.usage.range_mut(..self.format.locate(upto).0) {
+            usage.pending = unreadable.get(seq).copied().unwrap_or_default();
         }
         self.reclaim();
     }
 
     /// Records that the far levels need nothing before `position` any more.
-    pub(crate) fn note_checkpoint(&mut self, position: Lsn) {
+    pub(crate) fn record_checkpoint(&mut self, position: Lsn) {
         assert!(position <= self.positions.synced, "the checkpoint is past the synced position");
         self.checkpoint = position;
         self.reclaim();
     }
 
     /// Every written hold must have been registered with [`Timerlog::register_hold`] first.
-    pub(crate) fn cut(&self) -> Cut {
-        self.segments.cut()
+    pub(crate) fn snapshot(&self) -> LogSnapshot {
+        self.segments.snapshot()
     }
 
     /// The LSN of the next batch.
@@ -401,7 +405,7 @@ impl Timerlog {
 
     /// The first LSN of the oldest segment.
     pub(crate) fn oldest(&self) -> Lsn {
-        let oldest = self.live.first_key_value().map_or(self.open.seq, |(seq, _)| *seq);
+        let oldest = self.usage.first_key_value().map_or(self.open.seq, |(seq, _)| *seq);
         self.format.lsn(oldest.min(self.open.seq), 0)
     }
 
@@ -417,20 +421,20 @@ impl Timerlog {
     /// Syncs the open segment, then reclaims finished segments.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.disk.sync(&self.open.file, &self.open.path)?;
-        self.positions.synced(self.positions.written);
+        self.positions.set_synced(self.positions.written);
         self.reclaim();
         Ok(())
     }
 
     /// Opens the next segment for holds, leaving one spare. On failure the open segment is kept.
     pub(crate) fn rotate(&mut self, now_ms: EpochMs) -> io::Result<()> {
-        self.stock(AHEAD)?;
+        self.wait_for_spares(SPARE_SEGMENTS)?;
         self.open_next(now_ms)
     }
 
     /// Opens the next segment for control records, which may use the last spare.
     pub(crate) fn rotate_for_control(&mut self, now_ms: EpochMs) -> io::Result<()> {
-        self.stock(1)?;
+        self.wait_for_spares(1)?;
         self.open_next(now_ms)
     }
 
@@ -438,19 +442,19 @@ impl Timerlog {
         assert!(!self.is_dirty(), "a segment with unsynced records must stay open");
         let next = self.spares.pop_front().ok_or(io::ErrorKind::NotFound)?;
         let opened_ms = std::mem::replace(&mut self.opened_ms, now_ms);
-        if !self.asked && now_ms.saturating_sub(opened_ms) < SLOWLY_MS {
-            self.ask();
+        if !self.allocating && now_ms.saturating_sub(opened_ms) < SLOW_FILL_MS {
+            self.request_spare();
         }
         let next = Arc::new(next);
         self.segments.insert(Arc::clone(&next));
         let sealed = std::mem::replace(&mut self.open, next);
-        let contents = self.segments.open_next(self.open.seq, Contents::default());
-        self.keeper.seal(sealed.seq, contents);
-        self.live.entry(sealed.seq).or_default().sealed_ms = now_ms;
+        let contents = self.segments.open_next(self.open.seq, SegmentContents::default());
+        self.allocator.seal(sealed.seq, contents);
+        self.usage.entry(sealed.seq).or_default().sealed_ms = now_ms;
         self.end = HEADER_LEN;
         let start = self.format.lsn(self.open.seq, self.end);
-        self.positions.wrote(start);
-        self.positions.synced(start);
+        self.positions.set_written(start);
+        self.positions.set_synced(start);
         self.reclaim();
         Ok(())
     }
@@ -463,17 +467,17 @@ impl Timerlog {
         if self.positions.synced <= self.format.lsn(self.open.seq, HEADER_LEN) {
             return;
         }
-        while let Some(oldest) = self.live.first_entry() {
-            let live = oldest.get();
-            let finished = live.pending == 0
-                && live.finished_at <= self.positions.synced
-                && live.far_until <= self.checkpoint;
+        while let Some(oldest) = self.usage.first_entry() {
+            let usage = oldest.get();
+            let finished = usage.pending == 0
+                && usage.finished_at <= self.positions.synced
+                && usage.far_until <= self.checkpoint;
             if *oldest.key() == self.open.seq || !finished {
                 break;
             }
             let seq = oldest.remove_entry().0;
             if let Some(segment) = self.segments.remove(seq) {
-                self.keeper.remove(segment);
+                self.allocator.remove(segment);
             }
         }
     }

@@ -12,30 +12,30 @@ use crate::store::message::{LaneId, LaneKey};
 
 /// The lane ids in use.
 #[derive(Debug, Default)]
-pub(crate) struct Lanes {
-    table: RwLock<Names>,
+pub(crate) struct LaneIds {
+    table: RwLock<LaneIdTable>,
 }
 
 #[derive(Debug, Default)]
-struct Names {
+struct LaneIdTable {
     ids: HashMap<Arc<LaneKey>, LaneId>,
-    lanes: Vec<Option<Lane>>,
+    lanes: Vec<Option<InternedLane>>,
     free: Vec<LaneId>,
 }
 
 #[derive(Debug)]
-struct Lane {
+struct InternedLane {
     key: Arc<LaneKey>,
     pending: u64,
     /// How many of the pending messages were loaded from slot files.
-    fed: u64,
+    loaded: u64,
     /// Whether the dispatcher is delivering messages of this lane.
-    leaving: bool,
+    delivering: bool,
 }
 
-impl Lanes {
+impl LaneIds {
     /// Returns the lane's id and adds `count` references to it.
-    pub(crate) fn take(&self, key: &LaneKey, count: u64) -> LaneId {
+    pub(crate) fn acquire(&self, key: &LaneKey, count: u64) -> LaneId {
         let mut table = self.table.write();
         let id = match table.ids.get(key) {
             Some(id) => *id,
@@ -48,37 +48,37 @@ impl Lanes {
     }
 
     /// Like [`LaneIds::acquire`], for messages loaded from slot files.
-    pub(crate) fn take_fed(&self, key: &LaneKey, count: u64) -> LaneId {
-        let id = self.take(key, count);
-        self.with(id, |lane| lane.fed += count);
+    pub(crate) fn acquire_loaded(&self, key: &LaneKey, count: u64) -> LaneId {
+        let id = self.acquire(key, count);
+        self.update(id, |lane| lane.loaded += count);
         id
     }
 
     /// Number of the lane's messages in memory that were loaded from slot files.
-    pub(crate) fn fed(&self, key: &LaneKey) -> u64 {
+    pub(crate) fn loaded(&self, key: &LaneKey) -> u64 {
         let table = self.table.read();
         let lane = table.ids.get(key).and_then(|id| table.lanes.get(id.0 as usize)?.as_ref());
-        lane.map_or(0, |lane| lane.fed)
+        lane.map_or(0, |lane| lane.loaded)
     }
 
     /// Returns `None` if the lane has no pending messages.
-    pub(crate) fn is_leaving(&self, key: &LaneKey) -> Option<bool> {
+    pub(crate) fn is_delivering(&self, key: &LaneKey) -> Option<bool> {
         let table = self.table.read();
         let id = table.ids.get(key)?;
-        table.lanes.get(id.0 as usize)?.as_ref().map(|lane| lane.leaving)
+        table.lanes.get(id.0 as usize)?.as_ref().map(|lane| lane.delivering)
     }
 
     /// Called by the dispatcher.
-    pub(crate) fn set_leaving(&self, id: LaneId, leaving: bool) {
-        self.with(id, |lane| lane.leaving = leaving);
+    pub(crate) fn set_delivering(&self, id: LaneId, delivering: bool) {
+        self.update(id, |lane| lane.delivering = delivering);
     }
 
     /// Decrements the count of loaded messages. The caller must also call [`LaneIds::release`].
-    pub(crate) fn fed_ended(&self, id: LaneId) {
-        self.with(id, |lane| lane.fed = lane.fed.saturating_sub(1));
+    pub(crate) fn decrement_loaded(&self, id: LaneId) {
+        self.update(id, |lane| lane.loaded = lane.loaded.saturating_sub(1));
     }
 
-    fn with(&self, id: LaneId, change: impl FnOnce(&mut Lane)) {
+    fn update(&self, id: LaneId, change: impl FnOnce(&mut InternedLane)) {
         let mut table = self.table.write();
         if let Some(Some(lane)) = table.lanes.get_mut(id.0 as usize) {
             change(lane);
@@ -86,7 +86,7 @@ impl Lanes {
     }
 
     /// Drops `count` references, and frees the id with the last one.
-    pub(crate) fn give_back(&self, id: LaneId, count: u64) {
+    pub(crate) fn release(&self, id: LaneId, count: u64) {
         let mut table = self.table.write();
         let Some(slot) = table.lanes.get_mut(id.0 as usize) else {
             return;
@@ -94,8 +94,8 @@ impl Lanes {
         let Some(lane) = slot.as_mut() else { return };
         lane.pending -= count;
         if lane.pending == 0 {
-            let gone = slot.take();
-            if let Some(lane) = gone {
+            let removed = slot.take();
+            if let Some(lane) = removed {
                 table.ids.remove(&lane.key);
             }
             table.free.push(id);
@@ -114,7 +114,7 @@ impl Lanes {
     }
 }
 
-impl Names {
+impl LaneIdTable {
     fn add(&mut self, key: &LaneKey) -> LaneId {
         let id = self.free.pop().unwrap_or_else(|| {
             self.lanes.push(None);
@@ -123,7 +123,7 @@ impl Names {
         let key = Arc::new(key.clone());
         self.ids.insert(Arc::clone(&key), id);
         if let Some(slot) = self.lanes.get_mut(id.0 as usize) {
-            *slot = Some(Lane { key, pending: 0, fed: 0, leaving: false });
+            *slot = Some(InternedLane { key, pending: 0, loaded: 0, delivering: false });
         }
         id
     }
@@ -145,17 +145,17 @@ mod tests {
     }
 
     #[test]
-    fn names_live_while_messages_are_pending() {
-        let lanes = Lanes::default();
-        let a = lanes.take(&key("a"), 1);
-        assert_eq!(lanes.take(&key("a"), 1), a);
-        let b = lanes.take(&key("b"), 1);
+    fn ids_stay_valid_while_messages_are_pending() {
+        let lanes = LaneIds::default();
+        let a = lanes.acquire(&key("a"), 1);
+        assert_eq!(lanes.acquire(&key("a"), 1), a);
+        let b = lanes.acquire(&key("b"), 1);
         assert_ne!(a, b);
-        lanes.give_back(a, 1);
+        lanes.release(a, 1);
         assert_eq!(lanes.get(a).unwrap().topic, "a");
-        lanes.give_back(a, 1);
+        lanes.release(a, 1);
         assert_eq!(lanes.get(a), None);
-        assert_eq!(lanes.take(&key("c"), 1), a);
+        assert_eq!(lanes.acquire(&key("c"), 1), a);
         assert_eq!(lanes.get(b).unwrap().topic, "b");
         assert_eq!(lanes.len(), 2);
     }

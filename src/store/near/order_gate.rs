@@ -18,24 +18,24 @@ pub enum Notice {
     /// The lane's messages from this position on wait on disk for memory. `None` clears the stop.
     Stop(LaneKey, Option<Place>),
     /// Memory is low: the dispatcher should return part of its backlog to disk.
-    Shed(Shed),
+    Shed(SpillRequest),
     /// A withdrawal for a message that no earlier stage owns.
     Withdraw(Withdrawal),
 }
 
 /// Asks the dispatcher to return overdue messages to the store, to free memory.
-pub struct Shed {
+pub struct SpillRequest {
     /// How many of its earliest messages each lane keeps.
     pub keep: usize,
     before: Lsn,
-    back: Box<dyn FnOnce(Vec<Due>) + Send>,
+    reply: Box<dyn FnOnce(Vec<Due>) + Send>,
 }
 
-impl Shed {
+impl SpillRequest {
     /// Creates a request. Messages with an LSN below `before` have a copy in slot files. `reply`
     /// receives the returned messages and must not block.
-    pub fn new(keep: usize, before: Lsn, back: impl FnOnce(Vec<Due>) + Send + 'static) -> Self {
-        Self { keep, before, back: Box::new(back) }
+    pub fn new(keep: usize, before: Lsn, reply: impl FnOnce(Vec<Due>) + Send + 'static) -> Self {
+        Self { keep, before, reply: Box::new(reply) }
     }
 
     /// Whether the message may be spilled, because it can be reloaded from a slot file.
@@ -46,11 +46,11 @@ impl Shed {
     /// Returns the messages to the store. A lane must not deliver past its first returned message
     /// until a [`Notice::Stop`] allows it.
     pub fn give(self, dues: Vec<Due>) {
-        (self.back)(dues);
+        (self.reply)(dues);
     }
 }
 
-impl fmt::Debug for Shed {
+impl fmt::Debug for SpillRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SpillRequest").field("keep", &self.keep).finish_non_exhaustive()
     }
@@ -59,18 +59,18 @@ impl fmt::Debug for Shed {
 /// Keeps lanes in order while some of their messages are not in memory. Only ordered lanes wait for
 /// the horizon, so that a stalled disk does not block the others.
 #[derive(Debug)]
-pub struct Stops {
+pub struct OrderGate {
     horizon: EpochMs,
     lanes: HashMap<LaneKey, Place>,
 }
 
-impl Default for Stops {
+impl Default for OrderGate {
     fn default() -> Self {
         Self { horizon: EpochMs::MAX, lanes: HashMap::new() }
     }
 }
 
-impl Stops {
+impl OrderGate {
     /// Applies a [`Notice::Horizon`].
     pub fn set_horizon(&mut self, horizon: EpochMs) {
         self.horizon = horizon;
@@ -92,8 +92,8 @@ impl Stops {
 
     /// Returns the first position that the lane must not deliver yet.
     pub fn of(&self, lane: &LaneKey) -> Place {
-        let all = (if lane.ordered { self.horizon } else { EpochMs::MAX }, Lsn(0));
-        self.lanes.get(lane).map_or(all, |own| all.min(*own))
+        let horizon = (if lane.ordered { self.horizon } else { EpochMs::MAX }, Lsn(0));
+        self.lanes.get(lane).map_or(horizon, |own| horizon.min(*own))
     }
 }
 
@@ -103,10 +103,10 @@ pub struct Withdrawal {
     pub place: Place,
     /// The message's topic, for the per-topic counts.
     pub(crate) topic: Bytes,
-    reply: Reply,
+    reply: WithdrawalReply,
 }
 
-enum Reply {
+enum WithdrawalReply {
     Withdraw(Box<dyn FnOnce(Withdrawn) + Send>),
     /// The owner keeps the message and reports that it is pending.
     Probe(Box<dyn FnOnce(bool) + Send>),
@@ -128,35 +128,35 @@ pub enum Withdrawn {
 
 impl Withdrawal {
     /// Creates a request. `reply` receives the result and must not block.
-    pub fn new(place: Place, found: impl FnOnce(Withdrawn) + Send + 'static) -> Self {
-        Self { place, topic: Bytes::new(), reply: Reply::Withdraw(Box::new(found)) }
+    pub fn new(place: Place, reply: impl FnOnce(Withdrawn) + Send + 'static) -> Self {
+        Self { place, topic: Bytes::new(), reply: WithdrawalReply::Withdraw(Box::new(reply)) }
     }
 
     /// Takes the same path as a withdrawal, but only finds out whether the message is pending.
     pub(crate) fn probe(place: Place, is_pending: impl FnOnce(bool) + Send + 'static) -> Self {
-        Self { place, topic: Bytes::new(), reply: Reply::Probe(Box::new(is_pending)) }
+        Self { place, topic: Bytes::new(), reply: WithdrawalReply::Probe(Box::new(is_pending)) }
     }
 
     pub(crate) fn is_probe(&self) -> bool {
-        matches!(self.reply, Reply::Probe(_))
+        matches!(self.reply, WithdrawalReply::Probe(_))
     }
 
     /// Replies to a probe.
-    pub(crate) fn report(self, is_pending: bool) {
-        if let Reply::Probe(reply) = self.reply {
+    pub(crate) fn reply_to_probe(self, is_pending: bool) {
+        if let WithdrawalReply::Probe(reply) = self.reply {
             reply(is_pending);
         }
     }
 
-    pub(crate) fn of_topic(self, topic: Bytes) -> Self {
+    pub(crate) fn with_topic(self, topic: Bytes) -> Self {
         Self { topic, ..self }
     }
 
     /// Replies to the request.
-    pub fn answer(self, found: Withdrawn) {
+    pub fn answer(self, result: Withdrawn) {
         match self.reply {
-            Reply::Withdraw(reply) => reply(found),
-            Reply::Probe(reply) => reply(found != Withdrawn::Gone),
+            WithdrawalReply::Withdraw(reply) => reply(result),
+            WithdrawalReply::Probe(reply) => reply(result != Withdrawn::Gone),
         }
     }
 }

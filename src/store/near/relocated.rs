@@ -10,16 +10,16 @@ use crate::store::message::{Due, Home, Lsn};
 
 /// New record locations by LSN. Bounded by the number of overdue messages in memory.
 #[derive(Debug, Default)]
-pub(crate) struct Moved {
+pub(crate) struct Relocations {
     homes: Mutex<HashMap<Lsn, Home>>,
     /// All relocated LSNs are below this, which lets most lookups skip the lock.
     before: AtomicU64,
 }
 
-impl Moved {
-    pub(crate) fn add(&self, places: Vec<(Lsn, Home)>) {
-        let last = places.iter().map(|(lsn, _)| lsn.0).max();
-        self.lock().extend(places);
+impl Relocations {
+    pub(crate) fn add(&self, locations: Vec<(Lsn, Home)>) {
+        let last = locations.iter().map(|(lsn, _)| lsn.0).max();
+        self.lock().extend(locations);
         self.before.fetch_max(last.map_or(0, |last| last + 1), Ordering::AcqRel);
     }
 
@@ -29,7 +29,7 @@ impl Moved {
     }
 
     /// Returns `due` with the current location of its record.
-    pub(crate) fn find(&self, due: Due) -> Due {
+    pub(crate) fn resolve(&self, due: Due) -> Due {
         self.with_home(due, |homes| homes.get(&due.lsn).copied())
     }
 
@@ -39,7 +39,7 @@ impl Moved {
     }
 
     /// Removes the entries that point into these slot files.
-    pub(crate) fn forget(&self, files: &[u32]) {
+    pub(crate) fn remove_files(&self, files: &[u32]) {
         if self.before.load(Ordering::Acquire) > 0 && !files.is_empty() {
             self.lock().retain(|_, home| !files.contains(&home.file));
         }

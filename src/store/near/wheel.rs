@@ -19,7 +19,7 @@ const OPEN_AHEAD_MS: i64 = 200;
 /// Records are prefetched this early. A slow disk reads hundreds of scattered ones in that time.
 const READ_AHEAD_MS: i64 = 2_000;
 /// Limit for one prefetch: about two seconds of deliveries to a fast broker.
-const READ_AHEAD: u64 = 256 << 20;
+const READ_AHEAD_BYTES: u64 = 256 << 20;
 
 /// Pending messages by due time.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct Wheel {
     /// Slots below this number have been opened.
     opened_to: i64,
     /// Slots below this number have been prefetched.
-    ahead_to: i64,
+    prefetched_to: i64,
     /// Messages of the opened slots in descending order, so the next one is popped from the end.
     open: Vec<Due>,
     /// Messages inserted after their slot was opened.
@@ -38,7 +38,7 @@ pub(crate) struct Wheel {
 
 impl Wheel {
     pub(crate) fn new() -> Self {
-        Self { opened_to: i64::MIN, ahead_to: i64::MIN, ..Self::default() }
+        Self { opened_to: i64::MIN, prefetched_to: i64::MIN, ..Self::default() }
     }
 
     /// Adds a message. If it is already due, the next [`Wheel::advance`] returns it.
@@ -63,12 +63,12 @@ impl Wheel {
             }
             return Some(due);
         }
-        let place = |due: &Due| (due.due_ms, due.lsn);
+        let key = |due: &Due| (due.due_ms, due.lsn);
         // The list is in descending order.
-        if let Ok(at) = self.open.binary_search_by(|due| (due_ms, lsn).cmp(&place(due))) {
+        if let Ok(at) = self.open.binary_search_by(|due| (due_ms, lsn).cmp(&key(due))) {
             return Some(self.open.remove(at));
         }
-        let found = self.late.iter().find(|due| place(&due.0) == (due_ms, lsn))?.0;
+        let found = self.late.iter().find(|due| key(&due.0) == (due_ms, lsn))?.0;
         self.late.retain(|due| due.0 != found);
         Some(found)
     }
@@ -96,16 +96,16 @@ impl Wheel {
     }
 
     /// Returns the messages to prefetch, once per slot and up to [`READ_AHEAD_BYTES`].
-    pub(crate) fn coming(&mut self, now_ms: EpochMs) -> Vec<Due> {
+    pub(crate) fn next_prefetch(&mut self, now_ms: EpochMs) -> Vec<Due> {
         let end = now_ms.saturating_add(READ_AHEAD_MS).div_euclid(SLOT_MS).saturating_add(1);
-        let from = std::mem::replace(&mut self.ahead_to, end);
-        let mut room = READ_AHEAD;
-        let coming = self.slots.range(from.min(end)..end).flat_map(|(_, dues)| dues);
+        let from = std::mem::replace(&mut self.prefetched_to, end);
+        let mut budget = READ_AHEAD_BYTES;
+        let upcoming = self.slots.range(from.min(end)..end).flat_map(|(_, dues)| dues);
         let fits = |due: &&Due| {
-            room = room.saturating_sub(due.len.into());
-            room > 0
+            budget = budget.saturating_sub(due.len.into());
+            budget > 0
         };
-        coming.take_while(fits).copied().collect()
+        upcoming.take_while(fits).copied().collect()
     }
 
     /// The next time at which a message is due or a slot must be sorted or prefetched.
@@ -113,9 +113,9 @@ impl Wheel {
         let open = self.first().map(|due| due.due_ms);
         let before = |slot: &i64, ms| slot.saturating_mul(SLOT_MS).saturating_sub(ms);
         let sorted = self.slots.keys().next().map(|slot| before(slot, OPEN_AHEAD_MS));
-        let ahead = self.slots.range(self.ahead_to..).next();
-        let ahead = ahead.map(|(slot, _)| before(slot, READ_AHEAD_MS));
-        open.into_iter().chain(sorted).chain(ahead).min()
+        let prefetch = self.slots.range(self.prefetched_to..).next();
+        let prefetch = prefetch.map(|(slot, _)| before(slot, READ_AHEAD_MS));
+        open.into_iter().chain(sorted).chain(prefetch).min()
     }
 
     /// The next message among the opened slots.
@@ -186,13 +186,13 @@ mod tests {
                 }
                 let mut out = Vec::new();
                 wheel.advance(now, &mut out);
-                wheel.coming(now);
-                let mut want = Vec::new();
+                wheel.next_prefetch(now);
+                let mut expected = Vec::new();
                 while let Some(first) = model.first().copied().filter(|first| first.due_ms <= now) {
-                    want.push(first);
+                    expected.push(first);
                     model.pop_first();
                 }
-                prop_assert_eq!(out, want);
+                prop_assert_eq!(out, expected);
                 match (wheel.next_deadline(), model.first()) {
                     (None, None) => {}
                     // The deadline may be early, for sorting, but never late or in the past.
@@ -207,28 +207,28 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_read_ahead_once_and_in_time() {
+    fn slot_is_prefetched_once_and_on_time() {
         let mut wheel = Wheel::new();
         wheel.insert(due(10_500, 1));
-        assert_eq!(wheel.coming(1_000), []);
+        assert_eq!(wheel.next_prefetch(1_000), []);
         assert_eq!(wheel.next_deadline(), Some(8_000));
-        assert_eq!(wheel.coming(7_999), []);
-        assert_eq!(wheel.coming(8_000), [due(10_500, 1)]);
-        assert_eq!(wheel.coming(8_000), []);
+        assert_eq!(wheel.next_prefetch(7_999), []);
+        assert_eq!(wheel.next_prefetch(8_000), [due(10_500, 1)]);
+        assert_eq!(wheel.next_prefetch(8_000), []);
         assert_eq!(wheel.next_deadline(), Some(9_800));
         // After a backward clock step, prefetch again: the pages may be evicted by then.
-        assert_eq!(wheel.coming(2_000), []);
+        assert_eq!(wheel.next_prefetch(2_000), []);
         assert_eq!(wheel.next_deadline(), Some(8_000));
         let large = Due { len: 160 << 20, ..due(10_600, 2) };
         wheel.insert(large);
-        assert_eq!(wheel.coming(8_500), [due(10_500, 1), large]);
-        wheel.coming(2_000);
+        assert_eq!(wheel.next_prefetch(8_500), [due(10_500, 1), large]);
+        wheel.next_prefetch(2_000);
         wheel.insert(Due { len: 120 << 20, ..due(10_000, 3) });
-        assert_eq!(wheel.coming(8_500).len(), 2, "the third message exceeds the byte limit");
+        assert_eq!(wheel.next_prefetch(8_500).len(), 2, "the third message exceeds the byte limit");
     }
 
     #[test]
-    fn extreme_times_neither_overflow_nor_leave_early() {
+    fn extreme_times_neither_overflow_nor_fire_early() {
         let mut wheel = Wheel::new();
         for (lsn, at) in [(1, i64::MAX), (2, i64::MIN), (3, 0)] {
             wheel.insert(due(at, lsn));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_of_a_slot_are_kept_to_the_millisecond() {
+    fn fires_at_the_exact_millisecond_across_slot_boundaries() {
         for at in [999, 1_000, 1_001, 1_999, 2_000] {
             let mut wheel = Wheel::new();
             wheel.insert(due(at, 1));

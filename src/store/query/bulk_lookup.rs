@@ -5,27 +5,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Finder, Found, LookupError, Wanted, add};
-use crate::store::log::key_hash::{unique_hash, word_hash, words};
+use super::{Finder, Found, LookupError, LookupQuery, insert_latest};
+use crate::store::log::key_hash::{key_hash, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 
 /// The requested ids and keys, each with its position in the request.
 #[derive(Debug)]
-pub(super) struct Many {
+pub(super) struct BulkQuery {
     /// Needed to match message keys. Without a topic, only unique keys match.
     topic: Option<Bytes>,
     keys: HashMap<Bytes, usize>,
     pub(super) ids: HashMap<TimerId, usize>,
 }
 
-impl Many {
+impl BulkQuery {
     /// Returns the hashes to search the indexes for.
-    pub(super) fn names(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn hashes(&self) -> impl Iterator<Item = u64> {
         let topic = self.topic.iter();
-        let words = topic.flat_map(|topic| self.keys.keys().map(|key| word_hash(topic, key)));
+        let words = topic.flat_map(|topic| self.keys.keys().map(|key| key_hash(topic, key)));
         // No property can contain this byte, so it denotes an internal mark, not a unique key.
-        let own = self.keys.keys().filter(|key| !key.starts_with(b"\x01"));
-        let unique = own.map(|key| unique_hash(key));
+        let unmarked = self.keys.keys().filter(|key| !key.starts_with(b"\x01"));
+        let unique = unmarked.map(|key| unique_key_hash(key));
         unique.chain(words).chain(self.ids.keys().map(|id| id.0))
     }
 
@@ -34,7 +34,7 @@ impl Many {
         let hold = &held.hold;
         let (unique, words) = match &self.topic {
             Some(topic) if *topic != hold.lane.topic => (None, None),
-            Some(_) => (Some(&hold.unique_key[..]), Some(words(&hold.keys))),
+            Some(_) => (Some(&hold.unique_key[..]), Some(split_keys(&hold.keys))),
             None => (Some(&hold.unique_key[..]), None),
         };
         let keys = unique.into_iter().chain(words.into_iter().flatten());
@@ -53,43 +53,44 @@ impl Finder {
         topic: Option<&[u8]>,
         names: &[&[u8]],
         ids: &[Option<TimerId>],
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         // Fails until recovery has published the first checkpoint.
-        self.keys.latest()?;
+        self.key_index.latest()?;
         let keys = names.iter().enumerate().map(|(at, name)| (Bytes::copy_from_slice(name), at));
         let ids = ids.iter().enumerate().filter_map(|(at, id)| Some(((*id)?, at)));
         let topic = topic.map(Bytes::copy_from_slice);
-        let many = Arc::new(Many { topic, keys: keys.collect(), ids: ids.collect() });
-        let wanted = Wanted::Many(Arc::clone(&many));
-        let (in_log, by_id) = (wanted.clone(), Arc::clone(&many));
+        let bulk = Arc::new(BulkQuery { topic, keys: keys.collect(), ids: ids.collect() });
+        let query = LookupQuery::Bulk(Arc::clone(&bulk));
+        let (log_query, by_id) = (query.clone(), Arc::clone(&bulk));
         let mut found = self
-            .blocking(move |finder| {
-                let mut found = finder.in_log(&in_log, most + 1)?;
+            .run_lookup(move |finder| {
+                let mut found = finder.search_log(&log_query, limit + 1)?;
                 for id in by_id.ids.keys() {
-                    let one = finder.by_id(*id)?;
-                    one.into_iter().for_each(|(lsn, held)| add(&mut found, Found::new(held, lsn)));
+                    let hit = finder.find_in_log(*id)?;
+                    hit.into_iter()
+                        .for_each(|(lsn, held)| insert_latest(&mut found, Found::new(held, lsn)));
                 }
                 Ok(found)
             })
             .await?;
         // Messages removed from the timerlog during the search are in slot files.
-        self.keys.caught_up().await?;
-        let in_files = self.blocking(move |finder| {
-            let names = wanted.names(std::iter::empty());
-            let places = finder.keys.places_of_all(&names, &wanted.ids(), most + 1)?;
-            if places.len() > most {
+        self.key_index.wait_caught_up().await?;
+        let in_files = self.run_lookup(move |finder| {
+            let names = query.hashes(std::iter::empty());
+            let locations = finder.key_index.locate_all(&names, &query.ids(), limit + 1)?;
+            if locations.len() > limit {
                 return Ok(None);
             }
-            let take = |held: Held, lsn| wanted.is(&held).then(|| Found::new(held, lsn));
-            finder.read_places(places, take).map(Some)
+            let convert = |held: Held, lsn| query.matches(&held).then(|| Found::new(held, lsn));
+            finder.read_locations(locations, convert).map(Some)
         });
         let in_files = in_files.await?.ok_or(LookupError::TooMany)?;
-        in_files.into_values().flatten().for_each(|one| add(&mut found, one));
-        if found.len() > most {
+        in_files.into_values().flatten().for_each(|hit| insert_latest(&mut found, hit));
+        if found.len() > limit {
             return Err(LookupError::TooMany);
         }
-        let named = found.into_values().map(|one| (many.positions(&one.held), one));
-        Ok(named.collect())
+        let matches = found.into_values().map(|hit| (bulk.positions(&hit.held), hit));
+        Ok(matches.collect())
     }
 }

@@ -8,43 +8,43 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::store::log::segment::SegmentSeq;
-use crate::store::log::segment_index::Contents;
+use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
 
 /// Messages of the active segment indexed per lock acquisition, which blocks the writer.
-const PIECE: usize = 4_096;
+const MESSAGES_PER_LOCK: usize = 4_096;
 
 /// Reduces a hash to 32 bits, which is enough because every hit is verified. Mixes the bits first:
 /// ids are their own hashes and differ only in the low bits.
-fn short(hash: u64) -> u32 {
+fn short_hash(hash: u64) -> u32 {
     (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
 }
 
 /// The index of a sealed segment. Uses 8 bytes per key.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct SealedKeyIndex {
     pub(crate) topics: Vec<Bytes>,
     /// Sorted pairs of short hash and offset.
-    places: Vec<(u32, u32)>,
+    offsets: Vec<(u32, u32)>,
 }
 
-impl Names {
-    pub(crate) fn of(contents: &Contents) -> Self {
+impl SealedKeyIndex {
+    pub(crate) fn of(contents: &SegmentContents) -> Self {
         let keys = (0..contents.holds.len()).flat_map(|at| {
             let (offset, hashes) = contents.keys_of(at);
-            hashes.iter().map(move |hash| (short(*hash), offset))
+            hashes.iter().map(move |hash| (short_hash(*hash), offset))
         });
-        let mut places: Vec<_> = keys.collect();
-        places.sort_unstable();
-        Self { topics: topics(contents, 0), places }
+        let mut offsets: Vec<_> = keys.collect();
+        offsets.sort_unstable();
+        Self { topics: topics(contents, 0), offsets }
     }
 
     /// Returns the sorted offsets of the messages that may match any of `hashes`.
     pub(crate) fn find(&self, hashes: impl Iterator<Item = u64>) -> Vec<u32> {
         let mut found = Vec::new();
-        for hash in hashes.map(short) {
-            let first = self.places.partition_point(|(known, _)| *known < hash);
-            let same = self.places.get(first..).unwrap_or_default().iter();
+        for hash in hashes.map(short_hash) {
+            let first = self.offsets.partition_point(|(known, _)| *known < hash);
+            let same = self.offsets.get(first..).unwrap_or_default().iter();
             found.extend(same.take_while(|(known, _)| *known == hash).map(|(_, offset)| *offset));
         }
         found.sort_unstable();
@@ -55,29 +55,29 @@ impl Names {
 
 /// Caches the indexes of the sealed segments that have been searched.
 #[derive(Debug, Default)]
-pub(crate) struct Full(Mutex<HashMap<SegmentSeq, Arc<Names>>>);
+pub(crate) struct SealedIndexCache(Mutex<HashMap<SegmentSeq, Arc<SealedKeyIndex>>>);
 
-impl Full {
-    pub(crate) fn get(&self, seq: SegmentSeq) -> Option<Arc<Names>> {
+impl SealedIndexCache {
+    pub(crate) fn get(&self, seq: SegmentSeq) -> Option<Arc<SealedKeyIndex>> {
         self.0.lock().get(&seq).cloned()
     }
 
     /// Caches a segment's index and evicts those of removed segments.
-    pub(crate) fn keep(
+    pub(crate) fn insert(
         &self,
         seq: SegmentSeq,
-        names: Names,
-        is_there: impl Fn(SegmentSeq) -> bool,
-    ) -> Arc<Names> {
-        let names = Arc::new(names);
-        let mut known = self.0.lock();
-        known.retain(|seq, _| is_there(*seq));
-        known.insert(seq, Arc::clone(&names));
-        names
+        index: SealedKeyIndex,
+        exists: impl Fn(SegmentSeq) -> bool,
+    ) -> Arc<SealedKeyIndex> {
+        let index = Arc::new(index);
+        let mut cache = self.0.lock();
+        cache.retain(|seq, _| exists(*seq));
+        cache.insert(seq, Arc::clone(&index));
+        index
     }
 }
 
-fn topics(contents: &Contents, from: usize) -> Vec<Bytes> {
+fn topics(contents: &SegmentContents, from: usize) -> Vec<Bytes> {
     let lanes = contents.lanes.get(from..).unwrap_or_default();
     let mut topics: Vec<_> = lanes.iter().map(|lane| lane.topic.clone()).collect();
     topics.sort_unstable();
@@ -87,18 +87,18 @@ fn topics(contents: &Contents, from: usize) -> Vec<Bytes> {
 
 /// The index of the active segment, brought up to date by each lookup.
 #[derive(Debug, Default)]
-pub(crate) struct Growing(Mutex<Known>);
+pub(crate) struct ActiveKeyIndex(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct State {
     seq: SegmentSeq,
     holds: usize,
     lanes: usize,
     topics: Vec<Bytes>,
-    places: HashMap<u32, Vec<u32>>,
+    offsets: HashMap<u32, Vec<u32>>,
 }
 
-impl Growing {
+impl ActiveKeyIndex {
     /// Returns the active segment's number and the candidate offsets in it. `hashes` computes the
     /// hashes to search for from the segment's topics.
     pub(crate) fn find(
@@ -106,29 +106,29 @@ impl Growing {
         segments: &Segments,
         hashes: impl Fn(&[Bytes]) -> Vec<u64>,
     ) -> (SegmentSeq, Vec<u32>) {
-        let mut known = self.0.lock();
-        while segments.with_open(|seq, contents| known.follow(seq, contents)) {}
-        let hashes = hashes(&known.topics).into_iter().map(short);
-        let places = hashes.filter_map(|hash| known.places.get(&hash));
-        let mut found: Vec<_> = places.flatten().copied().collect();
+        let mut state = self.0.lock();
+        while segments.with_open(|seq, contents| state.catch_up(seq, contents)) {}
+        let hashes = hashes(&state.topics).into_iter().map(short_hash);
+        let offsets = hashes.filter_map(|hash| state.offsets.get(&hash));
+        let mut found: Vec<_> = offsets.flatten().copied().collect();
         found.sort_unstable();
         found.dedup();
-        (known.seq, found)
+        (state.seq, found)
     }
 }
 
-impl Known {
+impl State {
     /// Indexes the next batch of new messages. Returns `true` if more remain.
-    fn follow(&mut self, seq: SegmentSeq, contents: &Contents) -> bool {
+    fn catch_up(&mut self, seq: SegmentSeq, contents: &SegmentContents) -> bool {
         if seq != self.seq || contents.holds.len() < self.holds {
             *self = Self { seq, ..Self::default() };
         }
-        let end = contents.holds.len().min(self.holds + PIECE);
+        let end = contents.holds.len().min(self.holds + MESSAGES_PER_LOCK);
         for at in self.holds..end {
             let (offset, hashes) = contents.keys_of(at);
             hashes
                 .iter()
-                .for_each(|hash| self.places.entry(short(*hash)).or_default().push(offset));
+                .for_each(|hash| self.offsets.entry(short_hash(*hash)).or_default().push(offset));
         }
         if contents.lanes.len() > self.lanes {
             self.topics.extend(topics(contents, self.lanes));
@@ -147,8 +147,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_one_store_are_told_apart() {
+    fn short_hashes_of_nearby_ids_rarely_collide() {
         let ids = (0..10_000).map(|at| 0x4de7_8d1e_4c00_0068 + 432 * at);
-        assert!(ids.map(short).collect::<HashSet<_>>().len() > 9_990);
+        assert!(ids.map(short_hash).collect::<HashSet<_>>().len() > 9_990);
     }
 }

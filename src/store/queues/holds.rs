@@ -9,63 +9,63 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::store::counts::Counts;
+use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
-use crate::store::hold_outcome::{Outcome, Tell};
+use crate::store::hold_outcome::{HoldCallback, Outcome};
 use crate::store::message::{Hold, TimerId};
 
 /// Target size of a write. Larger batches would only add latency for their first messages.
-const BATCH_BYTES: u64 = 4 << 20;
+const TARGET_BATCH_BYTES: u64 = 4 << 20;
 
 /// A queued message and the size of its record.
 pub(crate) struct QueuedHold {
     pub(crate) hold: Hold,
     pub(crate) len: u64,
-    pub(crate) waiter: Waiter,
+    pub(crate) waiter: HoldWaiter,
     /// Whether the next hold in the queue belongs to the same group.
-    joined: bool,
+    continues_group: bool,
 }
 
 /// A message, the size of its record, and the callback for its outcome.
-pub(crate) type Offered = (Hold, u64, Tell);
+pub(crate) type SubmittedHold = (Hold, u64, HoldCallback);
 
 /// A hold's callback and the monotonic time at which it was queued.
-pub(crate) struct Waiter {
-    tell: Tell,
+pub(crate) struct HoldWaiter {
+    callback: HoldCallback,
     since: Duration,
 }
 
 /// Callbacks that have not been run yet, with their outcomes.
 #[derive(Default)]
-pub(crate) struct News(Vec<(Tell, Outcome)>);
+pub(crate) struct PendingCallbacks(Vec<(HoldCallback, Outcome)>);
 
-impl News {
-    fn add(&mut self, waiter: Waiter, outcome: Outcome) {
-        self.0.push((waiter.tell, outcome));
+impl PendingCallbacks {
+    fn add(&mut self, waiter: HoldWaiter, outcome: Outcome) {
+        self.0.push((waiter.callback, outcome));
     }
 
     /// Runs the callbacks and returns their number. Must not be called while holding a lock.
-    pub(crate) fn tell(self) -> u64 {
+    pub(crate) fn run(self) -> u64 {
         let count = self.0.len() as u64;
-        self.0.into_iter().for_each(|(tell, outcome)| tell(outcome));
+        self.0.into_iter().for_each(|(callback, outcome)| callback(outcome));
         count
     }
 }
 
 /// The queued and in-flight holds.
-pub(crate) struct Holds {
+pub(crate) struct HoldQueue {
     queue: VecDeque<QueuedHold>,
     /// Holds being written, in order. The waiter is `None` after a timeout.
-    with_disk: VecDeque<(TimerId, Option<Waiter>)>,
+    in_flight: VecDeque<(TimerId, Option<HoldWaiter>)>,
     /// Whether queued holds have reserved memory. False during recovery, when the remaining budget
     /// is not known yet.
-    counted: bool,
-    counts: Arc<Counts>,
+    reserves_memory: bool,
+    counts: Arc<PendingCounts>,
 }
 
-impl Holds {
-    pub(crate) fn new(counts: Arc<Counts>) -> Self {
-        Self { queue: VecDeque::new(), with_disk: VecDeque::new(), counted: false, counts }
+impl HoldQueue {
+    pub(crate) fn new(counts: Arc<PendingCounts>) -> Self {
+        Self { queue: VecDeque::new(), in_flight: VecDeque::new(), reserves_memory: false, counts }
     }
 
     /// Number of queued holds, excluding those in flight.
@@ -76,55 +76,62 @@ impl Holds {
     /// Queues a group of holds, or rejects all of them if they exceed the memory budget.
     pub(crate) fn push(
         &mut self,
-        offered: impl ExactSizeIterator<Item = Offered>,
+        group: impl ExactSizeIterator<Item = SubmittedHold>,
         since: Duration,
-    ) -> News {
-        let (mut left, pending, limit) =
-            (offered.len(), self.queue.len() as u64, self.counts.limit);
-        let room = match self.counted {
-            true => self.counts.reserve(left as u64),
-            false if pending + left as u64 <= limit => Ok(()),
+    ) -> PendingCallbacks {
+        let (mut remaining, pending, limit) =
+            (group.len(), self.queue.len() as u64, self.counts.limit);
+        let reserved = match self.reserves_memory {
+            true => self.counts.reserve(remaining as u64),
+            false if pending + remaining as u64 <= limit => Ok(()),
             false => Err(HoldError::Full { pending, limit }),
         };
-        let mut news = News::default();
-        for (hold, len, tell) in offered {
-            left -= 1;
-            let waiter = Waiter { tell, since };
-            match &room {
+        let mut callbacks = PendingCallbacks::default();
+        for (hold, len, callback) in group {
+            remaining -= 1;
+            let waiter = HoldWaiter { callback, since };
+            match &reserved {
                 Ok(()) => {
-                    self.queue.push_back(QueuedHold { hold, len, waiter, joined: left > 0 });
+                    self.queue.push_back(QueuedHold {
+                        hold,
+                        len,
+                        waiter,
+                        continues_group: remaining > 0,
+                    });
                 }
-                Err(full) => news.add(waiter, Outcome::Refused(full.clone())),
+                Err(full) => callbacks.add(waiter, Outcome::Refused(full.clone())),
             }
         }
-        news
+        callbacks
     }
 
     /// After recovery, reserves memory for the queued groups in order and rejects the excess.
-    pub(crate) fn count(&mut self) -> News {
-        let mut news = News::default();
-        self.counted = true;
+    pub(crate) fn reserve_queued(&mut self) -> PendingCallbacks {
+        let mut callbacks = PendingCallbacks::default();
+        self.reserves_memory = true;
         let mut waiting = std::mem::take(&mut self.queue);
-        while let Some((count, _)) = first_of(&waiting) {
-            let together = waiting.drain(..count);
+        while let Some((count, _)) = first_group(&waiting) {
+            let group = waiting.drain(..count);
             match self.counts.reserve(count as u64) {
-                Ok(()) => self.queue.extend(together),
+                Ok(()) => self.queue.extend(group),
                 Err(full) => {
-                    together.for_each(|one| news.add(one.waiter, Outcome::Refused(full.clone())));
+                    group.for_each(|entry| {
+                        callbacks.add(entry.waiter, Outcome::Refused(full.clone()))
+                    });
                 }
             }
         }
-        news
+        callbacks
     }
 
     /// Dequeues whole groups until `max_holds` or the batch size is reached, within `max_bytes`.
     /// Returns `None` if the queue is empty, and an empty list if the first group does not fit.
-    pub(crate) fn take(&mut self, most: usize, room: u64) -> Option<Vec<QueuedHold>> {
+    pub(crate) fn take(&mut self, max_holds: usize, max_bytes: u64) -> Option<Vec<QueuedHold>> {
         self.queue.front()?;
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while taken.len() < most && bytes < BATCH_BYTES {
-            let Some((count, len)) = first_of(&self.queue) else { break };
-            if bytes + len > room {
+        while taken.len() < max_holds && bytes < TARGET_BATCH_BYTES {
+            let Some((count, len)) = first_group(&self.queue) else { break };
+            if bytes + len > max_bytes {
                 break;
             }
             bytes += len;
@@ -134,64 +141,67 @@ impl Holds {
     }
 
     /// From now on these holds may be stored, so a timeout can no longer reject them.
-    pub(crate) fn give_to_disk(&mut self, taken: impl Iterator<Item = (TimerId, Waiter)>) {
-        self.with_disk.extend(taken.map(|(id, waiter)| (id, Some(waiter))));
+    pub(crate) fn mark_in_flight(&mut self, taken: impl Iterator<Item = (TimerId, HoldWaiter)>) {
+        self.in_flight.extend(taken.map(|(id, waiter)| (id, Some(waiter))));
     }
 
     /// Assigns an outcome to every in-flight hold.
-    pub(crate) fn end(&mut self, outcome: impl Fn(TimerId) -> Outcome) -> News {
-        let ended = self.with_disk.drain(..);
-        let waiters = ended.filter_map(|(id, waiter)| Some((waiter?.tell, outcome(id))));
-        News(waiters.collect())
+    pub(crate) fn finish_in_flight(
+        &mut self,
+        outcome: impl Fn(TimerId) -> Outcome,
+    ) -> PendingCallbacks {
+        let finished = self.in_flight.drain(..);
+        let waiters = finished.filter_map(|(id, waiter)| Some((waiter?.callback, outcome(id))));
+        PendingCallbacks(waiters.collect())
     }
 
     /// Rejects the first `max_holds` queued holds, rounded up to a whole group.
-    pub(crate) fn refuse(&mut self, most: usize, why: &HoldError) -> News {
-        let last = most.checked_sub(1).map(|last| self.queue.iter().skip(last));
-        let more = last.and_then(|mut rest| rest.position(|one| !one.joined));
-        let count = more.map_or(most, |more| most + more).min(self.queue.len());
-        let refused = self.queue.drain(..count);
-        let refused = refused.map(|one| (one.waiter.tell, Outcome::Refused(why.clone())));
-        let news = News(refused.collect());
-        self.give_back(news.0.len());
-        news
+    pub(crate) fn reject(&mut self, max_holds: usize, why: &HoldError) -> PendingCallbacks {
+        let last = max_holds.checked_sub(1).map(|last| self.queue.iter().skip(last));
+        let more = last.and_then(|mut rest| rest.position(|entry| !entry.continues_group));
+        let count = more.map_or(max_holds, |more| max_holds + more).min(self.queue.len());
+        let rejected = self.queue.drain(..count);
+        let rejected = rejected.map(|entry| (entry.waiter.callback, Outcome::Refused(why.clone())));
+        let callbacks = PendingCallbacks(rejected.collect());
+        self.release_memory(callbacks.0.len());
+        callbacks
     }
 
     /// The time at which the longest-waiting hold was queued.
     pub(crate) fn oldest(&self) -> Option<Duration> {
-        let queued = self.queue.front().map(|one| one.waiter.since);
-        let with_disk = self.with_disk.iter().find_map(|(_, waiter)| Some(waiter.as_ref()?.since));
-        queued.into_iter().chain(with_disk).min()
+        let queued = self.queue.front().map(|entry| entry.waiter.since);
+        let in_flight = self.in_flight.iter().find_map(|(_, waiter)| Some(waiter.as_ref()?.since));
+        queued.into_iter().chain(in_flight).min()
     }
 
     /// Times out the holds queued at or before `since`. Those still queued are rejected; those in
     /// flight are reported as unconfirmed.
-    pub(crate) fn take_impatient(&mut self, since: Duration, stall: Duration) -> News {
-        let expired = |waiter: &Waiter| waiter.since <= since;
+    pub(crate) fn expire(&mut self, since: Duration, stall: Duration) -> PendingCallbacks {
+        let expired = |waiter: &HoldWaiter| waiter.since <= since;
         let stalled = HoldError::Stalled(u64::try_from(stall.as_millis()).unwrap_or(u64::MAX));
-        let mut news = News::default();
-        for (id, waiter) in &mut self.with_disk {
+        let mut callbacks = PendingCallbacks::default();
+        for (id, waiter) in &mut self.in_flight {
             if let Some(waiter) = waiter.take_if(|waiter| expired(waiter)) {
-                news.add(waiter, Outcome::Unconfirmed { id: *id, why: stalled.clone() });
+                callbacks.add(waiter, Outcome::Unconfirmed { id: *id, why: stalled.clone() });
             }
         }
-        let why = if self.counted { stalled } else { HoldError::Recovering };
-        let expired = self.queue.iter().take_while(|one| expired(&one.waiter)).count();
-        news.0.extend(self.refuse(expired, &why).0);
-        news
+        let why = if self.reserves_memory { stalled } else { HoldError::Recovering };
+        let expired = self.queue.iter().take_while(|entry| expired(&entry.waiter)).count();
+        callbacks.0.extend(self.reject(expired, &why).0);
+        callbacks
     }
 
-    fn give_back(&self, count: usize) {
-        if self.counted {
+    fn release_memory(&self, count: usize) {
+        if self.reserves_memory {
             self.counts.release(count as u64);
         }
     }
 }
 
 /// Returns the number of holds in the first group and the total size of their records.
-fn first_of(queue: &VecDeque<QueuedHold>) -> Option<(usize, u64)> {
-    let last = queue.iter().position(|one| !one.joined)?;
-    Some((last + 1, queue.iter().take(last + 1).map(|one| one.len).sum()))
+fn first_group(queue: &VecDeque<QueuedHold>) -> Option<(usize, u64)> {
+    let last = queue.iter().position(|entry| !entry.continues_group)?;
+    Some((last + 1, queue.iter().take(last + 1).map(|entry| entry.len).sum()))
 }
 
 #[cfg(test)]
@@ -203,28 +213,28 @@ mod tests {
     use crate::store::tests::hold;
 
     /// Builds a queue with groups of these sizes. The receiver gets `true` for each rejection.
-    fn queue(limit: u64, groups: &[usize]) -> (Holds, Receiver<bool>) {
-        let mut holds = Holds::new(Arc::new(Counts::new(limit, &Metrics::new())));
-        let (told, outcomes) = channel();
+    fn queue(limit: u64, groups: &[usize]) -> (HoldQueue, Receiver<bool>) {
+        let mut holds = HoldQueue::new(Arc::new(PendingCounts::new(limit, &Metrics::new())));
+        let (sender, outcomes) = channel();
         for count in groups {
-            let tell = || -> Tell {
-                let told = told.clone();
+            let callback = || -> HoldCallback {
+                let sender = sender.clone();
                 Box::new(move |outcome| {
-                    told.send(matches!(outcome, Outcome::Refused(_))).unwrap();
+                    sender.send(matches!(outcome, Outcome::Refused(_))).unwrap();
                 })
             };
-            let offered: Vec<_> = (0..*count).map(|_| (hold(0, b""), 8, tell())).collect();
-            holds.push(offered.into_iter(), Duration::ZERO).tell();
+            let group: Vec<_> = (0..*count).map(|_| (hold(0, b""), 8, callback())).collect();
+            holds.push(group.into_iter(), Duration::ZERO).run();
         }
         (holds, outcomes)
     }
 
     #[test]
-    fn what_came_together_is_taken_and_refused_together() {
+    fn groups_are_taken_and_rejected_whole() {
         let (mut holds, outcomes) = queue(100, &[1, 3, 2]);
         // The caller's count may be stale and end in the middle of a group.
         assert_eq!(holds.take(2, 1_000).unwrap().len(), 4);
-        assert_eq!(holds.refuse(1, &HoldError::Closed).tell(), 2);
+        assert_eq!(holds.reject(1, &HoldError::Closed).run(), 2);
         assert_eq!((holds.len(), outcomes.try_iter().collect::<Vec<_>>()), (0, vec![true; 2]));
         let (mut holds, _outcomes) = queue(100, &[1, 3]);
         assert_eq!(holds.take(9, 8 * 3).unwrap().len(), 1, "the group of three does not fit");
@@ -232,15 +242,15 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_all_of_them_or_for_none() {
+    fn group_reserves_memory_for_all_holds_or_none() {
         let (mut holds, outcomes) = queue(4, &[2, 3, 1]);
         assert_eq!((holds.len(), outcomes.try_iter().count()), (3, 3));
-        assert_eq!(holds.count().tell(), 0);
-        let room = |count: usize| {
-            let tell = || -> Tell { Box::new(|_| ()) };
-            (0..count).map(|_| (hold(0, b""), 8, tell())).collect::<Vec<_>>()
+        assert_eq!(holds.reserve_queued().run(), 0);
+        let group_of = |count: usize| {
+            let callback = || -> HoldCallback { Box::new(|_| ()) };
+            (0..count).map(|_| (hold(0, b""), 8, callback())).collect::<Vec<_>>()
         };
-        assert_eq!(holds.push(room(2).into_iter(), Duration::ZERO).tell(), 2);
-        assert_eq!(holds.push(room(1).into_iter(), Duration::ZERO).tell(), 0);
+        assert_eq!(holds.push(group_of(2).into_iter(), Duration::ZERO).run(), 2);
+        assert_eq!(holds.push(group_of(1).into_iter(), Duration::ZERO).run(), 0);
     }
 }

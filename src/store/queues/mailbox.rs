@@ -8,30 +8,30 @@ use crate::clock::{Alarm, EpochMs};
 
 /// Shared state and the alarm that its consumer sleeps on.
 pub(super) struct Mailbox<T> {
-    inside: Mutex<T>,
+    state: Mutex<T>,
     alarm: Arc<dyn Alarm>,
 }
 
 impl<T> Mailbox<T> {
-    pub(super) fn new(inside: T, alarm: Arc<dyn Alarm>) -> Self {
-        Self { inside: Mutex::new(inside), alarm }
+    pub(super) fn new(state: T, alarm: Arc<dyn Alarm>) -> Self {
+        Self { state: Mutex::new(state), alarm }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, T> {
-        self.inside.lock()
+        self.state.lock()
     }
 
     /// Updates the state, and wakes the consumer if `change` returns true.
-    pub(super) fn put(&self, put: impl FnOnce(&mut T) -> bool) {
-        let rings = put(&mut self.lock());
-        if rings {
+    pub(super) fn update(&self, change: impl FnOnce(&mut T) -> bool) {
+        let should_wake = change(&mut self.lock());
+        if should_wake {
             self.alarm.ring();
         }
     }
 
     /// Updates the state and always wakes the consumer.
-    pub(super) fn tell(&self, put: impl FnOnce(&mut T)) {
-        put(&mut self.lock());
+    pub(super) fn update_and_wake(&self, change: impl FnOnce(&mut T)) {
+        change(&mut self.lock());
         self.alarm.ring();
     }
 

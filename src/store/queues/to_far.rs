@@ -5,28 +5,28 @@ use std::sync::Arc;
 
 use super::mailbox::Mailbox;
 use crate::clock::{Alarm, EpochMs};
-use crate::store::counts::Counts;
-use crate::store::level::Fresh;
+use crate::store::counts::PendingCounts;
+use crate::store::level::UncopiedMessage;
 use crate::store::message::{Due, Lsn, Place};
 use crate::store::near::order_gate::Withdrawal;
 
 /// Updates are processed without further delay once they reach this many record bytes, this many
 /// entries, or a quarter of the memory budget.
-const ENOUGH_BYTES: u64 = 64 << 20;
-const ENOUGH: u64 = 256 << 10;
+const FLUSH_THRESHOLD_BYTES: u64 = 64 << 20;
+const FLUSH_THRESHOLD_ENTRIES: u64 = 256 << 10;
 
 /// Shared by the writer and the far thread.
-pub(crate) struct Inbox {
-    news: Mailbox<News>,
-    counts: Arc<Counts>,
+pub(crate) struct FarInbox {
+    updates: Mailbox<FarUpdates>,
+    counts: Arc<PendingCounts>,
 }
 
 /// The updates accumulated since the far thread last took them.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct FarUpdates {
     /// New far messages, sorted by LSN.
-    pub(crate) fresh: Vec<Fresh>,
-    pub(crate) ended: Vec<(EpochMs, Lsn)>,
+    pub(crate) uncopied: Vec<UncopiedMessage>,
+    pub(crate) completions: Vec<(EpochMs, Lsn)>,
     /// All far messages and completions before this LSN have been reported.
     pub(crate) position: Lsn,
     /// The first LSN of the oldest segment.
@@ -35,11 +35,11 @@ pub(crate) struct News {
     /// When the oldest update arrived.
     pub(crate) since_ms: Option<EpochMs>,
     /// Whether the far thread must be woken when completions free memory.
-    starved: bool,
+    waits_for_memory: bool,
     /// Whether the far thread has been notified that a delivery backlog is filling memory.
-    jammed: bool,
+    backlogged: bool,
     /// Messages that the dispatcher returned in a spill.
-    given: Option<Vec<Due>>,
+    spilled: Option<Vec<Due>>,
     withdrawals: Vec<Withdrawal>,
     /// Withdrawn messages that are pending again.
     returned: Vec<Place>,
@@ -48,175 +48,178 @@ pub(crate) struct News {
 
 /// A summary of the waiting updates.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Glance {
+pub(crate) struct FarInboxStatus {
     /// When the oldest update arrived.
     pub(crate) since_ms: Option<EpochMs>,
     /// Whether the updates have reached a flush threshold.
-    pub(crate) are_enough: bool,
+    pub(crate) should_flush: bool,
     /// Whether shutdown was requested.
     pub(crate) stopped: bool,
 }
 
-impl Inbox {
-    pub(crate) fn new(alarm: Arc<dyn Alarm>, counts: Arc<Counts>) -> Self {
-        Self { news: Mailbox::new(News::default(), alarm), counts }
+impl FarInbox {
+    pub(crate) fn new(alarm: Arc<dyn Alarm>, counts: Arc<PendingCounts>) -> Self {
+        Self { updates: Mailbox::new(FarUpdates::default(), alarm), counts }
     }
 
-    fn is_enough(&self, news: &News) -> bool {
-        let count = (news.fresh.len() + news.ended.len()) as u64;
-        news.bytes >= ENOUGH_BYTES || count >= self.enough() as u64
+    fn should_flush(&self, updates: &FarUpdates) -> bool {
+        let count = (updates.uncopied.len() + updates.completions.len()) as u64;
+        updates.bytes >= FLUSH_THRESHOLD_BYTES || count >= self.flush_threshold() as u64
     }
 
     /// The number of updates that triggers an immediate flush.
-    pub(crate) fn enough(&self) -> usize {
-        ENOUGH.min(self.counts.limit / 4).max(1) as usize
+    pub(crate) fn flush_threshold(&self) -> usize {
+        FLUSH_THRESHOLD_ENTRIES.min(self.counts.limit / 4).max(1) as usize
     }
 
     /// Adds new far messages and completions. The log must be synced up to `position`.
     pub(crate) fn push(
         &self,
-        fresh: &mut Vec<Fresh>,
-        ended: &mut Vec<Due>,
+        uncopied: &mut Vec<UncopiedMessage>,
+        completions: &mut Vec<Due>,
         position: Lsn,
         oldest: Lsn,
         now_ms: EpochMs,
     ) {
-        self.news.put(|news| {
-            news.position = position;
-            news.oldest = oldest;
-            let jam = !news.jammed && self.counts.is_jammed();
-            news.jammed |= jam;
-            if fresh.is_empty() && ended.is_empty() {
-                return jam;
+        self.updates.update(|updates| {
+            updates.position = position;
+            updates.oldest = oldest;
+            let new_backlog = !updates.backlogged && self.counts.is_backlogged();
+            updates.backlogged |= new_backlog;
+            if uncopied.is_empty() && completions.is_empty() {
+                return new_backlog;
             }
-            news.bytes += fresh.iter().map(|one| u64::from(one.due.len)).sum::<u64>();
-            news.fresh.append(fresh);
-            news.ended.extend(ended.drain(..).map(|due| (due.due_ms, due.lsn)));
-            let first = news.since_ms.is_none();
-            news.since_ms.get_or_insert(now_ms);
-            jam || first || self.is_enough(news)
+            updates.bytes += uncopied.iter().map(|message| u64::from(message.due.len)).sum::<u64>();
+            updates.uncopied.append(uncopied);
+            updates.completions.extend(completions.drain(..).map(|due| (due.due_ms, due.lsn)));
+            let first = updates.since_ms.is_none();
+            updates.since_ms.get_or_insert(now_ms);
+            new_backlog || first || self.should_flush(updates)
         });
     }
 
     /// Signals that completions have freed memory.
-    pub(crate) fn released(&self) {
-        self.news.put(|news| std::mem::take(&mut news.starved));
+    pub(crate) fn memory_released(&self) {
+        self.updates.update(|updates| std::mem::take(&mut updates.waits_for_memory));
     }
 
     /// Passes on the reply to a [`crate::store::near::order_gate::SpillRequest`].
-    pub(crate) fn give(&self, dues: Vec<Due>) {
-        self.news.tell(|news| news.given = Some(dues));
+    pub(crate) fn push_spilled(&self, dues: Vec<Due>) {
+        self.updates.update_and_wake(|updates| updates.spilled = Some(dues));
     }
 
-    pub(crate) fn take_given(&self) -> Option<Vec<Due>> {
-        self.news.lock().given.take()
+    pub(crate) fn take_spilled(&self) -> Option<Vec<Due>> {
+        self.updates.lock().spilled.take()
     }
 
     /// Whether the writer has already passed on the message at `lsn`, so withdrawals can skip it.
-    pub(crate) fn knows(&self, lsn: Lsn) -> bool {
-        lsn < self.news.lock().position
+    pub(crate) fn has_received(&self, lsn: Lsn) -> bool {
+        lsn < self.updates.lock().position
     }
 
     /// Queues a withdrawal for a message that the writer no longer owns.
     pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
-        self.news.put(|news| {
-            news.withdrawals.push(withdrawal);
-            news.withdrawals.len() == 1
+        self.updates.update(|updates| {
+            updates.withdrawals.push(withdrawal);
+            updates.withdrawals.len() == 1
         });
     }
 
     /// Takes the queued withdrawals, and those of their messages that are still in the inbox.
     pub(crate) fn take_withdrawals(&self) -> (Vec<Withdrawal>, HashMap<Lsn, Due>) {
-        let mut news = self.news.lock();
-        let wanted = std::mem::take(&mut news.withdrawals);
-        let found = take_out(&mut news.fresh, &wanted);
+        let mut updates = self.updates.lock();
+        let wanted = std::mem::take(&mut updates.withdrawals);
+        let found = extract_withdrawn(&mut updates.uncopied, &wanted);
         (wanted, found)
     }
 
     /// Whether the message is still in the inbox.
-    pub(crate) fn has_fresh(&self, lsn: Lsn) -> bool {
-        self.news.lock().fresh.binary_search_by_key(&lsn, Fresh::lsn).is_ok()
+    pub(crate) fn has_uncopied(&self, lsn: Lsn) -> bool {
+        self.updates.lock().uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).is_ok()
     }
 
     /// Undoes the withdrawal of a message that is in a slot file.
-    pub(crate) fn give_back(&self, place: Place) {
-        self.news.tell(|news| news.returned.push(place));
+    pub(crate) fn undo_withdrawal(&self, key: Place) {
+        self.updates.update_and_wake(|updates| updates.returned.push(key));
     }
 
     pub(crate) fn take_returned(&self) -> Vec<Place> {
-        std::mem::take(&mut self.news.lock().returned)
+        std::mem::take(&mut self.updates.lock().returned)
     }
 
     /// Stops the far thread.
     pub(crate) fn stop(&self) {
-        self.news.tell(|news| news.stopped = true);
+        self.updates.update_and_wake(|updates| updates.stopped = true);
     }
 
     /// Takes the new messages and completions. Other requests stay in the inbox.
-    pub(crate) fn take(&self) -> News {
-        let mut news = self.news.lock();
-        let fresh = News {
-            position: news.position,
-            oldest: news.oldest,
-            stopped: news.stopped,
-            jammed: news.jammed,
-            given: news.given.take(),
-            withdrawals: std::mem::take(&mut news.withdrawals),
-            returned: std::mem::take(&mut news.returned),
-            ..News::default()
+    pub(crate) fn take(&self) -> FarUpdates {
+        let mut updates = self.updates.lock();
+        let next = FarUpdates {
+            position: updates.position,
+            oldest: updates.oldest,
+            stopped: updates.stopped,
+            backlogged: updates.backlogged,
+            spilled: updates.spilled.take(),
+            withdrawals: std::mem::take(&mut updates.withdrawals),
+            returned: std::mem::take(&mut updates.returned),
+            ..FarUpdates::default()
         };
-        std::mem::replace(&mut news, fresh)
+        std::mem::replace(&mut updates, next)
     }
 
-    pub(crate) fn glance(&self) -> Glance {
-        let news = self.news.lock();
-        let are_enough = self.is_enough(&news);
-        Glance { since_ms: news.since_ms, are_enough, stopped: news.stopped }
+    pub(crate) fn status(&self) -> FarInboxStatus {
+        let updates = self.updates.lock();
+        let should_flush = self.should_flush(&updates);
+        FarInboxStatus { since_ms: updates.since_ms, should_flush, stopped: updates.stopped }
     }
 
     /// Whether the waiting updates, plus `taken` messages in progress, exceed a flush threshold.
-    pub(crate) fn piles_up(&self, taken: usize) -> bool {
-        let news = self.news.lock();
-        self.is_enough(&news) || taken + news.fresh.len() > self.enough()
+    pub(crate) fn is_falling_behind(&self, taken: usize) -> bool {
+        let updates = self.updates.lock();
+        self.should_flush(&updates) || taken + updates.uncopied.len() > self.flush_threshold()
     }
 
     /// Whether memory is low because brokers are not accepting due messages.
-    pub(crate) fn is_jammed(&self) -> bool {
-        self.news.lock().jammed
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.updates.lock().backlogged
     }
 
     /// Marks the backlog as handled, so that the next one wakes the thread again.
-    pub(crate) fn relieved(&self) {
-        self.news.lock().jammed = false;
+    pub(crate) fn clear_backlogged(&self) {
+        self.updates.lock().backlogged = false;
     }
 
     /// The lowest LSN of the messages in the inbox.
-    pub(crate) fn first_fresh(&self) -> Option<Lsn> {
-        self.news.lock().fresh.first().map(Fresh::lsn)
+    pub(crate) fn first_uncopied(&self) -> Option<Lsn> {
+        self.updates.lock().uncopied.first().map(UncopiedMessage::lsn)
     }
 
     /// Makes the next [`FarInbox::memory_released`] wake the thread.
-    pub(crate) fn starve(&self) {
-        self.news.lock().starved = true;
+    pub(crate) fn request_memory_wakeup(&self) {
+        self.updates.lock().waits_for_memory = true;
     }
 
     /// Sleeps until the wall time `until`, or until there is work.
     pub(crate) fn wait(&self, until: Option<EpochMs>) {
-        self.news.wait(until);
+        self.updates.wait(until);
     }
 }
 
 /// Removes and returns the messages that `withdrawals` ask for. `uncopied` is sorted by LSN.
-pub(crate) fn take_out(fresh: &mut Vec<Fresh>, wanted: &[Withdrawal]) -> HashMap<Lsn, Due> {
-    let find = |lsn| fresh.binary_search_by_key(&lsn, Fresh::lsn).ok();
+pub(crate) fn extract_withdrawn(
+    uncopied: &mut Vec<UncopiedMessage>,
+    wanted: &[Withdrawal],
+) -> HashMap<Lsn, Due> {
+    let find = |lsn| uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).ok();
     let wanted = wanted.iter().filter(|wanted| !wanted.is_probe());
-    let found = wanted.filter_map(|wanted| fresh.get(find(wanted.place.1)?));
-    let found: HashMap<_, _> = found.map(|one| (one.lsn(), one.due)).collect();
+    let found = wanted.filter_map(|wanted| uncopied.get(find(wanted.place.1)?));
+    let found: HashMap<_, _> = found.map(|message| (message.lsn(), message.due)).collect();
     if !found.is_empty() {
-        let mut gone: Vec<_> = found.keys().copied().collect();
-        gone.sort_unstable();
-        let mut gone = gone.into_iter().peekable();
-        fresh.retain(|one| gone.next_if_eq(&one.lsn()).is_none());
+        let mut removed: Vec<_> = found.keys().copied().collect();
+        removed.sort_unstable();
+        let mut removed = removed.into_iter().peekable();
+        uncopied.retain(|message| removed.next_if_eq(&message.lsn()).is_none());
     }
     found
 }

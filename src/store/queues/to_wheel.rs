@@ -9,24 +9,24 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::mailbox::Mailbox;
 use crate::clock::{Alarm, Clock, EpochMs};
-use crate::store::counts::Counts;
+use crate::store::counts::PendingCounts;
 use crate::store::message::Due;
 use crate::store::near::order_gate::{Notice, Withdrawn};
 use crate::store::near::wheel::Wheel;
 
 /// The handle through which other threads use the wheel.
-pub(crate) struct Timer {
-    inbox: Mailbox<Inbox>,
-    counts: Arc<Counts>,
+pub(crate) struct WheelHandle {
+    inbox: Mailbox<WheelInbox>,
+    counts: Arc<PendingCounts>,
     /// The earliest due time of the messages about to be inserted, or `i64::MAX`.
     announced: AtomicI64,
     /// A lower bound on the due times of the messages in the inbox and the wheel.
     next_due: AtomicI64,
     /// Number of [`Notice::Due`] that the dispatcher has not acknowledged.
-    unheard: AtomicU64,
+    unacked: AtomicU64,
 }
 
-struct Inbox {
+struct WheelInbox {
     arrived: Vec<Due>,
     /// The earliest due time in `arrived`, or `i64::MAX`.
     earliest: EpochMs,
@@ -37,9 +37,9 @@ struct Inbox {
     stopped: bool,
 }
 
-impl Timer {
-    pub(crate) fn new(alarm: Arc<dyn Alarm>, counts: Arc<Counts>) -> Self {
-        let inbox = Inbox {
+impl WheelHandle {
+    pub(crate) fn new(alarm: Arc<dyn Alarm>, counts: Arc<PendingCounts>) -> Self {
+        let inbox = WheelInbox {
             arrived: Vec::new(),
             earliest: i64::MAX,
             asleep_until: None,
@@ -51,7 +51,7 @@ impl Timer {
             counts,
             announced: AtomicI64::new(i64::MAX),
             next_due: AtomicI64::new(i64::MAX),
-            unheard: AtomicU64::new(0),
+            unacked: AtomicU64::new(0),
         }
     }
 
@@ -63,7 +63,7 @@ impl Timer {
     /// Adds messages. Wakes the thread only if one of them is due before its deadline.
     pub(crate) fn insert(&self, mut dues: Vec<Due>) {
         let earliest = dues.iter().map(|due| due.due_ms).min();
-        self.inbox.put(|inbox| {
+        self.inbox.update(|inbox| {
             if let Some(earliest) = earliest {
                 inbox.earliest = inbox.earliest.min(earliest);
                 self.next_due.fetch_min(earliest, Ordering::SeqCst);
@@ -74,13 +74,13 @@ impl Timer {
     }
 
     /// Sends a notice to the dispatcher, after any due messages that were inserted earlier.
-    pub(crate) fn tell(&self, notice: Notice) {
-        self.inbox.tell(|inbox| inbox.notices.push(notice));
+    pub(crate) fn notify(&self, notice: Notice) {
+        self.inbox.update_and_wake(|inbox| inbox.notices.push(notice));
     }
 
     /// Stops the thread. Messages that are not due yet stay on disk.
     pub(crate) fn stop(&self) {
-        self.inbox.tell(|inbox| inbox.stopped = true);
+        self.inbox.update_and_wake(|inbox| inbox.stopped = true);
     }
 
     /// The earliest due time not yet handed to the dispatcher. Long past if the thread is stuck.
@@ -94,13 +94,13 @@ impl Timer {
     }
 
     /// Whether there may be a message due by `by_ms` that the dispatcher has not seen yet.
-    pub(crate) fn may_owe(&self, by_ms: EpochMs) -> bool {
-        self.next_due.load(Ordering::SeqCst) <= by_ms || self.unheard.load(Ordering::SeqCst) > 0
+    pub(crate) fn may_have_unseen(&self, by_ms: EpochMs) -> bool {
+        self.next_due.load(Ordering::SeqCst) <= by_ms || self.unacked.load(Ordering::SeqCst) > 0
     }
 
     /// Acknowledges that the dispatcher has processed a [`Notice::Due`].
-    pub(crate) fn heard(&self) {
-        self.unheard.fetch_sub(1, Ordering::SeqCst);
+    pub(crate) fn ack_due(&self) {
+        self.unacked.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// The thread's main loop. Sends due messages to `due` in (due, LSN) order, and messages that
@@ -109,7 +109,7 @@ impl Timer {
         &self,
         clock: &dyn Clock,
         due: &UnboundedSender<Notice>,
-        coming: &SyncSender<Vec<Due>>,
+        prefetch: &SyncSender<Vec<Due>>,
     ) {
         let mut wheel = Wheel::new();
         // Send the stops from recovery first, so that no message overtakes a backlog on disk.
@@ -123,20 +123,20 @@ impl Timer {
             }
             let mut out = Vec::new();
             wheel.advance(clock.wall_ms(), &mut out);
-            self.counts.handed_over(out.len() as u64);
+            self.counts.add_overdue(out.len() as u64);
             let notices =
-                notices.into_iter().filter_map(|notice| self.hand_back(&mut wheel, notice));
+                notices.into_iter().filter_map(|notice| self.try_withdraw(&mut wheel, notice));
             let out = (!out.is_empty()).then(|| {
-                self.unheard.fetch_add(1, Ordering::SeqCst);
+                self.unacked.fetch_add(1, Ordering::SeqCst);
                 Notice::Due(out)
             });
             if out.into_iter().chain(notices).any(|notice| due.send(notice).is_err()) {
                 return;
             }
-            let ahead = wheel.coming(clock.wall_ms());
-            if !ahead.is_empty() {
+            let upcoming = wheel.next_prefetch(clock.wall_ms());
+            if !upcoming.is_empty() {
                 // Prefetching is optional; the records are read anyway when they are due.
-                drop(coming.try_send(ahead));
+                drop(prefetch.try_send(upcoming));
             }
             let deadline = wheel.next_deadline();
             let mut inbox = self.inbox.lock();
@@ -156,15 +156,15 @@ impl Timer {
     }
 
     /// Handles a withdrawal if its message is in the wheel. Otherwise returns the notice.
-    fn hand_back(&self, wheel: &mut Wheel, notice: Notice) -> Option<Notice> {
+    fn try_withdraw(&self, wheel: &mut Wheel, notice: Notice) -> Option<Notice> {
         let Notice::Withdraw(withdrawal) = notice else { return Some(notice) };
         if withdrawal.is_probe() && wheel.contains(withdrawal.place) {
-            withdrawal.report(true);
+            withdrawal.reply_to_probe(true);
             return None;
         }
         match wheel.remove(withdrawal.place) {
             Some(due) => {
-                self.counts.handed_over(1);
+                self.counts.add_overdue(1);
                 withdrawal.answer(Withdrawn::Here { due, maybe_sent: false });
                 None
             }
@@ -200,58 +200,58 @@ mod tests {
     }
 
     #[test]
-    fn hands_over_at_the_millisecond_through_jumps_of_the_clock() {
+    fn fires_at_the_exact_millisecond_across_clock_steps() {
         let clock = ManualClock::new(1_000_000);
-        let counts = Arc::new(Counts::new(1, &Metrics::new()));
-        let timer = Arc::new(Timer::new(clock.alarm().unwrap(), counts));
+        let counts = Arc::new(PendingCounts::new(1, &Metrics::new()));
+        let timer = Arc::new(WheelHandle::new(clock.alarm().unwrap(), counts));
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        let (ahead, coming) = sync_channel(9);
+        let (prefetch_tx, prefetch_rx) = sync_channel(9);
         timer.insert(vec![due(1_000_500, 2), due(1_000_500, 1), due(900, 3)]);
         let thread = {
             let (timer, clock) = (Arc::clone(&timer), clock.clone());
-            std::thread::spawn(move || timer.run(&clock, &sender, &ahead))
+            std::thread::spawn(move || timer.run(&clock, &sender, &prefetch_tx))
         };
-        let mut came = || match receiver.blocking_recv() {
+        let mut next_due = || match receiver.blocking_recv() {
             Some(Notice::Due(dues)) => dues,
             other => panic!("{other:?}"),
         };
-        assert_eq!(came(), [due(900, 3)]);
+        assert_eq!(next_due(), [due(900, 3)]);
         clock.advance(Duration::from_millis(499));
         // Step the clock backward, then a year forward.
         clock.set_wall(5);
         timer.insert(vec![due(6, 4)]);
         clock.set_wall(6);
-        assert_eq!(came(), [due(6, 4)]);
+        assert_eq!(next_due(), [due(6, 4)]);
         timer.insert(vec![due(31_000_000_000, 5), due(31_000_005_500, 6)]);
         clock.set_wall(31_000_000_000);
         let mut last = Vec::new();
         while last.len() < 3 {
-            last.extend(came());
+            last.extend(next_due());
         }
         assert_eq!(last, [due(1_000_500, 1), due(1_000_500, 2), due(31_000_000_000, 5)]);
         clock.set_wall(31_000_003_000);
-        assert_eq!(coming.recv().unwrap(), [due(31_000_005_500, 6)]);
+        assert_eq!(prefetch_rx.recv().unwrap(), [due(31_000_005_500, 6)]);
         timer.stop();
         thread.join().unwrap();
         assert!(receiver.blocking_recv().is_none());
     }
 
     #[test]
-    fn a_message_is_owed_from_before_its_producer_knows_until_it_is_heard_of() {
+    fn message_is_tracked_from_announcement_until_ack() {
         let clock = ManualClock::new(100);
-        let counts = Arc::new(Counts::new(1, &Metrics::new()));
-        let timer = Timer::new(clock.alarm().unwrap(), counts);
+        let counts = Arc::new(PendingCounts::new(1, &Metrics::new()));
+        let timer = WheelHandle::new(clock.alarm().unwrap(), counts);
         timer.announce(Some(100));
         assert!(timer.expects(100) && !timer.expects(99));
         timer.insert(vec![due(100, 1)]);
         timer.announce(None);
         assert!(!timer.expects(100));
-        assert!(timer.may_owe(100) && !timer.may_owe(99));
+        assert!(timer.may_have_unseen(100) && !timer.may_have_unseen(99));
         timer.stop();
         let (sender, _receiver) = tokio::sync::mpsc::unbounded_channel();
         timer.run(&clock, &sender, &sync_channel(1).0);
-        assert!(timer.may_owe(100), "sent but not acknowledged");
-        timer.heard();
-        assert!(!timer.may_owe(i64::MAX - 1));
+        assert!(timer.may_have_unseen(100), "sent but not acknowledged");
+        timer.ack_due();
+        assert!(!timer.may_have_unseen(i64::MAX - 1));
     }
 }

@@ -13,118 +13,118 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use super::holds::{Holds, News, Offered, QueuedHold, Waiter};
+use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
 use crate::clock::Clock;
-use crate::store::counts::Counts;
+use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
 use crate::store::hold_outcome::Outcome;
 use crate::store::level::Boundaries;
 use crate::store::log::segment::SegmentSeq;
-use crate::store::log::segment_index::Cut;
-use crate::store::log::timerlog::{Jammed, Old};
+use crate::store::log::segment_index::LogSnapshot;
+use crate::store::log::timerlog::{Backlogged, CompactionRange};
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
 
 /// How long a completion may wait to share a write with other records.
-const COMPLETE_WITHIN: Duration = Duration::from_millis(5);
+const MAX_COMPLETION_DELAY: Duration = Duration::from_millis(5);
 
 /// Called when a change is durable or has failed. Must not block.
-pub(crate) type Ended = Box<dyn FnOnce(Result<(), HoldError>) + Send>;
+pub(crate) type DurableCallback = Box<dyn FnOnce(Result<(), HoldError>) + Send>;
 
 /// A withdrawn message to be stored with a new due time.
-pub(crate) struct Rescheduled {
+pub(crate) struct QueuedReschedule {
     pub(crate) id: TimerId,
     /// The entry being replaced.
     pub(crate) due: Due,
     /// The updated message; `len` is the size of its record.
     pub(crate) hold: Hold,
     pub(crate) len: u64,
-    pub(crate) ended: Ended,
+    pub(crate) on_durable: DurableCallback,
 }
 
 /// The work for one iteration of the writer.
 #[derive(Default)]
-pub(crate) struct Work {
+pub(crate) struct WriterWork {
     /// Number of queued holds.
     pub(crate) holds: usize,
-    pub(crate) completes: Vec<Due>,
-    pub(crate) orders: Vec<Order>,
+    pub(crate) completions: Vec<Due>,
+    pub(crate) commands: Vec<WriterCommand>,
     /// Callbacks waiting for the completions to be durable.
-    pub(crate) ended: Vec<Ended>,
-    pub(crate) rescheduled: Vec<Rescheduled>,
+    pub(crate) on_durable: Vec<DurableCallback>,
+    pub(crate) rescheduled: Vec<QueuedReschedule>,
     /// Whether the queue has closed.
-    pub(crate) last: bool,
+    pub(crate) closed: bool,
 }
 
 /// An internal request to the writer, handled before the other work of an iteration.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum WriterCommand {
     /// Sets the boundaries for new holds. The sender is dropped once all earlier far messages are
     /// in the far inbox.
     Boundaries(Boundaries, SyncSender<Infallible>),
     /// Reports how many messages of each segment were copied to slot files.
-    Materialised(BTreeMap<SegmentSeq, u64>),
+    Copied(BTreeMap<SegmentSeq, u64>),
     /// Reports that the far levels need no message or completion before this LSN.
     Checkpointed(Lsn),
     /// Selects old segments for compaction, if worthwhile, and from then on sends their completions
     /// to the far levels. With a backlog, any sealed segment qualifies.
-    Watch(Jammed, SyncSender<Option<Old>>),
+    SelectOld(Backlogged, SyncSender<Option<CompactionRange>>),
     /// Poisons the store after a disk failure in another thread.
     Fail(String),
     /// Starts a withdrawal at the writer, the first possible owner of a message.
     Withdraw(Withdrawal),
     /// Reports compaction up to this LSN, with the number of unreadable messages per segment.
-    Moved(Lsn, BTreeMap<SegmentSeq, u64>),
+    Compacted(Lsn, BTreeMap<SegmentSeq, u64>),
     /// Takes a snapshot of the log that includes all completions queued earlier.
-    Cut(CutFor, SyncSender<Cut>),
+    Snapshot(SnapshotPurpose, SyncSender<LogSnapshot>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CutFor {
+pub(crate) enum SnapshotPurpose {
     /// Listing or counting pending messages.
-    Look,
+    Query,
     /// Initializing the topic counts. The writer counts all changes after the snapshot.
-    Tally,
+    TopicCounts,
 }
 
 /// How long the first hold waits for others to share its sync. Producers acknowledged together send
 /// again in quick succession; without lingering, the first would always be synced alone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Gather {
+pub(crate) struct Linger {
     /// Stop waiting once this many holds are queued.
     pub(crate) holds: usize,
-    pub(crate) within: Duration,
+    pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum QueuePhase {
     Recovering,
     Open,
     Closing,
 }
 
 struct State {
-    phase: Phase,
+    phase: QueuePhase,
     /// The write or sync error. Never cleared.
     poisoned: Option<String>,
-    holds: Holds,
-    completes: Vec<Due>,
-    orders: Vec<Order>,
-    ended: Vec<Ended>,
-    rescheduled: Vec<Rescheduled>,
-    first_complete: Duration,
+    holds: HoldQueue,
+    completions: Vec<Due>,
+    commands: Vec<WriterCommand>,
+    on_durable: Vec<DurableCallback>,
+    rescheduled: Vec<QueuedReschedule>,
+    first_completion_at: Duration,
     /// Set while the writer sleeps. Waking it costs a system call, so it is notified only when its
     /// wake condition is met.
-    writer_sleeps: Option<Sleep>,
+    writer_sleeps: Option<WakeCondition>,
     /// When the writer last asked for work.
-    came: Duration,
+    last_take_at: Duration,
     /// Whether the watchdog has no deadline and sleeps until notified.
-    watch_sleeps: bool,
+    watchdog_idle: bool,
 }
 
 /// The wake condition of the sleeping writer.
 #[derive(Debug, Clone, Copy)]
-struct Sleep {
+struct WakeCondition {
     /// Wake it when this many holds are queued.
     holds: usize,
     /// Whether its timeout is short enough that a completion need not wake it.
@@ -133,9 +133,9 @@ struct Sleep {
 
 impl State {
     /// Wakes an idle watchdog, because there is a new hold to watch.
-    fn call_watch(&mut self, bell: &Condvar) {
-        if std::mem::take(&mut self.watch_sleeps) {
-            bell.notify_one();
+    fn wake_watchdog(&mut self, condvar: &Condvar) {
+        if std::mem::take(&mut self.watchdog_idle) {
+            condvar.notify_one();
         }
     }
 }
@@ -144,30 +144,30 @@ impl State {
 pub(crate) struct CommitQueue {
     state: Mutex<State>,
     work: Condvar,
-    patience: Condvar,
+    watchdog: Condvar,
     failed: watch::Sender<bool>,
     stall: Duration,
     clock: Arc<dyn Clock>,
 }
 
 impl CommitQueue {
-    pub(crate) fn new(clock: Arc<dyn Clock>, stall: Duration, counts: Arc<Counts>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>, stall: Duration, counts: Arc<PendingCounts>) -> Self {
         let state = State {
-            phase: Phase::Recovering,
+            phase: QueuePhase::Recovering,
             poisoned: None,
-            holds: Holds::new(counts),
-            completes: Vec::new(),
-            orders: Vec::new(),
-            ended: Vec::new(),
+            holds: HoldQueue::new(counts),
+            completions: Vec::new(),
+            commands: Vec::new(),
+            on_durable: Vec::new(),
             rescheduled: Vec::new(),
-            first_complete: Duration::ZERO,
+            first_completion_at: Duration::ZERO,
             writer_sleeps: None,
-            came: Duration::ZERO,
-            watch_sleeps: false,
+            last_take_at: Duration::ZERO,
+            watchdog_idle: false,
         };
-        let (work, patience) = (Condvar::new(), Condvar::new());
+        let (work, watchdog) = (Condvar::new(), Condvar::new());
         let failed = watch::Sender::new(false);
-        Self { state: Mutex::new(state), work, patience, failed, stall, clock }
+        Self { state: Mutex::new(state), work, watchdog, failed, stall, clock }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -175,7 +175,7 @@ impl CommitQueue {
     }
 
     /// Wakes the writer if it sleeps. Unlocks first, because the writer needs the lock right away.
-    fn call_writer(&self, mut state: MutexGuard<'_, State>) {
+    fn wake_writer(&self, mut state: MutexGuard<'_, State>) {
         let sleeps = state.writer_sleeps.take().is_some();
         drop(state);
         if sleeps {
@@ -186,71 +186,71 @@ impl CommitQueue {
     // === Called by other threads ===
 
     /// Queues a group of holds.
-    pub(crate) fn push(&self, offered: impl ExactSizeIterator<Item = Offered>) {
+    pub(crate) fn push(&self, group: impl ExactSizeIterator<Item = SubmittedHold>) {
         let mut state = self.lock();
-        let refusal = match (state.phase, &state.poisoned) {
+        let rejection = match (state.phase, &state.poisoned) {
             (_, Some(why)) => HoldError::Poisoned(why.clone()),
-            (Phase::Closing, None) => HoldError::Closed,
-            (Phase::Recovering | Phase::Open, None) => {
-                let news = state.holds.push(offered, self.clock.monotonic());
-                state.call_watch(&self.patience);
+            (QueuePhase::Closing, None) => HoldError::Closed,
+            (QueuePhase::Recovering | QueuePhase::Open, None) => {
+                let callbacks = state.holds.push(group, self.clock.monotonic());
+                state.wake_watchdog(&self.watchdog);
                 if state.writer_sleeps.is_some_and(|sleep| state.holds.len() >= sleep.holds) {
-                    self.call_writer(state);
+                    self.wake_writer(state);
                 } else {
                     drop(state);
                 }
-                news.tell();
+                callbacks.run();
                 return;
             }
         };
         drop(state);
-        offered.for_each(|(_, _, tell)| tell(Outcome::Refused(refusal.clone())));
+        group.for_each(|(_, _, callback)| callback(Outcome::Refused(rejection.clone())));
     }
 
     pub(crate) fn complete(&self, due: Due) {
         let mut state = self.lock();
-        state.completes.push(due);
-        if state.completes.len() == 1 {
-            state.first_complete = self.clock.monotonic();
+        state.completions.push(due);
+        if state.completions.len() == 1 {
+            state.first_completion_at = self.clock.monotonic();
             if state.writer_sleeps.is_some_and(|sleep| !sleep.is_short) {
-                self.call_writer(state);
+                self.wake_writer(state);
             }
         }
     }
 
     /// Completes a withdrawn message, and calls `on_durable` after the sync.
-    pub(crate) fn end(&self, due: Due, ended: Ended) {
+    pub(crate) fn complete_durably(&self, due: Due, on_durable: DurableCallback) {
         let mut state = self.lock();
-        state.completes.push(due);
-        state.ended.push(ended);
+        state.completions.push(due);
+        state.on_durable.push(on_durable);
         // A caller is waiting, so skip the batching delay.
-        state.first_complete = Duration::ZERO;
-        self.call_writer(state);
+        state.first_completion_at = Duration::ZERO;
+        self.wake_writer(state);
     }
 
     /// Calls back when all earlier writes and completions are durable.
-    pub(crate) fn sync(&self, done: Ended) {
+    pub(crate) fn sync(&self, on_durable: DurableCallback) {
         let mut state = self.lock();
-        state.ended.push(done);
-        self.call_writer(state);
+        state.on_durable.push(on_durable);
+        self.wake_writer(state);
     }
 
-    pub(crate) fn reschedule(&self, one: Rescheduled) {
+    pub(crate) fn reschedule(&self, request: QueuedReschedule) {
         let mut state = self.lock();
-        state.rescheduled.push(one);
-        self.call_writer(state);
+        state.rescheduled.push(request);
+        self.wake_writer(state);
     }
 
     pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
-        self.order(Order::Withdraw(withdrawal));
+        self.send_command(WriterCommand::Withdraw(withdrawal));
     }
 
     /// Fails if a cancel or reschedule cannot be persisted now.
-    pub(crate) fn takes_changes(&self) -> Result<(), HoldError> {
+    pub(crate) fn check_writable(&self) -> Result<(), HoldError> {
         if let Some(why) = self.poisoned() {
             return Err(HoldError::Poisoned(why));
         }
-        if self.lock().phase == Phase::Recovering {
+        if self.lock().phase == QueuePhase::Recovering {
             return Err(HoldError::Recovering);
         }
         Ok(())
@@ -259,82 +259,82 @@ impl CommitQueue {
     /// Blocks until the writer uses the new `boundaries` or has exited.
     pub(crate) fn move_boundaries(&self, boundaries: Boundaries) {
         let (done, applied) = std::sync::mpsc::sync_channel(1);
-        self.order(Order::Boundaries(boundaries, done));
+        self.send_command(WriterCommand::Boundaries(boundaries, done));
         let _dropped = applied.recv();
     }
 
-    pub(crate) fn materialised(&self, by_segment: BTreeMap<SegmentSeq, u64>) {
+    pub(crate) fn report_copied(&self, by_segment: BTreeMap<SegmentSeq, u64>) {
         if !by_segment.is_empty() {
-            self.order(Order::Materialised(by_segment));
+            self.send_command(WriterCommand::Copied(by_segment));
         }
     }
 
-    pub(crate) fn checkpointed(&self, position: Lsn) {
-        self.order(Order::Checkpointed(position));
+    pub(crate) fn report_checkpoint(&self, position: Lsn) {
+        self.send_command(WriterCommand::Checkpointed(position));
     }
 
     /// Asks the writer to poison the store. Only the writer can settle its in-flight holds.
     pub(crate) fn fail(&self, why: &str) {
-        self.order(Order::Fail(why.to_owned()));
+        self.send_command(WriterCommand::Fail(why.to_owned()));
     }
 
     /// Selects segments for compaction; see [`WriterCommand::SelectOld`].
-    pub(crate) fn watch_old(&self, jammed: Jammed) -> Option<Old> {
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
-        self.order(Order::Watch(jammed, tell));
-        told.recv().ok().flatten()
+    pub(crate) fn select_old(&self, backlogged: Backlogged) -> Option<CompactionRange> {
+        let (reply, receiver) = std::sync::mpsc::sync_channel(1);
+        self.send_command(WriterCommand::SelectOld(backlogged, reply));
+        receiver.recv().ok().flatten()
     }
 
-    pub(crate) fn moved(&self, upto: Lsn, unread: BTreeMap<SegmentSeq, u64>) {
-        self.order(Order::Moved(upto, unread));
+    pub(crate) fn report_compacted(&self, upto: Lsn, unreadable: BTreeMap<SegmentSeq, u64>) {
+        self.send_command(WriterCommand::Compacted(upto, unreadable));
     }
 
     /// Takes a snapshot after the queued completions are written. Waits for the writer for up to
     /// `timeout`. Returns `None` if the store is closed or poisoned.
-    pub(crate) fn cut(
+    pub(crate) fn snapshot(
         &self,
-        what_for: CutFor,
-        patience: Duration,
-    ) -> Result<Option<Cut>, RecvTimeoutError> {
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
-        self.order(Order::Cut(what_for, tell));
-        match told.recv_timeout(patience) {
+        purpose: SnapshotPurpose,
+        timeout: Duration,
+    ) -> Result<Option<LogSnapshot>, RecvTimeoutError> {
+        let (reply, receiver) = std::sync::mpsc::sync_channel(1);
+        self.send_command(WriterCommand::Snapshot(purpose, reply));
+        match receiver.recv_timeout(timeout) {
             Err(RecvTimeoutError::Disconnected) => Ok(None),
-            cut => cut.map(Some),
+            result => result.map(Some),
         }
     }
 
-    fn order(&self, order: Order) {
+    fn send_command(&self, command: WriterCommand) {
         let mut state = self.lock();
-        if state.phase != Phase::Closing {
-            state.orders.push(order);
-            self.call_writer(state);
+        if state.phase != QueuePhase::Closing {
+            state.commands.push(command);
+            self.wake_writer(state);
         }
     }
 
     /// Ends the recovery phase, so that queued holds can be written.
     pub(crate) fn open(&self) {
         let mut state = self.lock();
-        if state.phase != Phase::Recovering {
+        if state.phase != QueuePhase::Recovering {
             return;
         }
-        state.phase = Phase::Open;
-        let news = state.holds.count();
+        state.phase = QueuePhase::Open;
+        let callbacks = state.holds.reserve_queued();
         drop(state);
-        news.tell();
+        callbacks.run();
     }
 
     /// Rejects new holds; the writer drains the queue and exits. In recovery, rejects queued ones.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
-        let news = match state.phase {
-            Phase::Recovering => state.holds.refuse(usize::MAX, &HoldError::Closed),
-            Phase::Open | Phase::Closing => News::default(),
+        let callbacks = match state.phase {
+            QueuePhase::Recovering => state.holds.reject(usize::MAX, &HoldError::Closed),
+            QueuePhase::Open | QueuePhase::Closing => PendingCallbacks::default(),
         };
-        state.phase = Phase::Closing;
-        self.call_writer(state);
-        self.patience.notify_one();
-        news.tell();
+        state.phase = QueuePhase::Closing;
+        self.wake_writer(state);
+        self.watchdog.notify_one();
+        callbacks.run();
     }
 
     /// Returns the write or sync failure that made the store stop accepting holds, if any.
@@ -351,35 +351,39 @@ impl CommitQueue {
 
     /// Waits for work. Holds wait according to `linger`, and completions for up to 5 ms. Returns
     /// after `idle_limit` even if there is no work.
-    pub(crate) fn take(&self, idle_limit: Option<Duration>, gather: Gather) -> Work {
+    pub(crate) fn take(&self, idle_limit: Option<Duration>, linger: Linger) -> WriterWork {
         let now = self.clock.monotonic();
         let mut state = self.lock();
         // Under load, sleep only briefly, so that completions never have to wake the writer.
-        let mut naps = now.saturating_sub(state.came) < COMPLETE_WITHIN;
-        state.came = now;
-        let mut gathered = false;
+        let mut short_sleep = now.saturating_sub(state.last_take_at) < MAX_COMPLETION_DELAY;
+        state.last_take_at = now;
+        let mut lingered = false;
         loop {
-            let closing = state.phase == Phase::Closing;
-            let completes_in = (!state.completes.is_empty()).then(|| {
-                let waited = self.clock.monotonic().saturating_sub(state.first_complete);
-                COMPLETE_WITHIN.saturating_sub(waited)
+            let closing = state.phase == QueuePhase::Closing;
+            let completions_in = (!state.completions.is_empty()).then(|| {
+                let waited = self.clock.monotonic().saturating_sub(state.first_completion_at);
+                MAX_COMPLETION_DELAY.saturating_sub(waited)
             });
-            let enough = gathered || state.holds.len() >= gather.holds;
+            let enough = lingered || state.holds.len() >= linger.holds;
             let waiting = state.holds.len() > 0;
-            let ordered = !state.orders.is_empty()
+            let has_requests = !state.commands.is_empty()
                 || !state.rescheduled.is_empty()
-                || !state.ended.is_empty();
-            if closing || ordered || (waiting && enough) || completes_in == Some(Duration::ZERO) {
+                || !state.on_durable.is_empty();
+            if closing
+                || has_requests
+                || (waiting && enough)
+                || completions_in == Some(Duration::ZERO)
+            {
                 return take_all(&mut state, closing);
             }
-            gathered = waiting;
-            let gather_in = waiting.then_some(gather.within);
-            let limit = completes_in.into_iter().chain(idle_limit).chain(gather_in).min();
-            naps &= limit.is_none_or(|limit| limit > COMPLETE_WITHIN);
-            let limit = if naps { Some(COMPLETE_WITHIN) } else { limit };
-            state.writer_sleeps = Some(Sleep {
-                holds: if waiting { gather.holds } else { 1 },
-                is_short: limit.is_some_and(|limit| limit <= COMPLETE_WITHIN),
+            lingered = waiting;
+            let linger_in = waiting.then_some(linger.timeout);
+            let limit = completions_in.into_iter().chain(idle_limit).chain(linger_in).min();
+            short_sleep &= limit.is_none_or(|limit| limit > MAX_COMPLETION_DELAY);
+            let limit = if short_sleep { Some(MAX_COMPLETION_DELAY) } else { limit };
+            state.writer_sleeps = Some(WakeCondition {
+                holds: if waiting { linger.holds } else { 1 },
+                is_short: limit.is_some_and(|limit| limit <= MAX_COMPLETION_DELAY),
             });
             let Some(limit) = limit else {
                 self.work.wait(&mut state);
@@ -388,11 +392,11 @@ impl CommitQueue {
             let timeout = self.work.wait_for(&mut state, limit);
             state.writer_sleeps = None;
             if timeout.timed_out() {
-                if naps && state.completes.is_empty() {
-                    naps = false;
+                if short_sleep && state.completions.is_empty() {
+                    short_sleep = false;
                     continue;
                 }
-                let closing = state.phase == Phase::Closing;
+                let closing = state.phase == QueuePhase::Closing;
                 return take_all(&mut state, closing);
             }
         }
@@ -400,27 +404,27 @@ impl CommitQueue {
 
     /// Dequeues holds, which the writer must add to its batch immediately: a timeout can no longer
     /// reject them. See [`HoldQueue::take`].
-    pub(crate) fn take_holds(&self, most: usize, room: u64) -> Option<Vec<QueuedHold>> {
-        self.lock().holds.take(most, room)
+    pub(crate) fn take_holds(&self, max_holds: usize, max_bytes: u64) -> Option<Vec<QueuedHold>> {
+        self.lock().holds.take(max_holds, max_bytes)
     }
 
     /// Registers holds that are about to be written, with their ids.
-    pub(crate) fn give_to_disk(&self, taken: impl Iterator<Item = (TimerId, Waiter)>) {
+    pub(crate) fn mark_in_flight(&self, taken: impl Iterator<Item = (TimerId, HoldWaiter)>) {
         let mut state = self.lock();
-        state.holds.give_to_disk(taken);
-        state.call_watch(&self.patience);
+        state.holds.mark_in_flight(taken);
+        state.wake_watchdog(&self.watchdog);
     }
 
     /// Replies to the in-flight holds that have not timed out, and returns their number.
-    pub(crate) fn end_holds(&self, outcome: impl Fn(TimerId) -> Outcome) -> u64 {
-        let news = self.lock().holds.end(outcome);
-        news.tell()
+    pub(crate) fn finish_holds(&self, outcome: impl Fn(TimerId) -> Outcome) -> u64 {
+        let callbacks = self.lock().holds.finish_in_flight(outcome);
+        callbacks.run()
     }
 
     /// Rejects holds from the front of the queue, and returns their number.
-    pub(crate) fn refuse(&self, most: usize, why: &HoldError) -> u64 {
-        let news = self.lock().holds.refuse(most, why);
-        news.tell()
+    pub(crate) fn reject(&self, max_holds: usize, why: &HoldError) -> u64 {
+        let callbacks = self.lock().holds.reject(max_holds, why);
+        callbacks.run()
     }
 
     /// Rejects all queued and future holds. In-flight holds must already have been finished.
@@ -428,42 +432,42 @@ impl CommitQueue {
         let mut state = self.lock();
         state.poisoned = Some(why.to_owned());
         self.failed.send_replace(true);
-        let news = state.holds.refuse(usize::MAX, &HoldError::Poisoned(why.to_owned()));
+        let callbacks = state.holds.reject(usize::MAX, &HoldError::Poisoned(why.to_owned()));
         drop(state);
-        news.tell();
+        callbacks.run();
     }
 
     // === Watchdog ===
 
     /// Times out holds that have waited too long. Returns when the queue closes.
-    pub(crate) fn watch(&self) {
+    pub(crate) fn run_watchdog(&self) {
         let mut state = self.lock();
-        while state.phase != Phase::Closing {
+        while state.phase != QueuePhase::Closing {
             let Some(oldest) = state.holds.oldest() else {
-                state.watch_sleeps = true;
-                self.patience.wait(&mut state);
+                state.watchdog_idle = true;
+                self.watchdog.wait(&mut state);
                 continue;
             };
             let now = self.clock.monotonic();
-            let left = self.stall.saturating_sub(now.saturating_sub(oldest));
-            if left.is_zero() {
-                let news = state.holds.take_impatient(now.saturating_sub(self.stall), self.stall);
+            let remaining = self.stall.saturating_sub(now.saturating_sub(oldest));
+            if remaining.is_zero() {
+                let callbacks = state.holds.expire(now.saturating_sub(self.stall), self.stall);
                 drop(state);
-                news.tell();
+                callbacks.run();
                 state = self.lock();
                 continue;
             }
-            self.patience.wait_for(&mut state, left);
+            self.watchdog.wait_for(&mut state, remaining);
         }
     }
 }
 
-fn take_all(state: &mut State, last: bool) -> Work {
-    let completes = std::mem::take(&mut state.completes);
-    let orders = std::mem::take(&mut state.orders);
-    let ended = std::mem::take(&mut state.ended);
+fn take_all(state: &mut State, closed: bool) -> WriterWork {
+    let completions = std::mem::take(&mut state.completions);
+    let commands = std::mem::take(&mut state.commands);
+    let on_durable = std::mem::take(&mut state.on_durable);
     let rescheduled = std::mem::take(&mut state.rescheduled);
-    Work { holds: state.holds.len(), completes, orders, ended, rescheduled, last }
+    WriterWork { holds: state.holds.len(), completions, commands, on_durable, rescheduled, closed }
 }
 
 #[cfg(test)]
@@ -471,30 +475,30 @@ mod tests {
     use super::*;
     use crate::clock::ManualClock;
     use crate::metrics::Metrics;
-    use crate::store::hold_outcome::Tell;
+    use crate::store::hold_outcome::HoldCallback;
     use crate::store::tests::hold;
 
     /// While the writer encodes holds, they are neither queued nor in flight.
     #[test]
-    fn a_watch_that_slept_while_holds_were_encoded_sees_them_with_the_disk() {
+    fn idle_watchdog_wakes_when_holds_go_in_flight() {
         let (clock, stall) = (ManualClock::new(0), Duration::from_millis(30));
-        let counts = Arc::new(Counts::new(1, &Metrics::new()));
+        let counts = Arc::new(PendingCounts::new(1, &Metrics::new()));
         let queue = Arc::new(CommitQueue::new(Arc::new(clock.clone()), stall, counts));
         queue.open();
-        let (told, outcome) = std::sync::mpsc::channel();
-        let tell: Tell = Box::new(move |outcome| told.send(outcome).unwrap());
-        queue.push(std::iter::once((hold(0, b""), 8, tell)));
+        let (sender, outcome) = std::sync::mpsc::channel();
+        let callback: HoldCallback = Box::new(move |outcome| sender.send(outcome).unwrap());
+        queue.push(std::iter::once((hold(0, b""), 8, callback)));
         let taken = queue.take_holds(1, 8).unwrap();
-        let watch = Arc::clone(&queue);
-        let watch = std::thread::spawn(move || watch.watch());
-        while !queue.lock().watch_sleeps {
+        let watchdog = Arc::clone(&queue);
+        let watchdog = std::thread::spawn(move || watchdog.run_watchdog());
+        while !queue.lock().watchdog_idle {
             std::thread::yield_now();
         }
-        queue.give_to_disk(taken.into_iter().map(|one| (TimerId(7), one.waiter)));
+        queue.mark_in_flight(taken.into_iter().map(|queued| (TimerId(7), queued.waiter)));
         clock.advance(stall);
         let stalled = Outcome::Unconfirmed { id: TimerId(7), why: HoldError::Stalled(30) };
         assert_eq!(outcome.recv_timeout(Duration::from_secs(20)), Ok(stalled));
         queue.close();
-        watch.join().unwrap();
+        watchdog.join().unwrap();
     }
 }

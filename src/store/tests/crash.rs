@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use super::far::until;
+use super::far::wait_until;
 use super::*;
 
 /// Copies a store's files as a process crash would leave them.
@@ -25,31 +25,31 @@ pub(super) fn snapshot(dir: &Path) -> tempfile::TempDir {
 
 /// Opens the store in `dir` and returns the bodies of all messages that it delivers.
 fn delivered(dir: &Path) -> (Vec<Bytes>, Recovery) {
-    let mut rig = Rig::open(options(dir));
-    rig.clock.set_wall(NOW + 1_000_000);
-    let count = rig.recovery.pending as usize;
-    let dues = rig.due(count);
-    let bodies = rig.read(dues).into_iter().map(|(_, held)| held.unwrap().hold.body).collect();
-    let recovery = rig.recovery.clone();
-    rig.close();
+    let mut fixture = StoreFixture::open(options(dir));
+    fixture.clock.set_wall(NOW + 1_000_000);
+    let count = fixture.recovery.pending as usize;
+    let dues = fixture.wait_due(count);
+    let bodies = fixture.read(dues).into_iter().map(|(_, held)| held.unwrap().hold.body).collect();
+    let recovery = fixture.recovery.clone();
+    fixture.close();
     (bodies, recovery)
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum CrashStep {
     Hold(u16),
     CompleteOldest,
     Reopen,
-    /// Like [`Step::Reopen`], but on a snapshot of the running store.
+    /// Like [`CrashStep::Reopen`], but on a snapshot of the running store.
     Crash,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<CrashStep>> {
     let step = prop_oneof![
-        8 => (0u16..6000).prop_map(Step::Hold),
-        6 => Just(Step::CompleteOldest),
-        1 => Just(Step::Reopen),
-        1 => Just(Step::Crash),
+        8 => (0u16..6000).prop_map(CrashStep::Hold),
+        6 => Just(CrashStep::CompleteOldest),
+        1 => Just(CrashStep::Reopen),
+        1 => Just(CrashStep::Crash),
     ];
     prop::collection::vec(step, 1..80)
 }
@@ -60,44 +60,44 @@ proptest! {
     /// For any sequence of holds, completions, restarts and crashes, every pending message
     /// survives, and no message completed before a graceful shutdown reappears.
     #[test]
-    fn the_ledger_and_the_store_agree(steps in steps()) {
+    fn recovery_matches_the_model(steps in steps()) {
         let mut dir = tempfile::tempdir().unwrap();
-        let mut rig = Rig::open(options(dir.path()));
+        let mut fixture = StoreFixture::open(options(dir.path()));
         let mut pending = BTreeSet::new();
-        let mut maybe = BTreeSet::new();
-        let mut undone = Vec::new();
+        let mut may_reappear = BTreeSet::new();
+        let mut released = Vec::new();
         for (number, step) in steps.into_iter().enumerate() {
             match step {
-                Step::Hold(len) => {
+                CrashStep::Hold(len) => {
                     let mut body = number.to_le_bytes().to_vec();
                     body.resize(8 + usize::from(len), 0xA5);
-                    rig.hold(hold(NOW, &body)).unwrap();
+                    fixture.hold(hold(NOW, &body)).unwrap();
                     pending.insert(number);
-                    undone.extend(rig.due(1));
+                    released.extend(fixture.wait_due(1));
                 }
-                Step::CompleteOldest if !undone.is_empty() => {
-                    let due = undone.remove(0);
-                    let (_, held) = rig.read(vec![due]).remove(0);
+                CrashStep::CompleteOldest if !released.is_empty() => {
+                    let due = released.remove(0);
+                    let (_, held) = fixture.read(vec![due]).remove(0);
                     let number = usize::from_le_bytes(*held.unwrap().hold.body.first_chunk().unwrap());
-                    rig.store.complete(due);
+                    fixture.store.complete(due);
                     pending.remove(&number);
-                    maybe.insert(number);
+                    may_reappear.insert(number);
                 }
-                Step::CompleteOldest => {}
-                Step::Reopen | Step::Crash => {
-                    if matches!(step, Step::Crash) {
+                CrashStep::CompleteOldest => {}
+                CrashStep::Reopen | CrashStep::Crash => {
+                    if matches!(step, CrashStep::Crash) {
                         let copy = snapshot(dir.path());
-                        rig.close();
+                        fixture.close();
                         dir = copy;
                     } else {
-                        rig.close();
-                        maybe.clear();
+                        fixture.close();
+                        may_reappear.clear();
                     }
-                    rig = Rig::open(options(dir.path()));
-                    let count = rig.recovery.pending as usize;
-                    undone = rig.due(count);
-                    let found: BTreeSet<_> = rig
-                        .read(undone.clone())
+                    fixture = StoreFixture::open(options(dir.path()));
+                    let count = fixture.recovery.pending as usize;
+                    released = fixture.wait_due(count);
+                    let found: BTreeSet<_> = fixture
+                        .read(released.clone())
                         .into_iter()
                         .map(|(_, held)| {
                             usize::from_le_bytes(*held.unwrap().hold.body.first_chunk().unwrap())
@@ -105,29 +105,29 @@ proptest! {
                         .collect();
                     prop_assert_eq!(found.len(), count, "no duplicates");
                     prop_assert!(found.is_superset(&pending), "{:?} {:?}", found, pending);
-                    let again = found.difference(&pending);
-                    prop_assert!(again.clone().all(|number| maybe.contains(number)));
+                    let redelivered = found.difference(&pending);
+                    prop_assert!(redelivered.clone().all(|number| may_reappear.contains(number)));
                     pending = found;
-                    maybe.clear();
+                    may_reappear.clear();
                 }
             }
         }
-        rig.close();
+        fixture.close();
     }
 }
 
 #[test]
-fn any_torn_end_is_cut_and_everything_before_it_kept() {
+fn truncates_a_torn_tail_and_keeps_earlier_records() {
     use std::os::unix::fs::FileExt;
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     // Wait for both startup checkpoints. If one covered these records, their loss would count as
     // corruption instead of a torn tail.
-    until("the first checkpoints", || rig.metrics.store_checkpoints.get() >= 2);
+    wait_until("the first checkpoints", || fixture.metrics.store_checkpoints.get() >= 2);
     for i in 0..5u8 {
-        rig.hold(hold(NOW, &[i; 50])).unwrap();
+        fixture.hold(hold(NOW, &[i; 50])).unwrap();
     }
-    rig.close();
+    fixture.close();
     let path = segment::log_path(&lock_and_format::dir_of(dir.path()), segment::SegmentSeq(0));
     let bytes = std::fs::read(&path).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -140,23 +140,23 @@ fn any_torn_end_is_cut_and_everything_before_it_kept() {
         assert!((3..5).contains(&bodies.len()), "cut at {cut}: {}", bodies.len());
         assert_eq!(recovery.damaged, 0);
         // The torn bytes were erased, and new records take their place.
-        let rig = Rig::open(options(copy.path()));
-        assert_eq!(rig.recovery.torn_bytes, 0);
-        rig.hold(hold(NOW, b"next")).unwrap();
-        rig.close();
+        let fixture = StoreFixture::open(options(copy.path()));
+        assert_eq!(fixture.recovery.torn_bytes, 0);
+        fixture.hold(hold(NOW, b"next")).unwrap();
+        fixture.close();
         let (after, _) = delivered(copy.path());
         assert_eq!(after.len(), bodies.len() + 1);
     }
 }
 
 #[test]
-fn what_a_crash_left_half_made_is_no_damage_and_goes() {
+fn removes_partial_files_without_reporting_corruption() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     for i in 0..30u8 {
-        rig.hold(hold(NOW, &[i; 900])).unwrap();
+        fixture.hold(hold(NOW, &[i; 900])).unwrap();
     }
-    rig.close();
+    fixture.close();
     let log_dir = lock_and_format::dir_of(dir.path());
     let spare = files(dir.path(), ".log").pop().unwrap();
     let indexes = files(dir.path(), ".idx");
@@ -172,65 +172,65 @@ fn what_a_crash_left_half_made_is_no_damage_and_goes() {
 }
 
 #[test]
-fn finished_segments_go_at_a_start_though_nothing_is_written_any_more() {
+fn startup_removes_finished_segments() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
+    let mut fixture = StoreFixture::open(options(dir.path()));
     for _ in 0..60 {
-        rig.hold(hold(NOW, &[7; 900])).unwrap();
+        fixture.hold(hold(NOW, &[7; 900])).unwrap();
     }
     let before = snapshot(dir.path());
-    for due in rig.due(60) {
-        rig.store.complete(due);
+    for due in fixture.wait_due(60) {
+        fixture.store.complete(due);
     }
-    rig.close();
+    fixture.close();
     // Simulate a crash after the completions but before the segments were removed.
     for suffix in [".log", ".idx"] {
-        let there = files(dir.path(), suffix);
-        for name in files(before.path(), suffix).iter().filter(|name| !there.contains(name)) {
+        let present = files(dir.path(), suffix);
+        for name in files(before.path(), suffix).iter().filter(|name| !present.contains(name)) {
             let log_dir = lock_and_format::dir_of(before.path());
             std::fs::copy(log_dir.join(name), lock_and_format::dir_of(dir.path()).join(name))
                 .unwrap();
         }
     }
     assert!(files(dir.path(), ".log").len() > 3, "{:?}", files(dir.path(), ".log"));
-    let rig = Rig::open(options(dir.path()));
-    assert_eq!((rig.recovery.pending, rig.recovery.damaged), (0, 0));
-    rig.close();
-    let left = files(dir.path(), ".log").len();
-    assert!((2..=3).contains(&left), "expected only active and spare segments: {left}");
+    let fixture = StoreFixture::open(options(dir.path()));
+    assert_eq!((fixture.recovery.pending, fixture.recovery.damaged), (0, 0));
+    fixture.close();
+    let remaining = files(dir.path(), ".log").len();
+    assert!((2..=3).contains(&remaining), "expected only active and spare segments: {remaining}");
     assert_eq!(files(dir.path(), ".idx"), [""; 0]);
 }
 
 #[test]
-fn a_missing_or_damaged_index_is_made_again() {
+fn rebuilds_a_missing_or_corrupt_segment_index() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     for i in 0..60u8 {
-        rig.hold(hold(NOW, &[i; 900])).unwrap();
+        fixture.hold(hold(NOW, &[i; 900])).unwrap();
     }
-    rig.close();
-    let wanted = delivered(&snapshot(dir.path()).keep()).0;
-    assert_eq!(wanted.len(), 60);
+    fixture.close();
+    let expected = delivered(&snapshot(dir.path()).keep()).0;
+    assert_eq!(expected.len(), 60);
     let log_dir = lock_and_format::dir_of(dir.path());
     let indexes = files(dir.path(), ".idx");
     assert!(indexes.len() >= 3, "{indexes:?}");
     std::fs::remove_file(log_dir.join(&indexes[0])).unwrap();
     std::fs::write(log_dir.join(&indexes[1]), b"nonsense").unwrap();
     let (bodies, recovery) = delivered(dir.path());
-    assert_eq!(bodies, wanted);
+    assert_eq!(bodies, expected);
     assert_eq!(recovery.damaged, 0);
     assert_eq!(files(dir.path(), ".idx"), indexes);
 }
 
 #[test]
-fn a_segment_of_another_store_or_place_is_reported_not_believed() {
+fn reports_and_skips_a_segment_of_another_store() {
     let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     for dir in [&ours, &theirs] {
-        let rig = Rig::open(options(dir.path()));
+        let fixture = StoreFixture::open(options(dir.path()));
         for _ in 0..60 {
-            rig.hold(hold(NOW, &[1; 900])).unwrap();
+            fixture.hold(hold(NOW, &[1; 900])).unwrap();
         }
-        rig.close();
+        fixture.close();
     }
     let (log, other) =
         (lock_and_format::dir_of(ours.path()), lock_and_format::dir_of(theirs.path()));
@@ -243,13 +243,13 @@ fn a_segment_of_another_store_or_place_is_reported_not_believed() {
 }
 
 #[test]
-fn a_lost_or_shortened_segment_is_reported() {
+fn reports_a_missing_or_truncated_segment() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     for _ in 0..60 {
-        rig.hold(hold(NOW, &[1; 900])).unwrap();
+        fixture.hold(hold(NOW, &[1; 900])).unwrap();
     }
-    rig.close();
+    fixture.close();
     let logs = files(dir.path(), ".log");
     // The active segment is the first one without an index.
     let (oldest, middle, open) = (&logs[0], &logs[1], &logs[files(dir.path(), ".idx").len()]);
@@ -257,8 +257,8 @@ fn a_lost_or_shortened_segment_is_reported() {
     let shorten = |path: &Path| {
         std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(3000).unwrap();
     };
-    type Harm<'a> = &'a dyn Fn(&Path);
-    let cases: [(&str, Harm<'_>); 6] = [
+    type Corrupter<'a> = &'a dyn Fn(&Path);
+    let cases: [(&str, Corrupter<'_>); 6] = [
         (oldest, &remove),
         (middle, &remove),
         (open, &remove),
@@ -266,24 +266,24 @@ fn a_lost_or_shortened_segment_is_reported() {
         (middle, &shorten),
         (open, &shorten),
     ];
-    for (i, (name, harm)) in cases.into_iter().enumerate() {
+    for (i, (name, corrupt)) in cases.into_iter().enumerate() {
         let copy = snapshot(dir.path());
-        harm(&lock_and_format::dir_of(copy.path()).join(name));
-        let mut rig = Rig::open(options(copy.path()));
+        corrupt(&lock_and_format::dir_of(copy.path()).join(name));
+        let mut fixture = StoreFixture::open(options(copy.path()));
         // Truncating the active segment also leaves a partial record.
-        assert!((1..=2).contains(&rig.recovery.damaged), "case {i}: {name}");
+        assert!((1..=2).contains(&fixture.recovery.damaged), "case {i}: {name}");
         // The store still accepts holds and delivers the surviving messages.
-        rig.hold(hold(NOW, b"next")).unwrap();
-        rig.clock.set_wall(NOW + 1_000_000);
-        let dues = rig.due(rig.store.pending() as usize);
-        let read = rig.read(dues);
+        fixture.hold(hold(NOW, b"next")).unwrap();
+        fixture.clock.set_wall(NOW + 1_000_000);
+        let dues = fixture.wait_due(fixture.store.pending() as usize);
+        let read = fixture.read(dues);
         let readable = read.iter().filter(|(_, held)| held.is_ok()).count();
         assert!((44..61).contains(&readable), "case {i}: {readable}");
         assert_eq!(
-            rig.metrics.store_damaged.get() as usize,
-            rig.recovery.damaged as usize + read.len() - readable,
+            fixture.metrics.store_damaged.get() as usize,
+            fixture.recovery.damaged as usize + read.len() - readable,
             "case {i}: unreadable messages must be counted"
         );
-        rig.close();
+        fixture.close();
     }
 }

@@ -8,15 +8,15 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::SystemTime;
 
-use super::far::{DAY, HOUR, until};
+use super::far::{DAY, HOUR, wait_until};
 use super::*;
 use crate::disk::DiskOp;
 
 /// The latest due time in these tests, relative to [`NOW`].
-pub(super) const LATEST: i64 = 1_000 * DAY;
+pub(super) const MAX_DELAY_MS: i64 = 1_000 * DAY;
 
 /// Lookups are checked for one in this many images.
-const LOOKS: usize = 10;
+const LOOKUP_SAMPLE_INTERVAL: usize = 10;
 
 /// The expected state, as observed by clients and the broker.
 #[derive(Debug, Clone, Default)]
@@ -26,23 +26,23 @@ pub(super) struct Ledger {
     pub(super) dues: BTreeMap<u64, EpochMs>,
     pub(super) completed: BTreeSet<u64>,
     /// Completions known to be durable, because a later hold was acknowledged.
-    pub(super) ended: BTreeSet<u64>,
+    pub(super) durable: BTreeSet<u64>,
     /// Completions and cancellations that may or may not have been persisted.
-    pub(super) unsure: BTreeSet<u64>,
+    pub(super) uncertain: BTreeSet<u64>,
 }
 
 impl Ledger {
     /// Returns the ledger after a crash, in which unsynced completions are uncertain.
     pub(super) fn after_a_crash(mut self) -> Self {
-        self.unsure.extend(self.completed.difference(&self.ended));
-        self.completed = self.ended.clone();
+        self.uncertain.extend(self.completed.difference(&self.durable));
+        self.completed = self.durable.clone();
         self
     }
 }
 
 /// A data directory as a crash would leave it.
 #[derive(Debug)]
-pub(super) struct Wreck {
+pub(super) struct CrashImage {
     number: usize,
     op: DiskOp,
     path: PathBuf,
@@ -52,34 +52,34 @@ pub(super) struct Wreck {
 }
 
 /// A disk hook that records crash images.
-pub(super) struct Witness {
+pub(super) struct CrashRecorder {
     dir: PathBuf,
     clock: ManualClock,
     pub(super) ledger: Mutex<Ledger>,
     /// Syncs of paths with this suffix have no effect.
-    forgets: Option<&'static str>,
+    skipped_sync: Option<&'static str>,
     /// Whether slot file writes fail with a full disk during every other hour.
     often_full: bool,
     /// The only operation to record images for, or `None` for all.
     only: Option<usize>,
-    seen: Mutex<Seen>,
+    state: Mutex<RecorderState>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct RecorderState {
     operations: usize,
     /// The entries of each directory as of its last sync.
-    names: HashMap<PathBuf, Vec<(PathBuf, FileId)>>,
+    dir_entries: HashMap<PathBuf, Vec<(PathBuf, FileId)>>,
     /// The contents of each file as of its last sync.
     synced: HashMap<FileId, Vec<u8>>,
-    wrecks: Wrecks,
+    images: CrashImages,
 }
 
 /// One image of each kind per disk operation.
 #[derive(Debug, Default)]
-pub(super) struct Wrecks {
-    pub(super) killed: Vec<Wreck>,
-    pub(super) powerless: Vec<Wreck>,
+pub(super) struct CrashImages {
+    pub(super) killed: Vec<CrashImage>,
+    pub(super) power_loss: Vec<CrashImage>,
 }
 
 /// Inode number and creation time. The number alone can be reused.
@@ -107,31 +107,31 @@ fn entries(dir: &Path) -> Vec<(PathBuf, FileId)> {
     entries
 }
 
-impl Witness {
+impl CrashRecorder {
     /// Records all operations in `dir`. Existing files count as synced.
     pub(super) fn new(dir: &Path, clock: &ManualClock, ledger: Ledger) -> Self {
         let (dir, clock, ledger) = (dir.to_path_buf(), clock.clone(), Mutex::new(ledger));
-        let mut seen = Seen::default();
+        let mut state = RecorderState::default();
         for dir in dirs(&dir) {
             let found = entries(&dir);
             let contents = found.iter().map(|(path, id)| (*id, std::fs::read(path).unwrap()));
-            seen.synced.extend(contents);
-            seen.names.insert(dir, found);
+            state.synced.extend(contents);
+            state.dir_entries.insert(dir, found);
         }
         Self {
             dir,
             clock,
             ledger,
-            forgets: None,
+            skipped_sync: None,
             often_full: false,
             only: None,
-            seen: Mutex::new(seen),
+            state: Mutex::new(state),
         }
     }
 
     /// Ignores syncs of paths that end with `suffix`.
-    pub(super) fn forgetting(self, name: &'static str) -> Self {
-        Self { forgets: Some(name), ..self }
+    pub(super) fn skip_syncs(self, suffix: &'static str) -> Self {
+        Self { skipped_sync: Some(suffix), ..self }
     }
 
     /// Fails slot file writes with a full disk during every other hour.
@@ -144,12 +144,12 @@ impl Witness {
         Self { only: Some(operation), ..self }
     }
 
-    pub(super) fn wrecks(&self) -> Wrecks {
-        std::mem::take(&mut self.seen.lock().unwrap().wrecks)
+    pub(super) fn take_images(&self) -> CrashImages {
+        std::mem::take(&mut self.state.lock().unwrap().images)
     }
 
     pub(super) fn operations(&self) -> usize {
-        self.seen.lock().unwrap().operations
+        self.state.lock().unwrap().operations
     }
 
     /// Reads all files. Retries if the listing changes, because a concurrent rename could hide a
@@ -166,11 +166,11 @@ impl Witness {
         }
     }
 
-    fn wreck(&self, op: DiskOp, path: &Path, files: Vec<(PathBuf, Vec<u8>)>) -> Wreck {
+    fn capture(&self, op: DiskOp, path: &Path, files: Vec<(PathBuf, Vec<u8>)>) -> CrashImage {
         let relative = |path: PathBuf| path.strip_prefix(&self.dir).unwrap().to_path_buf();
         let files = files.into_iter().map(|(path, bytes)| (relative(path), bytes)).collect();
         let ledger = self.ledger.lock().unwrap().clone();
-        Wreck {
+        CrashImage {
             number: 0,
             op,
             path: relative(path.to_path_buf()),
@@ -181,46 +181,47 @@ impl Witness {
     }
 }
 
-impl Fault for Witness {
+impl Fault for CrashRecorder {
     fn before(&self, op: DiskOp, path: &Path) -> io::Result<()> {
-        let mut seen = self.seen.lock().unwrap();
-        if self.only.is_none_or(|only| only == seen.operations) {
+        let mut state = self.state.lock().unwrap();
+        if self.only.is_none_or(|only| only == state.operations) {
             // Every message acknowledged so far must be recoverable from these images.
-            let number = seen.operations;
-            let killed = Wreck { number, ..self.wreck(op, path, self.files()) };
-            let lasting = seen.names.values().flatten();
-            let lasting = lasting
-                .map(|(name, id)| (name.clone(), seen.synced.get(id).cloned().unwrap_or_default()));
-            let powerless = Wreck { number, ..self.wreck(op, path, lasting.collect()) };
-            seen.wrecks.killed.push(killed);
-            seen.wrecks.powerless.push(powerless);
+            let number = state.operations;
+            let killed = CrashImage { number, ..self.capture(op, path, self.files()) };
+            let synced = state.dir_entries.values().flatten();
+            let synced = synced.map(|(suffix, id)| {
+                (suffix.clone(), state.synced.get(id).cloned().unwrap_or_default())
+            });
+            let power_loss = CrashImage { number, ..self.capture(op, path, synced.collect()) };
+            state.images.killed.push(killed);
+            state.images.power_loss.push(power_loss);
         }
-        seen.operations += 1;
+        state.operations += 1;
         let full = self.often_full && (self.clock.wall_ms() - NOW) / HOUR % 2 == 1;
         if full && op == DiskOp::Write && path.extension().is_some_and(|kind| kind == "slot") {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if self.forgets.is_some_and(|name| path.to_str().unwrap().ends_with(name)) {
+        if self.skipped_sync.is_some_and(|suffix| path.to_str().unwrap().ends_with(suffix)) {
             return Ok(());
         }
         if op == DiskOp::Sync && path.is_dir() {
-            seen.names.insert(path.to_path_buf(), entries(path));
+            state.dir_entries.insert(path.to_path_buf(), entries(path));
         } else if op == DiskOp::Sync {
             let id = id_of(&std::fs::metadata(path)?);
-            seen.synced.insert(id, std::fs::read(path)?);
+            state.synced.insert(id, std::fs::read(path)?);
         }
         Ok(())
     }
 }
 
-impl Wreck {
+impl CrashImage {
     /// Describes the crash point.
     pub(super) fn name(&self) -> String {
         format!("before {:?} of {}", self.op, self.path.display())
     }
 
     /// Writes the image into an empty directory.
-    pub(super) fn put_into(&self, dir: &Path) {
+    pub(super) fn restore_into(&self, dir: &Path) {
         for dir in dirs(dir) {
             std::fs::create_dir_all(dir).unwrap();
         }
@@ -232,55 +233,61 @@ impl Wreck {
 
 /// Differences between the recovered store and the ledger.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Wrong {
+pub(super) struct Discrepancies {
     /// Accepted, not completed, and never delivered.
     pub(super) lost: Vec<u64>,
     /// The pending count minus the number of released messages.
-    uncome: i64,
+    unreleased: i64,
     /// Pending messages that a lookup by id did not find.
-    unfound: Vec<u64>,
+    not_found: Vec<u64>,
     /// Delivered again despite a durable completion.
-    again: Vec<u64>,
+    redelivered: Vec<u64>,
     /// Delivered twice, or with wrong contents.
     other: Vec<String>,
-    damaged: u64,
+    corrupt: u64,
 }
 
 /// Recovers from an image, drains all messages and compares them with the ledger.
-pub(super) fn verdict(wreck: &Wreck) -> Wrong {
+pub(super) fn check_recovery(image: &CrashImage) -> Discrepancies {
     let copy = tempfile::tempdir().unwrap();
-    wreck.put_into(copy.path());
-    let Ledger { accepted, completed, ended, unsure, .. } = &wreck.ledger;
-    let waiting = accepted.difference(completed).filter(|id| !unsure.contains(id));
-    let mut rig = match Rig::try_start(options(copy.path()), ManualClock::new(wreck.now_ms)) {
-        Ok(rig) => rig,
-        Err(err) => {
-            let (lost, other) = (waiting.copied().collect(), vec![err.to_string()]);
-            return Wrong { lost, other, ..Wrong::default() };
-        }
-    };
+    image.restore_into(copy.path());
+    let Ledger { accepted, completed, durable, uncertain, .. } = &image.ledger;
+    let pending = accepted.difference(completed).filter(|id| !uncertain.contains(id));
+    let mut fixture =
+        match StoreFixture::try_start(options(copy.path()), ManualClock::new(image.now_ms)) {
+            Ok(fixture) => fixture,
+            Err(err) => {
+                let (lost, other) = (pending.copied().collect(), vec![err.to_string()]);
+                return Discrepancies { lost, other, ..Discrepancies::default() };
+            }
+        };
     // Only sample lookups, because opening the key index dominates the run time.
-    let looked_for = waiting.clone().filter(|_| wreck.number.is_multiple_of(LOOKS));
-    let unfound = rig.unfound(looked_for.copied().collect());
-    rig.clock.set_wall(NOW + LATEST);
+    let sampled = pending.clone().filter(|_| image.number.is_multiple_of(LOOKUP_SAMPLE_INTERVAL));
+    let not_found = fixture.not_found(sampled.copied().collect());
+    fixture.clock.set_wall(NOW + MAX_DELAY_MS);
     let mut dues = Vec::new();
     let ordered = LaneKey { ordered: true, ..hold(0, b"").lane };
-    until("all messages", || {
-        dues.extend(rig.has_come());
-        let (horizon, _) = rig.stops.of(&ordered);
-        NOW + LATEST < horizon && horizon < EpochMs::MAX
+    wait_until("all messages", || {
+        dues.extend(fixture.poll_due());
+        let (horizon, _) = fixture.stops.of(&ordered);
+        NOW + MAX_DELAY_MS < horizon && horizon < EpochMs::MAX
     });
-    let uncome = rig.metrics.store_pending.get() - dues.len() as i64;
-    let mut wrong = Wrong { damaged: rig.recovery.damaged, unfound, uncome, ..Wrong::default() };
+    let unreleased = fixture.metrics.store_pending.get() - dues.len() as i64;
+    let mut result = Discrepancies {
+        corrupt: fixture.recovery.damaged,
+        not_found,
+        unreleased,
+        ..Discrepancies::default()
+    };
     let mut found = BTreeSet::new();
-    for (due, held) in rig.read(dues) {
-        let as_held = held.as_ref().ok().filter(|held| held.hold.due_ms == due.due_ms);
-        if !as_held.is_some_and(|held| found.insert(held.id.0)) {
-            wrong.other.push(format!("{due:?} {held:?}"));
+    for (due, held) in fixture.read(dues) {
+        let intact = held.as_ref().ok().filter(|held| held.hold.due_ms == due.due_ms);
+        if !intact.is_some_and(|held| found.insert(held.id.0)) {
+            result.other.push(format!("{due:?} {held:?}"));
         }
     }
-    rig.close();
-    wrong.lost = waiting.filter(|id| !found.contains(id)).copied().collect();
-    wrong.again = ended.intersection(&found).copied().collect();
-    wrong
+    fixture.close();
+    result.lost = pending.filter(|id| !found.contains(id)).copied().collect();
+    result.redelivered = durable.intersection(&found).copied().collect();
+    result
 }

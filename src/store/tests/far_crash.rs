@@ -4,28 +4,35 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use super::crash_images::{LATEST, Ledger, Witness, Wreck, Wrecks, Wrong, verdict};
-use super::far::{DAY, HOUR, MINUTE, ROUND, until};
+use super::crash_images::{
+    CrashImage, CrashImages, CrashRecorder, Discrepancies, Ledger, MAX_DELAY_MS, check_recovery,
+};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
 use super::*;
 use crate::store::level::Boundaries;
 
 /// Holds one message for each delay.
-pub(super) fn hold_all(rig: &Rig, ledger: &Mutex<Ledger>, delays: &[i64], body: &[u8]) {
+pub(super) fn hold_all(
+    fixture: &StoreFixture,
+    ledger: &Mutex<Ledger>,
+    delays: &[i64],
+    body: &[u8],
+) {
     for delay in delays {
         let completed = ledger.lock().unwrap().completed.clone();
-        let due_ms = rig.clock.wall_ms() + delay;
-        let id = rig.hold(hold(due_ms, body)).unwrap();
+        let due_ms = fixture.clock.wall_ms() + delay;
+        let id = fixture.hold(hold(due_ms, body)).unwrap();
         let mut ledger = ledger.lock().unwrap();
         ledger.accepted.insert(id.0);
         ledger.dues.insert(id.0, due_ms);
         // These completions precede the hold in the timerlog, so its sync made them durable.
-        ledger.ended.extend(completed);
+        ledger.durable.extend(completed);
     }
 }
 
 /// Holds two batches of messages on all levels and completes all but the last message in due order.
 /// Each completion is followed by a new hold that stays pending.
-fn pass_through(rig: &mut Rig, ledger: &Mutex<Ledger>) {
+fn all_levels_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
     let delays = [
         500,
         12 * MINUTE,
@@ -40,122 +47,127 @@ fn pass_through(rig: &mut Rig, ledger: &Mutex<Ledger>) {
         400 * DAY,
     ];
     let mut dues = BTreeSet::new();
-    for lot in 1..=2 {
-        dues.extend(delays.map(|delay| rig.clock.wall_ms() + delay));
-        hold_all(rig, ledger, &delays, &[7; 700]);
-        rig.file_all_but(lot);
+    for batch in 1..=2 {
+        dues.extend(delays.map(|delay| fixture.clock.wall_ms() + delay));
+        hold_all(fixture, ledger, &delays, &[7; 700]);
+        fixture.flush_to_slots(batch);
     }
     dues.pop_last().unwrap();
-    let left = dues.len() as u64 + 1;
+    let remaining = dues.len() as u64 + 1;
     while let Some(due_ms) = dues.pop_first() {
-        rig.clock.set_wall(due_ms);
-        for due in rig.due(1) {
+        fixture.clock.set_wall(due_ms);
+        for due in fixture.wait_due(1) {
             assert_eq!(due.due_ms, due_ms);
-            complete(rig, ledger, due);
+            complete(fixture, ledger, due);
         }
-        hold_all(rig, ledger, &[LATEST - (due_ms - NOW)], &[8; 700]);
+        hold_all(fixture, ledger, &[MAX_DELAY_MS - (due_ms - NOW)], &[8; 700]);
     }
-    assert_eq!(rig.store.pending(), left);
+    assert_eq!(fixture.store.pending(), remaining);
 }
 
 /// Completes a due message and records that in the ledger.
-pub(super) fn complete(rig: &Rig, ledger: &Mutex<Ledger>, due: Due) {
+pub(super) fn complete(fixture: &StoreFixture, ledger: &Mutex<Ledger>, due: Due) {
     // The LSN is the message's id, unless it was rescheduled.
     let known = ledger.lock().unwrap().accepted.contains(&due.lsn.0);
-    let id = if known { due.lsn.0 } else { rig.read(vec![due])[0].1.as_ref().unwrap().id.0 };
+    let id = if known { due.lsn.0 } else { fixture.read(vec![due])[0].1.as_ref().unwrap().id.0 };
     ledger.lock().unwrap().completed.insert(id);
-    rig.store.complete(due);
+    fixture.store.complete(due);
 }
 
 /// Leaves two messages overdue until they are compacted. One completes before both checkpoints
 /// include the compaction, the other after.
-fn move_stragglers(rig: &mut Rig, ledger: &Mutex<Ledger>) {
+fn compaction_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
     let mut stragglers = Vec::new();
     for _ in 0..2 {
-        hold_all(rig, ledger, &[0], b"stays");
-        stragglers.extend(rig.due(1));
+        hold_all(fixture, ledger, &[0], b"stays");
+        stragglers.extend(fixture.wait_due(1));
         for _ in 0..16 {
-            hold_all(rig, ledger, &[0], &[9; 3_000]);
-            let due = rig.due(1)[0];
-            complete(rig, ledger, due);
+            hold_all(fixture, ledger, &[0], &[9; 3_000]);
+            let due = fixture.wait_due(1)[0];
+            complete(fixture, ledger, due);
         }
     }
-    assert!(rig.metrics.store_segments.get() > 5);
-    rig.clock.advance(Duration::from_secs(20 * 60));
-    until("the compaction", || rig.metrics.store_moved.get() == 2);
+    assert!(fixture.metrics.store_segments.get() > 5);
+    fixture.clock.advance(Duration::from_secs(20 * 60));
+    wait_until("the compaction", || fixture.metrics.store_moved.get() == 2);
     for straggler in stragglers {
-        complete(rig, ledger, straggler);
+        complete(fixture, ledger, straggler);
         for _ in 0..2 {
-            hold_all(rig, ledger, &[LATEST - (rig.clock.wall_ms() - NOW)], b"later");
-            let before = rig.metrics.store_checkpoints.get();
-            rig.store.shared.queue.move_boundaries(Boundaries::at(rig.clock.wall_ms()));
-            rig.clock.advance(ROUND);
-            until("a checkpoint", || rig.metrics.store_checkpoints.get() > before);
+            hold_all(fixture, ledger, &[MAX_DELAY_MS - (fixture.clock.wall_ms() - NOW)], b"later");
+            let before = fixture.metrics.store_checkpoints.get();
+            fixture.store.shared.queue.move_boundaries(Boundaries::at(fixture.clock.wall_ms()));
+            fixture.clock.advance(ROUND_INTERVAL);
+            wait_until("a checkpoint", || fixture.metrics.store_checkpoints.get() > before);
         }
     }
-    assert!(rig.metrics.store_segments.get() < 5);
+    assert!(fixture.metrics.store_segments.get() < 5);
 }
 
 /// Holds messages on all levels while the disk is alternately writable and full.
-fn meet_a_full_disk(rig: &mut Rig, ledger: &Mutex<Ledger>) {
+fn full_disk_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
     for hour in 0..4 {
-        rig.clock.set_wall(NOW + hour * HOUR);
+        fixture.clock.set_wall(NOW + hour * HOUR);
         for _ in 0..2 {
-            hold_all(rig, ledger, &[1, 7 * MINUTE, 25 * MINUTE, 3 * HOUR, 30 * DAY], &[7; 900]);
-            let before = rig.metrics.store_checkpoints.get();
-            rig.await_writer();
-            rig.clock.advance(ROUND);
-            until("a checkpoint", || rig.metrics.store_checkpoints.get() > before);
-            for due in rig.has_come() {
-                complete(rig, ledger, due);
+            hold_all(fixture, ledger, &[1, 7 * MINUTE, 25 * MINUTE, 3 * HOUR, 30 * DAY], &[7; 900]);
+            let before = fixture.metrics.store_checkpoints.get();
+            fixture.await_writer();
+            fixture.clock.advance(ROUND_INTERVAL);
+            wait_until("a checkpoint", || fixture.metrics.store_checkpoints.get() > before);
+            for due in fixture.poll_due() {
+                complete(fixture, ledger, due);
             }
         }
     }
 }
 
 /// Runs a workload and returns its crash images.
-fn wrecks(pass: fn(&mut Rig, &Mutex<Ledger>), set_up: impl FnOnce(Witness) -> Witness) -> Wrecks {
+fn record_crash_images(
+    workload: fn(&mut StoreFixture, &Mutex<Ledger>),
+    set_up: impl FnOnce(CrashRecorder) -> CrashRecorder,
+) -> CrashImages {
     let dir = tempfile::tempdir().unwrap();
     let clock = ManualClock::new(NOW);
-    let witness = Arc::new(set_up(Witness::new(dir.path(), &clock, Ledger::default())));
+    let recorder = Arc::new(set_up(CrashRecorder::new(dir.path(), &clock, Ledger::default())));
     let mut options = options(dir.path());
-    options.fault = witness.clone();
-    let mut rig = Rig::start(options, clock);
-    pass(&mut rig, &witness.ledger);
-    rig.close();
-    let wrecks = witness.wrecks();
-    assert!(wrecks.killed.len() > 150, "{} operations", wrecks.killed.len());
-    wrecks
+    options.fault = recorder.clone();
+    let mut fixture = StoreFixture::start(options, clock);
+    workload(&mut fixture, &recorder.ledger);
+    fixture.close();
+    let images = recorder.take_images();
+    assert!(images.killed.len() > 150, "{} operations", images.killed.len());
+    images
 }
 
-fn assert_sound(wrecks: &[Wreck], kind: &str) {
-    for wreck in wrecks {
-        assert_eq!(verdict(wreck), Wrong::default(), "{kind} {}", wreck.name());
+fn assert_recovers(images: &[CrashImage], kind: &str) {
+    for image in images {
+        assert_eq!(check_recovery(image), Discrepancies::default(), "{kind} {}", image.name());
     }
 }
 
 #[test]
 fn no_crash_at_any_operation_loses_a_message() {
-    for pass in [pass_through, move_stragglers] {
-        let Wrecks { killed, powerless } = wrecks(pass, |witness| witness);
-        assert_sound(&killed, "killed");
-        assert_sound(&powerless, "power loss");
+    for workload in [all_levels_workload, compaction_workload] {
+        let CrashImages { killed, power_loss } = record_crash_images(workload, |recorder| recorder);
+        assert_recovers(&killed, "killed");
+        assert_recovers(&power_loss, "power loss");
     }
 }
 
 #[test]
 fn no_crash_on_a_disk_that_is_often_full_loses_a_message() {
-    let Wrecks { killed, powerless } = wrecks(meet_a_full_disk, Witness::often_full);
-    assert_sound(&killed, "killed");
-    assert_sound(&powerless, "power loss");
+    let CrashImages { killed, power_loss } =
+        record_crash_images(full_disk_workload, CrashRecorder::often_full);
+    assert_recovers(&killed, "killed");
+    assert_recovers(&power_loss, "power loss");
 }
 
 /// Proves that the crash tests can detect a missing sync.
 #[test]
-fn a_disk_that_forgets_a_kind_of_sync_loses_messages() {
-    for forgotten in [".log", ".slot", "far"] {
-        let found = wrecks(pass_through, |witness| witness.forgetting(forgotten));
-        let lossy = |wreck: &Wreck| !verdict(wreck).lost.is_empty();
-        assert!(found.powerless.iter().rev().any(lossy), "{forgotten}: nothing lost");
+fn detects_message_loss_when_syncs_are_skipped() {
+    for suffix in [".log", ".slot", "far"] {
+        let found =
+            record_crash_images(all_levels_workload, |recorder| recorder.skip_syncs(suffix));
+        let lossy = |image: &CrashImage| !check_recovery(image).lost.is_empty();
+        assert!(found.power_loss.iter().rev().any(lossy), "{suffix}: nothing lost");
     }
 }

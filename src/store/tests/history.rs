@@ -3,27 +3,27 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::far::{HOUR, MINUTE, until};
+use super::far::{HOUR, MINUTE, wait_until};
 use super::withdraw::cancel;
 use super::*;
 use crate::disk::{DiskOp, Fault};
 
-fn remembering(dir: &Path) -> Options {
+fn history_options(dir: &Path) -> Options {
     Options { history: Duration::from_hours(72), ..options(dir) }
 }
 
 /// Delivers the next due message, as the dispatcher would.
-fn deliver(rig: &mut Rig) -> TimerId {
-    let due = rig.due(1).remove(0);
-    let (_, held) = rig.read(vec![due]).remove(0);
+fn deliver(fixture: &mut StoreFixture) -> TimerId {
+    let due = fixture.wait_due(1).remove(0);
+    let (_, held) = fixture.read(vec![due]).remove(0);
     let held = held.unwrap();
-    rig.store.delivered(&Identity::of(&held));
-    rig.store.complete(due);
+    fixture.store.delivered(&Identity::of(&held));
+    fixture.store.complete(due);
     held.id
 }
 
-fn ended(rig: &Rig, id: TimerId) -> Option<Ending> {
-    block_on(rig.store.ended(id)).unwrap()
+fn completion_of(fixture: &StoreFixture, id: TimerId) -> Option<Ending> {
+    block_on(fixture.store.ended(id)).unwrap()
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
@@ -35,85 +35,93 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_became_of_a_message_is_told_by_id_and_by_key() {
+fn finds_completions_by_id_and_by_key() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(remembering(dir.path()));
+    let mut fixture = StoreFixture::open(history_options(dir.path()));
     let [delivered, cancelled, pending] =
-        [b"a", b"b", b"c"].map(|body| rig.hold(hold(NOW + MINUTE, body)).unwrap());
-    assert_eq!(ended(&rig, delivered), None);
-    assert_eq!(cancel(&mut rig, &mut Vec::new(), cancelled), Changed::Done { maybe_sent: false });
-    rig.clock.set_wall(NOW + MINUTE);
-    assert_eq!(deliver(&mut rig), delivered);
+        [b"a", b"b", b"c"].map(|body| fixture.hold(hold(NOW + MINUTE, body)).unwrap());
+    assert_eq!(completion_of(&fixture, delivered), None);
+    assert_eq!(
+        cancel(&mut fixture, &mut Vec::new(), cancelled),
+        Changed::Done { maybe_sent: false }
+    );
+    fixture.clock.set_wall(NOW + MINUTE);
+    assert_eq!(deliver(&mut fixture), delivered);
 
     let was_delivered = Ending { id: delivered, at_ms: NOW + MINUTE, end: End::Delivered };
     let was_cancelled = Ending { id: cancelled, at_ms: NOW, end: End::Cancelled };
     for restarted in [false, true] {
         if restarted {
-            rig.close();
-            rig = Rig::start(remembering(dir.path()), ManualClock::new(NOW + HOUR));
+            fixture.close();
+            fixture =
+                StoreFixture::start(history_options(dir.path()), ManualClock::new(NOW + HOUR));
         }
-        assert_eq!(ended(&rig, delivered), Some(was_delivered));
-        assert_eq!(ended(&rig, cancelled), Some(was_cancelled));
-        assert_eq!(ended(&rig, pending), None);
+        assert_eq!(completion_of(&fixture, delivered), Some(was_delivered));
+        assert_eq!(completion_of(&fixture, cancelled), Some(was_cancelled));
+        assert_eq!(completion_of(&fixture, pending), None);
         let by_key = |topic: Option<&[u8]>, key: &[u8], limit| {
-            block_on(rig.store.ended_key(topic, key, limit)).unwrap()
+            block_on(fixture.store.ended_key(topic, key, limit)).unwrap()
         };
         let unique = hold(0, b"").unique_key;
         assert_eq!(by_key(None, &unique, 9), [was_delivered, was_cancelled]);
         assert_eq!(by_key(Some(b"T"), b"order-2", 9), [was_delivered, was_cancelled]);
         assert_eq!(by_key(Some(b"T"), b"order-2", 1), [was_delivered]);
         assert_eq!(by_key(None, b"order-2", 9), []);
-        let anywhere = |word: &[u8]| {
-            let lives = block_on(rig.store.lives(WantedEnds::default().or_word(word), 9)).unwrap();
-            lives.into_iter().map(|life| life.ending).collect::<Vec<_>>()
+        let in_any_topic = |word: &[u8]| {
+            let records = block_on(
+                fixture.store.query_history(HistoryQuery::default().or_key_in_any_topic(word), 9),
+            )
+            .unwrap();
+            records.into_iter().map(|record| record.ending).collect::<Vec<_>>()
         };
-        assert_eq!(anywhere(b"order-2"), [was_delivered, was_cancelled]);
-        assert_eq!(anywhere(b"order"), []);
+        assert_eq!(in_any_topic(b"order-2"), [was_delivered, was_cancelled]);
+        assert_eq!(in_any_topic(b"order"), []);
         assert_eq!(by_key(Some(b"other"), b"order-2", 9), []);
         for id in [delivered, cancelled] {
-            assert_eq!(cancel(&mut rig, &mut Vec::new(), id), Changed::TooLate);
+            assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::TooLate);
         }
         let never = TimerId(pending.0 + 8);
-        assert_eq!(cancel(&mut rig, &mut Vec::new(), never), Changed::Unknown);
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), never), Changed::Unknown);
     }
-    rig.close();
+    fixture.close();
 }
 
 /// Delivers one message per hour, each recorded in its own history file.
-fn hours(
+fn deliver_hourly(
     dir: &Path,
     options: &dyn Fn(&Path) -> Options,
     hours: std::ops::Range<i64>,
 ) -> Vec<TimerId> {
     let hour = |hour| {
-        let mut rig = Rig::start(options(dir), ManualClock::new(NOW + hour * HOUR));
-        rig.hold(hold(0, b"due")).unwrap();
-        let id = deliver(&mut rig);
-        rig.close();
+        let mut fixture = StoreFixture::start(options(dir), ManualClock::new(NOW + hour * HOUR));
+        fixture.hold(hold(0, b"due")).unwrap();
+        let id = deliver(&mut fixture);
+        fixture.close();
         id
     };
     hours.map(hour).collect()
 }
 
 #[test]
-fn what_is_too_old_goes_and_a_torn_file_costs_its_end() {
+fn expires_old_files_and_skips_torn_blocks() {
     let dir = tempfile::tempdir().unwrap();
     let options = |dir: &Path| Options { history: Duration::from_hours(3), ..options(dir) };
-    let ids = hours(dir.path(), &options, 0..7);
-    let left = files(dir.path());
-    let torn = std::fs::OpenOptions::new().write(true).open(&left[left.len() - 2]).unwrap();
+    let ids = deliver_hourly(dir.path(), &options, 0..7);
+    let remaining = files(dir.path());
+    let torn =
+        std::fs::OpenOptions::new().write(true).open(&remaining[remaining.len() - 2]).unwrap();
     torn.set_len(torn.metadata().unwrap().len() - 1).unwrap();
-    let rig = Rig::start(options(dir.path()), ManualClock::new(NOW + 7 * HOUR));
-    let known: Vec<_> = ids.iter().map(|id| ended(&rig, *id).is_some()).collect();
+    let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 7 * HOUR));
+    let known: Vec<_> = ids.iter().map(|id| completion_of(&fixture, *id).is_some()).collect();
     // The file of hour 2 ends at hour 3, so it is just within the retention at hour 6.
     assert_eq!(known, [false, false, true, true, true, false, true]);
-    rig.close();
+    fixture.close();
 }
 
 /// Reports no free disk space.
-struct Low;
+struct NoFreeSpace;
 
-impl Fault for Low {
+impl Fault for NoFreeSpace {
     fn before(&self, _: DiskOp, _: &Path) -> std::io::Result<()> {
         Ok(())
     }
@@ -124,17 +132,17 @@ impl Fault for Low {
 }
 
 #[test]
-fn on_a_disk_that_runs_low_history_goes_first() {
+fn removes_the_oldest_file_when_disk_space_is_low() {
     let dir = tempfile::tempdir().unwrap();
-    let ids = hours(dir.path(), &remembering, 0..3);
-    let mut low = remembering(dir.path());
-    (low.min_free, low.fault) = (1, Arc::new(Low));
-    let rig = Rig::start(low, ManualClock::new(NOW + 3 * HOUR));
+    let ids = deliver_hourly(dir.path(), &history_options, 0..3);
+    let mut low = history_options(dir.path());
+    (low.min_free, low.fault) = (1, Arc::new(NoFreeSpace));
+    let fixture = StoreFixture::start(low, ManualClock::new(NOW + 3 * HOUR));
     let identity = Identity::of(&Held { id: TimerId(8), hold: hold(0, b"") });
-    rig.store.delivered(&identity);
-    until("removal of the oldest file", || ended(&rig, ids[0]).is_none());
-    assert!(ended(&rig, ids[1]).is_some());
-    rig.close();
+    fixture.store.delivered(&identity);
+    wait_until("removal of the oldest file", || completion_of(&fixture, ids[0]).is_none());
+    assert!(completion_of(&fixture, ids[1]).is_some());
+    fixture.close();
 }
 
 /// Fails history writes with a full disk and counts the attempts.
@@ -152,17 +160,17 @@ impl Fault for NoHistory {
 }
 
 #[test]
-fn a_full_disk_is_not_littered_with_files() {
+fn failed_writes_create_no_extra_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(NoHistory::default());
-    let mut full = remembering(dir.path());
+    let mut full = history_options(dir.path());
     full.fault = disk.clone();
-    let rig = Rig::open(full);
+    let fixture = StoreFixture::open(full);
     let identity = Identity::of(&Held { id: TimerId(8), hold: hold(0, b"") });
-    for tries in 1..=3 {
-        rig.store.delivered(&identity);
-        until("a write attempt", || disk.0.load(Ordering::Relaxed) >= tries);
+    for attempts in 1..=3 {
+        fixture.store.delivered(&identity);
+        wait_until("a write attempt", || disk.0.load(Ordering::Relaxed) >= attempts);
     }
-    rig.close();
+    fixture.close();
     assert_eq!(files(dir.path()).len(), 1);
 }

@@ -1,10 +1,10 @@
 //! Lookups by id and key on all levels, across restarts and key index failures.
 
-use super::far::{DAY, HOUR, MINUTE, ROUND, until};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
 use super::*;
 use crate::store::query::key_index::dir_of;
 
-fn named(due_ms: EpochMs, topic: &'static str, unique_key: &str, keys: &'static str) -> Hold {
+fn keyed_hold(due_ms: EpochMs, topic: &'static str, unique_key: &str, keys: &'static str) -> Hold {
     let mut hold = hold(due_ms, &[9; 2_000]);
     hold.lane.topic = Bytes::from_static(topic.as_bytes());
     hold.unique_key = Bytes::copy_from_slice(unique_key.as_bytes());
@@ -12,101 +12,102 @@ fn named(due_ms: EpochMs, topic: &'static str, unique_key: &str, keys: &'static 
     hold
 }
 
-fn is(found: &Found, id: TimerId, hold: &Hold) {
+fn assert_found(found: &Found, id: TimerId, hold: &Hold) {
     assert_eq!((found.held.id, found.lsn.0), (id, id.0));
     assert_eq!(found.held.hold, Hold { body: Bytes::new(), ..hold.clone() });
 }
 
 /// Retries `query` until the key index is ready.
-pub(super) fn ready<T, E>(mut ask: impl FnMut() -> Result<T, E>) -> T {
-    let mut answer = None;
-    until("the index", || {
-        answer = ask().ok();
-        answer.is_some()
+pub(super) fn retry_until_ready<T, E>(mut query: impl FnMut() -> Result<T, E>) -> T {
+    let mut result = None;
+    wait_until("the index", || {
+        result = query().ok();
+        result.is_some()
     });
-    answer.unwrap()
+    result.unwrap()
 }
 
-impl Rig {
+impl StoreFixture {
     /// Looks up a message, waiting for the key index if necessary.
     pub(super) fn find(&self, id: TimerId) -> Option<Found> {
-        ready(|| block_on(self.store.find(id)))
+        retry_until_ready(|| block_on(self.store.find(id)))
     }
 
     /// Returns the ids that a lookup does not find.
-    pub(super) fn unfound(&self, mut ids: Vec<u64>) -> Vec<u64> {
+    pub(super) fn not_found(&self, mut ids: Vec<u64>) -> Vec<u64> {
         block_on(async {
-            let mut unfound = Vec::new();
+            let mut missing = Vec::new();
             while let Some(id) = ids.pop() {
                 match self.store.find(TimerId(id)).await {
                     Ok(Some(_)) => {}
-                    Ok(None) => unfound.push(id),
+                    Ok(None) => missing.push(id),
                     Err(NotReady) => ids.push(id),
                 }
             }
-            unfound
+            missing
         })
     }
 
     fn find_key(&self, topic: Option<&str>, key: &str, limit: usize) -> Vec<TimerId> {
         let topic = topic.map(str::as_bytes);
-        let found = ready(|| block_on(self.store.find_key(topic, key.as_bytes(), limit)));
+        let found =
+            retry_until_ready(|| block_on(self.store.find_key(topic, key.as_bytes(), limit)));
         found.iter().map(|one| one.held.id).collect()
     }
 }
 
 /// Holds messages on every level, each with its own unique key.
-fn hold_on_all_levels(rig: &Rig) -> Vec<(TimerId, Hold)> {
+fn hold_on_all_levels(fixture: &StoreFixture) -> Vec<(TimerId, Hold)> {
     let delays = [MINUTE, 20 * MINUTE, 30 * HOUR, 20 * DAY, 400 * DAY];
-    let holds = delays.map(|delay| named(NOW + delay, "T", &format!("U{delay}"), "order-1"));
-    holds.into_iter().map(|hold| (rig.hold(hold.clone()).unwrap(), hold)).collect()
+    let holds = delays.map(|delay| keyed_hold(NOW + delay, "T", &format!("U{delay}"), "order-1"));
+    holds.into_iter().map(|hold| (fixture.hold(hold.clone()).unwrap(), hold)).collect()
 }
 
-fn all_are_found(rig: &Rig, held: &[(TimerId, Hold)]) {
+fn assert_all_found(fixture: &StoreFixture, held: &[(TimerId, Hold)]) {
     for (id, hold) in held {
-        is(&rig.find(*id).unwrap(), *id, hold);
+        assert_found(&fixture.find(*id).unwrap(), *id, hold);
         let key = std::str::from_utf8(&hold.unique_key).unwrap();
-        assert_eq!(rig.find_key(None, key, 10), [*id]);
-        assert_eq!(rig.find_key(Some("T"), key, 10), [*id]);
+        assert_eq!(fixture.find_key(None, key, 10), [*id]);
+        assert_eq!(fixture.find_key(Some("T"), key, 10), [*id]);
     }
     let ids: Vec<_> = held.iter().map(|(id, _)| *id).collect();
-    assert_eq!(rig.find_key(Some("T"), "order-1", 10), ids);
-    assert_eq!(rig.find_key(None, "order-1", 10), ids);
-    assert_eq!(rig.find_key(None, "order-1", 2), ids[..2]);
+    assert_eq!(fixture.find_key(Some("T"), "order-1", 10), ids);
+    assert_eq!(fixture.find_key(None, "order-1", 10), ids);
+    assert_eq!(fixture.find_key(None, "order-1", 2), ids[..2]);
 }
 
 #[test]
-fn each_is_found_on_whichever_level_it_waits_and_through_restarts() {
+fn finds_messages_on_all_levels_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let held = hold_on_all_levels(&rig);
-    rig.await_writer();
-    all_are_found(&rig, &held);
-    rig.file_all_but(1);
-    all_are_found(&rig, &held);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let held = hold_on_all_levels(&fixture);
+    fixture.await_writer();
+    assert_all_found(&fixture, &held);
+    fixture.flush_to_slots(1);
+    assert_all_found(&fixture, &held);
+    fixture.close();
     // By the last restart, a day file has been split into hours.
     for now_ms in [NOW, NOW + 10 * DAY + HOUR, NOW + 15 * DAY] {
-        let rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
-        all_are_found(&rig, &held);
-        assert_eq!(rig.find(TimerId(held[0].0.0 + 8)), None);
-        assert_eq!(rig.find(TimerId(u64::MAX >> 2)), None);
-        rig.close();
+        let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+        assert_all_found(&fixture, &held);
+        assert_eq!(fixture.find(TimerId(held[0].0.0 + 8)), None);
+        assert_eq!(fixture.find(TimerId(u64::MAX >> 2)), None);
+        fixture.close();
     }
 }
 
 #[test]
 fn all_copies_of_a_key_are_found_and_no_other_topics() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     let far = NOW + 2 * DAY;
-    let hold = |due_ms, topic, keys| rig.hold(named(due_ms, topic, "U", keys)).unwrap();
+    let hold = |due_ms, topic, keys| fixture.hold(keyed_hold(due_ms, topic, "U", keys)).unwrap();
     let first = [hold(far, "A", "k1 k2"), hold(NOW + 1, "B", "k1"), hold(far, "B", "k2")];
-    rig.file_all_but(1);
+    fixture.flush_to_slots(1);
     let more = [hold(far, "A", "k2"), hold(NOW + 1, "A", " k3  k1 ")];
-    rig.await_writer();
+    fixture.await_writer();
     let [a, b, c, d, e] = [first[0], first[1], first[2], more[0], more[1]];
-    for (topic, key, wanted) in [
+    for (topic, key, expected) in [
         (Some("A"), "k1", vec![a, e]),
         (Some("B"), "k1", vec![b]),
         (None, "k1", vec![a, b, e]),
@@ -118,105 +119,111 @@ fn all_copies_of_a_key_are_found_and_no_other_topics() {
         (None, "", vec![]),
         (None, "k1 k2", vec![]),
     ] {
-        assert_eq!(rig.find_key(topic, key, 10), wanted, "{topic:?} {key}");
+        assert_eq!(fixture.find_key(topic, key, 10), expected, "{topic:?} {key}");
     }
     for (topic, key, count) in [(None, "U", 5), (Some("A"), "U", 3), (None, "k1", 0)] {
         let topic = topic.map(str::as_bytes);
-        let found = ready(|| block_on(rig.store.find_named(None, topic, key.as_bytes(), 10)));
+        let found = retry_until_ready(|| {
+            block_on(fixture.store.find_by_id_or_key(None, topic, key.as_bytes(), 10))
+        });
         assert_eq!(found.len(), count, "{topic:?} {key}");
-        let found = ready(|| block_on(rig.store.find_named(Some(a), topic, key.as_bytes(), 10)));
+        let found = retry_until_ready(|| {
+            block_on(fixture.store.find_by_id_or_key(Some(a), topic, key.as_bytes(), 10))
+        });
         assert_eq!(found.iter().map(|one| one.held.id).collect::<Vec<_>>(), [a]);
     }
-    rig.close();
+    fixture.close();
 }
 
 /// Uses more files than are read in parallel, with few matches in each.
 #[test]
-fn many_are_found_at_once_by_their_names() {
+fn bulk_lookup_finds_messages_by_key_and_id() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     let holds = (0..240).map(|number: i64| {
         let due_ms = NOW + 30 * HOUR + number % 12 * HOUR;
-        rig.hold(named(due_ms, "T", &format!("U{number}"), "")).unwrap()
+        fixture.hold(keyed_hold(due_ms, "T", &format!("U{number}"), "")).unwrap()
     });
     let ids: Vec<_> = holds.collect();
-    rig.file_all_but(0);
-    let wanted: Vec<_> = (0..ids.len()).step_by(7).collect();
-    let names: Vec<_> = wanted.iter().map(|number| format!("U{number}")).collect();
+    fixture.flush_to_slots(0);
+    let expected: Vec<_> = (0..ids.len()).step_by(7).collect();
+    let names: Vec<_> = expected.iter().map(|number| format!("U{number}")).collect();
     let names: Vec<_> = names.iter().map(String::as_bytes).chain([&b"nobody"[..]]).collect();
     let by_id = [vec![None; names.len() - 1], vec![Some(ids[1])]].concat();
-    let found = ready(|| block_on(rig.store.find_all(None, &names, &by_id, 36)));
+    let found = retry_until_ready(|| block_on(fixture.store.find_all(None, &names, &by_id, 36)));
     let found: Vec<_> = found.iter().map(|(at, one)| (one.held.id, *at.first().unwrap())).collect();
-    let mut all: Vec<_> = wanted.iter().enumerate().map(|(at, one)| (ids[*one], at)).collect();
+    let mut all: Vec<_> = expected.iter().enumerate().map(|(at, one)| (ids[*one], at)).collect();
     all.insert(1, (ids[1], names.len() - 1));
     assert_eq!(found, all);
-    let too_many = block_on(rig.store.find_all(None, &names, &by_id, 35));
+    let too_many = block_on(fixture.store.find_all(None, &names, &by_id, 35));
     assert_eq!(too_many, Err(LookupError::TooMany));
-    rig.close();
+    fixture.close();
 }
 
 #[test]
-fn none_is_missing_of_a_name_that_very_many_have() {
+fn bulk_lookup_finds_all_messages_with_a_common_key() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
+    let fixture = StoreFixture::open(options(dir.path()));
     for number in 0..1_100 {
-        rig.hold(named(NOW + 30 * HOUR + number, "T", "", "all")).unwrap();
+        fixture.hold(keyed_hold(NOW + 30 * HOUR + number, "T", "", "all")).unwrap();
     }
-    rig.file_all_but(0);
-    let found = ready(|| block_on(rig.store.find_all(Some(b"T"), &[b"all"], &[None], 1_100)));
+    fixture.flush_to_slots(0);
+    let found = retry_until_ready(|| {
+        block_on(fixture.store.find_all(Some(b"T"), &[b"all"], &[None], 1_100))
+    });
     assert_eq!(found.len(), 1_100);
-    let too_many = block_on(rig.store.find_all(Some(b"T"), &[b"all"], &[None], 1_099));
+    let too_many = block_on(fixture.store.find_all(Some(b"T"), &[b"all"], &[None], 1_099));
     assert_eq!(too_many, Err(LookupError::TooMany));
-    rig.close();
+    fixture.close();
 }
 
 /// Compacted messages are parked or undeliverable, so operators are likely to look them up.
 #[test]
-fn what_was_moved_out_of_old_segments_is_found() {
+fn finds_compacted_messages() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
-    let stays = named(NOW, "T", "stays", "");
-    let id = rig.hold(stays.clone()).unwrap();
-    let straggler = rig.due(1)[0];
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let stays = keyed_hold(NOW, "T", "stays", "");
+    let id = fixture.hold(stays.clone()).unwrap();
+    let straggler = fixture.wait_due(1)[0];
     for _ in 0..60 {
-        rig.hold(named(NOW, "T", "passes", "")).unwrap();
-        let due = rig.due(1)[0];
-        rig.store.complete(due);
+        fixture.hold(keyed_hold(NOW, "T", "passes", "")).unwrap();
+        let due = fixture.wait_due(1)[0];
+        fixture.store.complete(due);
     }
     // Advance the indexed position past the straggler.
-    rig.hold(named(NOW + DAY, "T", "far", "")).unwrap();
-    rig.file_all_but(1);
-    assert_eq!(rig.find_key(None, "far", 10).len(), 1);
-    rig.clock.advance(Duration::from_secs(20 * 60));
-    until("removal of the straggler's segment", || {
-        rig.clock.advance(ROUND);
-        rig.hold(hold(rig.clock.wall_ms() + DAY, b"later")).unwrap();
+    fixture.hold(keyed_hold(NOW + DAY, "T", "far", "")).unwrap();
+    fixture.flush_to_slots(1);
+    assert_eq!(fixture.find_key(None, "far", 10).len(), 1);
+    fixture.clock.advance(Duration::from_secs(20 * 60));
+    wait_until("removal of the straggler's segment", || {
+        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.hold(hold(fixture.clock.wall_ms() + DAY, b"later")).unwrap();
         !files(dir.path(), ".log").contains(&"000000000000.log".to_owned())
     });
-    let check = |rig: &Rig| {
-        is(&rig.find(id).unwrap(), id, &stays);
-        assert_eq!(rig.find_key(None, "stays", 10), [id]);
+    let check = |fixture: &StoreFixture| {
+        assert_found(&fixture.find(id).unwrap(), id, &stays);
+        assert_eq!(fixture.find_key(None, "stays", 10), [id]);
         assert_eq!(straggler.lsn.0, id.0);
     };
-    check(&rig);
-    let now_ms = rig.clock.wall_ms();
-    rig.close();
-    let rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
-    check(&rig);
-    rig.close();
+    check(&fixture);
+    let now_ms = fixture.clock.wall_ms();
+    fixture.close();
+    let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+    check(&fixture);
+    fixture.close();
 }
 
 #[test]
-fn a_missing_or_damaged_index_is_built_again_and_never_says_unknown() {
+fn rebuilds_a_missing_or_corrupt_index_without_false_misses() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let held = hold_on_all_levels(&rig);
-    rig.file_all_but(1);
-    all_are_found(&rig, &held);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let held = hold_on_all_levels(&fixture);
+    fixture.flush_to_slots(1);
+    assert_all_found(&fixture, &held);
+    fixture.close();
     let index = dir_of(dir.path());
-    type Damage = fn(&Path);
-    let damage: [(&str, Damage); 4] = [
+    type Corrupter = fn(&Path);
+    let corrupt: [(&str, Corrupter); 4] = [
         ("deleted", |index| std::fs::remove_dir_all(index).unwrap()),
         ("emptied", |index| each_file(index, &|path| std::fs::write(path, b"").unwrap())),
         ("overwritten", |index| each_file(index, &|path| std::fs::write(path, [7; 99]).unwrap())),
@@ -228,13 +235,13 @@ fn a_missing_or_damaged_index_is_built_again_and_never_says_unknown() {
             });
         }),
     ];
-    for (how, damage) in damage {
-        damage(&index);
-        let rig = Rig::open(options(dir.path()));
-        assert_eq!(rig.recovery.damaged, 0, "{how}");
-        all_are_found(&rig, &held);
-        assert_eq!(rig.metrics.store_keys_failed.get(), 0, "{how}");
-        rig.close();
+    for (how, corrupt) in corrupt {
+        corrupt(&index);
+        let fixture = StoreFixture::open(options(dir.path()));
+        assert_eq!(fixture.recovery.damaged, 0, "{how}");
+        assert_all_found(&fixture, &held);
+        assert_eq!(fixture.metrics.store_keys_failed.get(), 0, "{how}");
+        fixture.close();
     }
 }
 
@@ -242,31 +249,31 @@ const FLIPS: usize = 4;
 
 /// RocksDB must report corruption in any file instead of aborting the process.
 #[test]
-fn a_single_wrong_byte_costs_a_rebuild_at_most() {
+fn flipped_byte_in_the_index_causes_at_most_a_rebuild() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let held = hold_on_all_levels(&rig);
-    rig.file_all_but(1);
-    all_are_found(&rig, &held);
-    rig.close();
-    let sound = tempfile::tempdir().unwrap();
-    copy(&dir_of(dir.path()), sound.path());
-    let mut files: Vec<_> = std::fs::read_dir(sound.path()).unwrap().collect();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let held = hold_on_all_levels(&fixture);
+    fixture.flush_to_slots(1);
+    assert_all_found(&fixture, &held);
+    fixture.close();
+    let intact = tempfile::tempdir().unwrap();
+    copy(&dir_of(dir.path()), intact.path());
+    let mut files: Vec<_> = std::fs::read_dir(intact.path()).unwrap().collect();
     files.retain(|file| file.as_ref().unwrap().metadata().unwrap().len() > 0);
     for file in files {
         let name = file.unwrap().file_name();
         for i in 0..FLIPS {
             std::fs::remove_dir_all(dir_of(dir.path())).unwrap();
-            copy(sound.path(), &dir_of(dir.path()));
+            copy(intact.path(), &dir_of(dir.path()));
             let path = dir_of(dir.path()).join(&name);
             let mut bytes = std::fs::read(&path).unwrap();
             let at = bytes.len() * (2 * i + 1) / (2 * FLIPS);
             bytes[at] ^= 0x11;
             std::fs::write(&path, bytes).unwrap();
-            let rig = Rig::open(options(dir.path()));
-            assert_eq!(rig.recovery.pending, 5, "{name:?} {at}");
-            all_are_found(&rig, &held);
-            rig.close();
+            let fixture = StoreFixture::open(options(dir.path()));
+            assert_eq!(fixture.recovery.pending, 5, "{name:?} {at}");
+            assert_all_found(&fixture, &held);
+            fixture.close();
         }
     }
 }
@@ -274,11 +281,11 @@ fn a_single_wrong_byte_costs_a_rebuild_at_most() {
 #[test]
 fn foreign_files_survive_a_rebuild() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let held = hold_on_all_levels(&rig);
-    rig.file_all_but(1);
-    all_are_found(&rig, &held);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let held = hold_on_all_levels(&fixture);
+    fixture.flush_to_slots(1);
+    assert_all_found(&fixture, &held);
+    fixture.close();
     for (written, kept) in [
         ("keys", "keys.foreign-1"),
         ("keys", "keys.foreign-2"),
@@ -289,66 +296,67 @@ fn foreign_files_survive_a_rebuild() {
         let path = dir.path().join(written);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, kept).unwrap();
-        let rig = Rig::open(options(dir.path()));
-        all_are_found(&rig, &held);
-        rig.close();
+        let fixture = StoreFixture::open(options(dir.path()));
+        assert_all_found(&fixture, &held);
+        fixture.close();
         assert_eq!(std::fs::read_to_string(dir.path().join(kept)).unwrap(), kept);
     }
 }
 
-impl Rig {
+impl StoreFixture {
     fn index_has_failed(&self) -> bool {
-        self.store.shared.finder.keys.has_failed()
+        self.store.shared.finder.key_index.has_failed()
     }
 }
 
 /// A running store with far messages `U0`, `U1`, ... that have left the timerlog, and whose index
 /// entries are on disk but not cached.
-fn reopened_with_far_messages(dir: &Path) -> (Rig, Vec<TimerId>) {
-    let rig = Rig::open(options(dir));
-    let hold = |number| rig.hold(named(NOW + 30 * HOUR, "T", &format!("U{number}"), "a b c"));
+fn reopened_with_far_messages(dir: &Path) -> (StoreFixture, Vec<TimerId>) {
+    let fixture = StoreFixture::open(options(dir));
+    let hold =
+        |number| fixture.hold(keyed_hold(NOW + 30 * HOUR, "T", &format!("U{number}"), "a b c"));
     let ids: Vec<_> = (0..200).map(|number| hold(number).unwrap()).collect();
-    rig.file_all_but(0);
-    until("removal of the first segment", || {
-        rig.clock.advance(ROUND);
+    fixture.flush_to_slots(0);
+    wait_until("removal of the first segment", || {
+        fixture.clock.advance(ROUND_INTERVAL);
         std::thread::sleep(Duration::from_millis(10));
         !files(dir, ".log").contains(&"000000000000.log".to_owned())
     });
-    assert_eq!(rig.find_key(None, "a", 200), ids);
-    let now_ms = rig.clock.wall_ms();
-    rig.close();
-    let rig = Rig::start(options(dir), ManualClock::new(now_ms));
-    until("the index", || rig.metrics.store_keys_ready.get() == 1);
-    (rig, ids)
+    assert_eq!(fixture.find_key(None, "a", 200), ids);
+    let now_ms = fixture.clock.wall_ms();
+    fixture.close();
+    let fixture = StoreFixture::start(options(dir), ManualClock::new(now_ms));
+    wait_until("the index", || fixture.metrics.store_keys_ready.get() == 1);
+    (fixture, ids)
 }
 
 /// Corrupts the open index and looks messages up until that is noticed.
-fn corrupt_index(rig: &Rig, index: &Path) {
+fn corrupt_index(fixture: &StoreFixture, index: &Path) {
     each_file(index, &|path| {
         if path.extension().is_some_and(|kind| kind == "sst") {
             std::fs::write(path, vec![7; path.metadata().unwrap().len() as usize]).unwrap();
         }
     });
     let fails = |number| {
-        let found = block_on(rig.store.find_key(None, format!("U{number}").as_bytes(), 10));
+        let found = block_on(fixture.store.find_key(None, format!("U{number}").as_bytes(), 10));
         found.inspect(|found| assert_eq!(found.len(), 1)).is_err()
     };
-    until("a failure", || {
+    wait_until("a failure", || {
         (0..200).any(fails);
-        rig.metrics.store_keys_failed.get() > 0
+        fixture.metrics.store_keys_failed.get() > 0
     });
 }
 
 #[test]
-fn damage_at_run_time_is_repaired_without_a_restart() {
+fn repairs_runtime_corruption_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (rig, ids) = reopened_with_far_messages(dir.path());
-    corrupt_index(&rig, &dir_of(dir.path()));
+    let (fixture, ids) = reopened_with_far_messages(dir.path());
+    corrupt_index(&fixture, &dir_of(dir.path()));
     // Polls throughout the rebuild: the first result must be complete.
-    assert_eq!(rig.find_key(None, "a", 200), ids);
-    assert!(!rig.index_has_failed());
-    assert_eq!(rig.metrics.store_keys_failed.get(), 1);
-    rig.close();
+    assert_eq!(fixture.find_key(None, "a", 200), ids);
+    assert!(!fixture.index_has_failed());
+    assert_eq!(fixture.metrics.store_keys_failed.get(), 1);
+    fixture.close();
 }
 
 /// Puts a file in place of the index and takes every name that it could be moved to. Unlike
@@ -362,62 +370,62 @@ fn block_index(dir: &Path) {
 #[expect(clippy::disallowed_methods, reason = "simulates an operator renaming the directory")]
 fn a_rebuild_is_retried_until_the_cause_is_gone() {
     let dir = tempfile::tempdir().unwrap();
-    let (rig, mut ids) = reopened_with_far_messages(dir.path());
+    let (fixture, mut ids) = reopened_with_far_messages(dir.path());
     let moved = dir.path().join("moved");
     std::fs::rename(dir_of(dir.path()), &moved).unwrap();
     block_index(dir.path());
-    corrupt_index(&rig, &moved);
-    ids.push(rig.hold(named(NOW + 20 * DAY, "T", "during the failure", "a")).unwrap());
-    rig.file_all_but(0);
-    until("retries", || {
-        assert!(rig.index_has_failed());
-        assert_eq!(rig.metrics.store_keys_ready.get(), 0);
-        assert_eq!(block_on(rig.store.find(ids[0])), Err(NotReady));
-        assert_eq!(block_on(rig.store.find_key(None, b"U0", 1)), Err(NotReady));
-        assert!(block_on(rig.store.find_all(None, &[b"U0"], &[None], 1)).is_err());
-        rig.metrics.store_keys_failed.get() >= 3
+    corrupt_index(&fixture, &moved);
+    ids.push(fixture.hold(keyed_hold(NOW + 20 * DAY, "T", "during the failure", "a")).unwrap());
+    fixture.flush_to_slots(0);
+    wait_until("retries", || {
+        assert!(fixture.index_has_failed());
+        assert_eq!(fixture.metrics.store_keys_ready.get(), 0);
+        assert_eq!(block_on(fixture.store.find(ids[0])), Err(NotReady));
+        assert_eq!(block_on(fixture.store.find_key(None, b"U0", 1)), Err(NotReady));
+        assert!(block_on(fixture.store.find_all(None, &[b"U0"], &[None], 1)).is_err());
+        fixture.metrics.store_keys_failed.get() >= 3
     });
     std::fs::remove_file(dir_of(dir.path())).unwrap();
-    until("a rebuild without any lookup", || rig.metrics.store_keys_ready.get() == 1);
-    assert!(!rig.index_has_failed());
-    assert_eq!(rig.find_key(None, "a", 300), ids);
-    rig.close();
+    wait_until("a rebuild without any lookup", || fixture.metrics.store_keys_ready.get() == 1);
+    assert!(!fixture.index_has_failed());
+    assert_eq!(fixture.find_key(None, "a", 300), ids);
+    fixture.close();
 }
 
 #[test]
 fn the_store_closes_while_rebuilds_keep_failing() {
     let dir = tempfile::tempdir().unwrap();
     block_index(dir.path());
-    let rig = Rig::open(options(dir.path()));
-    until("a failure", || rig.index_has_failed());
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    wait_until("a failure", || fixture.index_has_failed());
+    fixture.close();
     assert_eq!(std::fs::read(dir_of(dir.path())).unwrap(), b"foreign");
 }
 
-fn each_file(dir: &Path, what: &dyn Fn(&Path)) {
+fn each_file(dir: &Path, visit: &dyn Fn(&Path)) {
     for entry in std::fs::read_dir(dir).unwrap() {
-        what(&entry.unwrap().path());
+        visit(&entry.unwrap().path());
     }
 }
 
 /// An index older than the slot files catches up; a newer one is rebuilt.
 #[test]
-fn an_index_of_another_time_is_brought_up_to_its_files() {
+fn older_index_catches_up_and_newer_index_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let mut held = hold_on_all_levels(&rig);
-    rig.file_all_but(1);
-    all_are_found(&rig, &held);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let mut held = hold_on_all_levels(&fixture);
+    fixture.flush_to_slots(1);
+    assert_all_found(&fixture, &held);
+    fixture.close();
     let old = tempfile::tempdir().unwrap();
     copy(dir.path(), old.path());
 
-    let rig = Rig::open(options(dir.path()));
-    let hold = named(NOW + 20 * DAY, "T", "later", "order-1");
-    held.push((rig.hold(hold.clone()).unwrap(), hold));
-    rig.file_all_but(1);
-    all_are_found(&rig, &held);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let hold = keyed_hold(NOW + 20 * DAY, "T", "later", "order-1");
+    held.push((fixture.hold(hold.clone()).unwrap(), hold));
+    fixture.flush_to_slots(1);
+    assert_all_found(&fixture, &held);
+    fixture.close();
     let later = tempfile::tempdir().unwrap();
     copy(&dir_of(dir.path()), later.path());
 
@@ -426,9 +434,9 @@ fn an_index_of_another_time_is_brought_up_to_its_files() {
     {
         std::fs::remove_dir_all(dir_of(files)).unwrap();
         copy(&index, &dir_of(files));
-        let rig = Rig::open(options(files));
-        all_are_found(&rig, held);
-        rig.close();
+        let fixture = StoreFixture::open(options(files));
+        assert_all_found(&fixture, held);
+        fixture.close();
     }
 }
 
@@ -446,7 +454,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Counts the message entries in the on-disk index. Returns `None` if a concurrent write
 /// interferes.
-fn names(dir: &Path) -> Option<usize> {
+fn count_index_entries(dir: &Path) -> Option<usize> {
     let options = rocksdb::Options::default();
     let db = rocksdb::DB::open_for_read_only(&options, dir_of(dir), false).ok()?;
     let entries = db.iterator(rocksdb::IteratorMode::Start);
@@ -455,24 +463,24 @@ fn names(dir: &Path) -> Option<usize> {
 }
 
 #[test]
-fn what_has_ended_leaves_the_index() {
+fn sweep_removes_completed_messages_from_the_index() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let ids = [0; 20].map(|_| rig.hold(named(NOW + HOUR, "T", "U", "k1 k2")).unwrap());
-    rig.file_all_but(0);
-    assert_eq!(rig.find_key(None, "U", 100), ids);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let ids = [0; 20].map(|_| fixture.hold(keyed_hold(NOW + HOUR, "T", "U", "k1 k2")).unwrap());
+    fixture.flush_to_slots(0);
+    assert_eq!(fixture.find_key(None, "U", 100), ids);
+    fixture.close();
     // Three entries per message (unique key and two keys), plus one id group.
-    assert_eq!(names(dir.path()), Some(61));
+    assert_eq!(count_index_entries(dir.path()), Some(61));
 
-    let mut rig = Rig::start(options(dir.path()), ManualClock::new(NOW + HOUR));
-    for due in rig.due(20) {
-        rig.store.complete(due);
+    let mut fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + HOUR));
+    for due in fixture.wait_due(20) {
+        fixture.store.complete(due);
     }
-    until("removal of the slot file", || {
-        rig.clock.advance(ROUND);
-        rig.metrics.store_slot_files.get() == 0
+    wait_until("removal of the slot file", || {
+        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.metrics.store_slot_files.get() == 0
     });
-    until("the index to be swept", || names(dir.path()) == Some(0));
-    rig.close();
+    wait_until("the index to be swept", || count_index_entries(dir.path()) == Some(0));
+    fixture.close();
 }

@@ -8,37 +8,37 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 
-use super::compaction::{let_segments_go, with_straggler};
-use super::far::{DAY, HOUR, MINUTE, ROUND};
-use super::keys::ready;
-use super::withdraw::{cancel, change, come};
+use super::compaction::{wait_for_compaction, with_straggler};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL};
+use super::keys::retry_until_ready;
+use super::withdraw::{cancel, change, poll_notices};
 use super::*;
 
 const TOPICS: [&str; 3] = ["A", "B", "C"];
 
 /// Due time, id and topic.
-type One = (EpochMs, TimerId, Bytes);
+type ModelEntry = (EpochMs, TimerId, Bytes);
 
-fn to(topic: &'static str, due_ms: EpochMs, body: usize) -> Hold {
+fn hold_for(topic: &'static str, due_ms: EpochMs, body: usize) -> Hold {
     let mut hold = hold(due_ms, &vec![9; body]);
     hold.lane.topic = Bytes::from_static(topic.as_bytes());
     hold
 }
 
-fn place(one: &Found) -> Place {
+fn position(one: &Found) -> Place {
     (one.held.hold.due_ms, one.lsn)
 }
 
-fn of(topic: Option<&'static str>, due_ms: std::ops::Range<EpochMs>) -> Filter {
+fn filter_of(topic: Option<&'static str>, due_ms: std::ops::Range<EpochMs>) -> Filter {
     Filter { topic: topic.map(|topic| Bytes::from_static(topic.as_bytes())), due_ms }
 }
 
 /// Lists all messages that match `filter`, page by page.
-fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<One> {
+fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<ModelEntry> {
     let mut found = Vec::<Found>::new();
     loop {
-        let after = found.last().map(place);
-        let page = ready(|| block_on(store.list(filter, after, limit)));
+        let after = found.last().map(position);
+        let page = retry_until_ready(|| block_on(store.list(filter, after, limit)));
         let is_last = page.len() < limit;
         assert!(page.len() <= limit);
         found.extend(page);
@@ -46,7 +46,7 @@ fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<One> {
             break;
         }
     }
-    assert!(found.is_sorted_by(|a, b| place(a) < place(b)));
+    assert!(found.is_sorted_by(|a, b| position(a) < position(b)));
     found
         .into_iter()
         .map(|one| (one.held.hold.due_ms, one.held.id, one.held.hold.lane.topic))
@@ -54,41 +54,46 @@ fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<One> {
 }
 
 /// Asserts that listings and lane totals match `pending`: unfiltered, by topic and by time range.
-fn check(rig: &Rig, pending: &BTreeSet<One>, between: std::ops::Range<EpochMs>, limit: usize) {
+fn check(
+    fixture: &StoreFixture,
+    pending: &BTreeSet<ModelEntry>,
+    between: std::ops::Range<EpochMs>,
+    limit: usize,
+) {
     let filters = [
         Filter::default(),
-        of(Some("A"), EpochMs::MIN..EpochMs::MAX),
-        of(None, between.clone()),
-        of(Some("B"), between),
-        of(Some("other"), EpochMs::MIN..EpochMs::MAX),
+        filter_of(Some("A"), EpochMs::MIN..EpochMs::MAX),
+        filter_of(None, between.clone()),
+        filter_of(Some("B"), between),
+        filter_of(Some("other"), EpochMs::MIN..EpochMs::MAX),
     ];
     for filter in filters {
-        let met = |one: &&One| {
+        let matches = |one: &&ModelEntry| {
             filter.due_ms.contains(&one.0) && filter.topic.as_ref().is_none_or(|t| *t == one.2)
         };
-        let wanted: Vec<_> = pending.iter().filter(met).cloned().collect();
-        let mut listed = list(&rig.store, &filter, limit);
+        let expected: Vec<_> = pending.iter().filter(matches).cloned().collect();
+        let mut listed = list(&fixture.store, &filter, limit);
         // Equal due times are listed in LSN order, which differs from id order after a reschedule.
         listed.sort_unstable();
-        assert_eq!(listed, wanted, "{filter:?}, page size {limit}");
+        assert_eq!(listed, expected, "{filter:?}, page size {limit}");
         let mut sums = BTreeMap::new();
-        for (due_ms, _, topic) in &wanted {
+        for (due_ms, _, topic) in &expected {
             let (count, first_ms) = sums.entry(topic.clone()).or_insert((0, *due_ms));
             (*count, *first_ms) = (*count + 1, (*first_ms).min(*due_ms));
         }
-        let lanes = ready(|| block_on(rig.store.pending_by_lane(&filter)));
+        let lanes = retry_until_ready(|| block_on(fixture.store.pending_by_lane(&filter)));
         let lanes = lanes.into_iter().map(|(lane, sum)| (lane.topic, (sum.count, sum.first_ms)));
         assert_eq!(lanes.collect::<BTreeMap<_, _>>(), sums, "{filter:?}");
     }
 }
 
 /// Holds two messages per topic for each of several delays that span all levels.
-fn hold_on_all_levels(rig: &Rig) -> BTreeSet<One> {
+fn hold_on_all_levels(fixture: &StoreFixture) -> BTreeSet<ModelEntry> {
     let delays = [MINUTE, 20 * MINUTE, 30 * HOUR, 10 * DAY, 20 * DAY, 400 * DAY];
     let mut pending = BTreeSet::new();
     for due_ms in delays.iter().flat_map(|delay| [NOW + delay, NOW + delay + 1_000]) {
         for topic in TOPICS {
-            let id = rig.hold(to(topic, due_ms, 700)).unwrap();
+            let id = fixture.hold(hold_for(topic, due_ms, 700)).unwrap();
             pending.insert((due_ms, id, Bytes::from_static(topic.as_bytes())));
         }
     }
@@ -96,154 +101,163 @@ fn hold_on_all_levels(rig: &Rig) -> BTreeSet<One> {
 }
 
 #[test]
-fn each_is_listed_on_whichever_level_it_waits_until_it_ends() {
+fn lists_messages_on_all_levels_until_they_complete() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
-    let mut pending = hold_on_all_levels(&rig);
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let mut pending = hold_on_all_levels(&fixture);
     let between = NOW + MINUTE + 1_000..NOW + 20 * DAY + 1_000;
-    check(&rig, &pending, between.clone(), 5);
-    rig.file_all_but(6);
-    check(&rig, &pending, between.clone(), 5);
+    check(&fixture, &pending, between.clone(), 5);
+    fixture.flush_to_slots(6);
+    check(&fixture, &pending, between.clone(), 5);
 
     // Cancel one message per delay, and deliver those due within a minute.
     for (i, (_, id, _)) in pending.clone().into_iter().enumerate().filter(|(i, _)| i % 6 == 1) {
-        assert!(matches!(cancel(&mut rig, &mut Vec::new(), id), Changed::Done { .. }), "{i}");
+        assert!(matches!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { .. }), "{i}");
         pending.retain(|one| one.1 != id);
     }
-    rig.clock.set_wall(NOW + MINUTE);
-    for due in rig.due(2) {
-        rig.store.complete(due);
+    fixture.clock.set_wall(NOW + MINUTE);
+    for due in fixture.wait_due(2) {
+        fixture.store.complete(due);
     }
     pending.retain(|(due_ms, ..)| *due_ms > NOW + MINUTE);
-    check(&rig, &pending, between.clone(), 4);
-    rig.close();
+    check(&fixture, &pending, between.clone(), 4);
+    fixture.close();
 
     // One day file is split by the second restart, and another by the third.
     for now_ms in [NOW + MINUTE, NOW + 3 * DAY, NOW + 13 * DAY] {
-        let rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
-        check(&rig, &pending, between.clone(), 7);
-        rig.close();
+        let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+        check(&fixture, &pending, between.clone(), 7);
+        fixture.close();
     }
     let found = survey(dir.path(), Depth::Index, &mut |_, _| {}).unwrap();
-    let rig = Rig::start(options(dir.path()), ManualClock::new(NOW + 13 * DAY));
-    let lanes = block_on(rig.store.pending_by_lane(&Filter::default())).unwrap();
+    let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 13 * DAY));
+    let lanes = block_on(fixture.store.pending_by_lane(&Filter::default())).unwrap();
     assert_eq!(lanes, found.pending);
-    rig.close();
+    fixture.close();
 }
 
 #[test]
-fn what_was_moved_out_of_old_segments_is_listed_until_it_ends() {
+fn lists_compacted_messages_until_they_complete() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut rig, straggler) = with_straggler(dir.path());
-    let first = |rig: &Rig| ready(|| block_on(rig.store.list(&Filter::default(), None, 1)));
-    assert_eq!(first(&rig).iter().map(place).collect::<Vec<_>>(), [(NOW, straggler.lsn)]);
-    let later = let_segments_go(&mut rig) as usize;
-    assert_eq!(rig.metrics.store_moved.get(), 1);
-    assert_eq!(first(&rig).iter().map(place).collect::<Vec<_>>(), [(NOW, straggler.lsn)]);
-    assert_eq!(list(&rig.store, &Filter::default(), 3).len(), later + 1);
-    rig.store.complete(straggler);
-    assert_eq!(list(&rig.store, &Filter::default(), 3).len(), later);
-    rig.close();
+    let (mut fixture, straggler) = with_straggler(dir.path());
+    let first = |fixture: &StoreFixture| {
+        retry_until_ready(|| block_on(fixture.store.list(&Filter::default(), None, 1)))
+    };
+    assert_eq!(first(&fixture).iter().map(position).collect::<Vec<_>>(), [(NOW, straggler.lsn)]);
+    let fillers = wait_for_compaction(&mut fixture) as usize;
+    assert_eq!(fixture.metrics.store_moved.get(), 1);
+    assert_eq!(first(&fixture).iter().map(position).collect::<Vec<_>>(), [(NOW, straggler.lsn)]);
+    assert_eq!(list(&fixture.store, &Filter::default(), 3).len(), fillers + 1);
+    fixture.store.complete(straggler);
+    assert_eq!(list(&fixture.store, &Filter::default(), 3).len(), fillers);
+    fixture.close();
 }
 
 /// The message stays pending. The page is filled up, because a short page signals the end.
 #[test]
 fn a_message_that_cannot_be_read_is_left_out_of_its_page() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let ids = [1, 2, 3, 4, 5].map(|i| rig.hold(to("A", NOW + i * MINUTE, 700)).unwrap());
+    let fixture = StoreFixture::open(options(dir.path()));
+    let ids = [1, 2, 3, 4, 5].map(|i| fixture.hold(hold_for("A", NOW + i * MINUTE, 700)).unwrap());
     let path = segment::log_path(&lock_and_format::dir_of(dir.path()), segment::SegmentSeq(0));
     let file = std::fs::File::options().write(true).open(path).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"bad", ids[1].0 + 500).unwrap();
     for limit in 1..6 {
-        let listed = list(&rig.store, &Filter::default(), limit);
+        let listed = list(&fixture.store, &Filter::default(), limit);
         assert!(listed.iter().map(|one| one.1).eq([0, 2, 3, 4].map(|i: usize| ids[i])), "{limit}");
     }
-    let lanes = block_on(rig.store.pending_by_lane(&Filter::default())).unwrap();
+    let lanes = block_on(fixture.store.pending_by_lane(&Filter::default())).unwrap();
     assert_eq!(lanes.values().map(|sum| sum.count).sum::<u64>(), 5);
-    rig.close();
+    fixture.close();
 }
 
 /// Lists concurrently while day files are split and files are created and removed.
 #[test]
-fn what_stays_is_in_every_list_that_is_made_meanwhile() {
+fn concurrent_listings_include_every_pending_message() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
-    let mut stay = BTreeSet::new();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let mut stable = BTreeSet::new();
     for i in 0..60 {
         let due_ms = NOW + 9 * DAY + i * 5 * HOUR;
-        let id = rig.hold(to("A", due_ms, 700)).unwrap();
-        stay.insert((due_ms, id, Bytes::from_static(b"A")));
+        let id = fixture.hold(hold_for("A", due_ms, 700)).unwrap();
+        stable.insert((due_ms, id, Bytes::from_static(b"A")));
     }
-    let (store, ended) = (rig.store.clone(), Arc::new(Mutex::new(HashSet::new())));
-    let known = Arc::clone(&ended);
+    let (store, completed) = (fixture.store.clone(), Arc::new(Mutex::new(HashSet::new())));
+    let known = Arc::clone(&completed);
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
-    let looking = std::thread::spawn(move || {
+    let lister = std::thread::spawn(move || {
         let mut lists = 0;
         while stopped.try_recv() != Err(std::sync::mpsc::TryRecvError::Disconnected) {
-            let ended = known.lock().unwrap().clone();
+            let completed = known.lock().unwrap().clone();
             let listed = list(&store, &Filter::default(), 25);
-            assert!(listed.iter().all(|(_, id, _)| !ended.contains(&id.0)));
-            assert!(listed.iter().filter(|one| one.2 == "A").eq(&stay));
+            assert!(listed.iter().all(|(_, id, _)| !completed.contains(&id.0)));
+            assert!(listed.iter().filter(|one| one.2 == "A").eq(&stable));
             lists += 1;
         }
         lists
     });
     for _ in 0..100 {
         for delay in [0, 20 * MINUTE, 30 * HOUR] {
-            rig.hold(to("B", rig.clock.wall_ms() + delay, 2_000)).unwrap();
+            fixture.hold(hold_for("B", fixture.clock.wall_ms() + delay, 2_000)).unwrap();
         }
-        rig.clock.advance(Duration::from_secs(2 * 3_600));
-        for due in rig.due(1) {
-            rig.store.complete(due);
-            ended.lock().unwrap().insert(due.lsn.0);
+        fixture.clock.advance(Duration::from_secs(2 * 3_600));
+        for due in fixture.wait_due(1) {
+            fixture.store.complete(due);
+            completed.lock().unwrap().insert(due.lsn.0);
         }
-        if looking.is_finished() {
+        if lister.is_finished() {
             break;
         }
     }
     drop(stop);
-    println!("{} lists", looking.join().unwrap());
-    rig.close();
+    println!("{} lists", lister.join().unwrap());
+    fixture.close();
 }
 
 /// Applies a random operation to both the store and the model.
-fn step(rig: &mut Rig, hands: &mut Vec<Due>, pending: &mut BTreeSet<One>, dice: &mut StdRng) {
-    let any = |pending: &BTreeSet<One>, dice: &mut StdRng| pending.iter().choose(dice).cloned();
-    let longest = *[1, MINUTE, HOUR, 2 * DAY, 20 * DAY, 100 * DAY].choose(dice).unwrap();
-    let due_ms = rig.clock.wall_ms() + dice.random_range(0..longest);
-    match dice.random_range(0..20) {
+fn step(
+    fixture: &mut StoreFixture,
+    queued: &mut Vec<Due>,
+    pending: &mut BTreeSet<ModelEntry>,
+    rng: &mut StdRng,
+) {
+    let any =
+        |pending: &BTreeSet<ModelEntry>, rng: &mut StdRng| pending.iter().choose(rng).cloned();
+    let max_delay = *[1, MINUTE, HOUR, 2 * DAY, 20 * DAY, 100 * DAY].choose(rng).unwrap();
+    let due_ms = fixture.clock.wall_ms() + rng.random_range(0..max_delay);
+    match rng.random_range(0..20) {
         0..10 => {
-            let topic = *TOPICS.choose(dice).unwrap();
-            let id = rig.hold(to(topic, due_ms, dice.random_range(0..3_000))).unwrap();
+            let topic = *TOPICS.choose(rng).unwrap();
+            let id = fixture.hold(hold_for(topic, due_ms, rng.random_range(0..3_000))).unwrap();
             pending.insert((due_ms, id, Bytes::from_static(topic.as_bytes())));
         }
-        10..13 => rig.clock.advance(ROUND),
+        10..13 => fixture.clock.advance(ROUND_INTERVAL),
         13 => {
-            let wait = *[15 * MINUTE, 3 * HOUR, 5 * DAY].choose(dice).unwrap();
-            rig.clock.set_wall(rig.clock.wall_ms() + dice.random_range(0..wait));
+            let wait = *[15 * MINUTE, 3 * HOUR, 5 * DAY].choose(rng).unwrap();
+            fixture.clock.set_wall(fixture.clock.wall_ms() + rng.random_range(0..wait));
         }
         14..16 => {
-            let Some(one) = any(pending, dice) else { return };
-            let outcome = cancel(rig, hands, one.1);
+            let Some(one) = any(pending, rng) else { return };
+            let outcome = cancel(fixture, queued, one.1);
             assert!(matches!(outcome, Changed::Done { .. }), "{one:?} {outcome:?}");
             pending.remove(&one);
         }
         16 => {
-            let Some(one) = any(pending, dice) else { return };
+            let Some(one) = any(pending, rng) else { return };
             let id = one.1;
-            let outcome = change(rig, hands, move |store| block_on(store.reschedule(id, due_ms)));
+            let outcome =
+                change(fixture, queued, move |store| block_on(store.reschedule(id, due_ms)));
             assert!(matches!(outcome, Changed::Done { .. }), "{one:?} {outcome:?}");
             pending.remove(&one);
             pending.insert((due_ms, one.1, one.2));
         }
         _ => {
-            come(rig, hands);
+            poll_notices(fixture, queued);
             // Leave some overdue, as if their broker were down.
-            let sent = hands.extract_if(.., |_| dice.random_ratio(9, 10)).collect::<Vec<_>>();
-            for (due, held) in rig.read(sent) {
+            let sent = queued.extract_if(.., |_| rng.random_ratio(9, 10)).collect::<Vec<_>>();
+            for (due, held) in fixture.read(sent) {
                 let held = held.unwrap();
-                rig.store.complete(due);
+                fixture.store.complete(due);
                 pending.remove(&(due.due_ms, held.id, held.hold.lane.topic));
             }
         }
@@ -251,28 +265,28 @@ fn step(rig: &mut Rig, hands: &mut Vec<Due>, pending: &mut BTreeSet<One>, dice: 
 }
 
 #[test]
-fn lists_say_what_a_simple_model_says() {
+fn listings_match_the_model() {
     let seed = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_SEED");
     let seed = seed.map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     println!("ROCKETMQ_TIMER_PROXY_TEST_SEED={seed}");
-    let mut dice = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
-    let (mut hands, mut pending) = (Vec::new(), BTreeSet::new());
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let (mut queued, mut pending) = (Vec::new(), BTreeSet::new());
     for i in 1..=400 {
-        step(&mut rig, &mut hands, &mut pending, &mut dice);
+        step(&mut fixture, &mut queued, &mut pending, &mut rng);
         if i % 10 == 0 {
-            let from = rig.clock.wall_ms() + dice.random_range(-DAY..3 * DAY);
-            let between = from..from + dice.random_range(0..30 * DAY);
-            check(&rig, &pending, between, dice.random_range(1..200));
+            let from = fixture.clock.wall_ms() + rng.random_range(-DAY..3 * DAY);
+            let between = from..from + rng.random_range(0..30 * DAY);
+            check(&fixture, &pending, between, rng.random_range(1..200));
         }
         if i % 100 == 0 {
-            let now_ms = rig.clock.wall_ms();
-            rig.close();
-            hands.clear();
-            rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
-            assert_eq!(rig.recovery.pending, pending.len() as u64);
+            let now_ms = fixture.clock.wall_ms();
+            fixture.close();
+            queued.clear();
+            fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+            assert_eq!(fixture.recovery.pending, pending.len() as u64);
         }
     }
-    rig.close();
+    fixture.close();
 }

@@ -10,45 +10,47 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 
-use super::crash_images::{LATEST, Ledger, Witness, Wreck, Wrong, verdict};
+use super::crash_images::{
+    CrashImage, CrashRecorder, Discrepancies, Ledger, MAX_DELAY_MS, check_recovery,
+};
 use super::far::{DAY, HOUR, MINUTE};
 use super::far_crash::{complete, hold_all};
 use super::withdraw::{cancel, change};
 use super::*;
 
-const KILLS: u64 = 40;
+const DEFAULT_KILLS: u64 = 40;
 /// Maximum number of disk operations before a crash.
-const OPERATIONS: usize = 400;
+const MAX_OPERATIONS: usize = 400;
 /// More steps than are needed to reach any crash point.
-const STEPS: usize = 2_000;
+const MAX_STEPS: usize = 2_000;
 
-fn variable(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(format!("ROCKETMQ_TIMER_PROXY_TEST_{name}")).ok()?;
     Some(text.parse().unwrap_or_else(|err| panic!("{name}={text}: {err}")))
 }
 
 /// Performs a random hold, clock advance, cancel, reschedule or delivery.
-fn step(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
-    match dice.random_range(0..10) {
+fn step(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, rng: &mut StdRng) {
+    match rng.random_range(0..10) {
         0..5 => {
-            let longest = *[1, MINUTE, HOUR, 2 * DAY, 20 * DAY, 100 * DAY].choose(dice).unwrap();
-            let latest = NOW + LATEST - rig.clock.wall_ms();
-            let delay = dice.random_range(0..longest).min(latest);
-            let body = vec![dice.random(); dice.random_range(0..3_000)];
-            hold_all(rig, ledger, &[delay], &body);
+            let max_delay = *[1, MINUTE, HOUR, 2 * DAY, 20 * DAY, 100 * DAY].choose(rng).unwrap();
+            let latest = NOW + MAX_DELAY_MS - fixture.clock.wall_ms();
+            let delay = rng.random_range(0..max_delay).min(latest);
+            let body = vec![rng.random(); rng.random_range(0..3_000)];
+            hold_all(fixture, ledger, &[delay], &body);
         }
-        5..7 => rig.clock.advance(Duration::from_millis(dice.random_range(0..20_000))),
+        5..7 => fixture.clock.advance(Duration::from_millis(rng.random_range(0..20_000))),
         7 => {
-            let wait = *[15 * MINUTE, 3 * HOUR, 5 * DAY].choose(dice).unwrap();
-            let now_ms = rig.clock.wall_ms() + dice.random_range(0..wait);
-            rig.clock.set_wall(now_ms.min(NOW + LATEST / 2));
+            let wait = *[15 * MINUTE, 3 * HOUR, 5 * DAY].choose(rng).unwrap();
+            let now_ms = fixture.clock.wall_ms() + rng.random_range(0..wait);
+            fixture.clock.set_wall(now_ms.min(NOW + MAX_DELAY_MS / 2));
         }
-        8 => change_one(rig, ledger, dice),
+        8 => change_one(fixture, ledger, rng),
         _ => {
-            for due in rig.has_come() {
+            for due in fixture.poll_due() {
                 // Leave some overdue, as if their broker were down.
-                if dice.random_ratio(9, 10) {
-                    complete(rig, ledger, due);
+                if rng.random_ratio(9, 10) {
+                    complete(fixture, ledger, due);
                 }
             }
         }
@@ -56,76 +58,76 @@ fn step(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
 }
 
 /// Cancels or reschedules a random message. A cancellation is uncertain until it is confirmed.
-fn change_one(rig: &mut Rig, ledger: &Mutex<Ledger>, dice: &mut StdRng) {
+fn change_one(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, rng: &mut StdRng) {
     let known = ledger.lock().unwrap().clone();
-    let over = |id| known.completed.contains(id) || known.unsure.contains(id);
-    let waits = known.dues.keys().filter(|id| !over(id));
-    let Some(id) = waits.choose(dice).copied() else { return };
+    let is_settled = |id| known.completed.contains(id) || known.uncertain.contains(id);
+    let pending = known.dues.keys().filter(|id| !is_settled(id));
+    let Some(id) = pending.choose(rng).copied() else { return };
     // Messages that become due meanwhile stay overdue, as if their broker were down.
-    let hands = &mut Vec::new();
-    if dice.random() {
-        let latest = NOW + LATEST;
-        let due_ms = dice.random_range(rig.clock.wall_ms().min(latest - 1)..latest);
-        change(rig, hands, move |store| block_on(store.reschedule(TimerId(id), due_ms)));
+    let queued = &mut Vec::new();
+    if rng.random() {
+        let latest = NOW + MAX_DELAY_MS;
+        let due_ms = rng.random_range(fixture.clock.wall_ms().min(latest - 1)..latest);
+        change(fixture, queued, move |store| block_on(store.reschedule(TimerId(id), due_ms)));
         return;
     }
-    ledger.lock().unwrap().unsure.insert(id);
-    if cancel(rig, hands, TimerId(id)) != Changed::TooLate {
+    ledger.lock().unwrap().uncertain.insert(id);
+    if cancel(fixture, queued, TimerId(id)) != Changed::TooLate {
         let mut ledger = ledger.lock().unwrap();
         ledger.completed.insert(id);
-        ledger.ended.insert(id);
+        ledger.durable.insert(id);
     }
 }
 
 /// Starts from a crash image, or from an empty directory, and runs until the next crash.
-fn live(from: Option<&Wreck>, dice: &mut StdRng) -> Wreck {
+fn run_until_crash(from: Option<&CrashImage>, rng: &mut StdRng) -> CrashImage {
     let dir = tempfile::tempdir().unwrap();
     let (mut now_ms, mut ledger) = (NOW, Ledger::default());
-    if let Some(wreck) = from {
-        wreck.put_into(dir.path());
-        (now_ms, ledger) = (wreck.now_ms, wreck.ledger.clone().after_a_crash());
+    if let Some(image) = from {
+        image.restore_into(dir.path());
+        (now_ms, ledger) = (image.now_ms, image.ledger.clone().after_a_crash());
     }
     let clock = ManualClock::new(now_ms);
-    let at = dice.random_range(0..OPERATIONS);
-    let witness = Arc::new(Witness::new(dir.path(), &clock, ledger).only(at));
+    let at = rng.random_range(0..MAX_OPERATIONS);
+    let recorder = Arc::new(CrashRecorder::new(dir.path(), &clock, ledger).only(at));
     let mut options = options(dir.path());
-    options.fault = witness.clone();
-    let mut rig = Rig::start(options, clock);
-    assert_eq!(rig.recovery.damaged, 0);
+    options.fault = recorder.clone();
+    let mut fixture = StoreFixture::start(options, clock);
+    assert_eq!(fixture.recovery.damaged, 0);
     let mut steps = 0;
-    while witness.operations() <= at {
-        step(&mut rig, &witness.ledger, dice);
+    while recorder.operations() <= at {
+        step(&mut fixture, &recorder.ledger, rng);
         steps += 1;
-        assert!(steps < STEPS, "disk operation {at} was never reached");
+        assert!(steps < MAX_STEPS, "disk operation {at} was never reached");
     }
-    rig.close();
-    let mut wrecks = witness.wrecks();
-    let kind = if dice.random() { &mut wrecks.killed } else { &mut wrecks.powerless };
+    fixture.close();
+    let mut images = recorder.take_images();
+    let kind = if rng.random() { &mut images.killed } else { &mut images.power_loss };
     kind.pop().unwrap()
 }
 
 /// Checks recovery from an image, and keeps the image on disk for debugging if that fails.
-fn assert_sound(wreck: &Wreck) {
-    let found = verdict(wreck);
-    if found != Wrong::default() {
+fn assert_recovers(image: &CrashImage) {
+    let found = check_recovery(image);
+    if found != Discrepancies::default() {
         let dir = tempfile::tempdir().unwrap().keep();
-        wreck.put_into(&dir);
-        let Wreck { now_ms, ledger, .. } = wreck;
+        image.restore_into(&dir);
+        let CrashImage { now_ms, ledger, .. } = image;
         let dues: Vec<_> = found.lost.iter().map(|id| (id, ledger.dues.get(id))).collect();
-        panic!("{found:?} {}, at {now_ms}, due {dues:?}: {}", wreck.name(), dir.display());
+        panic!("{found:?} {}, at {now_ms}, due {dues:?}: {}", image.name(), dir.display());
     }
 }
 
 #[test]
 fn nothing_is_lost_over_many_crashes_in_a_row() {
-    let seed = variable("SEED").unwrap_or_else(rand::random);
+    let seed = env_number("SEED").unwrap_or_else(rand::random);
     println!("ROCKETMQ_TIMER_PROXY_TEST_SEED={seed}");
-    let mut dice = StdRng::seed_from_u64(seed);
-    let mut wreck = live(None, &mut dice);
-    for _ in 0..variable("KILLS").unwrap_or(KILLS) {
-        assert_sound(&wreck);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut image = run_until_crash(None, &mut rng);
+    for _ in 0..env_number("KILLS").unwrap_or(DEFAULT_KILLS) {
+        assert_recovers(&image);
         // Occasionally start with an empty store, so that the levels do not grow without bound.
-        wreck = live(Some(&wreck).filter(|_| dice.random_ratio(19, 20)), &mut dice);
+        image = run_until_crash(Some(&image).filter(|_| rng.random_ratio(19, 20)), &mut rng);
     }
-    assert_sound(&wreck);
+    assert_recovers(&image);
 }

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use super::far::{DAY, HOUR, MINUTE, until};
+use super::far::{DAY, HOUR, MINUTE, wait_until};
 use super::*;
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 /// An upper bound on the messages in one segment or slot file in these tests.
-const ONE_FILE: usize = 32;
+const MAX_MESSAGES_PER_FILE: usize = 32;
 
 /// The files and pending ids of a closed store.
-struct Closed {
+struct Backup {
     files: Files,
     pending: BTreeSet<u64>,
 }
@@ -23,7 +23,7 @@ fn files_of(dir: &Path) -> Files {
     found.map(|(path, bytes)| (path.strip_prefix(dir).unwrap().to_path_buf(), bytes)).collect()
 }
 
-fn put(files: &Files) -> tempfile::TempDir {
+fn restore(files: &Files) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for name in ["timerlog", "far"] {
         fs::create_dir(dir.path().join(name)).unwrap();
@@ -35,108 +35,111 @@ fn put(files: &Files) -> tempfile::TempDir {
 }
 
 /// Simulates a day of holds on all levels and of deliveries.
-fn a_day(rig: &mut Rig, pending: &mut BTreeSet<u64>) {
-    let start = rig.clock.wall_ms();
+fn simulate_day(fixture: &mut StoreFixture, pending: &mut BTreeSet<u64>) {
+    let start = fixture.clock.wall_ms();
     for hour in (0..24).step_by(3) {
         let now = start + hour * HOUR;
-        rig.clock.set_wall(now);
+        fixture.clock.set_wall(now);
         for delay in [1, MINUTE, 20 * MINUTE, 4 * HOUR, 30 * HOUR, 20 * DAY] {
             for i in 0..3 {
-                pending.insert(rig.hold(hold(now + delay + i, &[7; 1_000])).unwrap().0);
+                pending.insert(fixture.hold(hold(now + delay + i, &[7; 1_000])).unwrap().0);
             }
         }
-        rig.file_all_but(i64::MAX);
-        for due in rig.has_come() {
+        fixture.flush_to_slots(i64::MAX);
+        for due in fixture.poll_due() {
             pending.remove(&due.lsn.0);
-            rig.store.complete(due);
+            fixture.store.complete(due);
         }
     }
 }
 
 /// Returns backups of one store, taken on two consecutive days.
-fn two_days() -> [Closed; 2] {
+fn daily_backups() -> [Backup; 2] {
     let dir = tempfile::tempdir().unwrap();
     let mut pending = BTreeSet::new();
     [0, 1].map(|day| {
-        let mut rig = Rig::start(options(dir.path()), ManualClock::new(NOW + day * DAY));
-        a_day(&mut rig, &mut pending);
-        rig.close();
-        Closed { files: files_of(dir.path()), pending: pending.clone() }
+        let mut fixture =
+            StoreFixture::start(options(dir.path()), ManualClock::new(NOW + day * DAY));
+        simulate_day(&mut fixture, &mut pending);
+        fixture.close();
+        Backup { files: files_of(dir.path()), pending: pending.clone() }
     })
 }
 
 /// Recovers from `files`. Returns the delivered ids, which must be unique, and the corruption
 /// count.
 fn delivered(files: &Files) -> (BTreeSet<u64>, u64) {
-    let dir = put(files);
-    let mut rig = Rig::start(options(dir.path()), ManualClock::new(NOW + 2 * DAY));
-    rig.clock.set_wall(NOW + 1_000 * DAY);
+    let dir = restore(files);
+    let mut fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 2 * DAY));
+    fixture.clock.set_wall(NOW + 1_000 * DAY);
     let mut dues = Vec::new();
-    until("the messages", || {
-        dues.extend(rig.has_come());
-        dues.len() as i64 >= rig.metrics.store_pending.get()
+    wait_until("the messages", || {
+        dues.extend(fixture.poll_due());
+        dues.len() as i64 >= fixture.metrics.store_pending.get()
     });
-    let read = rig.read(dues).into_iter().filter(|(_, held)| held.is_ok());
+    let read = fixture.read(dues).into_iter().filter(|(_, held)| held.is_ok());
     let read: Vec<_> = read.map(|(due, _)| due.lsn.0).collect();
     let ids: BTreeSet<_> = read.iter().copied().collect();
     assert_eq!(ids.len(), read.len(), "delivered twice");
-    let damaged = rig.metrics.store_damaged.get();
-    rig.close();
-    (ids, damaged)
+    let corrupt = fixture.metrics.store_damaged.get();
+    fixture.close();
+    (ids, corrupt)
 }
 
-fn refusal(dir: &Path) -> OpenError {
-    Rig::try_start(options(dir), ManualClock::new(NOW + 2 * DAY)).err().unwrap()
+fn open_error(dir: &Path) -> OpenError {
+    StoreFixture::try_start(options(dir), ManualClock::new(NOW + 2 * DAY)).err().unwrap()
 }
 
 /// Returns the first and last file of each kind among those selected by `include`.
-fn of_each_kind(files: &Files, is_new: impl Fn(&Path) -> bool) -> BTreeSet<&Path> {
+fn of_each_kind(files: &Files, include: impl Fn(&Path) -> bool) -> BTreeSet<&Path> {
     let mut kinds: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
-    for path in files.keys().filter(|path| path.parent() != Some(Path::new("")) && is_new(path)) {
+    for path in files.keys().filter(|path| path.parent() != Some(Path::new("")) && include(path)) {
         kinds.entry((path.parent(), path.extension())).or_default().push(path);
     }
     kinds.values().flat_map(|paths| [paths[0], paths[paths.len() - 1]]).collect()
 }
 
 #[test]
-fn a_copy_of_the_day_before_brings_what_was_pending_then() {
-    let [before, _] = two_days();
+fn backup_restores_the_messages_pending_at_that_time() {
+    let [before, _] = daily_backups();
     assert_eq!(delivered(&before.files), (before.pending, 0));
 }
 
 #[test]
-fn one_file_of_an_older_copy_or_another_store_costs_no_more_than_it_held() {
-    let ([before, now], [_, other]) = (two_days(), two_days());
+fn stale_or_foreign_file_affects_only_its_own_messages() {
+    let ([before, now], [_, other]) = (daily_backups(), daily_backups());
     let differs = |path: &Path| now.files.get(path) != before.files.get(path);
-    let strange = |path: &Path| now.files.contains_key(path);
+    let exists = |path: &Path| now.files.contains_key(path);
     let older = of_each_kind(&before.files, differs).into_iter().map(|path| (path, &before));
-    let others = of_each_kind(&other.files, strange).into_iter().map(|path| (path, &other));
+    let others = of_each_kind(&other.files, exists).into_iter().map(|path| (path, &other));
     for (path, from) in older.chain(others) {
         let mut files = now.files.clone();
         files.insert(path.to_path_buf(), from.files[path].clone());
-        let (came, damaged) = delivered(&files);
-        let lost = now.pending.difference(&came).count();
-        let again = came.difference(&now.pending).count();
-        let what =
-            format!("{}: {lost} lost, {again} redelivered, {damaged} corrupt", path.display());
-        assert!(lost <= ONE_FILE && again <= ONE_FILE, "{what}");
+        let (released, corrupt) = delivered(&files);
+        let lost = now.pending.difference(&released).count();
+        let redelivered = released.difference(&now.pending).count();
+        let what = format!(
+            "{}: {lost} lost, {redelivered} redelivered, {corrupt} corrupt",
+            path.display()
+        );
+        assert!(lost <= MAX_MESSAGES_PER_FILE && redelivered <= MAX_MESSAGES_PER_FILE, "{what}");
         // Only losses must be reported. Redeliveries are long overdue, which startup warns about.
-        assert!(damaged > 0 || lost == 0, "{what}");
+        assert!(corrupt > 0 || lost == 0, "{what}");
     }
 }
 
 /// Otherwise newer slot files would be removed as leftovers of an interrupted round.
 #[test]
-fn checkpoints_that_are_older_than_slot_files_are_refused() {
-    let [before, now] = two_days();
+fn rejects_checkpoints_older_than_the_slot_files() {
+    let [before, now] = daily_backups();
     let mut files = now.files.clone();
     let checkpoints = ["far/checkpoint.0", "far/checkpoint.1"].map(Path::new);
     for path in checkpoints {
         files.insert(path.to_path_buf(), before.files[path].clone());
     }
-    let dir = put(&files);
-    let refused = refusal(dir.path());
-    assert!(matches!(refused, OpenError::OldCheckpoint(_)), "{refused}");
+    let dir = restore(&files);
+    let err = open_error(dir.path());
+    assert!(matches!(err, OpenError::OldCheckpoint(_)), "{err}");
     // `survey` must report it too, because operators run it first after a restore.
     let found = survey(dir.path(), Depth::Index, &mut |_, _| {}).unwrap();
     assert!(found.damaged.iter().any(|one| one.why.contains("older copy")), "{found:?}");
@@ -147,53 +150,53 @@ fn checkpoints_that_are_older_than_slot_files_are_refused() {
 }
 
 #[test]
-fn a_directory_without_its_far_levels_is_refused() {
-    let [_, now] = two_days();
+fn rejects_a_directory_without_its_far_levels() {
+    let [_, now] = daily_backups();
     let mut files = now.files.clone();
     files.retain(|path, _| !path.starts_with("far"));
-    let dir = put(&files);
-    let refused = refusal(dir.path());
-    assert!(matches!(refused, OpenError::NoCheckpoint(_)), "{refused}");
+    let dir = restore(&files);
+    let err = open_error(dir.path());
+    assert!(matches!(err, OpenError::NoCheckpoint(_)), "{err}");
     let found = survey(dir.path(), Depth::Index, &mut |_, _| {}).unwrap();
     assert!(found.damaged.iter().any(|one| one.why.contains("no checkpoint")), "{found:?}");
 }
 
 #[test]
-fn a_log_with_nothing_left_but_unused_segments_is_told() {
-    let [_, now] = two_days();
+fn reports_a_timerlog_with_only_unused_segments() {
+    let [_, now] = daily_backups();
     let mut files = now.files.clone();
     // Eight zero bytes end the log; anything after them is stale data in a recycled segment.
     let is_unused = |bytes: &[u8]| bytes[64..72] == [0; 8];
     files.retain(|path, bytes| !path.starts_with("timerlog") || is_unused(bytes));
-    let found = survey(put(&files).path(), Depth::Index, &mut |_, _| {}).unwrap();
+    let found = survey(restore(&files).path(), Depth::Index, &mut |_, _| {}).unwrap();
     assert!(found.damaged.iter().any(|one| one.why.contains("missing")), "{found:?}");
     assert!(delivered(&files).1 > 0);
 }
 
 #[test]
-fn a_directory_with_nothing_left_but_its_format_is_told() {
+fn reports_missing_timerlog_and_far_directories() {
     let dir = tempfile::tempdir().unwrap();
-    let rig = Rig::open(options(dir.path()));
-    let id = rig.hold(hold(NOW + 20 * DAY, b"lost")).unwrap();
-    assert!(rig.find(id).is_some());
-    until("the index", || rig.metrics.store_keys_ready.get() == 1);
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let id = fixture.hold(hold(NOW + 20 * DAY, b"lost")).unwrap();
+    assert!(fixture.find(id).is_some());
+    wait_until("the index", || fixture.metrics.store_keys_ready.get() == 1);
+    fixture.close();
     for emptied in ["timerlog", "far"] {
         fs::remove_dir_all(dir.path().join(emptied)).unwrap();
     }
-    let rig = Rig::open(options(dir.path()));
-    assert_eq!((rig.recovery.pending, rig.recovery.damaged), (0, 1));
-    rig.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    assert_eq!((fixture.recovery.pending, fixture.recovery.damaged), (0, 1));
+    fixture.close();
 }
 
 #[test]
-fn the_format_of_another_store_is_refused_and_costs_nothing() {
-    let ([_, now], [_, other]) = (two_days(), two_days());
-    let dir = put(&now.files);
+fn rejects_a_foreign_format_file_without_data_loss() {
+    let ([_, now], [_, other]) = (daily_backups(), daily_backups());
+    let dir = restore(&now.files);
     let format = Path::new("FORMAT");
     fs::write(dir.path().join(format), &other.files[format]).unwrap();
-    let refused = refusal(dir.path());
-    assert!(matches!(refused, OpenError::NoCheckpoint(_)), "{refused}");
+    let err = open_error(dir.path());
+    assert!(matches!(err, OpenError::NoCheckpoint(_)), "{err}");
     fs::write(dir.path().join(format), &now.files[format]).unwrap();
     assert_eq!(delivered(&files_of(dir.path())), (now.pending, 0));
 }

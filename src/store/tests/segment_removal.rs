@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Condvar, Mutex};
 
-use super::far::until;
+use super::far::wait_until;
 use super::*;
 use crate::disk::DiskOp;
 
@@ -14,14 +14,14 @@ struct SlowToRemove {
     allowed: Mutex<usize>,
     changed: Condvar,
     /// Notified before each segment removal.
-    asked: Mutex<Sender<()>>,
+    notify: Mutex<Sender<()>>,
 }
 
 impl SlowToRemove {
     fn new() -> (Arc<Self>, Receiver<()>) {
-        let (asked, asks) = channel();
+        let (notify, removals) = channel();
         let (allowed, changed) = (Mutex::default(), Condvar::new());
-        (Arc::new(Self { allowed, changed, asked: Mutex::new(asked) }), asks)
+        (Arc::new(Self { allowed, changed, notify: Mutex::new(notify) }), removals)
     }
 
     fn allow(&self, count: usize) {
@@ -35,7 +35,7 @@ impl Fault for SlowToRemove {
         // Creating a segment first unlinks its path, which does not exist. Ignore that.
         let is_segment = path.extension().is_some_and(|kind| kind == "log") && path.exists();
         if op == DiskOp::Unlink && is_segment {
-            self.asked.lock().unwrap().send(()).unwrap();
+            self.notify.lock().unwrap().send(()).unwrap();
             let allowed = self.allowed.lock().unwrap();
             *self.changed.wait_while(allowed, |allowed| *allowed == 0).unwrap() -= 1;
         }
@@ -46,44 +46,44 @@ impl Fault for SlowToRemove {
 #[test]
 fn messages_are_accepted_while_many_segments_are_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let (disk, asks) = SlowToRemove::new();
+    let (disk, removals) = SlowToRemove::new();
     let mut options = options(dir.path());
     options.fault = disk.clone();
-    let mut rig = Rig::open(options);
-    let fill = |rig: &Rig, segments: usize| {
+    let mut fixture = StoreFixture::open(options);
+    let fill = |fixture: &StoreFixture, segments: usize| {
         // Fifteen of these fill a segment.
         for _ in 0..15 * segments {
-            rig.hold(hold(NOW, &[7; 800])).unwrap();
+            fixture.hold(hold(NOW, &[7; 800])).unwrap();
         }
     };
-    fill(&rig, 30);
-    for due in rig.due(15 * 30) {
-        rig.store.complete(due);
+    fill(&fixture, 30);
+    for due in fixture.wait_due(15 * 30) {
+        fixture.store.complete(due);
     }
     // The sync of the next hold then releases all segments at once.
-    until("all completions", || {
-        rig.clock.advance(Duration::from_millis(5));
-        rig.store.pending() == 0
+    wait_until("all completions", || {
+        fixture.clock.advance(Duration::from_millis(5));
+        fixture.store.pending() == 0
     });
-    rig.hold(hold(NOW, b"")).unwrap();
-    asks.recv().unwrap();
+    fixture.hold(hold(NOW, b"")).unwrap();
+    removals.recv().unwrap();
     let finished = files(dir.path(), ".log").len();
     for _ in 0..10 {
         // One segment is removed and another is recycled.
         disk.allow(1);
-        fill(&rig, 1);
+        fill(&fixture, 1);
     }
     assert!(files(dir.path(), ".log").len() >= finished - 12, "holds waited for the removals");
     disk.allow(usize::MAX);
-    rig.close();
+    fixture.close();
     assert!(files(dir.path(), ".log").len() < 20);
 }
 
 /// Counts the segments that are newly allocated instead of recycled.
 #[derive(Default)]
-struct Made(AtomicU64);
+struct AllocationCounter(AtomicU64);
 
-impl Fault for Made {
+impl Fault for AllocationCounter {
     fn before(&self, op: DiskOp, _: &Path) -> io::Result<()> {
         self.0.fetch_add(u64::from(op == DiskOp::Allocate), Ordering::Relaxed);
         Ok(())
@@ -91,26 +91,26 @@ impl Fault for Made {
 }
 
 #[test]
-fn a_log_that_empties_as_fast_as_it_fills_needs_no_new_files() {
-    for (pause, most) in [(Duration::ZERO, 10), (Duration::from_secs(8), 3)] {
-        let made = made_for_40_segments(pause);
-        assert!(made <= most, "{made} allocations at one message per {pause:?}");
+fn steady_load_recycles_segments() {
+    for (pause, max) in [(Duration::ZERO, 10), (Duration::from_secs(8), 3)] {
+        let allocations = allocations_for_40_segments(pause);
+        assert!(allocations <= max, "{allocations} allocations at one message per {pause:?}");
     }
 }
 
-fn made_for_40_segments(pause: Duration) -> u64 {
+fn allocations_for_40_segments(pause: Duration) -> u64 {
     let dir = tempfile::tempdir().unwrap();
-    let made = Arc::new(Made::default());
+    let allocations = Arc::new(AllocationCounter::default());
     let mut options = options(dir.path());
-    options.fault = made.clone();
-    let mut rig = Rig::open(options);
+    options.fault = allocations.clone();
+    let mut fixture = StoreFixture::open(options);
     for _ in 0..15 * 40 {
-        rig.hold(hold(NOW, &[7; 800])).unwrap();
-        for due in rig.due(1) {
-            rig.store.complete(due);
+        fixture.hold(hold(NOW, &[7; 800])).unwrap();
+        for due in fixture.wait_due(1) {
+            fixture.store.complete(due);
         }
-        rig.clock.advance(pause);
+        fixture.clock.advance(pause);
     }
-    rig.close();
-    made.0.load(Ordering::Relaxed)
+    fixture.close();
+    allocations.0.load(Ordering::Relaxed)
 }

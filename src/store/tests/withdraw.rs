@@ -1,199 +1,219 @@
 //! Cancel, reschedule and withdrawal work at every stage and do not affect other messages.
 
-use super::far::{DAY, HOUR, MINUTE, ROUND, until};
-use super::keys::ready;
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::keys::retry_until_ready;
 use super::*;
 
 /// How far a message has progressed when the test acts on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Until {
+enum MessageStage {
     Accepted,
     /// Far messages have been copied to slot files.
-    Filed,
+    InSlotFile,
     Restarted,
     /// Loaded into the wheel, but not yet due.
     Near,
     Due,
 }
 
-const ALL: [Until; 5] = [Until::Accepted, Until::Filed, Until::Restarted, Until::Near, Until::Due];
+const STAGES: [MessageStage; 5] = [
+    MessageStage::Accepted,
+    MessageStage::InSlotFile,
+    MessageStage::Restarted,
+    MessageStage::Near,
+    MessageStage::Due,
+];
 
 /// Acts as a dispatcher that queues due messages without delivering them and serves withdrawals.
-pub(super) fn come(rig: &mut Rig, hands: &mut Vec<Due>) {
-    while let Ok(notice) = rig.due.try_recv() {
-        if let Notice::Withdraw(wanted) = notice {
-            let at = hands.iter().position(|due| (due.due_ms, due.lsn) == wanted.place);
-            if wanted.is_probe() {
-                wanted.report(at.is_some());
+pub(super) fn poll_notices(fixture: &mut StoreFixture, queued: &mut Vec<Due>) {
+    while let Ok(notice) = fixture.notices.try_recv() {
+        if let Notice::Withdraw(withdrawal) = notice {
+            let at = queued.iter().position(|due| (due.due_ms, due.lsn) == withdrawal.place);
+            if withdrawal.is_probe() {
+                withdrawal.reply_to_probe(at.is_some());
                 continue;
             }
-            let found = at.map(|at| Withdrawn::Here { due: hands.remove(at), maybe_sent: true });
-            wanted.answer(found.unwrap_or(Withdrawn::Gone));
+            let found = at.map(|at| Withdrawn::Here { due: queued.remove(at), maybe_sent: true });
+            withdrawal.answer(found.unwrap_or(Withdrawn::Gone));
             continue;
         }
-        hands.extend(rig.told(notice));
+        queued.extend(fixture.handle_notice(notice));
     }
 }
 
 /// Runs `operation` on another thread while serving its requests to the dispatcher.
 pub(super) fn change<T: Send + 'static>(
-    rig: &mut Rig,
-    hands: &mut Vec<Due>,
-    wish: impl FnOnce(&Store) -> Result<T, ChangeError> + Send + 'static,
+    fixture: &mut StoreFixture,
+    queued: &mut Vec<Due>,
+    operation: impl FnOnce(&Store) -> Result<T, ChangeError> + Send + 'static,
 ) -> T {
-    let store = rig.store.clone();
-    let asking = std::thread::spawn(move || wish(&store).unwrap());
-    until("the outcome", || {
-        come(rig, hands);
-        asking.is_finished()
+    let store = fixture.store.clone();
+    let thread = std::thread::spawn(move || operation(&store).unwrap());
+    wait_until("the outcome", || {
+        poll_notices(fixture, queued);
+        thread.is_finished()
     });
-    asking.join().unwrap()
+    thread.join().unwrap()
 }
 
-pub(super) fn cancel(rig: &mut Rig, hands: &mut Vec<Due>, id: TimerId) -> Changed {
-    change(rig, hands, move |store| block_on(store.cancel(id)))
+pub(super) fn cancel(fixture: &mut StoreFixture, queued: &mut Vec<Due>, id: TimerId) -> Changed {
+    change(fixture, queued, move |store| block_on(store.cancel(id)))
 }
 
 /// Holds three messages with the same due time and advances them to `stage`. Returns the id of the
 /// second, and the messages released so far.
-fn hold_three(dir: &Path, due_ms: EpochMs, when: Until) -> (Rig, TimerId, Vec<Due>) {
-    let mut rig = Rig::open(options(dir));
-    let [_, id, _] = [b"a", b"b", b"c"].map(|body| rig.hold(hold(due_ms, body)).unwrap());
-    if when >= Until::Filed {
-        rig.file_all_but(if due_ms - NOW < 5 * MINUTE { 3 } else { 0 });
+fn hold_three(
+    dir: &Path,
+    due_ms: EpochMs,
+    stage: MessageStage,
+) -> (StoreFixture, TimerId, Vec<Due>) {
+    let mut fixture = StoreFixture::open(options(dir));
+    let [_, id, _] = [b"a", b"b", b"c"].map(|body| fixture.hold(hold(due_ms, body)).unwrap());
+    if stage >= MessageStage::InSlotFile {
+        fixture.flush_to_slots(if due_ms - NOW < 5 * MINUTE { 3 } else { 0 });
     }
-    if when >= Until::Restarted {
-        rig.close();
-        rig = Rig::open(options(dir));
+    if stage >= MessageStage::Restarted {
+        fixture.close();
+        fixture = StoreFixture::open(options(dir));
     }
-    if when >= Until::Near {
-        rig.clock.set_wall(due_ms - 1_000);
-        until("the messages to be loaded", || rig.metrics.store_near.get() == 3);
+    if stage >= MessageStage::Near {
+        fixture.clock.set_wall(due_ms - 1_000);
+        wait_until("the messages to be loaded", || fixture.metrics.store_near.get() == 3);
     }
-    let mut hands = Vec::new();
-    if when >= Until::Due {
-        rig.clock.set_wall(due_ms);
-        until("the message", || {
-            come(&mut rig, &mut hands);
-            hands.len() == 3
+    let mut queued = Vec::new();
+    if stage >= MessageStage::Due {
+        fixture.clock.set_wall(due_ms);
+        wait_until("the message", || {
+            poll_notices(&mut fixture, &mut queued);
+            queued.len() == 3
         });
     }
-    (rig, id, hands)
+    (fixture, id, queued)
 }
 
 #[test]
-fn what_was_cancelled_before_a_file_had_it_cannot_be_moved_after_a_start() {
+fn early_cancel_prevents_reschedule_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
-    rig.hold(hold(NOW + DAY, b"neighbour")).unwrap();
-    rig.file_all_but(0);
-    let (id, mut hands) = (rig.hold(hold(NOW + DAY, b"cancelled")).unwrap(), Vec::new());
-    assert_eq!(cancel(&mut rig, &mut hands, id), Changed::Done { maybe_sent: false });
-    rig.close();
-    let mut rig = Rig::open(options(dir.path()));
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.hold(hold(NOW + DAY, b"neighbour")).unwrap();
+    fixture.flush_to_slots(0);
+    let (id, mut queued) = (fixture.hold(hold(NOW + DAY, b"cancelled")).unwrap(), Vec::new());
+    assert_eq!(cancel(&mut fixture, &mut queued, id), Changed::Done { maybe_sent: false });
+    fixture.close();
+    let mut fixture = StoreFixture::open(options(dir.path()));
     let moved = move |store: &Store| block_on(store.reschedule(id, NOW + HOUR));
-    assert_eq!(change(&mut rig, &mut hands, moved), Changed::TooLate);
-    rig.close();
+    assert_eq!(change(&mut fixture, &mut queued, moved), Changed::TooLate);
+    fixture.close();
 }
 
 /// Returns the nonzero pending counts per topic.
-fn counted(rig: &Rig) -> Vec<u64> {
-    let topics = rig.store.sums(|sums| sums.topics(NOW)).unwrap();
+fn topic_counts(fixture: &StoreFixture) -> Vec<u64> {
+    let topics = fixture.store.due_histogram(|sums| sums.topics(NOW)).unwrap();
     topics.iter().map(|topic| topic.pending).filter(|pending| *pending > 0).collect()
 }
 
 /// Restarts at `now_ms`, steps through the given due times and returns the released messages.
-fn come_after_a_start(dir: &Path, now_ms: EpochMs, due_ms: &[EpochMs]) -> Vec<(TimerId, EpochMs)> {
-    let mut rig = Rig::start(options(dir), ManualClock::new(now_ms));
-    let mut came = Vec::new();
-    let pending = rig.recovery.pending as usize;
+fn released_after_restart(
+    dir: &Path,
+    now_ms: EpochMs,
+    due_ms: &[EpochMs],
+) -> Vec<(TimerId, EpochMs)> {
+    let mut fixture = StoreFixture::start(options(dir), ManualClock::new(now_ms));
+    let mut released = Vec::new();
+    let pending = fixture.recovery.pending as usize;
     for due_ms in due_ms {
-        rig.clock.set_wall(*due_ms);
+        fixture.clock.set_wall(*due_ms);
         let mut dues = Vec::new();
-        until("the due messages", || {
-            come(&mut rig, &mut dues);
-            rig.store.next_due().is_none_or(|next| next > *due_ms) && !dues.is_empty()
+        wait_until("the due messages", || {
+            poll_notices(&mut fixture, &mut dues);
+            fixture.store.next_due().is_none_or(|next| next > *due_ms) && !dues.is_empty()
         });
-        let read = rig.read(dues).into_iter();
-        came.extend(read.map(|(_, held)| held.map(|held| (held.id, held.hold.due_ms)).unwrap()));
+        let read = fixture.read(dues).into_iter();
+        released
+            .extend(read.map(|(_, held)| held.map(|held| (held.id, held.hold.due_ms)).unwrap()));
     }
-    assert_eq!(came.len(), pending);
-    rig.close();
-    came
+    assert_eq!(released.len(), pending);
+    fixture.close();
+    released
 }
 
 #[test]
-fn a_cancelled_message_never_comes_and_its_neighbours_do() {
+fn cancel_removes_only_the_target_message() {
     for delay in [MINUTE, 12 * MINUTE, 30 * HOUR, 20 * DAY] {
-        for when in ALL {
-            let what = format!("{delay} {when:?}");
+        for stage in STAGES {
+            let what = format!("{delay} {stage:?}");
             let dir = tempfile::tempdir().unwrap();
             let due_ms = NOW + delay;
-            let (mut rig, id, mut hands) = hold_three(dir.path(), due_ms, when);
-            let done = Changed::Done { maybe_sent: when == Until::Due };
-            ready(|| block_on(rig.store.count()));
-            assert_eq!(cancel(&mut rig, &mut hands, id), done, "{what}");
-            assert_eq!((rig.store.pending(), counted(&rig)), (2, vec![2]), "{what}");
-            assert_eq!(cancel(&mut rig, &mut hands, id), Changed::TooLate, "{what}");
-            rig.close();
-            let came = come_after_a_start(dir.path(), due_ms - 1, &[due_ms]);
-            assert!(came.len() == 2 && came.iter().all(|(other, _)| *other != id), "{what}");
+            let (mut fixture, id, mut queued) = hold_three(dir.path(), due_ms, stage);
+            let done = Changed::Done { maybe_sent: stage == MessageStage::Due };
+            retry_until_ready(|| block_on(fixture.store.init_due_histogram()));
+            assert_eq!(cancel(&mut fixture, &mut queued, id), done, "{what}");
+            assert_eq!((fixture.store.pending(), topic_counts(&fixture)), (2, vec![2]), "{what}");
+            assert_eq!(cancel(&mut fixture, &mut queued, id), Changed::TooLate, "{what}");
+            fixture.close();
+            let released = released_after_restart(dir.path(), due_ms - 1, &[due_ms]);
+            assert!(
+                released.len() == 2 && released.iter().all(|(other, _)| *other != id),
+                "{what}"
+            );
         }
     }
 }
 
 #[test]
-fn a_probe_tells_pending_from_completed_and_changes_nothing() {
-    for (delay, when) in
-        [MINUTE, 30 * HOUR, 20 * DAY].into_iter().flat_map(|it| ALL.map(|when| (it, when)))
+fn probe_reports_pending_state_and_changes_nothing() {
+    for (delay, stage) in
+        [MINUTE, 30 * HOUR, 20 * DAY].into_iter().flat_map(|it| STAGES.map(|stage| (it, stage)))
     {
         let dir = tempfile::tempdir().unwrap();
-        let (mut rig, id, mut hands) = hold_three(dir.path(), NOW + delay, when);
-        let found = ready(|| block_on(rig.store.find(id))).unwrap();
-        let is_pending = |rig: &mut Rig, hands: &mut Vec<Due>| {
+        let (mut fixture, id, mut queued) = hold_three(dir.path(), NOW + delay, stage);
+        let found = retry_until_ready(|| block_on(fixture.store.find(id))).unwrap();
+        let is_pending = |fixture: &mut StoreFixture, queued: &mut Vec<Due>| {
             let found = found.clone();
-            change(rig, hands, move |store| Ok(block_on(store.is_pending(&found))?))
+            change(fixture, queued, move |store| Ok(block_on(store.is_pending(&found))?))
         };
-        assert!(is_pending(&mut rig, &mut hands), "{delay} {when:?}");
+        assert!(is_pending(&mut fixture, &mut queued), "{delay} {stage:?}");
         assert!(
-            matches!(cancel(&mut rig, &mut hands, id), Changed::Done { .. }),
-            "{delay} {when:?}"
+            matches!(cancel(&mut fixture, &mut queued, id), Changed::Done { .. }),
+            "{delay} {stage:?}"
         );
-        assert!(!is_pending(&mut rig, &mut hands), "{delay} {when:?}");
-        let now_ms = rig.clock.wall_ms();
-        rig.close();
-        let mut rig = Rig::start(options(dir.path()), ManualClock::new(now_ms));
-        assert!(!is_pending(&mut rig, &mut Vec::new()), "after a restart: {delay} {when:?}");
-        rig.close();
+        assert!(!is_pending(&mut fixture, &mut queued), "{delay} {stage:?}");
+        let now_ms = fixture.clock.wall_ms();
+        fixture.close();
+        let mut fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+        assert!(!is_pending(&mut fixture, &mut Vec::new()), "after a restart: {delay} {stage:?}");
+        fixture.close();
     }
 }
 
 #[test]
 fn a_message_stays_withdrawn_past_its_due_time_until_it_is_put_back() {
-    for (delay, when) in
-        [MINUTE, 30 * HOUR, 20 * DAY].into_iter().flat_map(|it| ALL.map(|when| (it, when)))
+    for (delay, stage) in
+        [MINUTE, 30 * HOUR, 20 * DAY].into_iter().flat_map(|it| STAGES.map(|stage| (it, stage)))
     {
         let dir = tempfile::tempdir().unwrap();
-        let (mut rig, id, mut hands) = hold_three(dir.path(), NOW + delay, when);
-        let held = ready(|| block_on(rig.store.whole(id))).unwrap();
-        let take = move |store: &Store| Ok(block_on(store.take_out(Lsn(id.0), held, false))?);
-        let taken = change(&mut rig, &mut hands, take).unwrap();
-        rig.clock.set_wall(NOW + delay + HOUR);
-        until("the other two messages", || {
-            come(&mut rig, &mut hands);
-            hands.len() >= 2
+        let (mut fixture, id, mut queued) = hold_three(dir.path(), NOW + delay, stage);
+        let held = retry_until_ready(|| block_on(fixture.store.find_with_body(id))).unwrap();
+        let take =
+            move |store: &Store| Ok(block_on(store.withdraw_for_transfer(Lsn(id.0), held, false))?);
+        let taken = change(&mut fixture, &mut queued, take).unwrap();
+        fixture.clock.set_wall(NOW + delay + HOUR);
+        wait_until("the other two messages", || {
+            poll_notices(&mut fixture, &mut queued);
+            queued.len() >= 2
         });
-        assert!(hands.iter().all(|due| due.lsn.0 != id.0), "{delay} {when:?}");
-        let listed = ready(|| block_on(rig.store.list(&Filter::default(), None, 9)));
-        assert_eq!(listed.len(), 3, "recovery lists it: {delay} {when:?}");
+        assert!(queued.iter().all(|due| due.lsn.0 != id.0), "{delay} {stage:?}");
+        let listed =
+            retry_until_ready(|| block_on(fixture.store.list(&Filter::default(), None, 9)));
+        assert_eq!(listed.len(), 3, "recovery lists it: {delay} {stage:?}");
         taken.put_back();
-        until("the message", || {
-            come(&mut rig, &mut hands);
-            hands.len() == 3
+        wait_until("the message", || {
+            poll_notices(&mut fixture, &mut queued);
+            queued.len() == 3
         });
-        let back = rig.read(hands).pop().unwrap().1.unwrap();
-        assert_eq!((back.id, back.hold.is_maybe_sent()), (id, when == Until::Due));
-        rig.close();
+        let back = fixture.read(queued).pop().unwrap().1.unwrap();
+        assert_eq!((back.id, back.hold.is_maybe_sent()), (id, stage == MessageStage::Due));
+        fixture.close();
     }
 }
 
@@ -201,75 +221,82 @@ fn a_message_stays_withdrawn_past_its_due_time_until_it_is_put_back() {
 fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
     let (dir, original) = (tempfile::tempdir().unwrap(), TimerId(1 << 60));
     let options = Options { history: Duration::from_secs(86_400), ..options(dir.path()) };
-    let (mut rig, mut imported) = (Rig::open(options), hold(NOW + DAY, b"x"));
+    let (mut fixture, mut imported) = (StoreFixture::open(options), hold(NOW + DAY, b"x"));
     imported.set_original_id(Some(original));
-    let id = rig.hold(imported).unwrap();
+    let id = fixture.hold(imported).unwrap();
     for _ in 0..2 {
-        let found = ready(|| block_on(rig.store.find_named(Some(original), None, b"-", 9)));
+        let found = retry_until_ready(|| {
+            block_on(fixture.store.find_by_id_or_key(Some(original), None, b"-", 9))
+        });
         assert_eq!((found[0].held.id, found[0].held.public_id()), (id, original));
-        rig.file_all_but(0);
+        fixture.flush_to_slots(0);
     }
-    let keys = &rig.store.shared.finder.keys;
-    assert_eq!(ready(|| keys.places(original.0, None, 9))[0].lsn.0, id.0);
-    cancel(&mut rig, &mut Vec::new(), id);
-    let history = block_on(rig.store.lives(WantedEnds::default().or_id(original), 9)).unwrap();
+    let keys = &fixture.store.shared.finder.key_index;
+    assert_eq!(retry_until_ready(|| keys.locate(original.0, None, 9))[0].lsn.0, id.0);
+    cancel(&mut fixture, &mut Vec::new(), id);
+    let history =
+        block_on(fixture.store.query_history(HistoryQuery::default().or_id(original), 9)).unwrap();
     assert_eq!(history[0].public_id(), original);
-    rig.close();
+    fixture.close();
 }
 
 /// A withdrawal has no lasting effect if the process stops before the completion is written.
 #[test]
-fn a_message_that_was_taken_back_and_has_not_ended_is_there_after_a_start() {
+fn withdrawn_message_is_pending_again_after_a_restart() {
     for delay in [30 * HOUR, 20 * DAY] {
         let dir = tempfile::tempdir().unwrap();
         let due_ms = NOW + delay;
-        let (rig, id, _) = hold_three(dir.path(), due_ms, Until::Filed);
-        let (told, found) = std::sync::mpsc::channel();
-        let wanted = Withdrawal::new((due_ms, Lsn(id.0)), move |found| told.send(found).unwrap());
-        rig.store.shared.queue.withdraw(wanted);
+        let (fixture, id, _) = hold_three(dir.path(), due_ms, MessageStage::InSlotFile);
+        let (sender, found) = std::sync::mpsc::channel();
+        let withdrawal =
+            Withdrawal::new((due_ms, Lsn(id.0)), move |found| sender.send(found).unwrap());
+        fixture.store.shared.queue.withdraw(withdrawal);
         assert!(matches!(found.recv().unwrap(), Withdrawn::Here { maybe_sent: false, .. }));
-        let checkpoints = rig.metrics.store_checkpoints.get();
-        rig.hold(hold(due_ms, b"d")).unwrap();
-        rig.clock.advance(ROUND);
-        until("a checkpoint", || rig.metrics.store_checkpoints.get() > checkpoints);
-        rig.close();
-        let came = come_after_a_start(dir.path(), due_ms - 1, &[due_ms]);
-        assert!(came.len() == 4 && came.iter().any(|(other, _)| *other == id), "{came:?}");
+        let checkpoints = fixture.metrics.store_checkpoints.get();
+        fixture.hold(hold(due_ms, b"d")).unwrap();
+        fixture.clock.advance(ROUND_INTERVAL);
+        wait_until("a checkpoint", || fixture.metrics.store_checkpoints.get() > checkpoints);
+        fixture.close();
+        let released = released_after_restart(dir.path(), due_ms - 1, &[due_ms]);
+        assert!(
+            released.len() == 4 && released.iter().any(|(other, _)| *other == id),
+            "{released:?}"
+        );
     }
 }
 
 #[test]
-fn a_rescheduled_message_keeps_its_id_and_comes_once_at_its_new_time() {
+fn reschedule_keeps_the_id_and_releases_once() {
     let delays = [MINUTE, 12 * MINUTE, 30 * HOUR, 20 * DAY];
     for (delay, other) in delays.iter().flat_map(|a| delays.map(|b| (*a, b + 500))) {
-        for when in ALL {
-            let what = format!("{delay} {other} {when:?}");
+        for stage in STAGES {
+            let what = format!("{delay} {other} {stage:?}");
             let dir = tempfile::tempdir().unwrap();
             let due_ms = NOW + delay;
-            let (mut rig, id, mut hands) = hold_three(dir.path(), due_ms, when);
-            let anew = rig.clock.wall_ms() + other;
-            let done = Changed::Done { maybe_sent: when == Until::Due };
-            ready(|| block_on(rig.store.count()));
-            for due_ms in [anew + DAY, anew] {
+            let (mut fixture, id, mut queued) = hold_three(dir.path(), due_ms, stage);
+            let new_due_ms = fixture.clock.wall_ms() + other;
+            let done = Changed::Done { maybe_sent: stage == MessageStage::Due };
+            retry_until_ready(|| block_on(fixture.store.init_due_histogram()));
+            for due_ms in [new_due_ms + DAY, new_due_ms] {
                 let outcome =
-                    change(&mut rig, &mut hands, move |s| block_on(s.reschedule(id, due_ms)));
+                    change(&mut fixture, &mut queued, move |s| block_on(s.reschedule(id, due_ms)));
                 assert!(matches!(outcome, Changed::Done { .. }), "{what} {outcome:?}");
-                assert!(due_ms == anew || outcome == done, "{what} {outcome:?}");
+                assert!(due_ms == new_due_ms || outcome == done, "{what} {outcome:?}");
             }
-            assert_eq!((rig.store.pending(), counted(&rig)), (3, vec![3]), "{what}");
+            assert_eq!((fixture.store.pending(), topic_counts(&fixture)), (3, vec![3]), "{what}");
             assert_eq!(
-                block_on(rig.store.find(id)).unwrap().unwrap().held.hold.due_ms,
-                anew,
+                block_on(fixture.store.find(id)).unwrap().unwrap().held.hold.due_ms,
+                new_due_ms,
                 "{what}"
             );
-            let mut times = [due_ms, anew];
+            let mut times = [due_ms, new_due_ms];
             times.sort_unstable();
-            let now_ms = rig.clock.wall_ms();
-            rig.close();
-            let mut came = come_after_a_start(dir.path(), now_ms, &times);
-            assert_eq!(came.len(), 3, "{what}");
-            came.retain(|(other, _)| *other == id);
-            assert_eq!(came, [(id, anew)], "{what}");
+            let now_ms = fixture.clock.wall_ms();
+            fixture.close();
+            let mut released = released_after_restart(dir.path(), now_ms, &times);
+            assert_eq!(released.len(), 3, "{what}");
+            released.retain(|(other, _)| *other == id);
+            assert_eq!(released, [(id, new_due_ms)], "{what}");
         }
     }
 }
@@ -278,48 +305,48 @@ fn a_rescheduled_message_keeps_its_id_and_comes_once_at_its_new_time() {
 #[test]
 fn a_race_with_delivery_has_one_winner() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
+    let mut fixture = StoreFixture::open(options(dir.path()));
     let mut delivered = 0;
     for i in 0..200 {
-        let due_ms = rig.clock.wall_ms() + 10;
-        let id = rig.hold(hold(due_ms, b"x")).unwrap();
-        let store = rig.store.clone();
+        let due_ms = fixture.clock.wall_ms() + 10;
+        let id = fixture.hold(hold(due_ms, b"x")).unwrap();
+        let store = fixture.store.clone();
         let cancelling = std::thread::spawn(move || block_on(store.cancel(id)).unwrap());
         if i % 2 == 0 {
             std::thread::yield_now();
         }
-        rig.clock.advance(Duration::from_millis(10));
-        let mut hands = Vec::new();
-        let mut came = false;
-        until("the outcome", || {
-            come(&mut rig, &mut hands);
+        fixture.clock.advance(Duration::from_millis(10));
+        let mut queued = Vec::new();
+        let mut released = false;
+        wait_until("the outcome", || {
+            poll_notices(&mut fixture, &mut queued);
             // Deliver released messages immediately.
-            came |= !hands.is_empty();
-            hands.drain(..).for_each(|due| rig.store.complete(due));
+            released |= !queued.is_empty();
+            queued.drain(..).for_each(|due| fixture.store.complete(due));
             cancelling.is_finished()
         });
         let too_late = cancelling.join().unwrap() == Changed::TooLate;
         delivered += usize::from(too_late);
-        until("the message", || {
-            come(&mut rig, &mut hands);
-            hands.drain(..).for_each(|due| {
-                came = true;
-                rig.store.complete(due);
+        wait_until("the message", || {
+            poll_notices(&mut fixture, &mut queued);
+            queued.drain(..).for_each(|due| {
+                released = true;
+                fixture.store.complete(due);
             });
-            rig.clock.advance(Duration::from_millis(5));
-            rig.store.pending() == 0
+            fixture.clock.advance(Duration::from_millis(5));
+            fixture.store.pending() == 0
         });
-        assert_eq!(came, too_late);
+        assert_eq!(released, too_late);
     }
     println!("{delivered} of 200 were delivered");
-    rig.close();
+    fixture.close();
 }
 
 /// Covers messages in memory and in slot files. Other keys and topics are unaffected.
 #[test]
-fn a_key_stands_for_all_its_messages_in_a_topic() {
+fn cancel_by_key_cancels_all_matches_in_the_topic() {
     let dir = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(options(dir.path()));
+    let mut fixture = StoreFixture::open(options(dir.path()));
     let with = |keys: &'static str, topic: &'static str, delay: i64| {
         let mut hold = hold(NOW + delay, b"x");
         hold.keys = Bytes::from_static(keys.as_bytes());
@@ -333,23 +360,23 @@ fn a_key_stands_for_all_its_messages_in_a_topic() {
         with("paid-12", "T", MINUTE),
     ]
     .into_iter()
-    .map(|hold| rig.hold(hold).unwrap())
+    .map(|hold| fixture.hold(hold).unwrap())
     .collect();
-    rig.file_all_but(2);
-    let cancel = |rig: &mut Rig, key: &'static [u8]| {
-        let store = rig.store.clone();
+    fixture.flush_to_slots(2);
+    let cancel = |fixture: &mut StoreFixture, key: &'static [u8]| {
+        let store = fixture.store.clone();
         let cancelling =
             std::thread::spawn(move || block_on(store.cancel_key(Some(b"T"), key, 10)).unwrap());
-        until("the outcome", || {
-            come(rig, &mut Vec::new());
+        wait_until("the outcome", || {
+            poll_notices(fixture, &mut Vec::new());
             cancelling.is_finished()
         });
         cancelling.join().unwrap()
     };
     let done = Changed::Done { maybe_sent: false };
-    assert_eq!(cancel(&mut rig, b"paid-1"), [(ids[0], done), (ids[1], done)]);
-    assert_eq!(cancel(&mut rig, b"paid-1"), []);
-    assert_eq!(rig.store.pending(), 2);
-    assert_eq!(block_on(rig.store.cancel(TimerId(1 << 40))).unwrap(), Changed::Unknown);
-    rig.close();
+    assert_eq!(cancel(&mut fixture, b"paid-1"), [(ids[0], done), (ids[1], done)]);
+    assert_eq!(cancel(&mut fixture, b"paid-1"), []);
+    assert_eq!(fixture.store.pending(), 2);
+    assert_eq!(block_on(fixture.store.cancel(TimerId(1 << 40))).unwrap(), Changed::Unknown);
+    fixture.close();
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 
-use super::far::{DAY, MINUTE, ROUND, until};
+use super::far::{DAY, MINUTE, ROUND_INTERVAL, wait_until};
 use super::*;
 use crate::disk::DiskOp;
 
@@ -14,9 +14,9 @@ const COUNT: usize = 15_000;
 
 /// Sums the bytes written, by directory and file type.
 #[derive(Default)]
-struct Scales(Mutex<BTreeMap<String, u64>>);
+struct WriteCounter(Mutex<BTreeMap<String, u64>>);
 
-impl Fault for Scales {
+impl Fault for WriteCounter {
     fn before(&self, _: DiskOp, _: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -30,57 +30,57 @@ impl Fault for Scales {
 }
 
 /// Completes the released messages and returns their number.
-fn take(rig: &mut Rig) -> usize {
-    let dues = rig.has_come();
+fn complete_due(fixture: &mut StoreFixture) -> usize {
+    let dues = fixture.poll_due();
     let count = dues.len();
     for due in dues {
         let id = TimerId(due.lsn.0);
-        rig.store.delivered(&Identity::of(&Held { id, hold: hold(0, b"") }));
-        rig.store.complete(due);
+        fixture.store.delivered(&Identity::of(&Held { id, hold: hold(0, b"") }));
+        fixture.store.complete(due);
     }
     count
 }
 
 /// Returns the ratio of bytes written to record bytes, for 1 KiB messages due after `delay`.
-fn multiple(delay: i64) -> f64 {
+fn write_amplification(delay: i64) -> f64 {
     let dir = tempfile::tempdir().unwrap();
-    let scales = Arc::new(Scales::default());
+    let counter = Arc::new(WriteCounter::default());
     let mut options = Options::new(dir.path().to_path_buf(), Flush::Async, 128 << 20);
     // 1/16 of the default size, so that several segments are sealed and indexed.
     options.segment_bytes = 4 << 20;
     options.history = Duration::from_hours(72);
-    options.fault = scales.clone();
-    let mut rig = Rig::open(options);
-    let (mut records, mut ended) = (0, 0);
+    options.fault = counter.clone();
+    let mut fixture = StoreFixture::open(options);
+    let (mut records, mut completed) = (0, 0);
     for _ in 0..COUNT {
         // One message per millisecond, each in its own commit.
-        rig.clock.advance(Duration::from_millis(1));
-        let hold = hold(rig.clock.wall_ms() + delay, &[7; 1_024]);
+        fixture.clock.advance(Duration::from_millis(1));
+        let hold = hold(fixture.clock.wall_ms() + delay, &[7; 1_024]);
         records += record::hold_len(&hold).unwrap();
-        rig.hold(hold).unwrap();
-        ended += take(&mut rig);
+        fixture.hold(hold).unwrap();
+        completed += complete_due(&mut fixture);
     }
-    let last = rig.clock.wall_ms() + delay;
+    let last = fixture.clock.wall_ms() + delay;
     if delay > 8 * DAY {
-        rig.file_all_but(0);
+        fixture.flush_to_slots(0);
         // First the day file is split, then the hour file is sealed.
         for before in [8 * DAY, 5 * MINUTE] {
-            let checkpoints = rig.metrics.store_checkpoints.get();
-            rig.clock.set_wall(NOW + delay - before);
-            until("a round", || rig.metrics.store_checkpoints.get() > checkpoints);
+            let checkpoints = fixture.metrics.store_checkpoints.get();
+            fixture.clock.set_wall(NOW + delay - before);
+            wait_until("a round", || fixture.metrics.store_checkpoints.get() > checkpoints);
         }
     }
-    rig.clock.set_wall(last);
-    until("all messages", || {
-        ended += take(&mut rig);
-        ended == COUNT
+    fixture.clock.set_wall(last);
+    wait_until("all messages", || {
+        completed += complete_due(&mut fixture);
+        completed == COUNT
     });
-    until("an empty store", || {
-        rig.clock.advance(ROUND);
-        rig.store.pending() == 0 && rig.metrics.store_slot_files.get() == 0
+    wait_until("an empty store", || {
+        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.store.pending() == 0 && fixture.metrics.store_slot_files.get() == 0
     });
-    rig.close();
-    let written = scales.0.lock().unwrap();
+    fixture.close();
+    let written = counter.0.lock().unwrap();
     let share = |bytes: u64| bytes as f64 / records as f64;
     for (kind, bytes) in &*written {
         println!("{kind}: {:.3}", share(*bytes));
@@ -91,9 +91,9 @@ fn multiple(delay: i64) -> f64 {
 }
 
 #[test]
-fn a_short_message_is_written_once_and_one_of_a_year_three_times() {
+fn near_messages_are_written_once_and_day_level_three_times() {
     // 300 ms with these segments corresponds to 5 s with the default size.
-    let (short, long) = (multiple(300), multiple(365 * DAY));
+    let (short, long) = (write_amplification(300), write_amplification(365 * DAY));
     assert!((1.0..1.15).contains(&short), "{short}");
     assert!((3.0..3.3).contains(&long), "{long}");
 }

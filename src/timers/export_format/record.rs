@@ -28,11 +28,11 @@ const MAX_ERROR_BYTES: usize = 300;
 
 /// One line of a file.
 #[derive(Debug)]
-pub(crate) enum Entry {
+pub(crate) enum ExportEntry {
     /// A message of an export file, which must end with a trailer.
-    Export(Record),
+    Export(ExportRecord),
     /// A message of a bulk-cancel backup, which has no trailer.
-    Backup(Record),
+    Backup(ExportRecord),
     Trailer {
         messages: usize,
         complete: bool,
@@ -41,17 +41,17 @@ pub(crate) enum Entry {
 
 /// A message, with any edits to its topic, queue and properties applied to the request.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct ExportRecord {
     pub(crate) send: Command,
     /// Takes precedence over the delay properties of the request. `None` means no delay.
     pub(crate) due_ms: Option<EpochMs>,
     /// Absent from old backups.
-    pub(super) source: Option<Source>,
+    pub(super) source: Option<RecordSource>,
 }
 
 /// What the proxy that held a message knew about it, besides the request.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct RecordSource {
     pub(super) id: String,
     pub(super) accepted_ms: EpochMs,
     pub(super) broker: String,
@@ -61,7 +61,7 @@ pub(super) struct Source {
     pub(super) seal: Option<String>,
 }
 
-impl Entry {
+impl ExportEntry {
     /// Errors name the field; the caller adds the line number.
     pub(crate) fn parse(text: &[u8], now_ms: EpochMs) -> Result<Self, String> {
         Line::parse(text).and_then(|line| Self::from_line(line, now_ms)).map_err(|mut err| {
@@ -83,11 +83,15 @@ impl Entry {
             return Ok(Self::Trailer { messages, complete: required(complete, "complete")? });
         }
         let is_export = line.id.is_some() && line.queue.is_none() && line.properties.is_none();
-        Record::from_line(line, now_ms).map(if is_export { Self::Export } else { Self::Backup })
+        ExportRecord::from_line(line, now_ms).map(if is_export {
+            Self::Export
+        } else {
+            Self::Backup
+        })
     }
 }
 
-impl Record {
+impl ExportRecord {
     /// A message with a producer's default header and no delay.
     pub(crate) fn new(topic: &str, body: Bytes, now_ms: EpochMs) -> Self {
         let ext = [
@@ -141,7 +145,7 @@ impl Record {
     }
 
     fn with_source(line: Line<'_>, due_ms: EpochMs, body: Bytes) -> Result<Self, String> {
-        let source = Source {
+        let source = RecordSource {
             id: required(line.id, "id")?,
             accepted_ms: required(line.accepted_ms, "acceptedMs")?,
             broker: required(line.broker, "broker")?,

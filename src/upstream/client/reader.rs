@@ -7,47 +7,47 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
-use super::shared_state::Link;
-use super::writer::Outgoing;
+use super::shared_state::ConnectionState;
+use super::writer::OutgoingFrame;
 use crate::remoting::code::response::REQUEST_CODE_NOT_SUPPORTED;
 use crate::remoting::command::Command;
 use crate::remoting::frame::{Frame, Prefix};
 use crate::remoting::header::{FLAG_ONEWAY, FLAG_RESPONSE, Header};
 
 /// Minimum free buffer space for a read.
-const READ: usize = 64 * 1024;
+const MIN_READ_BYTES: usize = 64 * 1024;
 
 /// Reads until the connection closes, and records the reason.
 pub(super) async fn run(
     socket: impl AsyncRead + Unpin,
-    outgoing: mpsc::WeakSender<Outgoing>,
-    link: Arc<Link>,
+    outgoing: mpsc::WeakSender<OutgoingFrame>,
+    state: Arc<ConnectionState>,
 ) {
     let why = tokio::select! {
         biased;
-        () = link.ended.cancelled() => return,
-        why = read(socket, &outgoing, &link) => why,
+        () = state.closed.cancelled() => return,
+        why = read(socket, &outgoing, &state) => why,
     };
-    link.end(&why);
+    state.close(&why);
 }
 
 async fn read(
     mut socket: impl AsyncRead + Unpin,
-    outgoing: &mpsc::WeakSender<Outgoing>,
-    link: &Link,
+    outgoing: &mpsc::WeakSender<OutgoingFrame>,
+    state: &ConnectionState,
 ) -> String {
     let mut buffer = BytesMut::new();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     loop {
         reserve(&mut buffer);
         match socket.read_buf(&mut buffer).await {
             Ok(0) if buffer.is_empty() => return "the peer disconnected".to_owned(),
             Ok(0) => return "the peer disconnected in the middle of a frame".to_owned(),
-            Ok(_) => link.heard(),
-            Err(err) => return described(&err),
+            Ok(_) => state.mark_received(),
+            Err(err) => return describe_error(&err),
         }
-        let read = take_frames(&mut buffer, &mut answers, outgoing);
-        link.deliver(&mut answers);
+        let read = take_frames(&mut buffer, &mut responses, outgoing);
+        state.deliver(&mut responses);
         if let Err(why) = read {
             return why;
         }
@@ -56,30 +56,30 @@ async fn read(
 
 /// Reserves space for the rest of a partial frame, so that a large one is not copied repeatedly.
 fn reserve(buffer: &mut BytesMut) {
-    let begun = Prefix::parse(buffer).ok().flatten();
-    let missing = begun.map_or(0, |prefix| prefix.frame_len().saturating_sub(buffer.len()));
-    buffer.reserve(missing.max(READ));
+    let partial = Prefix::parse(buffer).ok().flatten();
+    let missing = partial.map_or(0, |prefix| prefix.frame_len().saturating_sub(buffer.len()));
+    buffer.reserve(missing.max(MIN_READ_BYTES));
 }
 
 fn take_frames(
     buffer: &mut BytesMut,
-    answers: &mut Vec<(Frame, Header)>,
-    outgoing: &mpsc::WeakSender<Outgoing>,
+    responses: &mut Vec<(Frame, Header)>,
+    outgoing: &mpsc::WeakSender<OutgoingFrame>,
 ) -> Result<(), String> {
     while let Some(frame) = Frame::take(buffer).map_err(|err| err.to_string())? {
         let header = Header::decode_shared(frame.serialize(), &frame.shared_header())
             .map_err(|err| err.to_string())?;
         if header.flag & FLAG_RESPONSE != 0 {
-            answers.push((frame, header));
+            responses.push((frame, header));
         } else {
-            refuse(&frame, header, outgoing);
+            reject_request(&frame, header, outgoing);
         }
     }
     Ok(())
 }
 
 /// Rejects a request from the broker. This connection has no client group, so it serves none.
-fn refuse(frame: &Frame, header: Header, outgoing: &mpsc::WeakSender<Outgoing>) {
+fn reject_request(frame: &Frame, header: Header, outgoing: &mpsc::WeakSender<OutgoingFrame>) {
     tracing::debug!(code = header.code, "unexpected request on an upstream connection");
     let oneway = header.flag & FLAG_ONEWAY != 0;
     let Some(outgoing) = outgoing.upgrade().filter(|_| !oneway) else {
@@ -89,10 +89,10 @@ fn refuse(frame: &Frame, header: Header, outgoing: &mpsc::WeakSender<Outgoing>) 
     let remark = "requests are not supported on this connection";
     let bytes = request.reply(REQUEST_CODE_NOT_SUPPORTED, Some(remark)).encode();
     // If the queue is full, drop the reply in favor of the proxy's own requests.
-    drop(outgoing.try_send(Outgoing { bytes, opaque: None }));
+    drop(outgoing.try_send(OutgoingFrame { bytes, opaque: None }));
 }
 
-fn described(err: &io::Error) -> String {
+fn describe_error(err: &io::Error) -> String {
     match err.kind() {
         io::ErrorKind::ConnectionReset => "reset by peer".to_owned(),
         _ => err.to_string(),

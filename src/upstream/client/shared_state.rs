@@ -18,21 +18,21 @@ use crate::upstream::UpstreamError;
 
 /// How long a retired connection may be silent. A replaced master that still responds gets to
 /// finish its requests, which avoids duplicates; a frozen one has been silent for longer already.
-const RETIRED_SILENCE: Duration = Duration::from_secs(1);
+const RETIRED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct ConnectionState {
     address: String,
-    table: Mutex<Requests>,
+    table: Mutex<PendingRequests>,
     /// Counts responses that no caller waits for.
-    strays: Counter,
+    unmatched: Counter,
     /// Triggered when the connection closes.
-    pub(super) ended: CancellationToken,
+    pub(super) closed: CancellationToken,
 }
 
 /// A response as decoded by the reader.
 #[derive(Debug)]
-pub(super) struct Received {
+pub(super) struct ReceivedResponse {
     pub(super) frame: Frame,
     pub(super) header: Header,
     pub(super) written: Instant,
@@ -40,57 +40,58 @@ pub(super) struct Received {
 
 /// Locked briefly, and never across an await.
 #[derive(Debug)]
-struct Requests {
-    waiting: HashMap<i32, Outstanding>,
-    next: i32,
-    heard: Instant,
+struct PendingRequests {
+    waiting: HashMap<i32, PendingRequest>,
+    next_opaque: i32,
+    last_received: Instant,
     /// The version code from the peer's latest response.
-    release: Option<i32>,
-    end: Option<String>,
+    version: Option<i32>,
+    close_reason: Option<String>,
 }
 
 #[derive(Debug)]
-struct Outstanding {
-    answer: oneshot::Sender<Result<Received, UpstreamError>>,
+struct PendingRequest {
+    reply: oneshot::Sender<Result<ReceivedResponse, UpstreamError>>,
     written: Option<Instant>,
 }
 
 // === impl ConnectionState ===
 
-impl Link {
-    pub(super) fn new(address: &str, strays: Counter) -> Self {
+impl ConnectionState {
+    pub(super) fn new(address: &str, unmatched: Counter) -> Self {
         Self {
             address: address.to_owned(),
-            table: Mutex::new(Requests {
+            table: Mutex::new(PendingRequests {
                 waiting: HashMap::new(),
-                next: 0,
-                heard: Instant::now(),
-                release: None,
-                end: None,
+                next_opaque: 0,
+                last_received: Instant::now(),
+                version: None,
+                close_reason: None,
             }),
-            strays,
-            ended: CancellationToken::new(),
+            unmatched,
+            closed: CancellationToken::new(),
         }
     }
 
     /// Allocates an opaque and a channel for its response.
     pub(super) fn register(
         &self,
-    ) -> Result<(i32, oneshot::Receiver<Result<Received, UpstreamError>>), UpstreamError> {
+    ) -> Result<(i32, oneshot::Receiver<Result<ReceivedResponse, UpstreamError>>), UpstreamError>
+    {
         let (sender, receiver) = oneshot::channel();
         let mut table = self.lock();
-        if let Some(why) = &table.end {
+        if let Some(why) = &table.close_reason {
             return Err(self.error(why));
         }
-        let opaque = table.fresh();
-        let waiting = Outstanding { answer: sender, written: None };
+        let opaque = table.allocate_opaque();
+        let waiting = PendingRequest { reply: sender, written: None };
         table.waiting.insert(opaque, waiting);
         Ok((opaque, receiver))
     }
 
     /// Allocates an opaque for a oneway request.
     pub(super) fn unused_opaque(&self) -> i32 {
-        self.lock().fresh()
+        self.lock().allocate_opaque()
     }
 
     /// Removes a request whose caller has stopped waiting.
@@ -99,7 +100,7 @@ impl Link {
     }
 
     /// Keeps the items that have no opaque or whose caller is still waiting.
-    pub(super) fn retain_wanted<T>(
+    pub(super) fn retain_pending<T>(
         &self,
         items: &mut Vec<T>,
         opaque_of: impl Fn(&T) -> Option<i32>,
@@ -109,7 +110,7 @@ impl Link {
     }
 
     /// Records that these requests were written to the socket.
-    pub(super) fn written(&self, opaques: impl Iterator<Item = i32>) {
+    pub(super) fn mark_written(&self, opaques: impl Iterator<Item = i32>) {
         let now = Instant::now();
         let mut table = self.lock();
         for opaque in opaques {
@@ -120,81 +121,83 @@ impl Link {
         }
     }
 
-    pub(super) fn heard(&self) {
-        self.lock().heard = Instant::now();
+    pub(super) fn mark_received(&self) {
+        self.lock().last_received = Instant::now();
     }
 
     /// Passes responses to their callers, and counts those without one.
-    pub(super) fn deliver(&self, answers: &mut Vec<(Frame, Header)>) {
+    pub(super) fn deliver(&self, responses: &mut Vec<(Frame, Header)>) {
         let now = Instant::now();
-        let mut deliveries = Vec::with_capacity(answers.len());
+        let mut deliveries = Vec::with_capacity(responses.len());
         let mut table = self.lock();
-        for (frame, header) in answers.drain(..) {
-            table.release = Some(header.version);
+        for (frame, header) in responses.drain(..) {
+            table.version = Some(header.version);
             let Some(waiting) = table.waiting.remove(&header.opaque) else {
-                self.strays.inc();
+                self.unmatched.inc();
                 continue;
             };
             let written = waiting.written.unwrap_or(now);
-            let received = Received { frame, header, written };
-            deliveries.push((waiting.answer, received));
+            let received = ReceivedResponse { frame, header, written };
+            deliveries.push((waiting.reply, received));
         }
         drop(table);
-        for (answer, received) in deliveries {
-            if answer.send(Ok(received)).is_err() {
+        for (reply, received) in deliveries {
+            if reply.send(Ok(received)).is_err() {
                 // The caller stopped waiting after the lock was released.
-                self.strays.inc();
+                self.unmatched.inc();
             }
         }
     }
 
     /// Closes the connection and fails all pending requests. Only the first reason is kept.
-    pub(super) fn end(&self, why: &str) {
+    pub(super) fn close(&self, why: &str) {
         let mut table = self.lock();
-        if table.end.is_some() {
+        if table.close_reason.is_some() {
             return;
         }
-        table.end = Some(why.to_owned());
+        table.close_reason = Some(why.to_owned());
         let waiting = std::mem::take(&mut table.waiting);
         drop(table);
-        self.ended.cancel();
+        self.closed.cancel();
         for waiting in waiting.into_values() {
             // The caller may have stopped waiting.
-            drop(waiting.answer.send(Err(self.error(why))));
+            drop(waiting.reply.send(Err(self.error(why))));
         }
     }
 
     /// Closes the connection once nothing has been received for [`RETIRED_IDLE_TIMEOUT`].
-    pub(super) async fn end_when_silent(self: Arc<Self>) {
-        while self.last_heard().elapsed() < RETIRED_SILENCE {
-            if timeout_at(self.last_heard() + RETIRED_SILENCE, self.ended.cancelled()).await.is_ok()
+    pub(super) async fn close_when_idle(self: Arc<Self>) {
+        while self.last_received().elapsed() < RETIRED_IDLE_TIMEOUT {
+            if timeout_at(self.last_received() + RETIRED_IDLE_TIMEOUT, self.closed.cancelled())
+                .await
+                .is_ok()
             {
                 return;
             }
         }
-        self.end("the broker was replaced and does not respond");
+        self.close("the broker was replaced and does not respond");
     }
 
     /// Builds a timeout error. If `silence` requires it, closes a connection that has received
     /// nothing since `silent_since`.
-    pub(super) fn timed_out(
+    pub(super) fn on_timeout(
         &self,
-        quiet_since: Instant,
-        within: Duration,
+        silent_since: Instant,
+        timeout: Duration,
         silence: Silence,
     ) -> UpstreamError {
-        if silence == Silence::Ends && self.last_heard() <= quiet_since {
-            self.end(&format!("nothing received for {within:?}"));
+        if silence == Silence::Ends && self.last_received() <= silent_since {
+            self.close(&format!("nothing received for {timeout:?}"));
         }
-        UpstreamError::Timeout { address: self.address.clone(), after: within }
+        UpstreamError::Timeout { address: self.address.clone(), after: timeout }
     }
 
-    pub(super) fn last_heard(&self) -> Instant {
-        self.lock().heard
+    pub(super) fn last_received(&self) -> Instant {
+        self.lock().last_received
     }
 
-    pub(super) fn release(&self) -> Option<i32> {
-        self.lock().release
+    pub(super) fn version(&self) -> Option<i32> {
+        self.lock().version
     }
 
     pub(super) fn pending(&self) -> usize {
@@ -202,13 +205,13 @@ impl Link {
     }
 
     /// Number of pending requests that were started before this one.
-    pub(super) fn before(&self, opaque: i32) -> usize {
+    pub(super) fn pending_before(&self, opaque: i32) -> usize {
         self.lock().waiting.keys().filter(|other| opaque.wrapping_sub(**other) > 0).count()
     }
 
     pub(super) fn closed_error(&self) -> UpstreamError {
         let table = self.lock();
-        let why = table.end.as_deref().unwrap_or("no longer used");
+        let why = table.close_reason.as_deref().unwrap_or("no longer used");
         self.error(why)
     }
 
@@ -216,18 +219,18 @@ impl Link {
         UpstreamError::Closed { address: self.address.clone(), why: why.to_owned() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Requests> {
+    fn lock(&self) -> MutexGuard<'_, PendingRequests> {
         self.table.lock()
     }
 }
 
 // === impl PendingRequests ===
 
-impl Requests {
-    fn fresh(&mut self) -> i32 {
+impl PendingRequests {
+    fn allocate_opaque(&mut self) -> i32 {
         loop {
-            let opaque = self.next;
-            self.next = self.next.wrapping_add(1);
+            let opaque = self.next_opaque;
+            self.next_opaque = self.next_opaque.wrapping_add(1);
             if !self.waiting.contains_key(&opaque) {
                 return opaque;
             }

@@ -9,21 +9,21 @@ use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Kept {
-    brokers: Vec<KeptBroker>,
+pub(super) struct BrokerTableFile {
+    brokers: Vec<SavedBroker>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct KeptBroker {
+struct SavedBroker {
     cluster: String,
     name: String,
     id: i64,
     address: String,
 }
 
-impl Kept {
-    pub(super) fn of(table: &Addresses) -> Self {
-        let brokers = table.iter().map(|(broker, address)| KeptBroker {
+impl BrokerTableFile {
+    pub(super) fn from_table(table: &Addresses) -> Self {
+        let brokers = table.iter().map(|(broker, address)| SavedBroker {
             cluster: broker.cluster.clone(),
             name: broker.name.clone(),
             id: broker.id,
@@ -33,11 +33,13 @@ impl Kept {
     }
 }
 
-pub(super) fn read_kept(file: &Path) -> Addresses {
+pub(super) fn load_table(file: &Path) -> Addresses {
     let brokers =
-        json_file::read::<Kept>(file).unwrap_or_default().brokers.into_iter().map(|kept| {
-            let (cluster, name, id) = (kept.cluster, kept.name, kept.id);
-            (BrokerId { cluster, name, id }, kept.address)
-        });
+        json_file::read::<BrokerTableFile>(file).unwrap_or_default().brokers.into_iter().map(
+            |saved| {
+                let (cluster, name, id) = (saved.cluster, saved.name, saved.id);
+                (BrokerId { cluster, name, id }, saved.address)
+            },
+        );
     brokers.collect()
 }

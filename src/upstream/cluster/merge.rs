@@ -16,13 +16,13 @@ use crate::remoting::route::BrokerId;
 
 /// The latest response of each name server, by its index.
 #[derive(Default)]
-pub(super) struct Views {
-    servers: BTreeMap<usize, View>,
+pub(super) struct NameServerViews {
+    servers: BTreeMap<usize, NameServerView>,
     /// The name server that clients' routes come from.
     current: usize,
 }
 
-struct View {
+struct NameServerView {
     requested: Instant,
     brokers: BTreeMap<BrokerId, Registration>,
 }
@@ -33,7 +33,7 @@ struct Registration {
     appeared: Option<Instant>,
 }
 
-impl Views {
+impl NameServerViews {
     /// Notes which name server is in use, and forgets those that have been silent for `max_age`.
     pub(super) fn set_current(&mut self, server: usize, now: Instant, max_age: Duration) {
         self.current = server;
@@ -53,7 +53,7 @@ impl Views {
             });
             (broker, Registration { address, appeared })
         });
-        let view = View { requested, brokers: brokers.collect() };
+        let view = NameServerView { requested, brokers: brokers.collect() };
         self.servers.insert(server, view);
     }
 
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_silent_name_server_takes_precedence_only_for_a_limited_time() {
-        let (mut views, start) = (Views::default(), Instant::now());
+        let (mut views, start) = (NameServerViews::default(), Instant::now());
         views.record(0, start, table(BEFORE));
         views.record(0, start + S, table(AFTER));
         for (seconds, expected) in [(40, AFTER), (41, BEFORE)] {
@@ -122,8 +122,8 @@ mod tests {
     }
 
     #[test]
-    fn an_overtaken_response_is_ignored() {
-        let (mut views, start) = (Views::default(), Instant::now());
+    fn out_of_order_response_is_ignored() {
+        let (mut views, start) = (NameServerViews::default(), Instant::now());
         views.record(0, start + S, table(AFTER));
         views.record(0, start, table(BEFORE));
         assert_eq!(views.merge(&table(AFTER)), table(AFTER));
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_standby_neither_wins_a_tie_nor_introduces_an_address() {
-        let (mut views, start) = (Views::default(), Instant::now());
+        let (mut views, start) = (NameServerViews::default(), Instant::now());
         views.record(0, start, table(AFTER));
         views.record(1, start, table(BEFORE));
         assert_eq!(views.merge(&table(AFTER)), table(AFTER));

@@ -10,19 +10,19 @@ use crate::upstream::nameservers::NameServers;
 
 /// The requests in flight: at most one per name server.
 #[derive(Default)]
-pub(super) struct Standbys {
+pub(super) struct StandbyPoller {
     busy: HashSet<usize>,
-    requests: JoinSet<Polled>,
+    requests: JoinSet<StandbyResponse>,
 }
 
 /// The outcome of one request.
-pub(super) struct Polled {
+pub(super) struct StandbyResponse {
     pub(super) server: usize,
     pub(super) requested: Instant,
     pub(super) brokers: Option<Addresses>,
 }
 
-impl Standbys {
+impl StandbyPoller {
     /// Requests the broker list from every name server but `current`.
     pub(super) fn poll(&mut self, nameservers: &NameServers, current: usize) {
         for server in 0..nameservers.addresses().count() {
@@ -34,13 +34,13 @@ impl Standbys {
                 let requested = Instant::now();
                 let response = nameservers.read_from(server, cluster_request()).await;
                 let brokers = response.ok().and_then(|response| parse_brokers(response).ok());
-                Polled { server, requested, brokers }
+                StandbyResponse { server, requested, brokers }
             });
         }
     }
 
     /// The next outcome, or `None` if no request is in flight. Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Polled> {
+    pub(super) async fn next(&mut self) -> Option<StandbyResponse> {
         let polled = self.requests.join_next().await?.ok()?;
         self.busy.remove(&polled.server);
         Some(polled)

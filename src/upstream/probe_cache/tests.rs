@@ -2,163 +2,178 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 
-const FRESH: Duration = Duration::from_secs(30);
+const TEST_TTL: Duration = Duration::from_secs(30);
 
 /// Forwards every probe to the test.
-struct ToTest(mpsc::UnboundedSender<(Bytes, oneshot::Sender<Option<Verdict>>)>);
+struct FakeProber(mpsc::UnboundedSender<(Bytes, oneshot::Sender<Option<ProbeVerdict>>)>);
 
-impl Ask for ToTest {
-    type Example = Bytes;
+impl Prober for FakeProber {
+    type Sample = Bytes;
 
-    const FRESH: Duration = FRESH;
+    const CACHE_TTL: Duration = TEST_TTL;
 
-    async fn ask(&self, topic: &Bytes, _: &Bytes) -> Option<Verdict> {
-        let (answer, answered) = oneshot::channel();
-        self.0.send((topic.clone(), answer)).unwrap();
-        answered.await.unwrap()
+    async fn probe(&self, topic: &Bytes, _: &Bytes) -> Option<ProbeVerdict> {
+        let (reply, response) = oneshot::channel();
+        self.0.send((topic.clone(), reply)).unwrap();
+        response.await.unwrap()
     }
 }
 
-struct Rig {
-    topics: Arc<Asked<ToTest>>,
-    questions: mpsc::UnboundedReceiver<(Bytes, oneshot::Sender<Option<Verdict>>)>,
-    outcomes: mpsc::UnboundedSender<(u32, Verdict)>,
-    told: mpsc::UnboundedReceiver<(u32, Verdict)>,
+struct Harness {
+    topics: Arc<ProbeCache<FakeProber>>,
+    probes: mpsc::UnboundedReceiver<(Bytes, oneshot::Sender<Option<ProbeVerdict>>)>,
+    outcomes: mpsc::UnboundedSender<(u32, ProbeVerdict)>,
+    verdicts: mpsc::UnboundedReceiver<(u32, ProbeVerdict)>,
 }
 
-impl Rig {
+impl Harness {
     fn new() -> Self {
-        let (to_test, questions) = mpsc::unbounded_channel();
-        let (outcomes, told) = mpsc::unbounded_channel();
-        Self { topics: Arc::new(Asked::asking(ToTest(to_test))), questions, outcomes, told }
+        let (probes_tx, probes) = mpsc::unbounded_channel();
+        let (outcomes, verdicts) = mpsc::unbounded_channel();
+        Self {
+            topics: Arc::new(ProbeCache::with_prober(FakeProber(probes_tx))),
+            probes,
+            outcomes,
+            verdicts,
+        }
     }
 
     /// Submits a numbered message.
-    fn message(&self, topic: &'static str, number: u32) {
+    fn submit(&self, topic: &'static str, number: u32) {
         let outcomes = self.outcomes.clone();
-        let then = move |verdict| drop(outcomes.send((number, verdict)));
-        self.topics.ask(&topic.into(), &Bytes::new(), Box::new(then));
+        let callback = move |verdict| drop(outcomes.send((number, verdict)));
+        self.topics.check(&topic.into(), &Bytes::new(), Box::new(callback));
     }
 
     /// Asserts that the next probe is for this topic, and returns its reply channel.
-    async fn asked(&mut self, topic: &'static str) -> oneshot::Sender<Option<Verdict>> {
-        let (about, answer) = self.questions.recv().await.unwrap();
-        assert_eq!(about, topic);
-        answer
+    async fn expect_probe(&mut self, topic: &'static str) -> oneshot::Sender<Option<ProbeVerdict>> {
+        let (key, reply) = self.probes.recv().await.unwrap();
+        assert_eq!(key, topic);
+        reply
     }
 
     /// Takes the verdicts received so far, in order.
-    fn told(&mut self) -> Vec<(u32, Verdict)> {
-        std::iter::from_fn(|| self.told.try_recv().ok()).collect()
+    fn take_verdicts(&mut self) -> Vec<(u32, ProbeVerdict)> {
+        std::iter::from_fn(|| self.verdicts.try_recv().ok()).collect()
     }
 
-    fn has(&self, topic: &'static str) -> bool {
-        self.topics.has(&topic.into())
+    fn is_cached(&self, topic: &'static str) -> bool {
+        self.topics.is_cached(&topic.into())
     }
 }
 
-fn refused() -> Verdict {
-    Verdict::Refused { code: 17, remark: "not exist".to_owned() }
+fn rejected() -> ProbeVerdict {
+    ProbeVerdict::Rejected { code: 17, remark: "not exist".to_owned() }
 }
 
-async fn settled() {
+async fn run_pending_tasks() {
     // With time paused, all runnable tasks run before the sleep ends.
     sleep(Duration::from_millis(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_wait_in_order_for_one_answer_and_those_after_it_for_none() {
-    let mut rig = Rig::new();
-    (0..100).for_each(|number| rig.message("new", number));
-    rig.message("other", 100);
-    let (answer, other) = (rig.asked("new").await, rig.asked("other").await);
-    assert_eq!((rig.told(), rig.has("new")), (vec![], false));
-    answer.send(Some(Verdict::Fine)).unwrap();
-    settled().await;
-    let all: Vec<_> = (0..100).map(|number| (number, Verdict::Fine)).collect();
-    assert_eq!((rig.told(), rig.has("new"), rig.has("other")), (all, true, false));
-    other.send(Some(Verdict::Fine)).unwrap();
-    settled().await;
-    assert_eq!((rig.told(), rig.has("other")), (vec![(100, Verdict::Fine)], true));
-    assert!(rig.questions.try_recv().is_err());
+async fn waiters_share_one_probe_and_resume_in_order() {
+    let mut harness = Harness::new();
+    (0..100).for_each(|number| harness.submit("new", number));
+    harness.submit("other", 100);
+    let (reply, other) = (harness.expect_probe("new").await, harness.expect_probe("other").await);
+    assert_eq!((harness.take_verdicts(), harness.is_cached("new")), (vec![], false));
+    reply.send(Some(ProbeVerdict::Accepted)).unwrap();
+    run_pending_tasks().await;
+    let all: Vec<_> = (0..100).map(|number| (number, ProbeVerdict::Accepted)).collect();
+    assert_eq!(
+        (harness.take_verdicts(), harness.is_cached("new"), harness.is_cached("other")),
+        (all, true, false)
+    );
+    other.send(Some(ProbeVerdict::Accepted)).unwrap();
+    run_pending_tasks().await;
+    assert_eq!(
+        (harness.take_verdicts(), harness.is_cached("other")),
+        (vec![(100, ProbeVerdict::Accepted)], true)
+    );
+    assert!(harness.probes.try_recv().is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_known_is_asked_again_after_a_while_and_nobody_waits_for_that() {
-    let mut rig = Rig::new();
-    rig.message("T", 0);
-    rig.asked("T").await.send(Some(Verdict::Fine)).unwrap();
-    settled().await;
-    sleep(FRESH - Duration::from_millis(10)).await;
-    assert!(rig.has("T"));
+async fn expired_entry_is_refreshed_in_the_background() {
+    let mut harness = Harness::new();
+    harness.submit("T", 0);
+    harness.expect_probe("T").await.send(Some(ProbeVerdict::Accepted)).unwrap();
+    run_pending_tasks().await;
+    sleep(TEST_TTL - Duration::from_millis(10)).await;
+    assert!(harness.is_cached("T"));
     sleep(Duration::from_millis(20)).await;
-    assert!(!rig.has("T"));
-    rig.message("T", 1);
-    rig.message("T", 2);
-    assert_eq!(rig.told().len(), 3);
+    assert!(!harness.is_cached("T"));
+    harness.submit("T", 1);
+    harness.submit("T", 2);
+    assert_eq!(harness.take_verdicts().len(), 3);
     // The topic was deleted, and the broker does not recreate it.
-    rig.asked("T").await.send(Some(refused())).unwrap();
-    settled().await;
-    assert!(!rig.has("T"));
-    rig.message("T", 3);
-    assert_eq!(rig.told(), []);
-    rig.asked("T").await.send(Some(Verdict::Fine)).unwrap();
-    settled().await;
-    assert_eq!(rig.told(), [(3, Verdict::Fine)]);
+    harness.expect_probe("T").await.send(Some(rejected())).unwrap();
+    run_pending_tasks().await;
+    assert!(!harness.is_cached("T"));
+    harness.submit("T", 3);
+    assert_eq!(harness.take_verdicts(), []);
+    harness.expect_probe("T").await.send(Some(ProbeVerdict::Accepted)).unwrap();
+    run_pending_tasks().await;
+    assert_eq!(harness.take_verdicts(), [(3, ProbeVerdict::Accepted)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_is_for_those_who_waited_for_it_and_no_other() {
-    let mut rig = Rig::new();
+async fn rejection_is_not_cached() {
+    let mut harness = Harness::new();
     for number in [0, 2] {
-        rig.message("T", number);
-        rig.message("T", number + 1);
-        rig.asked("T").await.send(Some(refused())).unwrap();
-        settled().await;
-        assert_eq!(rig.told(), [(number, refused()), (number + 1, refused())]);
+        harness.submit("T", number);
+        harness.submit("T", number + 1);
+        harness.expect_probe("T").await.send(Some(rejected())).unwrap();
+        run_pending_tasks().await;
+        assert_eq!(harness.take_verdicts(), [(number, rejected()), (number + 1, rejected())]);
     }
-    assert!(rig.topics.known.is_empty());
+    assert!(harness.topics.entries.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_answer_messages_pass_and_the_question_is_repeated() {
-    let mut rig = Rig::new();
-    let begun = Instant::now();
-    rig.message("silent", 0);
-    rig.message("busy", 1);
-    let _never = rig.asked("silent").await;
-    rig.asked("busy").await.send(None).unwrap();
-    settled().await;
-    assert_eq!(rig.told(), [(1, Verdict::Fine)]);
-    assert!(rig.has("busy"));
-    assert_eq!(rig.told.recv().await, Some((0, Verdict::Fine)));
-    assert_eq!(begun.elapsed(), PATIENCE);
+async fn inconclusive_probe_accepts_messages_and_retries() {
+    let mut harness = Harness::new();
+    let started = Instant::now();
+    harness.submit("silent", 0);
+    harness.submit("busy", 1);
+    let _never = harness.expect_probe("silent").await;
+    harness.expect_probe("busy").await.send(None).unwrap();
+    run_pending_tasks().await;
+    assert_eq!(harness.take_verdicts(), [(1, ProbeVerdict::Accepted)]);
+    assert!(harness.is_cached("busy"));
+    assert_eq!(harness.verdicts.recv().await, Some((0, ProbeVerdict::Accepted)));
+    assert_eq!(started.elapsed(), FIRST_PROBE_TIMEOUT);
     for _ in 0..2 {
-        let (_, answer) = rig.questions.recv().await.unwrap();
-        answer.send(Some(Verdict::Fine)).unwrap();
+        let (_, reply) = harness.probes.recv().await.unwrap();
+        reply.send(Some(ProbeVerdict::Accepted)).unwrap();
     }
-    assert!(begun.elapsed() < 2 * PATIENCE + Duration::from_millis(250));
+    assert!(started.elapsed() < 2 * FIRST_PROBE_TIMEOUT + Duration::from_millis(250));
 }
 
 #[tokio::test(start_paused = true)]
-async fn questions_and_memory_are_bounded() {
-    let mut rig = Rig::new();
-    let ask = |number: usize| {
-        let told = rig.outcomes.clone();
-        let then = move |verdict| drop(told.send((0, verdict)));
-        rig.topics.ask(&number.to_string().into(), &Bytes::new(), Box::new(then));
+async fn probes_and_memory_are_bounded() {
+    let mut harness = Harness::new();
+    let submit = |number: usize| {
+        let verdicts = harness.outcomes.clone();
+        let callback = move |verdict| drop(verdicts.send((0, verdict)));
+        harness.topics.check(&number.to_string().into(), &Bytes::new(), Box::new(callback));
     };
-    (0..2 * AT_ONCE).for_each(ask);
-    assert_eq!(std::iter::from_fn(|| rig.told.try_recv().ok()).count(), AT_ONCE, "not probed");
-    settled().await;
-    let mut answers: Vec<_> = std::iter::from_fn(|| rig.questions.try_recv().ok()).collect();
-    assert_eq!(answers.len(), AT_ONCE);
-    for number in 0..REMEMBERED {
-        answers.drain(..).for_each(|(_, answer)| answer.send(Some(Verdict::Fine)).unwrap());
-        settled().await;
-        ask(number + 2 * AT_ONCE);
-        settled().await;
-        answers.extend(std::iter::from_fn(|| rig.questions.try_recv().ok()));
+    (0..2 * MAX_CONCURRENT_PROBES).for_each(submit);
+    assert_eq!(
+        std::iter::from_fn(|| harness.verdicts.try_recv().ok()).count(),
+        MAX_CONCURRENT_PROBES,
+        "not probed"
+    );
+    run_pending_tasks().await;
+    let mut replies: Vec<_> = std::iter::from_fn(|| harness.probes.try_recv().ok()).collect();
+    assert_eq!(replies.len(), MAX_CONCURRENT_PROBES);
+    for number in 0..MAX_CACHED_KEYS {
+        replies.drain(..).for_each(|(_, reply)| reply.send(Some(ProbeVerdict::Accepted)).unwrap());
+        run_pending_tasks().await;
+        submit(number + 2 * MAX_CONCURRENT_PROBES);
+        run_pending_tasks().await;
+        replies.extend(std::iter::from_fn(|| harness.probes.try_recv().ok()));
     }
-    assert!(rig.topics.known.len() <= REMEMBERED, "{}", rig.topics.known.len());
+    assert!(harness.topics.entries.len() <= MAX_CACHED_KEYS, "{}", harness.topics.entries.len());
 }

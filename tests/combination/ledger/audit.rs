@@ -89,7 +89,7 @@ impl Ledger {
         }
         let same_request = first.request == second.request;
         if is_stored_on_ack(first) {
-            let comparable = second.message == Message::Plain && !self.deliveries_refused;
+            let comparable = second.message == Message::Plain && !self.deliveries_rejected;
             return a < b && (!same_request || comparable);
         }
         let ([due], [other_due]) = (&first.due[..], &second.due[..]) else { return false };
@@ -100,7 +100,7 @@ impl Ledger {
             && second.held_ms.is_some()
             && (due.end() < other_due.start() || (same_due && a < b))
             && stored.stored_ms < due.start() + REORDER_AFTER_MS
-            && !self.deliveries_refused
+            && !self.deliveries_rejected
     }
 
     fn check_intact(&self, entry: &Entry, record: &Record, report: &mut Report) {
@@ -220,7 +220,7 @@ fn check_side_effects(entry: &Entry, evidence: &Evidence, report: &mut Report) {
                 && evidence.commit_log.iter().any(|record| record.key() == key),
         ),
         (
-            // A valid request that fails for a passing reason may create its topic, as at a broker.
+            // A valid request that fails for a transient reason may create its topic, as at a broker.
             "its topic was created",
             (entry.unauthorized || entry.code == Some(ILLEGAL))
                 && evidence.created_topics.contains(&entry.sent.topic),

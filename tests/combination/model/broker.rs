@@ -19,7 +19,7 @@ const LEVEL_SECONDS: [i64; 18] =
 const CHECK_INTERVAL_MS: i64 = 400;
 /// Committing a half message that has lost its real topic yields another half message. The broker
 /// gives up on it after this many check-backs. For all others the scenario decides when it does.
-const FUTILE_CHECKS: i64 = 3;
+const MAX_FUTILE_CHECKS: i64 = 3;
 /// All records take the same space, so a replacement broker reuses every offset.
 const RECORD_SIZE: usize = 4096;
 const TRANSACTION_BITS: i32 = 12;
@@ -131,7 +131,7 @@ impl Broker {
         record.log_offset = (self.log.len() * RECORD_SIZE) as i64;
         record.stored_ms = now_ms();
         let given_up = record.get("REAL_TOPIC") == HALF_TOPIC
-            && record.number("TRANSACTION_CHECK_TIMES") >= Some(FUTILE_CHECKS);
+            && record.number("TRANSACTION_CHECK_TIMES") >= Some(MAX_FUTILE_CHECKS);
         if record.topic == HALF_TOPIC && !given_up {
             self.open.push(record.clone());
         }

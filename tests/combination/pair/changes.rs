@@ -80,9 +80,9 @@ impl Pair {
         let entry = &mut self.ledger.entries[id];
         match outcome {
             "never" => entry.cancelled = true,
-            "delivered" => entry.excuse = None,
+            "delivered" => entry.may_be_missing = None,
             "unknown" => {}
-            _ => entry.excuse = Some("a cancel may have applied"),
+            _ => entry.may_be_missing = Some("a cancel may have applied"),
         }
     }
 
@@ -95,7 +95,7 @@ impl Pair {
             let outcome = this.change(at, "PATCH", &this.path(by, id), &body);
             let (entry, latest) = (&mut this.ledger.entries[id], now_ms() + delay_ms + 1);
             match &*outcome {
-                "never" => entry.cancelled |= entry.excuse.is_some(),
+                "never" => entry.cancelled |= entry.may_be_missing.is_some(),
                 "unknown" | "delivered" => {}
                 "moved" => {
                     (entry.due, entry.rescheduled) = (vec![earliest..=latest], true);
@@ -124,11 +124,11 @@ impl Pair {
     ) -> Vec<String> {
         self.nodes[at].start();
         let before: Vec<_> = ids.iter().map(|&id| self.ledger.entries[id].clone()).collect();
-        let in_reach: Vec<_> = ids.iter().map(|&id| self.is_in_reach(at, id)).collect();
+        let must_be_found: Vec<_> = ids.iter().map(|&id| self.must_find(at, id)).collect();
         let mut outcomes = Vec::new();
         self.wait_for(&format!("{what} of {ids:?} at {at} to be decided"), |this| {
             outcomes = attempt(this);
-            let is_open = |index: usize| in_reach[index] && outcomes[index] == "undecided";
+            let is_open = |index: usize| must_be_found[index] && outcomes[index] == "undecided";
             !this.is_healthy() || !(0..ids.len()).any(is_open)
         });
         for (index, outcome) in outcomes.iter().enumerate() {
@@ -136,7 +136,7 @@ impl Pair {
             let was_pending = before[index].is_pending(now) && now + 1 < entry.earliest_due();
             let is_allowed = outcome == success
                 || outcome == "undecided"
-                || (outcome == "unknown" && !in_reach[index]);
+                || (outcome == "unknown" && !must_be_found[index]);
             if was_pending && !is_allowed {
                 let details =
                     format!("{what} of {entry} at {at}: pending, but reported as {outcome}");
@@ -151,7 +151,7 @@ impl Pair {
     }
 
     /// Whether a request at this proxy has to find the message.
-    fn is_in_reach(&self, at: Side, id: MessageId) -> bool {
+    fn must_find(&self, at: Side, id: MessageId) -> bool {
         self.peers != Peers::None
             || (self.is_healthy() && self.nodes[at].in_doubt() == Some(0) && self.owns(at, id))
     }

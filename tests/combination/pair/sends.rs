@@ -70,7 +70,7 @@ impl Pair {
                 request: first,
                 code,
                 responded_ms: now,
-                excuse: (code == Some(UNCONFIRMED)).then_some("code 10"),
+                may_be_missing: (code == Some(UNCONFIRMED)).then_some("code 10"),
                 ..Entry::default()
             };
             let mut receipt = Receipt::default();

@@ -34,7 +34,7 @@ impl Pair {
             fault.is_none() || operator.is_finished() || this.nodes[to].relay.has_intercepted()
         });
         match fault.zip(self.nodes[to].relay.stop_intercepting()) {
-            Some(((fault, _), exchange)) => self.disturb(to, fault, exchange, meanwhile),
+            Some(((fault, _), exchange)) => self.inject_fault(to, fault, exchange, meanwhile),
             None => meanwhile(self),
         }
         let pages = operator.join().unwrap();
@@ -52,7 +52,7 @@ impl Pair {
         pages.last().unwrap().status
     }
 
-    fn disturb(
+    fn inject_fault(
         &mut self,
         to: Side,
         fault: Fault,

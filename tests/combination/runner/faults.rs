@@ -20,7 +20,7 @@ impl<'a> Runner<'a> {
         self.model().inject(codes, fault);
         self.faults.push(fault);
         self.ledger.responses_lost |= drops_traffic(fault);
-        self.ledger.deliveries_refused |= codes.iter().any(|one| request::ALL_SENDS.contains(one))
+        self.ledger.deliveries_rejected |= codes.iter().any(|one| request::ALL_SENDS.contains(one))
             && matches!(fault, Fault::Reject(response::ERROR) | Fault::Disconnect);
     }
 
@@ -48,7 +48,7 @@ impl<'a> Runner<'a> {
     pub(super) fn change_secret(&mut self, account: Account) {
         self.conditions.changed_secrets.push(account);
         self.model().set_changed_secrets(&self.conditions.changed_secrets);
-        self.ledger.deliveries_refused = true;
+        self.ledger.deliveries_rejected = true;
         self.ledger.account_rejected |= account == Account::Proxy;
         self.report.count("faults: secret changed");
     }

@@ -48,7 +48,7 @@ impl Runner<'_> {
                 responded_ms: now,
                 ..Entry::default()
             };
-            self.enter(entry, elapsed_ms);
+            self.add_to_ledger(entry, elapsed_ms);
         }
         for target in targets {
             if is_lone_cancel {
@@ -79,7 +79,7 @@ impl Runner<'_> {
     }
 
     /// Adds an entry to the ledger, with its due time.
-    fn enter(&mut self, mut entry: Entry, elapsed_ms: i64) {
+    fn add_to_ledger(&mut self, mut entry: Entry, elapsed_ms: i64) {
         if let Some((property, delay_ms)) = entry.message.delay() {
             if !entry.relayed {
                 let due = entry.sent.born_ms + delay_ms;
@@ -89,7 +89,7 @@ impl Runner<'_> {
                 && (entry.kind == Kind::Half || delay_ms >= HOUR)
             {
                 // Brokers lose such half messages, and the test cannot wait for an hour.
-                entry.excuse = Some("left to the broker's timer");
+                entry.may_be_missing = Some("left to the broker's timer");
             }
         }
         if entry.code == Some(OK) && entry.kind != Kind::Half {

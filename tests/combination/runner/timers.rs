@@ -97,7 +97,7 @@ impl Runner<'_> {
             self.report.count("cancelled: by a client");
         } else if is_valid && (code.is_none() || was_busy || !was_pending) {
             // "Too late" also stops the retries of a delivery that the broker never confirmed.
-            entry.excuse = CANCEL_UNDECIDED;
+            entry.may_be_missing = CANCEL_UNDECIDED;
         }
         if is_valid && !was_pending { Expected::Either } else { access }
     }
@@ -109,7 +109,7 @@ impl Runner<'_> {
             entry.cancelled = true;
             self.report.count("cancelled: in a batch");
         } else {
-            entry.excuse = CANCEL_UNDECIDED;
+            entry.may_be_missing = CANCEL_UNDECIDED;
         }
     }
 
@@ -122,7 +122,7 @@ impl Runner<'_> {
                     this.report.count("cancelled: by an operator");
                 }
                 "delivered" | "unknown" => {}
-                _ => this.ledger.entries[id].excuse = CANCEL_UNDECIDED,
+                _ => this.ledger.entries[id].may_be_missing = CANCEL_UNDECIDED,
             }
             outcome != "undecided" || !this.is_healthy()
         });
@@ -156,7 +156,7 @@ impl Runner<'_> {
             && entry.may_be_sender_signed(self.scenario.changes_proxy_secret())
             && entry.sent.number(Property::DeliverMs.name()) > Some(entry.earliest_due())
         {
-            (entry.excuse, entry.held_ms) = (Some("left to the broker's timer"), None);
+            (entry.may_be_missing, entry.held_ms) = (Some("left to the broker's timer"), None);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::wire::response::{BUSY, OK};
 use crate::wire::{ONE_WAY, Packet, offset_of};
 
 impl Runner<'_> {
-    /// From now on the producer answers check-backs with this decision.
+    /// From now on the producer responds to check-backs with this decision.
     pub(super) fn decide(&mut self, id: MessageId, decision: Decision) {
         let entry = &mut self.ledger.entries[id];
         (entry.transaction.decision, entry.transaction.decided_ms) = (Some(decision), now_ms());

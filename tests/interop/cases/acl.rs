@@ -3,10 +3,10 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::child_guard::{await_start, now_ms};
+use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{Cluster, from_env};
 use crate::driver::{Client, Consumer, Driver, Producer, Send, Sent};
-use crate::harness::{self, Due, GRACE, assert_held, assert_relayed, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, assert_relayed, find};
 use crate::proxy::ProxyProcess;
 
 const ACCOUNTS: &str = "
@@ -24,33 +24,33 @@ accounts:
     secretKey: 9b2d4e8c7a615f30
     defaultTopicPerm: PUB
 ";
-const SIGNS: Client = Client {
+const VALID_CLIENT: Client = Client {
     version: "4.9.7",
     flags: &["-Ddriver.accessKey=shop-orders", "-Ddriver.secretKey=6f1c0a0e5d7b4f0f"],
 };
 /// Version 5.3.3 supports recall.
-const SIGNS_5_3_3: Client = Client { version: "5.3.3", flags: SIGNS.flags };
-const ANOTHER_5_3_3: Client = Client {
+const VALID_CLIENT_5_3_3: Client = Client { version: "5.3.3", flags: VALID_CLIENT.flags };
+const OTHER_ACCOUNT_5_3_3: Client = Client {
     version: "5.3.3",
     flags: &["-Ddriver.accessKey=other-shop", "-Ddriver.secretKey=0f1e2d3c4b5a6978"],
 };
-const SIGNS_WRONGLY: Client = Client {
+const WRONG_SECRET_CLIENT: Client = Client {
     version: "4.9.7",
     flags: &["-Ddriver.accessKey=shop-orders", "-Ddriver.secretKey=0000000000000000"],
 };
 
-fn assert_refused(sent: &Sent, code: i32, words: &str) {
+fn assert_rejected(sent: &Sent, code: i32, remark: &str) {
     let text = sent.text.as_deref().unwrap_or_default();
-    assert!(!sent.ok && sent.code == Some(code) && text.contains(words), "{sent:?}");
+    assert!(!sent.ok && sent.code == Some(code) && text.contains(remark), "{sent:?}");
 }
 
 #[test]
-fn what_would_be_refused_at_its_time_is_refused_at_once() {
+fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     // Take the lock: the machine can run only one extra cluster at a time.
-    let _turn = harness::take();
-    let cluster = Cluster::checking("4.9.7", ACCOUNTS);
+    let _guard = harness::lock();
+    let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
-    let java = Driver::start(&cluster.scratch(), SIGNS);
+    let java = Driver::start(&cluster.scratch(), VALID_CLIENT);
     let producer = Producer::start(&java, &proxy.namesrv);
     // The first message makes the broker create the topic.
     let plain = producer.must_send(&Send::new("Signed", "plain"));
@@ -59,76 +59,76 @@ fn what_would_be_refused_at_its_time_is_refused_at_once() {
 
     let due_ms = now_ms() + 2_000;
     for kind in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"] {
-        let send = Send::new("Signed", kind).asking(kind, &due_ms.to_string());
+        let send = Send::new("Signed", kind).with_delay(kind, &due_ms.to_string());
         assert_held(&producer.must_send(&send), &proxy);
     }
-    let relative = Send::new("Signed", "relative").asking("TIMER_DELAY_MS", "2000");
+    let relative = Send::new("Signed", "relative").with_delay("TIMER_DELAY_MS", "2000");
     assert_held(&producer.must_send(&relative), &proxy);
-    let level = Send::new("Signed", "level").asking("setDelayTimeLevel", "1");
-    assert_refused(&producer.send(&level), 13, "invalidates its signature");
-    let messages = consumer.messages(4, GRACE);
-    Due::at(due_ms).check(find(&messages, "__STARTDELIVERTIME"));
-    Due::at(due_ms).check(find(&messages, "TIMER_DELIVER_MS"));
+    let level = Send::new("Signed", "level").with_delay("setDelayTimeLevel", "1");
+    assert_rejected(&producer.send(&level), 13, "invalidates its signature");
+    let messages = consumer.messages(4, RECEIVE_TIMEOUT);
+    DueWindow::at(due_ms).check(find(&messages, "__STARTDELIVERTIME"));
+    DueWindow::at(due_ms).check(find(&messages, "TIMER_DELIVER_MS"));
     find(&messages, "relative");
 
     let unsigned = Driver::start(&cluster.scratch(), Client::JAVA_4_9_7);
     let unsigned = Producer::start(&unsigned, &proxy.namesrv);
     let timed = |ms: i64| {
-        Send::new("Signed", "x").asking("__STARTDELIVERTIME", &(now_ms() + ms).to_string())
+        Send::new("Signed", "x").with_delay("__STARTDELIVERTIME", &(now_ms() + ms).to_string())
     };
     // For response code 1, the client does not expose the remark.
     for send in [Send::new("Signed", "x"), timed(60_000)] {
-        assert_refused(&unsigned.send(&send), 1, "still failed");
+        assert_rejected(&unsigned.send(&send), 1, "still failed");
     }
 
     // By default, a wrong secret key is detected only by the broker, at delivery.
-    let wrong = Driver::start(&cluster.scratch(), SIGNS_WRONGLY);
+    let wrong = Driver::start(&cluster.scratch(), WRONG_SECRET_CLIENT);
     let wrong = Producer::start(&wrong, &proxy.namesrv);
-    assert_refused(&wrong.send(&Send::new("Signed", "x")), 1, "still failed");
+    assert_rejected(&wrong.send(&Send::new("Signed", "x")), 1, "still failed");
     assert_held(&wrong.must_send(&timed(100)), &proxy);
     // `--acl probe` detects it at send time, with one check per access key and client address.
-    let asking = ProxyProcess::start_with(&cluster.namesrv, &["--acl", "probe"]);
-    for (client, is_known) in [(SIGNS_WRONGLY, false), (SIGNS, true)] {
+    let probing = ProxyProcess::start_with(&cluster.namesrv, &["--acl", "probe"]);
+    for (client, is_valid) in [(WRONG_SECRET_CLIENT, false), (VALID_CLIENT, true)] {
         let java = Driver::start(&cluster.scratch(), client);
-        let sent = Producer::start(&java, &asking.namesrv).send(&timed(60_000));
-        assert_eq!(sent.ok, is_known, "{sent:?}");
+        let sent = Producer::start(&java, &probing.namesrv).send(&timed(60_000));
+        assert_eq!(sent.ok, is_valid, "{sent:?}");
     }
-    await_start(
+    poll_until(
         Duration::from_secs(20),
         || "the broker to reject the message".to_owned(),
         || (proxy.metric("dispatch_retries_total") > 0).then_some(()),
     );
-    assert_eq!(consumer.messages(4, GRACE).len(), 4);
+    assert_eq!(consumer.messages(4, RECEIVE_TIMEOUT).len(), 4);
 }
 
 #[test]
-fn messages_are_taken_back_for_those_who_may_send_them() {
-    let _turn = harness::take();
-    let cluster = Cluster::checking("4.9.7", ACCOUNTS);
+fn recall_requires_permission_to_send() {
+    let _guard = harness::lock();
+    let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
-    let own = Driver::start(&cluster.scratch(), SIGNS_5_3_3);
-    let own = Producer::start(&own, &proxy.namesrv);
-    own.must_send(&Send::new("Signed", "plain"));
+    let owner = Driver::start(&cluster.scratch(), VALID_CLIENT_5_3_3);
+    let owner = Producer::start(&owner, &proxy.namesrv);
+    owner.must_send(&Send::new("Signed", "plain"));
     let due_ms = now_ms() + 60_000;
-    let held = own.must_send(&Send::new("Signed", "x").property("__STARTDELIVERTIME", due_ms));
+    let held = owner.must_send(&Send::new("Signed", "x").property("__STARTDELIVERTIME", due_ms));
     let handle = held.result().recall_handle.clone().expect("a recall handle");
     let recalled = |client| {
         let java = Driver::start(&cluster.scratch(), client);
         let producer = Producer::start(&java, &proxy.namesrv);
         producer.recall("Signed", &handle)["ok"] == true
     };
-    for stranger in [ANOTHER_5_3_3, Client::JAVA_5_3_3] {
-        assert!(!recalled(stranger), "{stranger:?}");
+    for unauthorized in [OTHER_ACCOUNT_5_3_3, Client::JAVA_5_3_3] {
+        assert!(!recalled(unauthorized), "{unauthorized:?}");
         assert_eq!(proxy.metric("store_pending"), 1);
     }
-    assert!(recalled(SIGNS_5_3_3));
+    assert!(recalled(VALID_CLIENT_5_3_3));
     assert_eq!(proxy.metric("store_pending"), 0);
 }
 
 #[test]
-fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
-    let _turn = harness::take();
-    let cluster = Cluster::checking("4.7.1", ACCOUNTS);
+fn proxy_signs_modified_messages_of_authorized_senders() {
+    let _guard = harness::lock();
+    let cluster = Cluster::start_with_acl("4.7.1", ACCOUNTS);
     let conf = cluster.scratch();
     let write = |name: &str, text: &str| {
         let path = conf.join(name);
@@ -141,41 +141,42 @@ fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
     let flags = ["--acl", "file", "--acl-dir", &conf, "--access-key", "timer-proxy"];
     let flags = [&flags[..], &["--secret-key-file", &secret]].concat();
     let proxy = ProxyProcess::start_with(&cluster.namesrv, &flags);
-    let java = Driver::start(&cluster.scratch(), SIGNS);
+    let java = Driver::start(&cluster.scratch(), VALID_CLIENT);
     let producer = Producer::start(&java, &proxy.namesrv);
     producer.must_send(&Send::new("Signed", "plain"));
     let consumer = Consumer::start(&java, &proxy.namesrv, "Signed");
 
     let kinds = [("setDelayTimeLevel", "1"), ("TIMER_DELAY_MS", "1200"), ("TIMER_DELAY_SEC", "1")];
-    let sends = kinds.map(|(kind, value)| Send::new("Signed", kind).asking(kind, value));
+    let sends = kinds.map(|(kind, value)| Send::new("Signed", kind).with_delay(kind, value));
     for send in &sends {
         assert_held(&producer.must_send(send), &proxy);
     }
     let timed = |topic: &str| {
-        Send::new(topic, "timed").asking("__STARTDELIVERTIME", &(now_ms() + 1_000).to_string())
+        Send::new(topic, "timed").with_delay("__STARTDELIVERTIME", &(now_ms() + 1_000).to_string())
     };
     assert_held(&producer.must_send(&timed("Signed")), &proxy);
-    let messages = consumer.messages(5, GRACE);
+    let messages = consumer.messages(5, RECEIVE_TIMEOUT);
     for (kind, _) in kinds {
         find(&messages, kind);
     }
 
-    by_go(&proxy, "6f1c0a0e5d7b4f0f").expect("all Go sends are accepted");
-    let messages = consumer.messages(11, GRACE);
+    run_go_client(&proxy, "6f1c0a0e5d7b4f0f").expect("all Go sends are accepted");
+    let messages = consumer.messages(11, RECEIVE_TIMEOUT);
     let transactions = ["go transaction", "go transaction with a level"];
     for body in ["go level", "go time", "go batch 1", "go batch 2"].into_iter().chain(transactions)
     {
         find(&messages, body);
     }
     let accepted = proxy.metric("store_accepted_total");
-    let outcome = by_go(&proxy, "0000000000000000").expect_err("a wrong secret is rejected");
+    let outcome =
+        run_go_client(&proxy, "0000000000000000").expect_err("a wrong secret is rejected");
     assert!(outcome.contains("signature"), "{outcome}");
 
     let forbidden = producer.send(&timed("Forbidden"));
     assert!(!forbidden.ok, "{forbidden:?}");
-    let wrong = Driver::start(&cluster.scratch(), SIGNS_WRONGLY);
+    let wrong = Driver::start(&cluster.scratch(), WRONG_SECRET_CLIENT);
     let wrong = Producer::start(&wrong, &proxy.namesrv);
-    for send in [timed("Signed"), Send::new("Signed", "x").asking("setDelayTimeLevel", "1")] {
+    for send in [timed("Signed"), Send::new("Signed", "x").with_delay("setDelayTimeLevel", "1")] {
         let sent = wrong.send(&send);
         assert!(!sent.ok, "{sent:?}");
     }
@@ -183,12 +184,12 @@ fn what_changes_on_its_way_is_signed_by_the_proxy_for_those_who_may_send_it() {
 }
 
 /// Runs the Go driver, which exits at its first failure. `Err` contains its stderr.
-fn by_go(proxy: &ProxyProcess, secret: &str) -> Result<(), String> {
+fn run_go_client(proxy: &ProxyProcess, secret: &str) -> Result<(), String> {
     let output = Command::new(from_env("ROCKETMQ_TIMER_PROXY_TEST_GO"))
         .args([&proxy.namesrv, "Signed", "1000"])
         .envs([("ACCESS_KEY", "shop-orders"), ("SECRET_KEY", secret)])
         .output()
         .expect("the Go client starts");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() { Ok(()) } else { Err(said) }
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.success() { Ok(()) } else { Err(stderr) }
 }

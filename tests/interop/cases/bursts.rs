@@ -9,71 +9,71 @@ use serde_json::json;
 
 use crate::child_guard::now_ms;
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Send, Sent};
-use crate::harness::{self, GRACE, Stage, assert_held};
+use crate::harness::{self, Harness, RECEIVE_TIMEOUT, assert_held};
 
 use super::message_fidelity::{
-    COMPRESSED_BODY, assert_filtered_alike, assert_same, by_key, variants,
+    COMPRESSED_BODY_BYTES, assert_filtered_alike, assert_same, by_key, variants,
 };
 
 /// The delay, long enough to hold all messages before they are due.
-const AHEAD_MS: i64 = 4_000;
+const DELAY_MS: i64 = 4_000;
 /// How long the proxy stays suspended after the due time.
-const LATE_MS: i64 = 1_500;
+const SUSPEND_PAST_DUE_MS: i64 = 1_500;
 
 #[test]
-fn of_java_4_9_7() {
-    let stage = harness::take();
-    a_batch_is_what_its_messages_are_alone(&stage, &stage.driver);
+fn batching_preserves_messages_from_java_4_9_7() {
+    let harness = harness::lock();
+    assert_batching_preserves_messages(&harness, &harness.driver);
 }
 
 #[test]
-fn of_java_4_3_0() {
-    let stage = harness::take();
-    a_batch_is_what_its_messages_are_alone(&stage, &stage.driver(Client::JAVA_4_3_0));
+fn batching_preserves_messages_from_java_4_3_0() {
+    let harness = harness::lock();
+    assert_batching_preserves_messages(&harness, &harness.driver(Client::JAVA_4_3_0));
 }
 
 #[test]
-fn of_java_5_3_3() {
-    let stage = harness::take();
-    a_batch_is_what_its_messages_are_alone(&stage, &stage.driver(Client::JAVA_5_3_3));
+fn batching_preserves_messages_from_java_5_3_3() {
+    let harness = harness::lock();
+    assert_batching_preserves_messages(&harness, &harness.driver(Client::JAVA_5_3_3));
 }
 
 #[test]
-fn at_a_broker_4_3_0() {
-    at_a_broker("4.3.0");
+fn batching_preserves_messages_on_broker_4_3_0() {
+    check_broker_version("4.3.0");
 }
 
 #[test]
-fn at_a_broker_4_7_1() {
-    at_a_broker("4.7.1");
+fn batching_preserves_messages_on_broker_4_7_1() {
+    check_broker_version("4.7.1");
 }
 
-fn at_a_broker(version: &str) {
-    let _one_at_a_time = harness::take();
-    let stage = Stage::set(version);
-    a_batch_is_what_its_messages_are_alone(&stage, &stage.driver);
+fn check_broker_version(version: &str) {
+    let _guard = harness::lock();
+    let harness = Harness::start(version);
+    assert_batching_preserves_messages(&harness, &harness.driver);
 }
 
 /// Runs the comparison with the clients in `java`, and retries if the broker is busy.
-fn a_batch_is_what_its_messages_are_alone(stage: &Stage, java: &Driver) {
-    let taken_at_once = (0..3).any(|_| a_storm_is_taken_at_once(stage, java));
-    assert!(taken_at_once, "the broker was busy in every attempt");
+fn assert_batching_preserves_messages(harness: &Harness, java: &Driver) {
+    let checked = (0..3).any(|_| try_check_burst(harness, java));
+    assert!(checked, "the broker was busy in every attempt");
 }
 
 /// Uses one queue, so that all messages share a lane. Returns `false` if the broker was busy: the
 /// proxy then retries messages individually, and there is no batch to check.
-fn a_storm_is_taken_at_once(stage: &Stage, java: &Driver) -> bool {
-    let topic = stage.topic("Storm", 1);
-    let proxy = stage.proxy();
-    let real = &stage.cluster.namesrv;
-    let consumers = [stage.witness(&topic), Consumer::start(java, real, &topic)];
-    let filtered = |by| Consumer::filtered(&stage.driver, real, &topic, &by);
+fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
+    let topic = harness.topic("Storm", 1);
+    let proxy = harness.proxy();
+    let namesrv = &harness.cluster.namesrv;
+    let consumers = [harness.direct_consumer(&topic), Consumer::start(java, namesrv, &topic)];
+    let filtered = |by| Consumer::start_with(&harness.driver, namesrv, &topic, &by);
     let only_a = filtered(json!({"expression": "A"}));
     let by_sql = filtered(json!({"sql": "colour = 'red'"}));
-    let (through, direct) = (Producer::start(java, &proxy.namesrv), Producer::start(java, real));
-    let due = now_ms() + AHEAD_MS;
+    let (proxied, direct) = (Producer::start(java, &proxy.namesrv), Producer::start(java, namesrv));
+    let due = now_ms() + DELAY_MS;
     let mut variants = variants(&topic);
-    variants.push(Send::new(&topic, "").with("bodySize", COMPRESSED_BODY + 1));
+    variants.push(Send::new(&topic, "").with("bodySize", COMPRESSED_BODY_BYTES + 1));
     // Only adjacent messages share a batch, and compressed and uncompressed ones never do.
     variants.swap(5, 6);
     let pairs: Vec<(Sent, Sent)> = variants
@@ -81,31 +81,32 @@ fn a_storm_is_taken_at_once(stage: &Stage, java: &Driver) -> bool {
         .map(|send| {
             // A 4.x broker ignores this property, so both copies can carry it.
             let send = send.property("__STARTDELIVERTIME", due);
-            let (alone, late) = (direct.must_send(&send), through.must_send(&send));
-            assert_held(&late, &proxy);
-            (alone, late)
+            let (single, batched) = (direct.must_send(&send), proxied.must_send(&send));
+            assert_held(&batched, &proxy);
+            (single, batched)
         })
         .collect();
     proxy.signal(Signal::STOP);
     assert!(now_ms() < due, "the sends took too long for this test");
-    let nap = u64::try_from(due + LATE_MS - now_ms()).expect("ahead");
-    std::thread::sleep(Duration::from_millis(nap));
+    let sleep_ms = u64::try_from(due + SUSPEND_PAST_DUE_MS - now_ms()).expect("ahead");
+    std::thread::sleep(Duration::from_millis(sleep_ms));
     proxy.signal(Signal::CONT);
 
     for consumer in &consumers {
-        let messages = consumer.messages(2 * pairs.len(), GRACE);
+        let messages = consumer.messages(2 * pairs.len(), RECEIVE_TIMEOUT);
         if proxy.metric("dispatch_retries_total") > 0 {
             return false;
         }
-        let late: Vec<_> = pairs.iter().map(|(_, late)| (by_key(&messages, late), late)).collect();
-        for ((alone, _), (message, sent)) in pairs.iter().zip(&late) {
-            assert_same(by_key(&messages, alone), message);
+        let batched: Vec<_> =
+            pairs.iter().map(|(_, batched)| (by_key(&messages, batched), batched)).collect();
+        for ((single, _), (message, sent)) in pairs.iter().zip(&batched) {
+            assert_same(by_key(&messages, single), message);
             assert_eq!(message.msg_id, sent.result().msg_id);
-            let born = born(message);
+            let born = original_born_ms(message);
             assert!((sent.sent_ms..=sent.answered_ms).contains(&born), "{message:?}");
             // A batch has its oldest message's timestamp. Compressed messages form their own batch.
-            let together = late.iter().filter(|(other, _)| other.sys_flag == message.sys_flag);
-            let oldest = together.map(|(other, _)| self::born(other)).min();
+            let same_batch = batched.iter().filter(|(other, _)| other.sys_flag == message.sys_flag);
+            let oldest = same_batch.map(|(other, _)| original_born_ms(other)).min();
             assert_eq!(Some(message.born_timestamp), oldest, "{message:?}");
         }
     }
@@ -115,19 +116,19 @@ fn a_storm_is_taken_at_once(stage: &Stage, java: &Driver) -> bool {
         &pairs,
         &[false, false, false, false, false, true, false, false],
     );
-    for (_, late) in &pairs {
-        assert_eq!(stage.query_unique(&topic, &late.result().msg_id).len(), 1);
+    for (_, batched) in &pairs {
+        assert_eq!(harness.query_unique(&topic, &batched.result().msg_id).len(), 1);
     }
-    for word in ["one", "two", "three"] {
-        let expected = if word == "one" { 4 } else { 2 };
-        assert_eq!(stage.query_key(&topic, word).len(), expected, "{word}");
+    for key in ["one", "two", "three"] {
+        let expected = if key == "one" { 4 } else { 2 };
+        assert_eq!(harness.query_key(&topic, key).len(), expected, "{key}");
     }
-    assert_eq!(stage.stored(&topic, 1), i64::try_from(2 * pairs.len()).expect("in range"));
+    assert_eq!(harness.stored_count(&topic, 1), i64::try_from(2 * pairs.len()).expect("in range"));
     true
 }
 
 /// The original born timestamp, from a property that only batched messages carry.
-fn born(message: &Message) -> i64 {
+fn original_born_ms(message: &Message) -> i64 {
     let born = message.properties.get("BORN_TIMESTAMP");
     born.and_then(|born| born.parse().ok()).unwrap_or_else(|| panic!("not in a batch: {message:?}"))
 }

@@ -12,46 +12,49 @@ const ENTER: &str = "\u{e007}";
 const TAB: &str = "\u{e004}";
 
 #[test]
-fn an_operator_finds_cancels_and_pauses() {
-    let turn = harness::take();
-    let topic = turn.topic("Console", 1);
-    let proxy = turn.proxy();
-    let producer = turn.producer(&proxy.namesrv);
+fn operator_can_find_cancel_and_pause() {
+    let harness = harness::lock();
+    let topic = harness.topic("Console", 1);
+    let proxy = harness.proxy();
+    let producer = harness.producer(&proxy.namesrv);
     let far = now_ms() + 3_600_000;
-    let odd = "<img/src=x/onerror=document.title='hacked'>";
-    for (body, key) in [("first", "order-4711"), ("second", odd)] {
+    let html_key = "<img/src=x/onerror=document.title='hacked'>";
+    for (body, key) in [("first", "order-4711"), ("second", html_key)] {
         let send =
             Send::new(&topic, body).property("KEYS", key).property("__STARTDELIVERTIME", far);
         assert_held(&producer.must_send(&send), &proxy);
     }
 
     let page = Browser::open(&format!("http://{}/", proxy.admin));
-    page.until("#says", "2 messages wait, none is late; nothing that was accepted is lost.");
-    page.until("#topics tbody", &topic);
+    page.wait_for_text(
+        "#says",
+        "2 messages wait, none is late; nothing that was accepted is lost.",
+    );
+    page.wait_for_text("#topics tbody", &topic);
     // Search by key with the keyboard only.
     page.type_into("[name=name]", &format!("order-4711{ENTER}"));
-    page.until("#found", "pending");
+    page.wait_for_text("#found", "pending");
     page.click("#found article button");
-    page.until("#ask-title", "Cancel this message?");
+    page.wait_for_text("#ask-title", "Cancel this message?");
     page.click("#ask button.main");
-    page.until("#found article strong", "cancelled: it will never come");
-    page.until("#changes", "DELETE /api/v1/timers/");
+    page.wait_for_text("#found article strong", "cancelled: it will never come");
+    page.wait_for_text("#changes", "DELETE /api/v1/timers/");
     assert_eq!(proxy.metric("store_pending"), 1);
 
     page.clear("[name=name]");
-    page.type_into("[name=name]", &format!("{odd}{ENTER}"));
-    page.until("#found", odd);
+    page.type_into("[name=name]", &format!("{html_key}{ENTER}"));
+    page.wait_for_text("#found", html_key);
     assert_eq!(page.run("return document.title"), json!("Timer proxy"));
     assert_eq!(page.run("return document.querySelectorAll('main img').length"), json!(0));
 
     page.click("#topics tbody button");
-    page.until("#ask-title", &format!("Pause {topic}?"));
+    page.wait_for_text("#ask-title", &format!("Pause {topic}?"));
     page.type_into("#ask input", &format!("{TAB}{TAB}{ENTER}"));
-    page.until("#causes", "from the console");
+    page.wait_for_text("#causes", "from the console");
     page.click("#causes button");
-    page.until("#ask-title", "Resume?");
+    page.wait_for_text("#ask-title", "Resume?");
     page.click("#ask button.main");
-    page.until("#changes", "DELETE /api/v1/pauses");
+    page.wait_for_text("#changes", "DELETE /api/v1/pauses");
 
     page.resize(380, 800);
     let overflows =

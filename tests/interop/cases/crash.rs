@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::child_guard::now_ms;
 use crate::driver::{Consumer, Send};
-use crate::harness::{self, Due, GRACE, assert_held, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
 
 const COUNT: usize = 30;
 
@@ -16,50 +16,56 @@ const FIRST_DUE_MS: i64 = 20_000;
 /// A 4.9.7 client does not notice a closed connection. Its pending pull must time out first (30 s),
 /// and the broker accepts the next pull only after a heartbeat (every 30 s). Together this takes at
 /// most 34 s.
-const CLIENT_RECOVERS: Duration = Duration::from_secs(34);
+const CLIENT_RECOVERY_TIME: Duration = Duration::from_secs(34);
 
 #[test]
 fn held_messages_survive_two_kills() {
-    let stage = harness::take();
-    let topic = stage.topic("Crash", 4);
-    let mut proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let consumer = Consumer::start(&stage.driver, &proxy.namesrv, &topic);
-    let producer = stage.producer(&proxy.namesrv);
+    let harness = harness::lock();
+    let topic = harness.topic("Crash", 4);
+    let mut proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
+    let producer = harness.producer(&proxy.namesrv);
 
     let mut due = Vec::new();
     for i in 0..COUNT {
-        let ahead_ms = FIRST_DUE_MS + 50 * i64::try_from(i).expect("in range");
-        let at = now_ms() + ahead_ms;
+        let delay_ms = FIRST_DUE_MS + 50 * i64::try_from(i).expect("in range");
+        let at = now_ms() + delay_ms;
         let send = Send::new(&topic, &format!("number {i}"));
         let (send, absolute) = if i % 2 == 0 {
             (send.property("__STARTDELIVERTIME", at), true)
         } else {
-            (send.property("TIMER_DELAY_MS", ahead_ms), false)
+            (send.property("TIMER_DELAY_MS", delay_ms), false)
         };
         let sent = producer.must_send(&send);
         assert_held(&sent, &proxy);
-        due.push(if absolute { Due::at(at) } else { Due::after(&sent, ahead_ms) });
+        due.push(if absolute { DueWindow::at(at) } else { DueWindow::after(&sent, delay_ms) });
     }
     proxy.restart();
     proxy.restart();
-    let back_ms = now_ms();
-    assert!(back_ms < due[0].earliest_ms, "the restarts took too long for this test");
-    let newcomer = Consumer::start(&stage.driver, &proxy.namesrv, &topic);
+    let restarted_ms = now_ms();
+    assert!(restarted_ms < due[0].earliest_ms, "the restarts took too long for this test");
+    let new_consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
 
-    let late_to_the_party =
+    let after_kills =
         producer.must_send(&Send::new(&topic, "after the kills").property("TIMER_DELAY_MS", 1000));
-    for (seen_by, patience) in
-        [(&witness, GRACE), (&newcomer, GRACE), (&consumer, CLIENT_RECOVERS + GRACE)]
-    {
-        let ahead = Duration::from_millis(u64::try_from(FIRST_DUE_MS).expect("positive"));
-        let messages = seen_by.messages(COUNT + 1, ahead + patience);
+    for (receiver, timeout) in [
+        (&direct_consumer, RECEIVE_TIMEOUT),
+        (&new_consumer, RECEIVE_TIMEOUT),
+        (&consumer, CLIENT_RECOVERY_TIME + RECEIVE_TIMEOUT),
+    ] {
+        let delay = Duration::from_millis(u64::try_from(FIRST_DUE_MS).expect("positive"));
+        let messages = receiver.messages(COUNT + 1, delay + timeout);
         for (i, due) in due.iter().enumerate() {
             // A message that became due during the downtime is delivered after the restart.
-            let due = Due { latest_ms: due.latest_ms.max(back_ms), ..*due };
+            let due = DueWindow { latest_ms: due.latest_ms.max(restarted_ms), ..*due };
             due.check(find(&messages, &format!("number {i}")));
         }
-        Due::after(&late_to_the_party, 1000).check(find(&messages, "after the kills"));
+        DueWindow::after(&after_kills, 1000).check(find(&messages, "after the kills"));
     }
-    assert_eq!(stage.stored(&topic, 4), i64::try_from(COUNT + 1).expect("in range"), "duplicates");
+    assert_eq!(
+        harness.stored_count(&topic, 4),
+        i64::try_from(COUNT + 1).expect("in range"),
+        "duplicates"
+    );
 }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use crate::child_guard::now_ms;
 use crate::cluster::{BROKER_NAME, REGION, route};
 use crate::driver::{Consumer, Producer, Send, Sent};
-use crate::harness::{self, Due, GRACE, Stage, assert_held, assert_relayed, find};
+use crate::harness::{
+    self, DueWindow, Harness, RECEIVE_TIMEOUT, assert_held, assert_relayed, find,
+};
 use crate::proxy::ProxyProcess;
 
 const MODES: [&str; 4] = ["sync", "async", "oneway", "selector"];
@@ -21,25 +23,25 @@ pub(super) const KINDS: [(&str, i64); 5] = [
 ];
 
 #[test]
-fn every_kind_by_every_way_to_send() {
-    let stage = harness::take();
-    let topic = stage.topic("Kinds", 4);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let consumer = Consumer::start(&stage.driver, &proxy.namesrv, &topic);
-    let producer = stage.producer(&proxy.namesrv);
+fn every_delay_property_works_in_every_send_mode() {
+    let harness = harness::lock();
+    let topic = harness.topic("Kinds", 4);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
+    let producer = harness.producer(&proxy.namesrv);
 
-    let expected = send_by_every_way(&proxy, &producer, &topic, &KINDS);
+    let expected = send_in_every_mode(&proxy, &producer, &topic, &KINDS);
 
-    check_arrivals(&expected, &[&witness, &consumer]);
-    assert_eq!(stage.stored(&topic, 4), i64::try_from(expected.len()).expect("in range"));
+    check_arrivals(&expected, &[&direct_consumer, &consumer]);
+    assert_eq!(harness.stored_count(&topic, 4), i64::try_from(expected.len()).expect("in range"));
 }
 
 /// The body, due window and outcome of an accepted send.
-pub(super) type Accepted = (String, Due, Sent);
+pub(super) type Accepted = (String, DueWindow, Sent);
 
 /// Sends every kind of delay in every send mode. The topic must have four queues.
-pub(super) fn send_by_every_way(
+pub(super) fn send_in_every_mode(
     proxy: &ProxyProcess,
     producer: &Producer<'_>,
     topic: &str,
@@ -47,15 +49,19 @@ pub(super) fn send_by_every_way(
 ) -> Vec<Accepted> {
     let mut accepted = Vec::new();
     for mode in MODES {
-        for &(kind, ahead_ms) in kinds {
+        for &(kind, delay_ms) in kinds {
             let body = format!("{mode} {kind}");
-            let at = now_ms() + ahead_ms;
+            let at = now_ms() + delay_ms;
             let send = Send::new(topic, &body)
                 .with("mode", mode)
                 .with("key", 2)
-                .asking(kind, &value_of(kind, ahead_ms, at));
+                .with_delay(kind, &property_value(kind, delay_ms, at));
             let sent = producer.must_send(&send);
-            let due = if is_absolute(kind) { Due::at(at) } else { Due::after(&sent, ahead_ms) };
+            let due = if is_absolute(kind) {
+                DueWindow::at(at)
+            } else {
+                DueWindow::after(&sent, delay_ms)
+            };
             if mode != "oneway" {
                 assert_held(&sent, proxy);
                 assert_complete(&sent);
@@ -71,8 +77,8 @@ pub(super) fn send_by_every_way(
 
 /// Asserts that each consumer receives every message on time, with its original id and queue.
 pub(super) fn check_arrivals(accepted: &[Accepted], consumers: &[&Consumer<'_>]) {
-    for seen_by in consumers {
-        let messages = seen_by.messages(accepted.len(), Duration::from_secs(3) + GRACE);
+    for receiver in consumers {
+        let messages = receiver.messages(accepted.len(), Duration::from_secs(3) + RECEIVE_TIMEOUT);
         for (body, due, sent) in accepted {
             let message = find(&messages, body);
             due.check(message);
@@ -86,27 +92,27 @@ pub(super) fn check_arrivals(accepted: &[Accepted], consumers: &[&Consumer<'_>])
 }
 
 #[test]
-fn level_by_the_setter_of_the_client() {
-    let stage = harness::take();
-    let topic = stage.topic("Level", 1);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = stage.producer(&proxy.namesrv);
+fn level_from_the_client_setter_is_held() {
+    let harness = harness::lock();
+    let topic = harness.topic("Level", 1);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = harness.producer(&proxy.namesrv);
 
     let sent = producer.must_send(&Send::new(&topic, "level 1").with("delayLevel", 1));
 
     assert_held(&sent, &proxy);
-    let due = Due::after(&sent, 1000);
-    due.check(find(&witness.messages(1, due.patience()), "level 1"));
+    let due = DueWindow::after(&sent, 1000);
+    due.check(find(&direct_consumer.messages(1, due.timeout()), "level 1"));
 }
 
 #[test]
-fn the_strongest_of_several_wins() {
-    let stage = harness::take();
-    let topic = stage.topic("Several", 1);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = stage.producer(&proxy.namesrv);
+fn highest_precedence_property_wins() {
+    let harness = harness::lock();
+    let topic = harness.topic("Several", 1);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = harness.producer(&proxy.namesrv);
     let far = now_ms() + 3_600_000;
     let near = now_ms() + 1500;
     // Each send also carries every lower-precedence property, set to one hour.
@@ -118,30 +124,32 @@ fn the_strongest_of_several_wins() {
     ];
 
     let mut expected = Vec::new();
-    for (strongest, (kind, value, delay_ms)) in sends.iter().enumerate() {
+    for (rank, (kind, value, delay_ms)) in sends.iter().enumerate() {
         let mut send = Send::new(&topic, kind).property(kind, value);
-        for (weaker, _) in KINDS.iter().skip(strongest + 1) {
-            send = send.property(weaker, value_of(weaker, 3_600_000, far));
+        for (lower, _) in KINDS.iter().skip(rank + 1) {
+            send = send.property(lower, property_value(lower, 3_600_000, far));
         }
         let sent = producer.must_send(&send);
         assert_held(&sent, &proxy);
-        let due = if *delay_ms == 0 { Due::at(near) } else { Due::after(&sent, *delay_ms) };
+        let due =
+            if *delay_ms == 0 { DueWindow::at(near) } else { DueWindow::after(&sent, *delay_ms) };
         expected.push((kind, due));
     }
 
-    let messages = witness.messages(expected.len(), Duration::from_secs(3) + GRACE);
+    let messages =
+        direct_consumer.messages(expected.len(), Duration::from_secs(3) + RECEIVE_TIMEOUT);
     for (kind, due) in expected {
         due.check(find(&messages, kind));
     }
 }
 
 #[test]
-fn plain_sends_pass_with_the_brokers_own_answer() {
-    let stage = harness::take();
-    let topic = stage.topic("Plain", 1);
-    let proxy = stage.proxy();
-    let consumer = Consumer::start(&stage.driver, &proxy.namesrv, &topic);
-    let producer = stage.producer(&proxy.namesrv);
+fn plain_sends_are_relayed_with_the_brokers_response() {
+    let harness = harness::lock();
+    let topic = harness.topic("Plain", 1);
+    let proxy = harness.proxy();
+    let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
+    let producer = harness.producer(&proxy.namesrv);
 
     let mut sent = Vec::new();
     for mode in MODES {
@@ -151,26 +159,26 @@ fn plain_sends_pass_with_the_brokers_own_answer() {
         ));
     }
 
-    let messages = consumer.messages(MODES.len(), GRACE);
+    let messages = consumer.messages(MODES.len(), RECEIVE_TIMEOUT);
     for (mode, sent) in &sent {
         let message = find(&messages, mode);
         assert_eq!(Some(&message.uniq_key), sent.uniq_key.as_ref());
         if *mode != "oneway" {
-            assert_relayed(sent, &stage.cluster);
+            assert_relayed(sent, &harness.cluster);
             assert_complete(sent);
             assert_eq!(message.offset_msg_id, sent.result().offset_msg_id);
             assert_eq!(message.queue_offset, sent.result().queue_offset);
         }
     }
-    assert_eq!(stage.stored(&topic, 1), 4);
+    assert_eq!(harness.stored_count(&topic, 1), 4);
 }
 
 #[test]
-fn a_held_answer_says_what_the_brokers_would() {
-    let stage = harness::take();
-    let topic = stage.topic("Answer", 4);
-    let proxy = stage.proxy();
-    let producer = stage.producer(&proxy.namesrv);
+fn held_response_matches_the_brokers_response() {
+    let harness = harness::lock();
+    let topic = harness.topic("Answer", 4);
+    let proxy = harness.proxy();
+    let producer = harness.producer(&proxy.namesrv);
 
     let plain = producer.must_send(&Send::new(&topic, "plain"));
     let held = producer.must_send(&Send::new(&topic, "held").property("TIMER_DELAY_MS", 600_000));
@@ -182,15 +190,15 @@ fn a_held_answer_says_what_the_brokers_would() {
 }
 
 #[test]
-fn no_route_names_the_brokers_real_address() {
-    let stage = harness::take();
-    let topic = stage.topic("Route", 1);
-    let proxy = stage.proxy();
+fn routes_hide_the_real_broker_address() {
+    let harness = harness::lock();
+    let topic = harness.topic("Route", 1);
+    let proxy = harness.proxy();
 
     let body = route(&proxy.namesrv, &topic).expect("a route");
 
     assert!(body.contains(BROKER_NAME), "{body}");
-    assert!(!body.contains(&stage.cluster.broker), "{body}");
+    assert!(!body.contains(&harness.cluster.broker), "{body}");
 }
 
 /// Whether a property or `Message` setter takes a timestamp rather than a duration.
@@ -198,13 +206,13 @@ pub(super) fn is_absolute(kind: &str) -> bool {
     matches!(kind, "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" | "setDeliverTimeMs")
 }
 
-/// The property value for a delay of `ahead_ms`, or for the timestamp `at` if `kind` is absolute.
-fn value_of(kind: &str, ahead_ms: i64, at: i64) -> String {
+/// The property value for a delay of `delay_ms`, or for the timestamp `at` if `kind` is absolute.
+fn property_value(kind: &str, delay_ms: i64, at: i64) -> String {
     match kind {
-        "DELAY" => if ahead_ms == 1000 { "1" } else { "17" }.to_owned(),
+        "DELAY" => if delay_ms == 1000 { "1" } else { "17" }.to_owned(),
         "setDelayTimeLevel" => "1".to_owned(),
-        "TIMER_DELAY_SEC" | "setDelayTimeSec" => (ahead_ms / 1000).to_string(),
-        "TIMER_DELAY_MS" | "setDelayTimeMs" => ahead_ms.to_string(),
+        "TIMER_DELAY_SEC" | "setDelayTimeSec" => (delay_ms / 1000).to_string(),
+        "TIMER_DELAY_MS" | "setDelayTimeMs" => delay_ms.to_string(),
         _ => at.to_string(),
     }
 }
@@ -219,7 +227,7 @@ pub(super) fn assert_complete(sent: &Sent) {
 }
 
 /// Sends one plain message so that connection setup does not slow down the first delayed one.
-pub(super) fn warm_up(stage: &Stage, namesrv: &str) {
-    let topic = stage.topic("WarmUp", 1);
-    stage.producer(namesrv).must_send(&Send::new(&topic, "warm up"));
+pub(super) fn warm_up(harness: &Harness, namesrv: &str) {
+    let topic = harness.topic("WarmUp", 1);
+    harness.producer(namesrv).must_send(&Send::new(&topic, "warm up"));
 }

@@ -3,33 +3,34 @@
 
 use serde_json::json;
 
-use crate::child_guard::await_start;
+use crate::child_guard::poll_until;
 use crate::cluster::{BROKER_NAME, Cluster};
-use crate::driver::{Loaded, Producer, Send};
-use crate::harness::{self, GRACE};
+use crate::driver::{LoadStats, Producer, Send};
+use crate::harness::{self, RECEIVE_TIMEOUT};
 use crate::proxy::ProxyProcess;
 
 /// Limit for one send attempt, successful or not. It is below the client's 3 s timeout.
-const SLOWEST_MS: i64 = 2000;
+const MAX_ATTEMPT_MS: i64 = 2000;
 const THREADS: u32 = 8;
 /// Number of messages to send between two faults.
 const MESSAGES: i64 = 500;
 
 #[test]
-fn a_master_that_dies_stops_nobody() {
-    let stage = harness::take();
+fn master_crash_does_not_stall_producers() {
+    let harness = harness::lock();
     let cluster = Cluster::start("4.9.7");
-    let dies = cluster.join("4.9.7", "dies");
+    let second_master = cluster.add_master("4.9.7", "dies");
     let topic = "TwoMasters";
-    stage.driver.must(&json!({
+    harness.driver.call_ok(&json!({
         "cmd": "topic.create", "namesrv": cluster.namesrv, "topic": topic, "queues": 4,
     }));
     let proxy = ProxyProcess::start(&cluster.namesrv);
     let producers = [&proxy.namesrv, &cluster.namesrv]
-        .map(|namesrv| Producer::with(&stage.driver, namesrv, &json!({"retries": 2})));
-    let loads = producers.each_ref().map(|producer| producer.load(THREADS, &Send::new(topic, "x")));
+        .map(|namesrv| Producer::start_with(&harness.driver, namesrv, &json!({"retries": 2})));
+    let loads =
+        producers.each_ref().map(|producer| producer.start_load(THREADS, &Send::new(topic, "x")));
     let survivor = |queue| {
-        let reply = stage.driver.must(&json!({
+        let reply = harness.driver.call_ok(&json!({
             "cmd": "offset.max", "namesrv": cluster.namesrv, "broker": BROKER_NAME, "topic": topic,
             "queue": queue,
         }));
@@ -38,41 +39,41 @@ fn a_master_that_dies_stops_nobody() {
     let stored = || (0..4).map(survivor).sum();
 
     await_more(stored, MESSAGES);
-    drop(dies);
+    drop(second_master);
     await_more(stored, 2 * MESSAGES);
 
-    let [through, direct] = loads.map(|load| load.stop());
-    assert_eq!(through.failed, 0, "{through:?}, direct {direct:?}");
-    assert_quick(&through);
+    let [proxied, direct] = loads.map(|load| load.stop());
+    assert_eq!(proxied.failed, 0, "{proxied:?}, direct {direct:?}");
+    assert_no_slow_attempt(&proxied);
 }
 
 #[test]
-fn a_proxy_that_stops_keeps_nobody_waiting() {
-    let stage = harness::take();
-    let topic = stage.topic("Stops", 4);
-    let mut proxy = stage.proxy();
-    let producer = stage.producer(&proxy.namesrv);
-    let load = producer.load(THREADS, &Send::new(&topic, "x"));
+fn proxy_shutdown_does_not_stall_producers() {
+    let harness = harness::lock();
+    let topic = harness.topic("Stops", 4);
+    let mut proxy = harness.proxy();
+    let producer = harness.producer(&proxy.namesrv);
+    let load = producer.start_load(THREADS, &Send::new(&topic, "x"));
 
     for _ in 0..3 {
-        await_more(|| stage.stored(&topic, 4), MESSAGES);
-        proxy.restart_in_order();
+        await_more(|| harness.stored_count(&topic, 4), MESSAGES);
+        proxy.restart_gracefully();
     }
 
-    let loaded = load.stop();
-    assert_quick(&loaded);
+    let stats = load.stop();
+    assert_no_slow_attempt(&stats);
     // A lost response would make the client retry and cause a duplicate.
-    assert_eq!(stage.stored(&topic, 4), loaded.sent, "{loaded:?}");
+    assert_eq!(harness.stored_count(&topic, 4), stats.sent, "{stats:?}");
 }
 
 /// Waits until the stored message count has grown by `more`.
 fn await_more(stored: impl Fn() -> i64, more: i64) {
     let before = stored();
     let more = || Some(()).filter(|()| stored() >= before + more);
-    await_start(GRACE, || format!("the stored count to grow from {before}"), more);
+    poll_until(RECEIVE_TIMEOUT, || format!("the stored count to grow from {before}"), more);
 }
 
-fn assert_quick(loaded: &Loaded) {
-    let Loaded { slowest_ms, slowest, .. } = loaded;
-    assert!(*slowest_ms < SLOWEST_MS, "{slowest_ms} ms for {slowest}");
+fn assert_no_slow_attempt(stats: &LoadStats) {
+    let LoadStats { slowest_ms, slowest, .. } = stats;
+    assert!(*slowest_ms < MAX_ATTEMPT_MS, "{slowest_ms} ms for {slowest}");
 }

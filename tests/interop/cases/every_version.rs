@@ -10,31 +10,31 @@ use serde_json::json;
 use crate::child_guard::now_ms;
 use crate::cluster::from_env;
 use crate::driver::{Client, Message, Producer, Send, Sent};
-use crate::harness::{Due, GRACE, Stage, find};
+use crate::harness::{DueWindow, Harness, RECEIVE_TIMEOUT, find};
 use crate::proxy::ProxyProcess;
 
 /// Environment variable with space-separated broker versions.
-const BROKERS: &str = "ROCKETMQ_TIMER_PROXY_TEST_BROKERS";
+const BROKERS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_BROKERS";
 const CLIENTS: [Client; 3] = [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_5_3_3];
 const DELAY_MS: i64 = 1_500;
 const LEVEL_1_MS: i64 = 1_000;
 const ON_TIME: &str = "on time";
 
 #[test]
-fn whatever_can_be_sent_can_be_sent_with_a_delay() {
-    let brokers = std::env::var(BROKERS).unwrap_or_else(|_| "4.9.7".to_owned());
+fn every_send_type_supports_a_delay() {
+    let brokers = std::env::var(BROKERS_VAR).unwrap_or_else(|_| "4.9.7".to_owned());
     let mut table = vec![
         "| client | broker | single | batch | transaction | recall |".to_owned(),
         "|---|---|---|---|---|---|".to_owned(),
     ];
     for broker in brokers.split_whitespace() {
-        let stage = Stage::set(broker);
-        let proxy = stage.proxy();
+        let harness = Harness::start(broker);
+        let proxy = harness.proxy();
         for client in CLIENTS {
-            let recalled = by_java(&stage, &proxy, client);
+            let recalled = check_java_client(&harness, &proxy, client);
             table.push(row(&format!("Java {}", client.version), broker, recalled));
         }
-        by_go(&stage, &proxy);
+        check_go_client(&harness, &proxy);
         table.push(row("Go 2.1.2", broker, "–"));
     }
     println!("{}", table.join("\n"));
@@ -45,13 +45,13 @@ fn row(client: &str, broker: &str, recalled: &str) -> String {
 }
 
 /// Tests one Java client. Returns the table cell that shows whether it supports recall.
-fn by_java(stage: &Stage, proxy: &ProxyProcess, client: Client) -> &'static str {
-    let java = stage.driver(client);
-    let topic = stage.topic("EveryWay", 1);
-    let witness = stage.witness(&topic);
+fn check_java_client(harness: &Harness, proxy: &ProxyProcess, client: Client) -> &'static str {
+    let java = harness.driver(client);
+    let topic = harness.topic("EveryWay", 1);
+    let direct_consumer = harness.direct_consumer(&topic);
     let producer = Producer::start(&java, &proxy.namesrv);
     let transactions = json!({"transactions": true, "heartbeatMs": 500});
-    let transactions = Producer::with(&java, &proxy.namesrv, &transactions);
+    let transactions = Producer::start_with(&java, &proxy.namesrv, &transactions);
     let timed = |body| Send::new(&topic, body).property("TIMER_DELAY_MS", DELAY_MS);
 
     let mut expected = vec![
@@ -73,11 +73,15 @@ fn by_java(stage: &Stage, proxy: &ProxyProcess, client: Client) -> &'static str 
     }
 
     let count = expected.len() + usize::from(!recalled);
-    let messages = witness.messages(count, Duration::from_millis(3_000) + GRACE);
+    let messages = direct_consumer.messages(count, Duration::from_millis(3_000) + RECEIVE_TIMEOUT);
     for (body, sent, delay_ms) in &expected[..5] {
-        Due::after(sent, *delay_ms).check(find(&messages, body));
+        DueWindow::after(sent, *delay_ms).check(find(&messages, body));
     }
-    assert_eq!(stage.stored(&topic, 1), i64::try_from(count).expect("in range"), "{client:?}");
+    assert_eq!(
+        harness.stored_count(&topic, 1),
+        i64::try_from(count).expect("in range"),
+        "{client:?}"
+    );
     if recalled { "yes" } else { "–" }
 }
 
@@ -89,19 +93,20 @@ fn recall(producer: &Producer<'_>, topic: &str, sent: &Sent) -> bool {
     true
 }
 
-fn by_go(stage: &Stage, proxy: &ProxyProcess) {
-    let topic = stage.topic("EveryWayInGo", 1);
-    let witness = stage.witness(&topic);
+fn check_go_client(harness: &Harness, proxy: &ProxyProcess) {
+    let topic = harness.topic("EveryWayInGo", 1);
+    let direct_consumer = harness.direct_consumer(&topic);
     let sent_ms = now_ms();
     let driver = from_env("ROCKETMQ_TIMER_PROXY_TEST_GO");
     let output = Command::new(driver)
         .args([&proxy.namesrv, &topic, &DELAY_MS.to_string()])
         .output()
         .expect("the Go client starts");
-    let answered_ms = now_ms();
+    let finished_ms = now_ms();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    let messages: Vec<Message> = witness.messages(6, Duration::from_millis(3_000) + GRACE);
+    let messages: Vec<Message> =
+        direct_consumer.messages(6, Duration::from_millis(3_000) + RECEIVE_TIMEOUT);
     for (body, delay_ms) in [
         ("go level", LEVEL_1_MS),
         ("go time", DELAY_MS),
@@ -110,8 +115,8 @@ fn by_go(stage: &Stage, proxy: &ProxyProcess) {
         ("go transaction", DELAY_MS),
         ("go transaction with a level", LEVEL_1_MS),
     ] {
-        let (earliest_ms, latest_ms) = (sent_ms + delay_ms, answered_ms + delay_ms);
-        Due { earliest_ms, latest_ms }.check(find(&messages, body));
+        let (earliest_ms, latest_ms) = (sent_ms + delay_ms, finished_ms + delay_ms);
+        DueWindow { earliest_ms, latest_ms }.check(find(&messages, body));
     }
-    assert_eq!(stage.stored(&topic, 1), 6);
+    assert_eq!(harness.stored_count(&topic, 1), 6);
 }

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use self::traffic::{Kind, Traffic, client_interval_ms};
-use crate::child_guard::{await_start, now_ms};
+use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::replicated::ReplicaGroup;
 use crate::driver::{Client, Driver};
 use crate::harness;
@@ -63,7 +63,7 @@ struct Scenario<'a> {
 /// Runs `faults` under traffic, then checks the ledger.
 fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>)) {
     // These JVMs would make other tests' messages late.
-    let _turn = harness::take();
+    let _guard = harness::lock();
     let mut group = start(&TOPICS);
     let proxy = ProxyProcess::start(Settings::new(&group.namesrv, &group.directory("proxy")));
     // One process each: a driver runs one command at a time, and sends to a frozen broker block.
@@ -80,12 +80,12 @@ fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>
             stop
         });
         let works = || (proxied.all_kinds_work(0) && direct.all_kinds_work(0)).then_some(());
-        await_start(RECOVERY_TIMEOUT, || "traffic before any fault".to_owned(), works);
+        poll_until(RECOVERY_TIMEOUT, || "traffic before any fault".to_owned(), works);
         faults(&mut Scenario { group: &mut group, proxied, direct });
     });
 
     let lost = || format!("acknowledged messages to be consumed: {:?}", proxied.missing());
-    await_start(RECOVERY_TIMEOUT, lost, || proxied.missing().is_empty().then_some(()));
+    poll_until(RECOVERY_TIMEOUT, lost, || proxied.missing().is_empty().then_some(()));
     proxied.assert_none_early();
     println!("{}; {}", proxied.summary(), direct.summary());
 }
@@ -128,12 +128,12 @@ impl Scenario<'_> {
             })
         };
         let consumers = self.proxied.consumer.group();
-        let mut twice_since = None;
-        let what = || format!("(all kinds, all queues) of {TOPICS:?}: {:?}", progress());
-        await_start(RECOVERY_TIMEOUT, what, || {
+        let mut overlap_since = None;
+        let describe = || format!("(all kinds, all queues) of {TOPICS:?}: {:?}", progress());
+        poll_until(RECOVERY_TIMEOUT, describe, || {
             let count = self.group.consumer_count(self.group.master()?, &consumers)?;
-            twice_since = (count > 1).then(|| twice_since.unwrap_or_else(now_ms));
-            let overlap_ms = twice_since.map_or(0, |since| now_ms() - since);
+            overlap_since = (count > 1).then(|| overlap_since.unwrap_or_else(now_ms));
+            let overlap_ms = overlap_since.map_or(0, |since| now_ms() - since);
             assert!(overlap_ms < MAX_OVERLAP_MS, "the consumer is registered {count} times");
             let [proxied, direct] = progress().map(|progress| progress == (true, true));
             (count == 1 && proxied && (direct || client_interval_ms() < PULL_TIMEOUT_MS))

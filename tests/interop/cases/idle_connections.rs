@@ -6,52 +6,53 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::child_guard::{await_start, now_ms};
+use crate::child_guard::{now_ms, poll_until};
 use crate::driver::Send;
-use crate::harness::{self, Due, assert_held, find};
+use crate::harness::{self, DueWindow, assert_held, find};
 
 /// Longer than the broker's idle timeout of 120 s.
-const SILENCE_MS: i64 = 132_000;
+const IDLE_MS: i64 = 132_000;
 /// Time for a stopped client's connections to close.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keeps a failing test from hanging. Normally the connection is already closed.
-const CLOSED_WITHIN: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[test]
-fn what_falls_due_after_a_long_silence_is_on_time_at_the_first_try() {
-    let turn = harness::take();
-    let stage = turn.shared();
-    let topic = stage.topic("Silence", 1);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let port = stage.cluster.broker_port();
+fn delivery_after_long_idle_is_on_time_without_retry() {
+    let guard = harness::lock();
+    let harness = guard.shared();
+    let topic = harness.topic("Silence", 1);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let port = harness.cluster.broker_port();
 
     let first = now_ms() + 1500;
-    let second = first + SILENCE_MS;
+    let second = first + IDLE_MS;
     {
-        let producer = stage.producer(&proxy.namesrv);
+        let producer = harness.producer(&proxy.namesrv);
         for (body, at) in [("first", first), ("second", second)] {
             let send = Send::new(&topic, body).property("__STARTDELIVERTIME", at);
             assert_held(&producer.must_send(&send), &proxy);
         }
     }
-    Due::at(first).check(find(&witness.messages(1, Due::at(first).patience()), "first"));
-    let mut silent = TcpStream::connect(&stage.cluster.broker).expect("the broker accepts");
+    DueWindow::at(first)
+        .check(find(&direct_consumer.messages(1, DueWindow::at(first).timeout()), "first"));
+    let mut idle_socket = TcpStream::connect(&harness.cluster.broker).expect("the broker accepts");
     // The producer has stopped, so only the proxy's own connection remains.
-    let own = await_start(
-        GONE_WITHIN,
+    let connections = poll_until(
+        DISCONNECT_TIMEOUT,
         || format!("one connection to the broker: {:?}", proxy.connections_to(port)),
-        || Some(proxy.connections_to(port)).filter(|own| own.len() == 1),
+        || Some(proxy.connections_to(port)).filter(|connections| connections.len() == 1),
     );
-    drop(turn);
+    drop(guard);
 
-    let messages = witness.messages(2, Due::at(second).patience());
+    let messages = direct_consumer.messages(2, DueWindow::at(second).timeout());
 
-    Due::at(second).check(find(&messages, "second"));
-    silent.set_read_timeout(Some(CLOSED_WITHIN)).expect("the read timeout is set");
-    let read = silent.read(&mut [0]);
+    DueWindow::at(second).check(find(&messages, "second"));
+    idle_socket.set_read_timeout(Some(READ_TIMEOUT)).expect("the read timeout is set");
+    let read = idle_socket.read(&mut [0]);
     assert!(matches!(read, Ok(0)), "the broker did not close an idle connection: {read:?}");
-    assert_eq!(proxy.connections_to(port), own, "the proxy reconnected");
+    assert_eq!(proxy.connections_to(port), connections, "the proxy reconnected");
     assert_eq!(proxy.metric("dispatch_retries_total"), 0);
     assert_eq!(proxy.metric("dispatch_delivered_total"), 2);
 }

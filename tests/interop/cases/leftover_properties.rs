@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use crate::child_guard::now_ms;
 use crate::driver::{Message, Send};
-use crate::harness::{self, GRACE, Stage, assert_held, find};
+use crate::harness::{self, Harness, RECEIVE_TIMEOUT, assert_held, find};
 
 const SCHEDULE_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 const LEVELS: u32 = 18;
 
 #[test]
-fn a_held_message_takes_no_trip_through_the_brokers_levels() {
-    let stage = harness::take();
-    let topic = stage.topic("Residue", 4);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = stage.producer(&proxy.namesrv);
-    let direct = stage.producer(&stage.cluster.namesrv);
-    let before = level_queue_ends(&stage);
+fn held_message_is_not_delayed_again_by_the_broker() {
+    let harness = harness::lock();
+    let topic = harness.topic("Residue", 4);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = harness.producer(&proxy.namesrv);
+    let direct = harness.producer(&harness.cluster.namesrv);
+    let before = level_queue_offsets(&harness);
     let at = (now_ms() + 1200).to_string();
-    let asked: [&[(&str, &str)]; 8] = [
+    let cases: [&[(&str, &str)]; 8] = [
         &[("DELAY", "1")],
         &[("__STARTDELIVERTIME", &at)],
         &[("TIMER_DELAY_SEC", "1")],
@@ -32,20 +32,21 @@ fn a_held_message_takes_no_trip_through_the_brokers_levels() {
         &[("TIMER_DELAY_MS", "1000"), ("TIMER_DELIVER_MS", &at)],
     ];
 
-    direct.must_send(&with_everything(&topic, "plain"));
-    for (i, delays) in asked.iter().enumerate() {
-        let mut send = with_everything(&topic, &format!("held {i}"));
+    direct.must_send(&send_with_all_fields(&topic, "plain"));
+    for (i, delays) in cases.iter().enumerate() {
+        let mut send = send_with_all_fields(&topic, &format!("held {i}"));
         for (name, value) in *delays {
             send = send.property(name, value);
         }
         assert_held(&producer.must_send(&send), &proxy);
     }
 
-    let messages = witness.messages(asked.len() + 1, Duration::from_secs(3) + GRACE);
-    let plain = as_sent(find(&messages, "plain"));
+    let messages =
+        direct_consumer.messages(cases.len() + 1, Duration::from_secs(3) + RECEIVE_TIMEOUT);
+    let plain = producer_properties(find(&messages, "plain"));
     assert_eq!(plain["KEYS"], "order-17 customer-4");
     assert_eq!(plain["TAGS"], "A");
-    for (i, delays) in asked.iter().enumerate() {
+    for (i, delays) in cases.iter().enumerate() {
         let mut expected = plain.clone();
         // The delay level is kept, as it is when a broker delays a message. Absolute times are kept
         // too: a 4.x broker ignores them, and a signature that covers them stays valid.
@@ -55,24 +56,24 @@ fn a_held_message_takes_no_trip_through_the_brokers_levels() {
                 .filter(|(name, _)| *name == "DELAY" || super::delay_properties::is_absolute(name))
                 .map(|&(name, value)| (name.to_owned(), value.to_owned())),
         );
-        let mut held = as_sent(find(&messages, &format!("held {i}")));
-        let is_told = held.remove("DUE_TIMESTAMP").is_some();
+        let mut held = producer_properties(find(&messages, &format!("held {i}")));
+        let has_due_timestamp = held.remove("DUE_TIMESTAMP").is_some();
         assert_eq!(held, expected, "sent with {delays:?}");
         // DUE_TIMESTAMP replaces a relative delay, or corrects a time that a level overrode.
         let is_relative = delays.iter().any(|(name, _)| name.starts_with("TIMER_DELAY_"));
         let is_overridden = delays.len() > 1 && delays[0].0 == "DELAY";
-        assert_eq!(is_told, is_relative || is_overridden, "sent with {delays:?}");
+        assert_eq!(has_due_timestamp, is_relative || is_overridden, "sent with {delays:?}");
     }
-    assert_eq!(level_queue_ends(&stage), before, "SCHEDULE_TOPIC_XXXX grew");
-    assert_eq!(stage.stored(&topic, 4), 9);
+    assert_eq!(level_queue_offsets(&harness), before, "SCHEDULE_TOPIC_XXXX grew");
+    assert_eq!(harness.stored_count(&topic, 4), 9);
 }
 
 /// The max offsets of the broker's 18 delay level queues.
-pub(super) fn level_queue_ends(stage: &Stage) -> Vec<i64> {
-    (0..LEVELS).map(|queue| stage.max_offset(SCHEDULE_TOPIC, queue)).collect()
+pub(super) fn level_queue_offsets(harness: &Harness) -> Vec<i64> {
+    (0..LEVELS).map(|queue| harness.max_offset(SCHEDULE_TOPIC, queue)).collect()
 }
 
-fn with_everything(topic: &str, body: &str) -> Send {
+fn send_with_all_fields(topic: &str, body: &str) -> Send {
     Send::new(topic, body)
         .with("tags", "A")
         .with("keys", "order-17 customer-4")
@@ -82,7 +83,7 @@ fn with_everything(topic: &str, body: &str) -> Send {
 }
 
 /// The properties without the unique key and without those that the consumer's client adds.
-fn as_sent(message: &Message) -> BTreeMap<String, String> {
+fn producer_properties(message: &Message) -> BTreeMap<String, String> {
     let mut properties = message.properties.clone();
     assert_eq!(properties.get("UNIQ_KEY"), Some(&message.uniq_key));
     properties.retain(|name, _| {

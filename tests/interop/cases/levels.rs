@@ -2,31 +2,31 @@
 //! therefore resend the message and receive it again after the same delay.
 
 use crate::driver::{Message, Send};
-use crate::harness::{self, Due, GRACE, assert_held, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
 
 const LEVEL_1_MS: i64 = 1_000;
 
 #[test]
-fn what_is_sent_on_is_delayed_again() {
-    let stage = harness::take();
-    let topic = stage.topic("SentOn", 1);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = stage.producer(&proxy.namesrv);
+fn resent_message_is_delayed_again() {
+    let harness = harness::lock();
+    let topic = harness.topic("SentOn", 1);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = harness.producer(&proxy.namesrv);
     let mut send = Send::new(&topic, "try 1").with("tags", "A").with("delayLevel", 1);
     for hop in 1..=3 {
         let sent = producer.must_send(&send);
         assert_held(&sent, &proxy);
-        let messages = witness.messages(hop, GRACE);
+        let messages = direct_consumer.messages(hop, RECEIVE_TIMEOUT);
         let message = find(&messages, &format!("try {hop}"));
-        Due::after(&sent, LEVEL_1_MS).check(message);
+        DueWindow::after(&sent, LEVEL_1_MS).check(message);
         assert_eq!(message.properties.get("DELAY").map(String::as_str), Some("1"), "{message:?}");
-        send = sent_on(message, &topic, &format!("try {}", hop + 1));
+        send = resend_of(message, &topic, &format!("try {}", hop + 1));
     }
 }
 
 /// Builds a send with all properties of a consumed message.
-fn sent_on(message: &Message, topic: &str, body: &str) -> Send {
+fn resend_of(message: &Message, topic: &str, body: &str) -> Send {
     let properties = message.properties.iter();
     properties.fold(Send::new(topic, body), |send, (name, value)| send.property(name, value))
 }

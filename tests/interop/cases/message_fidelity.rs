@@ -7,30 +7,30 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::driver::{Consumer, Message, Send, Sent};
-use crate::harness::{self, GRACE, assert_held, assert_relayed};
+use crate::harness::{self, RECEIVE_TIMEOUT, assert_held, assert_relayed};
 
 /// Above the client's compression threshold of 4 KiB.
-pub(super) const COMPRESSED_BODY: usize = 6000;
+pub(super) const COMPRESSED_BODY_BYTES: usize = 6000;
 
 #[test]
-fn ids_tags_keys_flag_and_body_stay() {
-    let stage = harness::take();
-    let topic = stage.topic("Identity", 4);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let only_a = Consumer::filtered(
-        &stage.driver,
-        &stage.cluster.namesrv,
+fn ids_tags_keys_flag_and_body_are_preserved() {
+    let harness = harness::lock();
+    let topic = harness.topic("Identity", 4);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let only_a = Consumer::start_with(
+        &harness.driver,
+        &harness.cluster.namesrv,
         &topic,
         &json!({"expression": "A"}),
     );
-    let by_sql = Consumer::filtered(
-        &stage.driver,
-        &stage.cluster.namesrv,
+    let by_sql = Consumer::start_with(
+        &harness.driver,
+        &harness.cluster.namesrv,
         &topic,
         &json!({"sql": "colour = 'red'"}),
     );
-    let producer = stage.producer(&proxy.namesrv);
+    let producer = harness.producer(&proxy.namesrv);
 
     let variants = variants(&topic);
     let pairs: Vec<(Sent, Sent)> = variants
@@ -38,13 +38,14 @@ fn ids_tags_keys_flag_and_body_stay() {
         .map(|send| {
             let plain = producer.must_send(send);
             let held = producer.must_send(&send.clone().property("TIMER_DELAY_MS", 1500));
-            assert_relayed(&plain, &stage.cluster);
+            assert_relayed(&plain, &harness.cluster);
             assert_held(&held, &proxy);
             (plain, held)
         })
         .collect();
 
-    let messages = witness.messages(2 * variants.len(), Duration::from_secs(2) + GRACE);
+    let messages =
+        direct_consumer.messages(2 * variants.len(), Duration::from_secs(2) + RECEIVE_TIMEOUT);
     for (plain, held) in &pairs {
         let (plain_message, held_message) = (by_key(&messages, plain), by_key(&messages, held));
         assert_same(plain_message, held_message);
@@ -56,16 +57,16 @@ fn ids_tags_keys_flag_and_body_stay() {
     assert_filtered_alike(&by_sql, &pairs, &[false, false, false, false, false, false, true]);
     for (_, held) in &pairs {
         let key = &held.result().msg_id;
-        let found = stage.query_unique(&topic, key);
+        let found = harness.query_unique(&topic, key);
         assert_eq!(found.len(), 1, "the index has {key} {} times", found.len());
         assert_eq!(found[0].store_timestamp, by_key(&messages, held).store_timestamp);
     }
 }
 
 pub(super) fn variants(topic: &str) -> Vec<Send> {
-    let mut colourful = Send::new(topic, "20 properties").property("colour", "red");
+    let mut many_properties = Send::new(topic, "20 properties").property("colour", "red");
     for i in 0..19 {
-        colourful = colourful.property(&format!("user-{i}"), format!("value {i}"));
+        many_properties = many_properties.property(&format!("user-{i}"), format!("value {i}"));
     }
     vec![
         Send::new(topic, "tag A").with("tags", "A"),
@@ -73,8 +74,8 @@ pub(super) fn variants(topic: &str) -> Vec<Send> {
         Send::new(topic, "no tag").with("keys", "one two three"),
         Send::new(topic, "tag null").with("tags", "null").with("wait", false),
         Send::new(topic, "flag").with("flag", 7),
-        Send::new(topic, "").with("bodySize", COMPRESSED_BODY).with("tags", "A"),
-        colourful,
+        Send::new(topic, "").with("bodySize", COMPRESSED_BODY_BYTES).with("tags", "A"),
+        many_properties,
     ]
 }
 
@@ -112,17 +113,17 @@ pub(super) fn assert_same(plain: &Message, held: &Message) {
 pub(super) fn assert_filtered_alike(
     consumer: &Consumer<'_>,
     pairs: &[(Sent, Sent)],
-    wanted: &[bool],
+    selected: &[bool],
 ) {
-    assert_eq!(pairs.len(), wanted.len());
+    assert_eq!(pairs.len(), selected.len());
     let expected: BTreeSet<String> = pairs
         .iter()
-        .zip(wanted)
-        .filter(|&(_, &wanted)| wanted)
+        .zip(selected)
+        .filter(|&(_, &selected)| selected)
         .flat_map(|((plain, held), _)| [plain.uniq_key.clone(), held.uniq_key.clone()])
         .flatten()
         .collect();
-    let got = consumer.messages(expected.len(), GRACE);
+    let got = consumer.messages(expected.len(), RECEIVE_TIMEOUT);
     let got: BTreeSet<String> = got.into_iter().map(|message| message.uniq_key).collect();
     assert_eq!(got, expected);
 }

@@ -3,64 +3,67 @@
 
 use serde_json::json;
 
-use crate::child_guard::await_start;
+use crate::child_guard::poll_until;
 use crate::cluster::BROKER_NAME;
 use crate::driver::{Consumer, Producer, Send};
-use crate::harness::{self, GRACE, Stage};
+use crate::harness::{self, Harness, RECEIVE_TIMEOUT};
 
 const HEARTBEAT_MS: u64 = 500;
 
 #[test]
-fn they_see_the_cluster_and_its_clients_through_the_proxy() {
-    let stage = harness::take();
-    let topic = stage.topic("Console", 4);
-    let proxy = stage.proxy();
-    let consumer = Consumer::start(&stage.driver, &proxy.namesrv, &topic);
-    let producer =
-        Producer::with(&stage.driver, &proxy.namesrv, &json!({"heartbeatMs": HEARTBEAT_MS}));
+fn mqadmin_sees_cluster_and_clients_through_the_proxy() {
+    let harness = harness::lock();
+    let topic = harness.topic("Console", 4);
+    let proxy = harness.proxy();
+    let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
+    let producer = Producer::start_with(
+        &harness.driver,
+        &proxy.namesrv,
+        &json!({"heartbeatMs": HEARTBEAT_MS}),
+    );
     producer.must_send(&Send::new(&topic, "plain"));
     let namesrv = &proxy.namesrv;
-    let real = &stage.cluster.broker;
+    let real_address = &harness.cluster.broker;
 
-    let list = run(&stage, &format!("clusterList -n {namesrv}"));
+    let list = run(&harness, &format!("clusterList -n {namesrv}"));
     let row = row_with(&list, BROKER_NAME);
     let address = row.iter().find(|field| field.starts_with("127.0.0.1:")).expect("an address");
     let port = address.rsplit(':').next().and_then(|port| port.parse().ok());
     assert!(port.is_some_and(|port| proxy.owns_port(port)), "{list}");
-    assert!(!list.contains(real), "{list}");
+    assert!(!list.contains(real_address), "{list}");
     assert!(row.contains(&"V4_9_7"), "the broker's version is missing: {list}");
 
-    let route = run(&stage, &format!("topicRoute -n {namesrv} -t {topic}"));
+    let route = run(&harness, &format!("topicRoute -n {namesrv} -t {topic}"));
     assert!(route.contains(address) && route.contains(BROKER_NAME), "{route}");
-    assert!(!route.contains(real), "{route}");
+    assert!(!route.contains(real_address), "{route}");
 
     for target in [format!("-b {address}"), "-c stock".to_owned()] {
-        let status = run(&stage, &format!("brokerStatus -n {namesrv} {target}"));
+        let status = run(&harness, &format!("brokerStatus -n {namesrv} {target}"));
         assert!(row_with(&status, "brokerVersionDesc").contains(&"V4_9_7"), "{status}");
-        assert!(!status.contains(real), "{status}");
+        assert!(!status.contains(real_address), "{status}");
     }
 
     // A producer registers with a broker at the first heartbeat after its first send.
     let line = format!("producerConnection -n {namesrv} -g {} -t {topic}", producer.group());
-    let producers = await_start(
-        GRACE,
+    let producers = poll_until(
+        RECEIVE_TIMEOUT,
         || format!("output from {line}"),
-        || Some(run(&stage, &line)).filter(|printed| !printed.trim().is_empty()),
+        || Some(run(&harness, &line)).filter(|printed| !printed.trim().is_empty()),
     );
     assert!(producers.contains("JAVA") && producers.contains("V4_9_7"), "{producers}");
 
     let consumers =
-        run(&stage, &format!("consumerConnection -n {namesrv} -g {}", consumer.group()));
+        run(&harness, &format!("consumerConnection -n {namesrv} -g {}", consumer.group()));
     assert!(consumers.contains("JAVA") && consumers.contains(&topic), "{consumers}");
 
     // Control: without the proxy, mqadmin prints the real broker address.
-    let direct = run(&stage, &format!("clusterList -n {}", stage.cluster.namesrv));
-    assert!(direct.contains(real), "{direct}");
+    let direct = run(&harness, &format!("clusterList -n {}", harness.cluster.namesrv));
+    assert!(direct.contains(real_address), "{direct}");
 }
 
 /// Runs an mqadmin command and returns its output.
-fn run(stage: &Stage, line: &str) -> String {
-    let reply = stage.driver.must(&json!({"cmd": "mqadmin", "line": line}));
+fn run(harness: &Harness, line: &str) -> String {
+    let reply = harness.driver.call_ok(&json!({"cmd": "mqadmin", "line": line}));
     let printed = reply["printed"].as_str().expect("text").to_owned();
     assert!(!printed.contains("Exception"), "{line}: {printed}");
     printed

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::child_guard::{await_start, now_ms};
+use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{BROKER_NAME, route};
 use crate::driver::{Client, Consumer, Send};
-use crate::harness::{self, Due, LATE_MAX_MS, assert_held};
+use crate::harness::{self, DueWindow, MAX_LATENESS_MS, assert_held};
 
 /// A consumer discovers the topic in one rebalance, registers with its next heartbeat, and gets
 /// queues in the next rebalance: 2 to 4.5 s after the topic is created.
@@ -16,25 +16,26 @@ const HEARTBEAT_MS: i64 = 500;
 const DELAY_MS: i64 = 6_000;
 
 #[test]
-fn who_waits_for_a_new_topic_gets_its_first_message_on_time() {
-    let stage = harness::take();
-    let java = stage.driver(Client::JAVA_4_9_7_EAGER);
-    let proxy = stage.proxy();
+fn consumer_of_new_topic_gets_first_message_on_time() {
+    let harness = harness::lock();
+    let java = harness.driver(Client::JAVA_4_9_7_EAGER);
+    let proxy = harness.proxy();
     let topic = format!("New-{}", std::process::id());
-    let producer = stage.producer(&proxy.namesrv);
-    let waiting = json!({"heartbeatMs": HEARTBEAT_MS, "await": false});
-    let consumer = Consumer::filtered(&java, &proxy.namesrv, &topic, &waiting);
+    let producer = harness.producer(&proxy.namesrv);
+    let options = json!({"heartbeatMs": HEARTBEAT_MS, "await": false});
+    let consumer = Consumer::start_with(&java, &proxy.namesrv, &topic, &options);
 
     let sent = producer.must_send(&Send::new(&topic, "first").property("TIMER_DELAY_MS", DELAY_MS));
 
     assert_held(&sent, &proxy);
     // The broker registers the topic with the name server asynchronously.
-    let routed = || route(&stage.cluster.namesrv, &topic).filter(|body| body.contains(BROKER_NAME));
-    await_start(Duration::from_secs(1), || format!("a route for {topic}"), routed);
-    let due = Due::after(&sent, DELAY_MS);
-    let messages = consumer.messages(1, due.patience());
+    let routed =
+        || route(&harness.cluster.namesrv, &topic).filter(|body| body.contains(BROKER_NAME));
+    poll_until(Duration::from_secs(1), || format!("a route for {topic}"), routed);
+    let due = DueWindow::after(&sent, DELAY_MS);
+    let messages = consumer.messages(1, due.timeout());
     let late = now_ms() - due.latest_ms;
-    assert!(late <= LATE_MAX_MS, "received {late} ms late");
+    assert!(late <= MAX_LATENESS_MS, "received {late} ms late");
     due.check(&messages[0]);
-    assert_eq!(stage.stored(&topic, 4), 1, "the topic probe was stored");
+    assert_eq!(harness.stored_count(&topic, 4), 1, "the topic probe was stored");
 }

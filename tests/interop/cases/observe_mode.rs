@@ -4,41 +4,42 @@ use std::process::Command;
 
 use crate::child_guard::now_ms;
 use crate::driver::Send;
-use crate::harness::{self, GRACE, assert_relayed, find};
+use crate::harness::{self, RECEIVE_TIMEOUT, assert_relayed, find};
 use crate::proxy::ProxyProcess;
 
 /// Runs a CLI command. Returns its combined stdout and stderr, and its exit code.
-fn say(args: &[&str]) -> (String, Option<i32>) {
+fn run_cli(args: &[&str]) -> (String, Option<i32>) {
     let binary = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
     let output = Command::new(binary).args(args).output().expect("the binary starts");
-    let said = [output.stdout, output.stderr].concat();
-    (String::from_utf8_lossy(&said).into_owned(), output.status.code())
+    let combined = [output.stdout, output.stderr].concat();
+    (String::from_utf8_lossy(&combined).into_owned(), output.status.code())
 }
 
 #[test]
-fn a_first_look_changes_nothing_and_names_who_comes_early() {
-    let stage = harness::take();
-    let topic = stage.topic("Adoption", 4);
-    let names = &stage.cluster.namesrv;
-    let proxy = ProxyProcess::start_with(names, &["--mode", "observe"]);
-    let (producer, witness) = (stage.producer(&proxy.namesrv), stage.witness(&topic));
-    let audit = || say(&["audit", &topic, "--namesrv", names, "--since", "10m"]);
+fn observe_mode_relays_all_and_reports_early_messages() {
+    let harness = harness::lock();
+    let topic = harness.topic("Adoption", 4);
+    let namesrv = &harness.cluster.namesrv;
+    let proxy = ProxyProcess::start_with(namesrv, &["--mode", "observe"]);
+    let (producer, direct_consumer) =
+        (harness.producer(&proxy.namesrv), harness.direct_consumer(&topic));
+    let audit = || run_cli(&["audit", &topic, "--namesrv", namesrv, "--since", "10m"]);
 
     producer.must_send(&Send::new(&topic, "plain"));
     let level = producer.must_send(&Send::new(&topic, "level").with("delayLevel", 1));
-    assert_relayed(&level, &stage.cluster);
-    witness.messages(2, GRACE);
-    let (said, code) = audit();
-    assert!(said.contains("none came before its time") && code == Some(0), "{code:?}: {said}");
+    assert_relayed(&level, &harness.cluster);
+    direct_consumer.messages(2, RECEIVE_TIMEOUT);
+    let (output, code) = audit();
+    assert!(output.contains("none came before its time") && code == Some(0), "{code:?}: {output}");
 
     let time = Send::new(&topic, "time").property("__STARTDELIVERTIME", now_ms() + 3_600_000);
-    assert_relayed(&producer.must_send(&time), &stage.cluster);
-    find(&witness.messages(3, GRACE), "time");
-    let (said, code) = audit();
-    assert!(said.contains("1 early, by up to 59m") && code == Some(3), "{code:?}: {said}");
+    assert_relayed(&producer.must_send(&time), &harness.cluster);
+    find(&direct_consumer.messages(3, RECEIVE_TIMEOUT), "time");
+    let (output, code) = audit();
+    assert!(output.contains("1 early, by up to 59m") && code == Some(3), "{code:?}: {output}");
 
-    let (said, code) = say(&["observed", "--admin", &proxy.admin]);
+    let (output, code) = run_cli(&["observed", "--admin", &proxy.admin]);
     for part in [&topic, "hold  DELAY", "hold  __STARTDELIVERTIME", "longest delay 59m"] {
-        assert!(said.contains(part) && code == Some(0), "{part}: {said}");
+        assert!(output.contains(part) && code == Some(0), "{part}: {output}");
     }
 }

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use crate::child_guard::now_ms;
 use crate::driver::Send;
-use crate::harness::{self, Due, GRACE, assert_held, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
 
 const COUNT: i64 = 100;
 const STEP_MS: i64 = 20;
 
 /// Nothing in these requests tells the proxy that order matters.
 #[test]
-fn synchronous_sends_with_a_level_and_a_selector() {
+fn sync_sends_with_level_and_selector_keep_their_order() {
     const SENDS: usize = 300;
-    let stage = harness::take();
-    let topic = stage.topic("Selected", 2);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
+    let harness = harness::lock();
+    let topic = harness.topic("Selected", 2);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
     // Each producer uses its own queue. The broker's behavior is the reference for the proxy.
-    let producers = [stage.producer(&proxy.namesrv), stage.producer(&stage.cluster.namesrv)];
+    let producers = [harness.producer(&proxy.namesrv), harness.producer(&harness.cluster.namesrv)];
     for number in 0..SENDS {
         for (key, producer) in (0..).zip(&producers) {
             let send = Send::new(&topic, &number.to_string())
@@ -29,7 +29,7 @@ fn synchronous_sends_with_a_level_and_a_selector() {
             assert_eq!(producer.must_send(&send).result().queue_id, key);
         }
     }
-    let mut messages = witness.messages(2 * SENDS, GRACE);
+    let mut messages = direct_consumer.messages(2 * SENDS, RECEIVE_TIMEOUT);
     messages.sort_by_key(|message| message.queue_offset);
     for (queue, by) in [(0, "the proxy"), (1, "the broker")] {
         let stored = messages.iter().filter(|message| message.queue_id == queue);
@@ -41,17 +41,17 @@ fn synchronous_sends_with_a_level_and_a_selector() {
 
 /// Messages with one sharding key keep their queue and order, even when interleaved with others.
 #[test]
-fn all_of_a_key_stay_together_through_a_restart() {
+fn sharding_key_keeps_queue_and_order_across_restart() {
     const KEYS: i64 = 12;
-    const EACH: i64 = 20;
-    let stage = harness::take();
-    let topic = stage.topic("Keys", 4);
-    let mut proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = stage.producer(&proxy.namesrv);
-    for number in 0..EACH {
-        if number == EACH / 2 {
-            proxy.restart_in_order();
+    const MESSAGES_PER_KEY: i64 = 20;
+    let harness = harness::lock();
+    let topic = harness.topic("Keys", 4);
+    let mut proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = harness.producer(&proxy.namesrv);
+    for number in 0..MESSAGES_PER_KEY {
+        if number == MESSAGES_PER_KEY / 2 {
+            proxy.restart_gracefully();
         }
         for key in 0..KEYS {
             let send = Send::new(&topic, &format!("{key} {number}"))
@@ -61,26 +61,28 @@ fn all_of_a_key_stay_together_through_a_restart() {
             assert_eq!(producer.must_send(&send).result().queue_id, (key % 4) as i32);
         }
     }
-    let mut messages = witness.messages((KEYS * EACH) as usize, GRACE);
+    let mut messages =
+        direct_consumer.messages((KEYS * MESSAGES_PER_KEY) as usize, RECEIVE_TIMEOUT);
     messages.sort_by_key(|message| message.queue_offset);
     for key in 0..KEYS {
         let prefix = format!("{key} ");
-        let own = messages.iter().filter_map(|message| {
+        let of_key = messages.iter().filter_map(|message| {
             let number = message.body.as_ref()?.strip_prefix(&prefix)?;
             Some((message.queue_id, number.parse::<i64>().unwrap()))
         });
-        let expected: Vec<_> = (0..EACH).map(|number| ((key % 4) as i32, number)).collect();
-        assert_eq!(own.collect::<Vec<_>>(), expected, "key {key}");
+        let expected: Vec<_> =
+            (0..MESSAGES_PER_KEY).map(|number| ((key % 4) as i32, number)).collect();
+        assert_eq!(of_key.collect::<Vec<_>>(), expected, "key {key}");
     }
 }
 
 #[test]
-fn descending_due_times_in_one_queue() {
-    let stage = harness::take();
-    let topic = stage.topic("Descending", 1);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = stage.producer(&proxy.namesrv);
+fn sends_with_descending_due_times_are_each_on_time() {
+    let harness = harness::lock();
+    let topic = harness.topic("Descending", 1);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = harness.producer(&proxy.namesrv);
     // Far enough ahead that all sends finish before the first message is due.
     let first_due = now_ms() + 3000;
     let hour =
@@ -103,9 +105,9 @@ fn descending_due_times_in_one_queue() {
     }
 
     let count = usize::try_from(COUNT).expect("in range");
-    let messages = witness.messages(count, Duration::from_secs(6) + GRACE);
+    let messages = direct_consumer.messages(count, Duration::from_secs(6) + RECEIVE_TIMEOUT);
     for i in 0..COUNT {
-        Due::at(first_due + i * STEP_MS).check(find(&messages, &format!("number {i}")));
+        DueWindow::at(first_due + i * STEP_MS).check(find(&messages, &format!("number {i}")));
     }
-    assert_eq!(stage.stored(&topic, 1), COUNT);
+    assert_eq!(harness.stored_count(&topic, 1), COUNT);
 }

@@ -15,20 +15,20 @@ fn deploy() -> PathBuf {
 /// Runs a command, asserts that it succeeds, and returns its combined stdout and stderr.
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|err| panic!("{command:?}: {err}"));
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    assert!(output.status.success(), "{command:?}: {said}");
-    said
+    let combined = [output.stdout, output.stderr].concat();
+    let combined = String::from_utf8_lossy(&combined).into_owned();
+    assert!(output.status.success(), "{command:?}: {combined}");
+    combined
 }
 
 #[test]
-fn the_package_has_what_it_takes_and_its_unit_is_sound() {
+fn debian_package_and_systemd_unit_are_valid() {
     let dir = tempfile::tempdir().unwrap();
     let package = deploy().join("package.sh");
     run(Command::new(package).args(["--binary", BINARY, "--out"]).arg(dir.path()));
     let package = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
-    let needs = run(Command::new("dpkg-deb").args(["--field"]).arg(&package).arg("Depends"));
-    assert!(needs.contains("librocksdb") && needs.contains("adduser"), "{needs}");
+    let depends = run(Command::new("dpkg-deb").args(["--field"]).arg(&package).arg("Depends"));
+    assert!(depends.contains("librocksdb") && depends.contains("adduser"), "{depends}");
     let root = dir.path().join("root");
     run(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&root));
     let program = root.join("usr/bin/rocketmq-timer-proxy");
@@ -40,20 +40,20 @@ fn the_package_has_what_it_takes_and_its_unit_is_sound() {
     let installed = "/usr/bin/rocketmq-timer-proxy";
     assert!(text.contains(installed));
     std::fs::write(&unit, text.replace(installed, program.to_str().unwrap())).unwrap();
-    let said = run(Command::new("systemd-analyze").arg("verify").arg(&unit));
-    assert!(!said.contains("rocketmq-timer-proxy.service"), "{said}");
+    let output = run(Command::new("systemd-analyze").arg("verify").arg(&unit));
+    assert!(!output.contains("rocketmq-timer-proxy.service"), "{output}");
 }
 
 #[test]
-fn systemd_is_told_when_it_is_ready_and_when_it_stops() {
+fn notifies_systemd_when_ready_and_when_stopping() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let hear = || {
-        let mut said = [0; 256];
-        let len = socket.recv(&mut said).expect("a systemd notification");
-        String::from_utf8_lossy(&said[..len]).into_owned()
+    let next_notification = || {
+        let mut buffer = [0; 256];
+        let len = socket.recv(&mut buffer).expect("a systemd notification");
+        String::from_utf8_lossy(&buffer[..len]).into_owned()
     };
     let mut proxy = Command::new(BINARY)
         .args(["serve", "--namesrv", "127.0.0.1:1", "--listen", "127.0.0.1:0"])
@@ -64,17 +64,17 @@ fn systemd_is_told_when_it_is_ready_and_when_it_stops() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    assert!(hear().contains("READY=1"));
+    assert!(next_notification().contains("READY=1"));
     let mut line = String::new();
     BufReader::new(proxy.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert!(line.starts_with("ready "), "{line}");
     run(Command::new("kill").arg(proxy.id().to_string()));
-    assert!(hear().contains("STOPPING=1"));
+    assert!(next_notification().contains("STOPPING=1"));
     assert!(proxy.wait().unwrap().success());
 }
 
 #[test]
-fn files_for_containers_have_the_form_of_their_platforms() {
+fn compose_and_kubernetes_manifests_are_valid() {
     let dir = deploy();
     let compose = dir.join("container/compose.yml");
     run(Command::new("docker-compose").arg("--file").arg(compose).args(["config", "--quiet"]));

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::child_guard::{await_start, now_ms};
+use crate::child_guard::{now_ms, poll_until};
 use crate::driver::{Client, Message, Producer, Send};
-use crate::harness::{self, Due, GRACE, Stage, assert_held};
+use crate::harness::{self, DueWindow, Harness, RECEIVE_TIMEOUT, assert_held};
 
-fn view(stage: &Stage, namesrv: &str, topic: &str, id: &str) -> Result<Message, Value> {
+fn view(harness: &Harness, namesrv: &str, topic: &str, id: &str) -> Result<Message, Value> {
     let command = json!({"cmd": "message.view", "namesrv": namesrv, "topic": topic, "msgId": id});
-    let reply = stage.driver.finish(stage.driver.begin(&command));
+    let reply = harness.driver.finish(harness.driver.begin(&command));
     match reply["ok"] == json!(true) {
         true => Ok(serde_json::from_value(reply["message"].clone()).expect("a message")),
         false => Err(reply),
@@ -16,11 +16,11 @@ fn view(stage: &Stage, namesrv: &str, topic: &str, id: &str) -> Result<Message, 
 }
 
 #[test]
-fn a_client_of_5_3_3_takes_its_message_back() {
-    let stage = harness::take();
-    let java = stage.driver(Client::JAVA_5_3_3);
-    let topic = stage.topic("Recall", 1);
-    let proxy = stage.proxy();
+fn java_5_3_3_recalls_a_held_message() {
+    let harness = harness::lock();
+    let java = harness.driver(Client::JAVA_5_3_3);
+    let topic = harness.topic("Recall", 1);
+    let proxy = harness.proxy();
     let producer = Producer::start(&java, &proxy.namesrv);
 
     let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELAY_MS", 30_000));
@@ -31,29 +31,29 @@ fn a_client_of_5_3_3_takes_its_message_back() {
     }
 
     let late = producer.must_send(&Send::new(&topic, "late").property("TIMER_DELAY_MS", 1));
-    await_start(
-        GRACE,
+    poll_until(
+        RECEIVE_TIMEOUT,
         || "the message to be delivered".to_owned(),
-        || (stage.stored(&topic, 1) == 1).then_some(()),
+        || (harness.stored_count(&topic, 1) == 1).then_some(()),
     );
     let handle = late.result().recall_handle.clone().expect("a recall handle");
-    let refused = await_start(
-        GRACE,
+    let rejected = poll_until(
+        RECEIVE_TIMEOUT,
         || "the delivery to be recorded".to_owned(),
         || Some(producer.recall(&topic, &handle)).filter(|reply| reply["code"] == json!(604)),
     );
     assert!(
-        refused["text"].as_str().is_some_and(|text| text.contains("delivered at")),
-        "{refused}"
+        rejected["text"].as_str().is_some_and(|text| text.contains("delivered at")),
+        "{rejected}"
     );
 }
 
 #[test]
-fn a_message_that_names_another_takes_it_back() {
-    let stage = harness::take();
-    let topic = stage.topic("Deleted", 1);
-    let proxy = stage.proxy();
-    let producer = stage.producer(&proxy.namesrv);
+fn timer_del_uniqkey_cancels_a_held_message() {
+    let harness = harness::lock();
+    let topic = harness.topic("Deleted", 1);
+    let proxy = harness.proxy();
+    let producer = harness.producer(&proxy.namesrv);
     let due = now_ms() + 2_000;
     let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELIVER_MS", due));
     let last = producer.must_send(&Send::new(&topic, "last").property("TIMER_DELIVER_MS", due + 1));
@@ -62,47 +62,47 @@ fn a_message_that_names_another_takes_it_back() {
     let delete = Send::new(&topic, "x").property("TIMER_DELIVER_MS", due);
     producer.must_send(&delete.property("TIMER_DEL_UNIQKEY", key));
 
-    let messages = stage.witness(&topic).messages(1, GRACE);
+    let messages = harness.direct_consumer(&topic).messages(1, RECEIVE_TIMEOUT);
     assert_eq!(messages[0].uniq_key, last.uniq_key.expect("a key"));
-    assert_eq!(stage.stored(&topic, 1), 1);
+    assert_eq!(harness.stored_count(&topic, 1), 1);
 }
 
 #[test]
-fn what_is_held_is_found_and_what_was_delivered_is_the_brokers() {
-    let stage = harness::take();
-    let topic = stage.topic("Found", 1);
-    let proxy = stage.proxy();
-    let producer = stage.producer(&proxy.namesrv);
+fn lookup_finds_message_before_and_after_delivery() {
+    let harness = harness::lock();
+    let topic = harness.topic("Found", 1);
+    let proxy = harness.proxy();
+    let producer = harness.producer(&proxy.namesrv);
     let send =
         Send::new(&topic, "hello").with("keys", "order-4711").property("TIMER_DELAY_MS", 4_000);
     let sent = producer.must_send(&send);
     assert_held(&sent, &proxy);
     let (id, key) = (sent.result().offset_msg_id.clone(), sent.uniq_key.clone().expect("a key"));
 
-    let seen = view(&stage, &proxy.namesrv, &topic, &id).expect("the held message is found");
-    assert_eq!((seen.body.as_deref(), &seen.uniq_key), (Some("hello"), &key));
-    let due: i64 = seen.properties["DUE_TIMESTAMP"].parse().expect("a timestamp");
-    assert!((sent.sent_ms + 4_000..=sent.answered_ms + 4_000).contains(&due), "{seen:?}");
-    assert!(seen.properties.contains_key("HELD_UNTIL"), "{seen:?}");
+    let found = view(&harness, &proxy.namesrv, &topic, &id).expect("the held message is found");
+    assert_eq!((found.body.as_deref(), &found.uniq_key), (Some("hello"), &key));
+    let due: i64 = found.properties["DUE_TIMESTAMP"].parse().expect("a timestamp");
+    assert!((sent.sent_ms + 4_000..=sent.answered_ms + 4_000).contains(&due), "{found:?}");
+    assert!(found.properties.contains_key("HELD_UNTIL"), "{found:?}");
     for (command, name) in [("query.unique", key.as_str()), ("query.key", "order-4711")] {
         let query = json!({"cmd": command, "namesrv": proxy.namesrv, "topic": topic, "key": name});
-        let reply = stage.driver.must(&query);
+        let reply = harness.driver.call_ok(&query);
         assert_eq!(reply["messages"][0]["uniqKey"], json!(key), "{command}: {reply}");
     }
 
-    let witness = stage.witness(&topic);
-    let delivered = witness.messages(1, GRACE).remove(0);
-    Due::after(&sent, 4_000).check(&delivered);
-    let seen = await_start(
-        GRACE,
+    let direct_consumer = harness.direct_consumer(&topic);
+    let delivered = direct_consumer.messages(1, RECEIVE_TIMEOUT).remove(0);
+    DueWindow::after(&sent, 4_000).check(&delivered);
+    let found = poll_until(
+        RECEIVE_TIMEOUT,
         || "the delivery to be recorded".to_owned(),
         || {
-            view(&stage, &proxy.namesrv, &topic, &id)
+            view(&harness, &proxy.namesrv, &topic, &id)
                 .ok()
-                .filter(|seen| !seen.properties.contains_key("HELD_UNTIL"))
+                .filter(|found| !found.properties.contains_key("HELD_UNTIL"))
         },
     );
-    assert_eq!(seen.store_timestamp, delivered.store_timestamp, "{seen:?}");
-    let unknown = view(&stage, &proxy.namesrv, &topic, &format!("{}F", &id[..31]));
+    assert_eq!(found.store_timestamp, delivered.store_timestamp, "{found:?}");
+    let unknown = view(&harness, &proxy.namesrv, &topic, &format!("{}F", &id[..31]));
     assert!(unknown.is_err(), "{unknown:?}");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::cluster::route;
 use crate::driver::{Send, Sent};
-use crate::harness::{self, Due, GRACE, assert_held, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
 use crate::proxy::ProxyProcess;
 use crate::slow_network;
 
@@ -17,13 +17,13 @@ const SLOW_HOST: &str = "127.0.0.2";
 
 #[test]
 fn relative_delays_count_from_arrival() {
-    let stage = harness::take();
-    let topic = stage.topic("Arrival", 1);
-    let proxy = ProxyProcess::start_with(&stage.cluster.namesrv, &["--advertise", SLOW_HOST]);
+    let harness = harness::lock();
+    let topic = harness.topic("Arrival", 1);
+    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--advertise", SLOW_HOST]);
     let slow = broker_address(&route(&proxy.namesrv, &topic).expect("a route"), SLOW_HOST);
     slow_network::start(slow, SocketAddr::new([127, 0, 0, 1].into(), slow.port()), LAG);
-    let witness = stage.witness(&topic);
-    let producer = stage.producer(&proxy.namesrv);
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = harness.producer(&proxy.namesrv);
 
     let kinds =
         [("DELAY", "1", 1000), ("TIMER_DELAY_SEC", "1", 1000), ("TIMER_DELAY_MS", "1000", 1000)];
@@ -37,11 +37,11 @@ fn relative_delays_count_from_arrival() {
         })
         .collect();
 
-    let messages = witness.messages(kinds.len(), Duration::from_secs(2) + GRACE);
+    let messages = direct_consumer.messages(kinds.len(), Duration::from_secs(2) + RECEIVE_TIMEOUT);
     for (kind, delay_ms, sent) in &sent {
         let message = find(&messages, kind);
         // The request cannot reach the proxy earlier than `LAG` after the send began.
-        let due = Due {
+        let due = DueWindow {
             earliest_ms: sent.sent_ms + LAG_MS + delay_ms,
             latest_ms: sent.answered_ms + delay_ms,
         };

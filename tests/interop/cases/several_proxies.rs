@@ -5,86 +5,86 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::child_guard::{await_start, free_ports};
+use crate::child_guard::{free_ports, poll_until};
 use crate::cluster::from_env;
 use crate::driver::{Producer, Send};
-use crate::harness::{self, GRACE};
+use crate::harness::{self, RECEIVE_TIMEOUT};
 use crate::process::Settings;
 use crate::proxy::ProxyProcess;
 
 #[test]
-fn two_proxies_are_restarted_one_after_the_other_and_no_send_fails() {
-    let stage = harness::take();
-    let topic = stage.topic("LameDuck", 4);
-    let duck = || ProxyProcess::start_with(&stage.cluster.namesrv, &["--lame-duck", "8s"]);
-    let (mut first, mut second) = (duck(), duck());
+fn rolling_restart_of_two_proxies_fails_no_send() {
+    let harness = harness::lock();
+    let topic = harness.topic("LameDuck", 4);
+    let start_proxy = || ProxyProcess::start_with(&harness.cluster.namesrv, &["--lame-duck", "8s"]);
+    let (mut first, mut second) = (start_proxy(), start_proxy());
     // Make the client connect to the first proxy.
     second.kill();
     let list = format!("{};{}", first.namesrv, second.namesrv);
-    let producer = Producer::with(&stage.driver, &list, &json!({"routePollMs": 2000}));
+    let producer = Producer::start_with(&harness.driver, &list, &json!({"routePollMs": 2000}));
     producer.must_send(&Send::new(&topic, "x"));
     assert_ne!(first.metric("session_open"), 0);
     second.restart();
 
-    let load = producer.load(2, &Send::new(&topic, "x").asking("TIMER_DELAY_MS", "500"));
-    let has_client = |proxy: &ProxyProcess| {
-        let has = || (proxy.metric("session_open") > 0).then_some(());
-        await_start(GRACE, || "a client to connect".to_owned(), has);
+    let load = producer.start_load(2, &Send::new(&topic, "x").with_delay("TIMER_DELAY_MS", "500"));
+    let await_client = |proxy: &ProxyProcess| {
+        let is_connected = || (proxy.metric("session_open") > 0).then_some(());
+        poll_until(RECEIVE_TIMEOUT, || "a client to connect".to_owned(), is_connected);
     };
-    first.restart_in_order();
-    has_client(&second);
-    second.restart_in_order();
-    has_client(&first);
+    first.restart_gracefully();
+    await_client(&second);
+    second.restart_gracefully();
+    await_client(&first);
 
-    let loaded = load.stop();
-    assert_eq!(loaded.failed, 0, "{loaded:?}");
+    let stats = load.stop();
+    assert_eq!(stats.failed, 0, "{stats:?}");
     // Each proxy delivers its held messages after its restart.
-    let all = || (stage.stored(&topic, 4) > loaded.sent).then_some(());
-    await_start(GRACE, || format!("{} messages", loaded.sent), all);
-    assert_eq!(stage.stored(&topic, 4), 1 + loaded.sent, "{loaded:?}");
+    let all = || (harness.stored_count(&topic, 4) > stats.sent).then_some(());
+    poll_until(RECEIVE_TIMEOUT, || format!("{} messages", stats.sent), all);
+    assert_eq!(harness.stored_count(&topic, 4), 1 + stats.sent, "{stats:?}");
 }
 
 /// The previous release has no `--lame-duck`, so attempts may fail while it stops. No message may
 /// be lost, and only a client retry may cause a duplicate.
 #[test]
 fn two_proxies_of_the_last_release_are_upgraded_under_load() {
-    let stage = harness::take();
-    let topic = stage.topic("Upgrade", 4);
+    let harness = harness::lock();
+    let topic = harness.topic("Upgrade", 4);
     let released = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED");
     let start = || {
         let released = |settings| Settings { binary: released.clone(), ..settings };
-        ProxyProcess::start_as(&stage.cluster.namesrv, released)
+        ProxyProcess::start_configured(&harness.cluster.namesrv, released)
     };
     let (mut first, mut second) = (start(), start());
     let list = format!("{};{}", first.namesrv, second.namesrv);
-    let producer = Producer::with(&stage.driver, &list, &json!({"routePollMs": 2000}));
-    let load = producer.load(2, &Send::new(&topic, "x").asking("TIMER_DELAY_MS", "1000"));
-    let goes_on = || {
-        let before = stage.stored(&topic, 4);
-        let more = || (stage.stored(&topic, 4) > before + 500).then_some(());
-        await_start(GRACE, || "500 more messages".to_owned(), more);
+    let producer = Producer::start_with(&harness.driver, &list, &json!({"routePollMs": 2000}));
+    let load = producer.start_load(2, &Send::new(&topic, "x").with_delay("TIMER_DELAY_MS", "1000"));
+    let await_progress = || {
+        let before = harness.stored_count(&topic, 4);
+        let more = || (harness.stored_count(&topic, 4) > before + 500).then_some(());
+        poll_until(RECEIVE_TIMEOUT, || "500 more messages".to_owned(), more);
     };
-    goes_on();
+    await_progress();
     for proxy in [&mut first, &mut second] {
         proxy.replace(env!("CARGO_BIN_EXE_rocketmq-timer-proxy").as_ref(), &[]);
-        goes_on();
+        await_progress();
     }
-    let loaded = load.stop();
-    let all = || (stage.stored(&topic, 4) >= loaded.sent).then_some(());
-    await_start(GRACE, || format!("{} messages", loaded.sent), all);
-    let stored = stage.stored(&topic, 4);
-    assert!((loaded.sent..=loaded.sent + loaded.failed).contains(&stored), "{stored}: {loaded:?}");
+    let stats = load.stop();
+    let all = || (harness.stored_count(&topic, 4) >= stats.sent).then_some(());
+    poll_until(RECEIVE_TIMEOUT, || format!("{} messages", stats.sent), all);
+    let stored = harness.stored_count(&topic, 4);
+    assert!((stats.sent..=stats.sent + stats.failed).contains(&stored), "{stored}: {stats:?}");
 }
 
 #[test]
-fn who_finds_a_proxy_without_name_servers_goes_to_the_next_one() {
-    let stage = harness::take();
-    let topic = stage.topic("Deaf", 1);
-    let deaf = ProxyProcess::start(&format!("127.0.0.1:{}", free_ports(1)));
-    let mut second = stage.proxy();
+fn client_leaves_a_proxy_that_has_no_name_server() {
+    let harness = harness::lock();
+    let topic = harness.topic("Deaf", 1);
+    let isolated = ProxyProcess::start(&format!("127.0.0.1:{}", free_ports(1)));
+    let mut second = harness.proxy();
     second.kill();
-    let list = format!("{};{}", deaf.namesrv, second.namesrv);
-    let producer = stage.producer(&list);
+    let list = format!("{};{}", isolated.namesrv, second.namesrv);
+    let producer = harness.producer(&list);
     let send = Send::new(&topic, "x");
     let failed = producer.send(&send);
     // Clients throw this when a topic has no route. Closing the connection during the request would
@@ -93,9 +93,9 @@ fn who_finds_a_proxy_without_name_servers_goes_to_the_next_one() {
 
     second.restart();
 
-    let within = Duration::from_secs(10);
+    let timeout = Duration::from_secs(10);
     let sent = || producer.send(&send).ok.then_some(());
-    await_start(within, || "a successful send".to_owned(), sent);
+    poll_until(timeout, || "a successful send".to_owned(), sent);
     for _ in 0..20 {
         producer.must_send(&send);
     }

@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use crate::certificates::{Authority, Papers};
+use crate::certificates::{CertFiles, TestCa};
 use crate::child_guard::now_ms;
 use crate::cluster::Cluster;
 use crate::driver::{Client, Consumer, Driver, Producer, Send};
-use crate::harness::{self, Due, GRACE, assert_held, assert_relayed, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, assert_relayed, find};
 use crate::proxy::ProxyProcess;
 
 /// With only `-Dtls.enable=true`, clients accept any certificate.
@@ -17,58 +17,60 @@ const CLIENTS: [Client; 3] = [
 ];
 
 #[test]
-fn all_the_way_from_stock_clients_to_stock_servers() {
-    let stage = harness::take();
+fn tls_works_from_stock_clients_to_stock_servers() {
+    let harness = harness::lock();
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let Papers { cert, key } = Authority::new(dir.path(), "ca").papers("localhost");
+    let CertFiles { cert, key } = TestCa::new(dir.path(), "ca").issue("localhost");
     let [cert, key] = [cert, key].map(|path| path.display().to_string());
     let flags = ["--tls", "required", "--tls-cert", &cert, "--tls-key", &key];
     let flags = [&flags[..], &["--upstream-tls", "unverified"]].concat();
-    let proxy = ProxyProcess::start_with(&stage.cluster.namesrv, &flags);
+    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &flags);
     for client in CLIENTS {
-        let java = stage.driver(client);
-        let topic = stage.topic("Encrypted", 4);
+        let java = harness.driver(client);
+        let topic = harness.topic("Encrypted", 4);
         let consumer = Consumer::start(&java, &proxy.namesrv, &topic);
         let producer = Producer::start(&java, &proxy.namesrv);
         let due_ms = now_ms() + 1_500;
-        let timed = Send::new(&topic, "timed").asking("__STARTDELIVERTIME", &due_ms.to_string());
+        let timed =
+            Send::new(&topic, "timed").with_delay("__STARTDELIVERTIME", &due_ms.to_string());
         assert_held(&producer.must_send(&timed), &proxy);
-        assert_relayed(&producer.must_send(&Send::new(&topic, "plain")), &stage.cluster);
-        let messages = consumer.messages(2, GRACE);
-        Due::at(due_ms).check(find(&messages, "timed"));
+        assert_relayed(&producer.must_send(&Send::new(&topic, "plain")), &harness.cluster);
+        let messages = consumer.messages(2, RECEIVE_TIMEOUT);
+        DueWindow::at(due_ms).check(find(&messages, "timed"));
         find(&messages, "plain");
     }
 
     // A plaintext client is rejected, and its message is not stored.
-    let topic = stage.topic("Plain", 1);
-    let plain = Producer::start(&stage.driver, &proxy.namesrv);
+    let topic = harness.topic("Plain", 1);
+    let plain = Producer::start(&harness.driver, &proxy.namesrv);
     assert!(!plain.send(&Send::new(&topic, "plain")).ok);
-    assert_eq!(stage.stored(&topic, 1), 0);
+    assert_eq!(harness.stored_count(&topic, 1), 0);
 
     let mut send = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
     send.args(["send", "--namesrv", &proxy.namesrv, "--topic", &topic, "--tls"]);
     let sent = send.output().expect("the binary starts");
     assert!(sent.status.success(), "{sent:?}");
-    assert_eq!(stage.stored(&topic, 1), 1);
+    assert_eq!(harness.stored_count(&topic, 1), 1);
 }
 
 #[test]
-fn everybody_shows_a_certificate_and_checks_that_of_the_other() {
+fn mutual_tls_works_with_verified_certificates() {
     // Take the lock: the machine can run only one extra cluster at a time.
-    let _turn = harness::take();
+    let _guard = harness::lock();
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let authority = Authority::new(dir.path(), "ca");
-    let cluster = Cluster::certified("4.7.1", &authority.papers("127.0.0.1"));
+    let authority = TestCa::new(dir.path(), "ca");
+    let cluster = Cluster::start_with_tls("4.7.1", &authority.issue("127.0.0.1"));
     let ca = authority.file.display().to_string();
-    let text = |Papers { cert, key }: Papers| [cert, key].map(|path| path.display().to_string());
-    let [cert, key] = text(authority.papers("localhost"));
+    let text =
+        |CertFiles { cert, key }: CertFiles| [cert, key].map(|path| path.display().to_string());
+    let [cert, key] = text(authority.issue("localhost"));
     let to_clients =
         ["--tls", "required", "--tls-cert", &cert, "--tls-key", &key, "--tls-client-ca", &ca];
     let to_brokers = ["--upstream-tls", "on", "--upstream-tls-ca", &ca];
     let proxy =
         ProxyProcess::start_with(&cluster.namesrv, &[&to_clients[..], &to_brokers].concat());
 
-    let [cert, key] = text(authority.papers("shop"));
+    let [cert, key] = text(authority.issue("shop"));
     let flags = [
         "-Dtls.enable=true".to_owned(),
         "-Dtls.test.mode.enable=false".to_owned(),
@@ -83,7 +85,8 @@ fn everybody_shows_a_certificate_and_checks_that_of_the_other() {
     assert_relayed(&producer.must_send(&Send::new("Certified", "plain")), &cluster);
     let consumer = Consumer::start(&java, &proxy.namesrv, "Certified");
     let due_ms = now_ms() + 1_500;
-    let timed = Send::new("Certified", "timed").asking("__STARTDELIVERTIME", &due_ms.to_string());
+    let timed =
+        Send::new("Certified", "timed").with_delay("__STARTDELIVERTIME", &due_ms.to_string());
     assert_held(&producer.must_send(&timed), &proxy);
-    Due::at(due_ms).check(find(&consumer.messages(2, GRACE), "timed"));
+    DueWindow::at(due_ms).check(find(&consumer.messages(2, RECEIVE_TIMEOUT), "timed"));
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::child_guard::now_ms;
 use crate::driver::{Client, Driver, Producer, Send};
-use crate::harness::{self, Due, GRACE, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, find};
 
 /// Delay properties and values; 0 stands for an absolute time. Delay levels are omitted because
 /// Java clients since 4.6.0 strip them from transactional messages.
@@ -18,10 +18,10 @@ const KINDS: [(&str, i64); 4] = [
     ("TIMER_DELIVER_MS", 0),
     ("__STARTDELIVERTIME", 0),
 ];
-const AHEAD_MS: i64 = 2_000;
+const DELAY_MS: i64 = 2_000;
 
 fn producer<'a>(java: &'a Driver, namesrv: &str) -> Producer<'a> {
-    Producer::with(java, namesrv, &json!({"transactions": true, "heartbeatMs": 500}))
+    Producer::start_with(java, namesrv, &json!({"transactions": true, "heartbeatMs": 500}))
 }
 
 fn transaction(topic: &str, body: &str) -> Send {
@@ -29,24 +29,24 @@ fn transaction(topic: &str, body: &str) -> Send {
 }
 
 #[test]
-fn what_is_committed_before_its_time_comes_at_its_time() {
-    let stage = harness::take();
+fn committed_message_is_delivered_at_its_due_time() {
+    let harness = harness::lock();
     for client in [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_5_3_3] {
-        let java = stage.driver(client);
-        let topic = stage.topic("Transaction", 2);
-        let proxy = stage.proxy();
-        let witness = stage.witness(&topic);
+        let java = harness.driver(client);
+        let topic = harness.topic("Transaction", 2);
+        let proxy = harness.proxy();
+        let direct_consumer = harness.direct_consumer(&topic);
         let producer = producer(&java, &proxy.namesrv);
 
         let mut dues = Vec::new();
         for (kind, value) in KINDS {
-            let due = now_ms() + AHEAD_MS;
+            let due = now_ms() + DELAY_MS;
             let value = if value == 0 { due } else { value };
             let sent = producer.must_send(&transaction(&topic, kind).property(kind, value));
             let after = match kind {
-                "TIMER_DELAY_SEC" => Due::after(&sent, value * 1_000),
-                "TIMER_DELAY_MS" => Due::after(&sent, value),
-                _ => Due::at(due),
+                "TIMER_DELAY_SEC" => DueWindow::after(&sent, value * 1_000),
+                "TIMER_DELAY_MS" => DueWindow::after(&sent, value),
+                _ => DueWindow::at(due),
             };
             dues.push((kind, after));
         }
@@ -55,15 +55,15 @@ fn what_is_committed_before_its_time_comes_at_its_time() {
         );
         let plain = producer.must_send(&transaction(&topic, "plain"));
 
-        let messages = witness.messages(dues.len() + 1, GRACE);
+        let messages = direct_consumer.messages(dues.len() + 1, RECEIVE_TIMEOUT);
         for (kind, due) in dues {
             let message = find(&messages, kind);
             due.check(message);
             assert_eq!(message.properties.get("TRAN_MSG"), None, "{message:?}");
-            let is_own = matches!(kind, "__STARTDELIVERTIME");
+            let keeps_property = matches!(kind, "__STARTDELIVERTIME");
             assert_eq!(
                 message.properties.contains_key("__STARTDELIVERTIME"),
-                is_own,
+                keeps_property,
                 "{message:?}"
             );
         }
@@ -72,49 +72,49 @@ fn what_is_committed_before_its_time_comes_at_its_time() {
             plain_message.properties["TRAN_MSG"], "true",
             "the broker should have committed it: {plain:?}"
         );
-        assert_eq!(stage.stored(&topic, 2), 5, "{client:?}");
+        assert_eq!(harness.stored_count(&topic, 2), 5, "{client:?}");
     }
 }
 
 #[test]
-fn one_message_object_in_two_transactions_comes_twice() {
-    let stage = harness::take();
-    let topic = stage.topic("TwoTransactions", 1);
-    let proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = producer(&stage.driver, &proxy.namesrv);
+fn message_reused_in_two_transactions_is_delivered_twice() {
+    let harness = harness::lock();
+    let topic = harness.topic("TwoTransactions", 1);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = producer(&harness.driver, &proxy.namesrv);
 
     let twice = transaction(&topic, "twice").with("times", 2).property("TIMER_DELAY_MS", 1_000);
     let sent = producer.must_send(&twice);
 
-    for message in witness.messages(2, GRACE) {
-        Due { earliest_ms: sent.sent_ms + 1_000, latest_ms: sent.answered_ms + 1_000 }
+    for message in direct_consumer.messages(2, RECEIVE_TIMEOUT) {
+        DueWindow { earliest_ms: sent.sent_ms + 1_000, latest_ms: sent.answered_ms + 1_000 }
             .check(&message);
     }
-    assert_eq!(stage.stored(&topic, 1), 2);
+    assert_eq!(harness.stored_count(&topic, 1), 2);
 }
 
 /// One transaction's state is unknown at first, and the proxy is killed right after another
 /// commits. The broker's transaction check resolves whatever is left open.
 #[test]
-fn what_a_broker_has_to_ask_for_comes_once() {
-    let stage = harness::take();
-    let topic = stage.topic("Asked", 1);
-    let mut proxy = stage.proxy();
-    let witness = stage.witness(&topic);
-    let producer = producer(&stage.driver, &proxy.namesrv);
+fn checked_back_transaction_is_delivered_once() {
+    let harness = harness::lock();
+    let topic = harness.topic("Asked", 1);
+    let mut proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = producer(&harness.driver, &proxy.namesrv);
 
-    let asked = transaction(&topic, "asked").with("local", "unknown");
-    let asked = producer.must_send(&asked.property("TIMER_DELAY_MS", 9_000));
+    let unresolved = transaction(&topic, "asked").with("local", "unknown");
+    let unresolved = producer.must_send(&unresolved.property("TIMER_DELAY_MS", 9_000));
     let killed = transaction(&topic, "killed").property("TIMER_DELAY_MS", 12_000);
     let killed = producer.must_send(&killed);
     proxy.restart();
 
-    let messages = witness.messages(2, Duration::from_secs(20) + GRACE);
-    Due::after(&asked, 9_000).check(find(&messages, "asked"));
-    Due::after(&killed, 12_000).check(find(&messages, "killed"));
+    let messages = direct_consumer.messages(2, Duration::from_secs(20) + RECEIVE_TIMEOUT);
+    DueWindow::after(&unresolved, 9_000).check(find(&messages, "asked"));
+    DueWindow::after(&killed, 12_000).check(find(&messages, "killed"));
     // Once this message arrives, the broker has checked all earlier unresolved transactions.
     producer.must_send(&transaction(&topic, "last").with("local", "unknown"));
-    witness.messages(3, GRACE);
-    assert_eq!(stage.stored(&topic, 1), 3);
+    direct_consumer.messages(3, RECEIVE_TIMEOUT);
+    assert_eq!(harness.stored_count(&topic, 1), 3);
 }

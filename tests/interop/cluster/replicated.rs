@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::{BROKER_NAME, Stock, ask, route, scratch_dir, start_namesrv, start_stock};
-use crate::child_guard::{Leash, await_start, free_ports};
+use super::{BROKER_NAME, StockOptions, request, route, scratch_dir, start_namesrv, start_stock};
+use crate::child_guard::{ChildGuard, free_ports, poll_until};
 
 /// Queues per topic.
 pub(crate) const QUEUES: usize = 4;
@@ -20,13 +20,13 @@ pub(crate) struct ReplicaGroup {
     pub(crate) namesrv: String,
     members: Vec<Member>,
     /// Its directory holds the members' stores, so that they survive restarts.
-    namesrv_process: Leash,
+    namesrv_process: ChildGuard,
 }
 
 struct Member {
     address: String,
     config: PathBuf,
-    process: Option<Leash>,
+    process: Option<ChildGuard>,
 }
 
 impl ReplicaGroup {
@@ -49,7 +49,7 @@ impl ReplicaGroup {
     }
 
     fn start(roles: &[String], topics: &[&str]) -> Self {
-        let (namesrv, namesrv_process) = start_namesrv(&Stock::new(VERSION));
+        let (namesrv, namesrv_process) = start_namesrv(&StockOptions::new(VERSION));
         let mut group = Self { namesrv, members: Vec::new(), namesrv_process };
         for (index, role) in roles.iter().enumerate() {
             let store = group.directory(&format!("store-{index}"));
@@ -78,7 +78,7 @@ impl ReplicaGroup {
         self.kill(member);
         let Member { config, process, .. } = &mut self.members[member];
         let (class, home) = ("org.apache.rocketmq.broker.BrokerStartup", "interop-replica");
-        *process = Some(start_stock(&Stock::new(VERSION), class, config, scratch_dir(home)));
+        *process = Some(start_stock(&StockOptions::new(VERSION), class, config, scratch_dir(home)));
     }
 
     /// Restarts a slave as the master, as an operator does after losing the master.
@@ -101,14 +101,14 @@ impl ReplicaGroup {
 
     /// Waits until the name server lists a master other than `old`.
     pub(crate) fn await_new_master(&self, old: usize) {
-        let what = || format!("a successor of member {old}: {:?}", self.registered());
-        await_start(REGISTRATION_TIMEOUT, what, || self.master().filter(|new| *new != old));
+        let describe = || format!("a successor of member {old}: {:?}", self.registered());
+        poll_until(REGISTRATION_TIMEOUT, describe, || self.master().filter(|new| *new != old));
     }
 
     /// Waits until every member is registered with a role, and returns the master.
     pub(crate) fn await_all_members(&self) -> usize {
-        let what = || format!("all members to register: {:?}", self.registered());
-        await_start(REGISTRATION_TIMEOUT, what, || {
+        let describe = || format!("all members to register: {:?}", self.registered());
+        poll_until(REGISTRATION_TIMEOUT, describe, || {
             let ids = self.registered();
             // A DLedger member without a role registers as -1.
             ids.get(&0).copied().filter(|_| ids.range(0..).count() == self.members.len())
@@ -119,7 +119,7 @@ impl ReplicaGroup {
     pub(crate) fn consumer_count(&self, member: usize, group: &str) -> Option<usize> {
         const GET_CONSUMER_LIST_BY_GROUP: u16 = 38;
         let fields = json!({ "consumerGroup": group }).to_string();
-        let body = ask(&self.members[member].address, GET_CONSUMER_LIST_BY_GROUP, &fields)?;
+        let body = request(&self.members[member].address, GET_CONSUMER_LIST_BY_GROUP, &fields)?;
         Some(serde_json::from_str::<Value>(&body).ok()?["consumerIdList"].as_array()?.len())
     }
 

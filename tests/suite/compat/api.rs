@@ -19,7 +19,7 @@ struct TimedOut(String);
 struct Checker {
     /// The facts of each step. Empty while recording.
     recorded: BTreeMap<String, Facts>,
-    seen: BTreeMap<String, Facts>,
+    observed: BTreeMap<String, Facts>,
 }
 
 impl Checker {
@@ -51,7 +51,7 @@ impl Checker {
             let Response { status, body, .. } = response;
             assert!(lost.is_empty(), "{step} ({request}) lost {lost:#?}\nnow: {status} {body}");
         }
-        assert!(self.seen.insert(step.to_owned(), facts).is_none(), "duplicate step {step}");
+        assert!(self.observed.insert(step.to_owned(), facts).is_none(), "duplicate step {step}");
     }
 }
 
@@ -77,10 +77,10 @@ async fn check_releases(has_peers: bool) {
         while let Err(TimedOut(request)) = scenario::run(binary, has_peers, &mut checker).await {
             timeouts.push(request);
             assert!(timeouts.len() < 5, "{timeouts:#?}");
-            checker.seen.clear();
+            checker.observed.clear();
         }
         for step in checker.recorded.keys() {
-            assert!(checker.seen.contains_key(step), "the scenario skips {step}");
+            assert!(checker.observed.contains_key(step), "the scenario skips {step}");
         }
     }
 }
@@ -105,8 +105,8 @@ async fn record() {
             scenario::run(&binary, has_peers, checker).await.unwrap();
         }
         let mut paragraphs = Vec::new();
-        for (step, facts) in &runs[0].seen {
-            assert_eq!(*facts, runs[1].seen[step], "{step} depends on timing");
+        for (step, facts) in &runs[0].observed {
+            assert_eq!(*facts, runs[1].observed[step], "{step} depends on timing");
             let lines: Vec<_> = facts.iter().map(String::as_str).collect();
             paragraphs.push(format!("{step}\n  {}\n", lines.join("\n  ")));
         }

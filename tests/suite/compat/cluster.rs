@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::bytes;
 use crate::support::client::RawClient;
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 
 /// Access keys and secrets.
 pub(super) const SENDER: (&str, &str) = ("shop-orders", "secret-of-the-shop");
@@ -27,7 +27,7 @@ const VERSION_4_9_7: i32 = 407;
 
 /// A message that consumers would see.
 #[derive(Debug, Clone)]
-pub(super) struct Stored {
+pub(super) struct StoredMessage {
     pub(super) at_ms: EpochMs,
     pub(super) topic: String,
     pub(super) queue: i32,
@@ -45,9 +45,9 @@ pub(super) struct HalfMessage {
 
 #[derive(Default)]
 pub(super) struct BrokerState {
-    pub(super) stored: Vec<Stored>,
+    pub(super) stored: Vec<StoredMessage>,
     /// Indexed by queue offset.
-    pub(super) halves: Vec<HalfMessage>,
+    pub(super) half_messages: Vec<HalfMessage>,
     /// `commitOrRollback` of each end-transaction request.
     pub(super) transaction_ends: Vec<String>,
 }
@@ -66,8 +66,8 @@ impl Cluster {
         // A loopback address of its own keeps other tests off the broker's VIP port.
         let broker = ScriptedPeer::start_at(([127, 31, 9, 1], 0).into(), move |seen| {
             let reply = match authenticate(seen) {
-                Err(why) if has_acl => Reply::code(1)
-                    .remark(&format!("org.apache.rocketmq.acl.common.AclException: {why}")),
+                Err(reason) if has_acl => Reply::code(1)
+                    .remark(&format!("org.apache.rocketmq.acl.common.AclException: {reason}")),
                 _ if seen.code() == 26 => {
                     Reply::body(format!("aclEnable={has_acl}\nmaxMessageSize=4194304\n"))
                 }
@@ -120,7 +120,7 @@ impl Producer {
             let signature = signature(&request, SENDER.1);
             request.header.ext.set(bytes("Signature"), signature.into());
         }
-        crate::support::soon("a response other than busy", async {
+        crate::support::with_timeout("a response other than busy", async {
             loop {
                 let response = self.client.call(request.clone(), 1).await;
                 match response.header.code {
@@ -150,20 +150,20 @@ impl Producer {
 impl BrokerState {
     /// Stores a half message again, as a check-back does. Returns the copy's queue offset.
     pub(super) fn check_back(&mut self, half: usize) -> usize {
-        let mut copy = self.halves[half].clone();
+        let mut copy = self.half_messages[half].clone();
         if !copy.properties.contains("TRANSACTION_CHECK_TIMES") {
             copy.properties.push_str("TRANSACTION_CHECK_TIMES\u{1}1\u{2}");
         }
-        self.halves.push(copy);
-        self.halves.len() - 1
+        self.half_messages.push(copy);
+        self.half_messages.len() - 1
     }
 
-    fn handle(&mut self, seen: &Seen, now_ms: EpochMs) -> Reply {
+    fn handle(&mut self, seen: &ReceivedRequest, now_ms: EpochMs) -> Reply {
         match seen.code() {
             310 | 320 => self.store(seen, now_ms),
-            33 => (0..self.halves.len())
+            33 => (0..self.half_messages.len())
                 .find(|half| log_offset(*half).to_string() == seen.ext("offset"))
-                .map_or(Reply::code(1), |half| Reply::body(self.halves[half].encode(half))),
+                .map_or(Reply::code(1), |half| Reply::body(self.half_messages[half].encode(half))),
             37 => {
                 self.transaction_ends.push(seen.ext("commitOrRollback"));
                 Reply::code(0)
@@ -172,7 +172,7 @@ impl BrokerState {
         }
     }
 
-    fn store(&mut self, seen: &Seen, at_ms: EpochMs) -> Reply {
+    fn store(&mut self, seen: &ReceivedRequest, at_ms: EpochMs) -> Reply {
         let (queue, flag) = (seen.ext("e").parse().unwrap(), seen.ext("h").parse().unwrap());
         let (properties, body) = (seen.ext("i"), &seen.request.body);
         if queue >= 4 {
@@ -182,8 +182,9 @@ impl BrokerState {
             return Reply::code(13).remark("the message is illegal");
         }
         if properties.contains("TRAN_MSG") {
-            let (half, body) = (self.halves.len(), String::from_utf8(body.to_vec()).unwrap());
-            self.halves.push(HalfMessage { flag, properties, body });
+            let (half, body) =
+                (self.half_messages.len(), String::from_utf8(body.to_vec()).unwrap());
+            self.half_messages.push(HalfMessage { flag, properties, body });
             let id = format!("7F00000100002A9F{:016X}", log_offset(half));
             return Reply::stored(queue, half as i64).with("msgId", &id);
         }
@@ -193,7 +194,7 @@ impl BrokerState {
             let pairs = pairs.filter_map(|pair| pair.split_once('\u{1}'));
             let properties = pairs.map(|(name, value)| (name.into(), value.into())).collect();
             let (topic, body) = (seen.ext("b"), body.to_vec());
-            self.stored.push(Stored { at_ms, topic, queue, flag, properties, body });
+            self.stored.push(StoredMessage { at_ms, topic, queue, flag, properties, body });
         };
         if seen.ext("m") == "true" {
             for entry in Entries::new(body).map(Result::unwrap) {
@@ -241,7 +242,7 @@ fn log_offset(half: usize) -> u64 {
     5_000 + 1_000 * half as u64
 }
 
-fn authenticate(seen: &Seen) -> Result<(), String> {
+fn authenticate(seen: &ReceivedRequest) -> Result<(), String> {
     let key = seen.ext("AccessKey");
     match [SENDER, PROXY].into_iter().find(|account| account.0 == key) {
         None => Err("No accessKey is configured".to_owned()),

@@ -38,30 +38,32 @@ const KINDS: [(&str, &str); 10] = [
 ];
 
 #[test]
-fn nothing_that_users_rely_on_is_lost() {
-    let mut offered = Vec::new();
+fn released_contract_is_preserved() {
+    let mut contract = Vec::new();
     let mut command = cli::command();
     command.build();
-    command_line(&command, "", &mut offered);
-    process(&mut offered);
-    metrics(&mut offered);
-    assert_eq!(offered.iter().collect::<BTreeSet<_>>().len(), offered.len(), "duplicate line");
+    collect_commands(&command, "", &mut contract);
+    collect_process_behavior(&mut contract);
+    collect_metrics(&mut contract);
+    assert_eq!(contract.iter().collect::<BTreeSet<_>>().len(), contract.len(), "duplicate line");
 
     let file = "tests/suite/compat/snapshots/suite__compat__contract__offered.snap";
-    let kept = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
-    let kept = kept.unwrap_or_default();
-    let kept = kept.splitn(3, "---\n").nth(2).unwrap_or_default().lines();
+    let recorded = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
+    let recorded = recorded.unwrap_or_default();
+    let recorded = recorded.splitn(3, "---\n").nth(2).unwrap_or_default().lines();
     // Frozen copies, which accepting or editing the snapshot does not change.
     let released: Vec<_> = Release::all().map(|release| release.read("contract.txt")).collect();
-    let kept: BTreeSet<_> = kept.chain(released.iter().flat_map(|text| text.lines())).collect();
+    let recorded: BTreeSet<_> =
+        recorded.chain(released.iter().flat_map(|text| text.lines())).collect();
     // Making a required argument optional is backward compatible.
-    let serves = |have: &String, line: &str| have == line || have.replace(['[', ']'], "") == line;
-    let lost: Vec<_> = kept
+    let satisfies =
+        |current: &String, line: &str| current == line || current.replace(['[', ']'], "") == line;
+    let lost: Vec<_> = recorded
         .into_iter()
-        .filter(|line| !offered.iter().any(|have| serves(have, line)))
+        .filter(|line| !contract.iter().any(|current| satisfies(current, line)))
         .map(|line| {
             let kind = KINDS.iter().find(|(kind, _)| line.starts_with(kind));
-            format!("  {line}\n    {}", kind.map_or("users rely on it", |(_, loss)| loss))
+            format!("  {line}\n    {}", kind.map_or("users rely on it", |(_, impact)| impact))
         })
         .collect();
     assert!(
@@ -70,25 +72,25 @@ fn nothing_that_users_rely_on_is_lost() {
          release, delete the lines from {file} and tests/suite/compat/*/contract.txt.",
         lost.join("\n")
     );
-    insta::assert_snapshot!("offered", offered.join("\n"));
+    insta::assert_snapshot!("offered", contract.join("\n"));
 }
 
 // === The command line ===
 
-fn command_line(command: &Command, path: &str, offered: &mut Vec<String>) {
-    let offers = |sub: &&Command| !sub.is_hide_set() && sub.get_name() != "help";
-    for sub in command.get_subcommands().filter(offers) {
+fn collect_commands(command: &Command, path: &str, contract: &mut Vec<String>) {
+    let is_public = |sub: &&Command| !sub.is_hide_set() && sub.get_name() != "help";
+    for sub in command.get_subcommands().filter(is_public) {
         let path = format!("{path}{}", sub.get_name());
-        offered.push(format!("command {path}"));
-        let own = sub.get_arguments().filter(|arg| arg.get_id() != "help");
-        own.for_each(|arg| argument(arg, &path, offered));
-        command_line(sub, &format!("{path} "), offered);
+        contract.push(format!("command {path}"));
+        let args = sub.get_arguments().filter(|arg| arg.get_id() != "help");
+        args.for_each(|arg| collect_argument(arg, &path, contract));
+        collect_commands(sub, &format!("{path} "), contract);
     }
 }
 
-fn argument(arg: &Arg, command: &str, offered: &mut Vec<String>) {
-    let takes = arg.get_num_args().map_or(1, |count| count.max_values());
-    let value = match (takes, arg.is_require_equals_set()) {
+fn collect_argument(arg: &Arg, command: &str, contract: &mut Vec<String>) {
+    let max_values = arg.get_num_args().map_or(1, |count| count.max_values());
+    let value = match (max_values, arg.is_require_equals_set()) {
         (0, _) => "",
         (_, true) => "[=VALUE]",
         (_, false) => " VALUE",
@@ -99,22 +101,24 @@ fn argument(arg: &Arg, command: &str, offered: &mut Vec<String>) {
     };
     let usage = if kind == "flag" { format!("{name}{value}") } else { name.clone() };
     let usage = if arg.is_required_set() { usage } else { format!("[{usage}]") };
-    offered.push(format!("{kind} {command} {usage}"));
-    let mut more = |kind: &str, what: &str| {
-        offered.push(format!("{kind} {command} {name} {what}").trim_end().to_owned());
+    contract.push(format!("{kind} {command} {usage}"));
+    let mut add_line = |kind: &str, detail: &str| {
+        contract.push(format!("{kind} {command} {name} {detail}").trim_end().to_owned());
     };
-    if takes > 0 {
-        arg.get_possible_values().iter().for_each(|value| more("value", value.get_name()));
-        arg.get_default_values().iter().for_each(|value| more("default", &value.to_string_lossy()));
+    if max_values > 0 {
+        arg.get_possible_values().iter().for_each(|value| add_line("value", value.get_name()));
+        arg.get_default_values()
+            .iter()
+            .for_each(|value| add_line("default", &value.to_string_lossy()));
     }
-    arg.get_env().iter().for_each(|variable| more("variable", &variable.to_string_lossy()));
+    arg.get_env().iter().for_each(|variable| add_line("variable", &variable.to_string_lossy()));
 }
 
 // === A running process ===
 
-fn process(offered: &mut Vec<String>) {
-    let mut exits = |code: Option<i32>, when| {
-        offered.push(format!("exit code {} {when}", code.expect("killed by a signal")));
+fn collect_process_behavior(contract: &mut Vec<String>) {
+    let mut add_exit_code = |code: Option<i32>, when| {
+        contract.push(format!("exit code {} {when}", code.expect("killed by a signal")));
     };
     let dir = tempfile::tempdir().unwrap();
     // The proxy starts even though this name server is unreachable.
@@ -122,26 +126,26 @@ fn process(offered: &mut Vec<String>) {
     let mut proxy = ProxyProcess::start(start.clone());
     let ready =
         proxy.ready_line.replace(&proxy.namesrv, "IP:PORT").replace(&proxy.admin, "IP:PORT");
-    let index = proxy.page("/");
-    let pages = index.lines().filter_map(|line| line.split_whitespace().next());
-    let pages: Vec<_> = pages.filter(|word| word.starts_with('/')).collect();
+    let index = proxy.admin_get("/");
+    let endpoints = index.lines().filter_map(|line| line.split_whitespace().next());
+    let endpoints: Vec<_> = endpoints.filter(|word| word.starts_with('/')).collect();
 
     let mut second = start.clone().command();
-    exits(second.output().unwrap().status.code(), "when it cannot start");
-    exits(
+    add_exit_code(second.output().unwrap().status.code(), "when it cannot start");
+    add_exit_code(
         start.flags(&["--grace", "x"]).command().output().unwrap().status.code(),
         "for wrong usage",
     );
     proxy.terminate();
-    exits(proxy.exit_within(Duration::from_secs(30)).code(), "after SIGTERM");
-    offered.push(format!("ready line {ready}"));
-    offered.push("page /".to_owned());
-    offered.extend(pages.iter().map(|page| format!("page {page}")));
+    add_exit_code(proxy.exit_within(Duration::from_secs(30)).code(), "after SIGTERM");
+    contract.push(format!("ready line {ready}"));
+    contract.push("page /".to_owned());
+    contract.extend(endpoints.iter().map(|endpoint| format!("page {endpoint}")));
 }
 
 // === Metrics ===
 
-fn metrics(offered: &mut Vec<String>) {
+fn collect_metrics(contract: &mut Vec<String>) {
     let metrics = Metrics::new();
     // A labeled family is only exported once it has a series.
     for family in
@@ -152,17 +156,19 @@ fn metrics(offered: &mut Vec<String>) {
     for family in metrics.topics.all() {
         drop(family.get_or_create(&OfTopic { topic: "...".to_owned() }));
     }
-    let mut page = String::new();
-    encode(&mut page, metrics.registry()).unwrap();
+    let mut text = String::new();
+    encode(&mut text, metrics.registry()).unwrap();
     let families = format!("{:?}", metrics.registry()).matches("Descriptor {").count();
-    let shown = page.matches("# TYPE ").count();
+    let shown = text.matches("# TYPE ").count();
     assert_eq!(shown, families, "a metric family has no series; create one for it above");
 
     let mut kind = "";
     let mut lines = BTreeSet::new();
-    for line in page.lines() {
-        if let Some((_, of)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
-            kind = of;
+    for line in text.lines() {
+        if let Some((_, metric_type)) =
+            line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' '))
+        {
+            kind = metric_type;
         }
         let Some((sample, _)) = line.rsplit_once(' ').filter(|_| !line.starts_with('#')) else {
             continue;
@@ -174,14 +180,14 @@ fn metrics(offered: &mut Vec<String>) {
             lines.insert(format!("metric {sample}"));
         }
     }
-    offered.extend(lines);
+    contract.extend(lines);
 }
 
 // === Programs built on the library ===
 
 /// Mimics a downstream crate that passes a full `Config` literal to `run` and `start`.
 #[test]
-fn a_program_that_builds_its_configuration_whole_is_served_as_before() {
+fn full_config_literal_still_compiles() {
     let config = Config {
         namesrv: vec!["10.0.0.1:9876".to_owned()],
         listen: ([127, 0, 0, 1], 9877).into(),

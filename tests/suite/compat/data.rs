@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::Release;
-use super::cluster::{Cluster, HalfMessage, PROXY, QUEUE, SENDER, Stored, TOPIC};
+use super::cluster::{Cluster, HalfMessage, PROXY, QUEUE, SENDER, StoredMessage, TOPIC};
 use super::http::Admin;
-use crate::support::soon;
+use crate::support::with_timeout;
 
 /// The user flag of every message.
 const FLAG: i32 = 7;
@@ -113,7 +113,7 @@ impl Replay {
         let manifest: Manifest = serde_json::from_str(&manifest).unwrap();
         let clock = ManualClock::new(manifest.killed_ms);
         let cluster = Cluster::start(setup != Setup::NoAcl, clock.clone()).await;
-        cluster.state().halves = manifest.halves;
+        cluster.state().half_messages = manifest.halves;
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         if let Some(archive) = archive {
@@ -141,7 +141,7 @@ impl Replay {
         }
         let app_clock = Arc::new(ReplayClock(clock.clone(), SystemClock::new()));
         let mut app = App::start(settings, app_clock).await.unwrap();
-        soon("recovery", app.ready()).await.unwrap();
+        with_timeout("recovery", app.ready()).await.unwrap();
         let admin = Admin::at(&app.admin);
         admin.ok("GET /ready").await;
         Self { app, admin, cluster, clock, messages: manifest.messages, _dir: dir }
@@ -186,16 +186,16 @@ impl Replay {
     async fn assert_delivery(mut self) {
         self.messages.retain(|message| message.state == "pending");
         self.messages.sort_by_key(|message| message.due_ms);
-        let mut left = self.messages.len();
+        let mut remaining = self.messages.len();
         for due in self.messages.chunk_by(|a, b| a.due_ms == b.due_ms) {
             self.clock.set_wall(due[0].due_ms - 1);
-            self.wait_for_pending(left).await;
+            self.wait_for_pending(remaining).await;
             self.clock.set_wall(due[0].due_ms);
-            left -= due.len();
-            self.wait_for_pending(left).await;
+            remaining -= due.len();
+            self.wait_for_pending(remaining).await;
         }
         assert_eq!(self.app.metrics.store_damaged.get(), 0);
-        soon("shutdown", self.app.stop()).await;
+        with_timeout("shutdown", self.app.stop()).await;
         let stored = self.cluster.state().stored.clone();
         let names: Vec<_> = stored.iter().map(|stored| &stored.properties["UNIQ_KEY"]).collect();
         assert_eq!(names, self.messages.iter().map(|message| &message.name).collect::<Vec<_>>());
@@ -213,7 +213,7 @@ impl Replay {
     }
 }
 
-fn assert_intact(stored: &Stored, sent: &Message) {
+fn assert_intact(stored: &StoredMessage, sent: &Message) {
     assert_eq!(stored.at_ms, sent.due_ms, "{stored:?}");
     assert_eq!((&*stored.topic, stored.queue, stored.flag), (TOPIC, QUEUE, FLAG), "{stored:?}");
     assert_eq!(stored.body, body_of(&sent.name));

@@ -15,21 +15,21 @@ use rocketmq_timer_proxy::store::{End, TimerId};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use self::generate::{Contents, Fate, Message, folder, open};
-use crate::e2e::cluster_binding::ready_says;
-use crate::e2e::harness::{Proxy, TestClock, Witness, cluster_body, until};
+use self::generate::{FinalState, FixtureManifest, Message, fixtures_dir, open};
+use crate::e2e::cluster_binding::until_ready_reports;
+use crate::e2e::harness::{Proxy, RecordingBroker, TestClock, cluster_body, until};
 use crate::support::bytes;
 use crate::support::peer::ScriptedPeer;
 
 /// Unpacks each fixture into its own temporary directory.
-fn formats() -> Vec<(Arc<TempDir>, Contents)> {
-    let entries = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
+fn unpack_fixtures() -> Vec<(Arc<TempDir>, FixtureManifest)> {
+    let entries = std::fs::read_dir(fixtures_dir()).unwrap().map(|entry| entry.unwrap().path());
     let formats: Vec<_> = entries.filter(|path| path.is_dir()).map(unpack).collect();
     assert!(!formats.is_empty());
     formats
 }
 
-fn unpack(format: PathBuf) -> (Arc<TempDir>, Contents) {
+fn unpack(format: PathBuf) -> (Arc<TempDir>, FixtureManifest) {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
@@ -41,26 +41,27 @@ fn unpack(format: PathBuf) -> (Arc<TempDir>, Contents) {
 }
 
 #[tokio::test]
-async fn every_message_of_an_earlier_release_is_found_and_what_had_ended_is_remembered() {
-    for (dir, contents) in formats() {
+async fn old_format_keeps_pending_messages_and_history() {
+    for (dir, contents) in unpack_fixtures() {
         let metrics = Metrics::new();
         let (store, _due) = open(&dir.path().join("data"), contents.made_ms, &metrics).await;
         until("the key index", || metrics.store_keys_ready.get() == 1).await;
-        let pending = contents.messages.iter().filter(|message| message.fate == Fate::Pending);
+        let pending =
+            contents.messages.iter().filter(|message| message.fate == FinalState::Pending);
         assert_eq!(store.pending(), pending.count() as u64);
         for message in &contents.messages {
             let id = TimerId(message.id);
             let found = store.find(id).await.unwrap();
             let end = store.ended(id).await.unwrap().map(|ending| ending.end);
             let expected = match message.fate {
-                Fate::Pending => None,
-                Fate::Delivered => Some(End::Delivered),
-                Fate::Cancelled => Some(End::Cancelled),
+                FinalState::Pending => None,
+                FinalState::Delivered => Some(End::Delivered),
+                FinalState::Cancelled => Some(End::Cancelled),
             };
             assert_eq!(end, expected, "{message:?}");
             // A lookup may still return a recently completed message.
             let Some(found) = found.filter(|_| end.is_none()) else {
-                assert_ne!(message.fate, Fate::Pending, "{message:?}");
+                assert_ne!(message.fate, FinalState::Pending, "{message:?}");
                 continue;
             };
             let (held, lane) = (&found.held.hold, &found.held.hold.lane);
@@ -90,18 +91,18 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_of_an_earlier_release_are_delivered_as_they_were_sent_and_in_order() {
-    for (dir, contents) in formats() {
+async fn old_format_messages_are_delivered_intact_and_in_order() {
+    for (dir, contents) in unpack_fixtures() {
         let clock = TestClock::new();
         clock.set(contents.made_ms);
-        let broker = Witness::start(&clock).await;
+        let broker = RecordingBroker::start(&clock).await;
         let mut pending = contents.messages;
-        pending.retain(|message| message.fate == Fate::Pending);
+        pending.retain(|message| message.fate == FinalState::Pending);
         pending.sort_by_key(|message| (message.due_ms, message.id));
 
         let cluster = cluster_body(&[("broker-a", 0, &broker.peer.address())], "");
-        let names = ScriptedPeer::name_server("{}", &cluster).await;
-        let mut proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+        let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+        let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], clock.clone()).await;
         proxy.ready().await;
         for due in pending.chunk_by(|a, b| a.due_ms == b.due_ms) {
             let before = broker.count();
@@ -129,13 +130,13 @@ async fn messages_of_an_earlier_release_are_delivered_as_they_were_sent_and_in_o
 
 /// With no reachable name server, the proxy has to rely on its JSON state files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_earlier_releases_brokers_ports_routes_and_clusters_are_known() {
+async fn old_format_state_files_are_loaded() {
     // No other test uses this address, so the recorded broker port is free.
-    const OWN: [u8; 4] = [127, 0, 0, 92];
-    for (dir, contents) in formats() {
+    const LISTEN_IP: [u8; 4] = [127, 0, 0, 92];
+    for (dir, contents) in unpack_fixtures() {
         let clock = TestClock::new();
         clock.set(contents.made_ms);
-        let broker = Witness::start(&clock).await;
+        let broker = RecordingBroker::start(&clock).await;
         // The broker's address has changed since the fixture was generated.
         let table = dir.path().join("data/brokers.json");
         let mut brokers: Value = serde_json::from_slice(&std::fs::read(&table).unwrap()).unwrap();
@@ -144,20 +145,22 @@ async fn an_earlier_releases_brokers_ports_routes_and_clusters_are_known() {
         let ports = std::fs::read(dir.path().join("data/endpoints.json")).unwrap();
         let ports: Value = serde_json::from_slice(&ports).unwrap();
 
-        let at_home = |config: &mut Config| {
-            config.listen = (OWN, 0).into();
+        let use_own_ip = |config: &mut Config| {
+            config.listen = (LISTEN_IP, 0).into();
             config.advertise = config.listen.ip().to_string();
         };
-        let nobody = vec!["127.0.0.1:1".to_owned()];
-        let mut proxy = Proxy::start_as(dir.clone(), nobody, clock.clone(), at_home).await;
+        let unreachable_namesrv = vec!["127.0.0.1:1".to_owned()];
+        let mut proxy =
+            Proxy::with_config(dir.clone(), unreachable_namesrv, clock.clone(), use_own_ip).await;
         proxy.ready().await;
         let port = proxy.port_of("broker-a", 0);
         assert_eq!(ports["endpoints"][0]["port"], port.port());
-        let ask = Command::request(105, &[("topic", "Orders")], bytes(""));
-        let route = proxy.names_client().await.call(ask, 1).await;
+        let request = Command::request(105, &[("topic", "Orders")], bytes(""));
+        let route = proxy.namesrv_client().await.call(request, 1).await;
         let masters: Vec<_> = broker_addresses(&route.body).unwrap().into_values().collect();
         assert_eq!(masters, [port.to_string()]);
-        let pending = contents.messages.iter().filter(|message| message.fate == Fate::Pending);
+        let pending =
+            contents.messages.iter().filter(|message| message.fate == FinalState::Pending);
         clock.set(pending.map(|message| message.due_ms).min().unwrap());
         proxy.delivered(1).await;
         assert_eq!(broker.count(), 1);
@@ -165,10 +168,10 @@ async fn an_earlier_releases_brokers_ports_routes_and_clusters_are_known() {
 
         let other = cluster_body(&[("broker-a", 0, &broker.peer.address())], "");
         let other = other.replace("DefaultCluster", "Other");
-        let names = ScriptedPeer::name_server("{}", &other).await;
-        let mut proxy = Proxy::start_in(dir, vec![names.address()], clock).await;
+        let namesrv = ScriptedPeer::name_server("{}", &other).await;
+        let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], clock).await;
         proxy.ready().await;
-        ready_says(&proxy, &["ownCluster"]).await;
+        until_ready_reports(&proxy, &["ownCluster"]).await;
         proxy.stop().await;
     }
 }

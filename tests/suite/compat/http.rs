@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{PATIENCE, soon};
+use crate::support::{TEST_TIMEOUT, with_timeout};
 
 #[derive(Debug)]
 pub(super) struct Response {
@@ -54,7 +54,7 @@ impl Admin {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut text = String::new();
-        soon(path, stream.read_to_string(&mut text)).await.unwrap();
+        with_timeout(path, stream.read_to_string(&mut text)).await.unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         let headers = head.lines().filter_map(|line| line.split_once(": "));
         Response {
@@ -66,7 +66,7 @@ impl Admin {
 
     /// Repeats a request until `done` or a timeout, and returns the last response.
     pub(super) async fn poll(&self, request: &str, done: impl Fn(&Response) -> bool) -> Response {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let response = self.call(request).await;
             if done(&response) || Instant::now() > deadline {

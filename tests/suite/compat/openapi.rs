@@ -9,18 +9,19 @@ use crate::e2e::timer_api::order;
 use crate::support::peer::ScriptedPeer;
 
 /// Returns the first schema violation. Supports only the JSON Schema subset that the document uses.
-fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String> {
+fn find_violation(value: &Value, schema: &Value, document: &Value, at: &str) -> Option<String> {
     if let Some(name) = schema["$ref"].as_str() {
-        let schema = &all["components"]["schemas"][name.rsplit('/').next().unwrap()];
+        let schema = &document["components"]["schemas"][name.rsplit('/').next().unwrap()];
         assert!(schema.is_object(), "undefined schema {name}");
-        return wrong(value, schema, all, at);
+        return find_violation(value, schema, document, at);
     }
     if let Some(any) = schema["oneOf"].as_array() {
-        let wrongs: Vec<_> = any.iter().map(|one| wrong(value, one, all, at)).collect();
-        return wrongs.iter().all(Option::is_some).then(|| wrongs[0].clone()).flatten();
+        let violations: Vec<_> =
+            any.iter().map(|one| find_violation(value, one, document, at)).collect();
+        return violations.iter().all(Option::is_some).then(|| violations[0].clone()).flatten();
     }
     if let Some(parts) = schema["allOf"].as_array() {
-        return wrong(value, &joined(parts, all), all, at);
+        return find_violation(value, &merge_schemas(parts, document), document, at);
     }
     let kind = match value {
         Value::Null => "null",
@@ -31,16 +32,16 @@ fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String>
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     };
-    let is = |wanted: &Value| wanted == kind || (wanted == "number" && kind == "integer");
-    let fits = match &schema["type"] {
-        Value::Array(kinds) => kinds.iter().any(is),
-        one => is(one),
+    let is_type = |wanted: &Value| wanted == kind || (wanted == "number" && kind == "integer");
+    let type_matches = match &schema["type"] {
+        Value::Array(kinds) => kinds.iter().any(is_type),
+        one => is_type(one),
     };
-    if !fits || schema["enum"].as_array().is_some_and(|known| !known.contains(value)) {
+    if !type_matches || schema["enum"].as_array().is_some_and(|allowed| !allowed.contains(value)) {
         return Some(format!("{at}: {value} does not match {schema}"));
     }
     if let Value::Array(items) = value {
-        return items.iter().find_map(|item| wrong(item, &schema["items"], all, at));
+        return items.iter().find_map(|item| find_violation(item, &schema["items"], document, at));
     }
     let object = value.as_object()?;
     let missing = schema["required"].as_array().into_iter().flatten();
@@ -49,9 +50,9 @@ fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String>
         object.iter().find_map(|(name, value)| {
             let at = format!("{at}.{name}");
             match schema["properties"].get(name) {
-                Some(schema) => wrong(value, schema, all, &at),
+                Some(schema) => find_violation(value, schema, document, &at),
                 None if schema["additionalProperties"].is_object() => {
-                    wrong(value, &schema["additionalProperties"], all, &at)
+                    find_violation(value, &schema["additionalProperties"], document, &at)
                 }
                 None => Some(format!("{at} is not in the schema")),
             }
@@ -60,11 +61,13 @@ fn wrong(value: &Value, schema: &Value, all: &Value, at: &str) -> Option<String>
 }
 
 /// One object schema with the properties of all parts.
-fn joined(parts: &[Value], all: &Value) -> Value {
+fn merge_schemas(parts: &[Value], document: &Value) -> Value {
     let (mut properties, mut required) = (serde_json::Map::new(), Vec::new());
     for part in parts {
-        let part = part["$ref"].as_str().map_or(part, |name| all.pointer(&name[1..]).expect(name));
-        let part = part["allOf"].as_array().map_or(part.clone(), |parts| joined(parts, all));
+        let part =
+            part["$ref"].as_str().map_or(part, |name| document.pointer(&name[1..]).expect(name));
+        let part =
+            part["allOf"].as_array().map_or(part.clone(), |parts| merge_schemas(parts, document));
         properties.extend(part["properties"].as_object().unwrap().clone());
         required.extend(part["required"].as_array().cloned().unwrap_or_default());
     }
@@ -72,7 +75,7 @@ fn joined(parts: &[Value], all: &Value) -> Value {
 }
 
 /// Method, path, query and body.
-const QUESTIONS: &[(&str, &str, &str, &str)] = &[
+const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("get", "/api/v1/timers", "?topic=Orders", ""),
     ("get", "/api/v1/timers", "?state=delivered", ""),
     ("get", "/api/v1/timers/AC110001close", "?body=true", ""),
@@ -107,10 +110,10 @@ const QUESTIONS: &[(&str, &str, &str, &str)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_pages_answer_as_their_description_says() {
+async fn responses_match_the_openapi_document() {
     let broker = ScriptedPeer::broker().await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     hold_all(
         &mut proxy.client().await,
         (0..4).map(|n| order(n, "close", 1_000 + 60_000 * n)).collect(),
@@ -118,7 +121,7 @@ async fn the_pages_answer_as_their_description_says() {
     .await;
     clock.advance(1_000);
     until("a delivery", || proxy.metrics.dispatch_delivered.get() == 1).await;
-    let (_, all) = proxy.json("/api/v1/openapi.json").await;
+    let (_, document) = proxy.json("/api/v1/openapi.json").await;
 
     // The document describes exactly the API paths listed at `/`, except `stats`.
     let (_, index) = proxy.get("/").await;
@@ -126,38 +129,43 @@ async fn the_pages_answer_as_their_description_says() {
     let listed: BTreeSet<_> =
         listed.filter(|path| path.starts_with("/api/v1/") && !path.ends_with("/stats")).collect();
     let described: BTreeSet<_> =
-        all["paths"].as_object().unwrap().keys().map(String::as_str).collect();
+        document["paths"].as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(described, listed);
-    for rest in all.to_string().split("\"$ref\":\"#").skip(1) {
+    for rest in document.to_string().split("\"$ref\":\"#").skip(1) {
         let pointer = rest.split('"').next().unwrap();
-        assert!(all.pointer(pointer).is_some(), "{pointer} is not defined");
+        assert!(document.pointer(pointer).is_some(), "{pointer} is not defined");
     }
 
-    for (method, path, query, body) in QUESTIONS {
-        let (status, answer) =
-            proxy.told(&method.to_uppercase(), &format!("{path}{query}"), body).await;
-        let known = if path.contains("AC11") || path.ends_with("nobody") {
+    for (method, path, query, body) in REQUESTS {
+        let (status, response) =
+            proxy.http_json(&method.to_uppercase(), &format!("{path}{query}"), body).await;
+        let template = if path.contains("AC11") || path.ends_with("nobody") {
             "/api/v1/timers/{id}"
         } else {
             path
         };
-        let responses = &all["paths"][known][method]["responses"];
-        let (of, kind) = if status == 200 {
+        let responses = &document["paths"][template][method]["responses"];
+        let (status_key, kind) = if status == 200 {
             ("200", "application/json")
         } else {
             ("default", "application/problem+json")
         };
-        let schema = &responses[of]["content"][kind]["schema"];
-        assert!(schema.is_object(), "{method} {path}: {status} is not described: {answer}");
+        let schema = &responses[status_key]["content"][kind]["schema"];
+        assert!(schema.is_object(), "{method} {path}: {status} is not described: {response}");
         assert_eq!(
-            wrong(&answer, schema, &all, "response"),
+            find_violation(&response, schema, &document, "response"),
             None,
-            "{method} {path}{query}: {answer}"
+            "{method} {path}{query}: {response}"
         );
     }
     assert!(
-        wrong(&json!({"id": 5, "state": "pending"}), &json!({"$ref": "/Message"}), &all, "x")
-            .is_some()
+        find_violation(
+            &json!({"id": 5, "state": "pending"}),
+            &json!({"$ref": "/Message"}),
+            &document,
+            "x"
+        )
+        .is_some()
     );
     proxy.stop().await;
 }

@@ -15,7 +15,7 @@ const CODES: [i32; 3] = [10, 310, 320];
 
 /// The input to a decision. The default has no delay.
 #[derive(Debug, Clone)]
-pub(super) struct Case {
+pub(super) struct SendCase {
     pub(super) oneway: bool,
     pub(super) language: &'static str,
     pub(super) topic: &'static str,
@@ -28,7 +28,7 @@ pub(super) struct Case {
     pub(super) policy: Policy,
 }
 
-impl Default for Case {
+impl Default for SendCase {
     fn default() -> Self {
         Self {
             oneway: false,
@@ -44,7 +44,7 @@ impl Default for Case {
     }
 }
 
-impl Case {
+impl SendCase {
     pub(super) fn with(properties: impl AsRef<[u8]>) -> Self {
         Self { properties: properties.as_ref().to_vec(), ..Self::default() }
     }
@@ -58,17 +58,18 @@ impl Case {
         // JSON holds text; only a binary header can carry other bytes.
         let is_text = std::str::from_utf8(&self.properties).is_ok();
         let json = is_text.then_some(SerializeType::Json);
-        let forms = [SerializeType::RocketMq].into_iter().chain(json);
-        let decisions: Vec<_> =
-            forms.flat_map(|form| CODES.map(|code| self.decide_as(form, code))).collect();
+        let formats = [SerializeType::RocketMq].into_iter().chain(json);
+        let decisions: Vec<_> = formats
+            .flat_map(|serialize| CODES.map(|code| self.decide_as(serialize, code)))
+            .collect();
         let decision = decisions[0].clone();
         assert!(decisions.iter().all(|other| *other == decision), "{self:?}: {decisions:?}");
-        let known = match &decision {
+        let is_registered = match &decision {
             Decision::Relay { why } => why.is_none_or(|why| why::RELAYED.contains(&why)),
             Decision::Hold { kind, .. } => why::HELD.contains(kind),
             Decision::Refuse { why, .. } => why::REFUSED.contains(why),
         };
-        assert!(known, "metric label is not registered: {decision:?}");
+        assert!(is_registered, "metric label is not registered: {decision:?}");
         decision
     }
 

@@ -6,47 +6,55 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rocketmq_timer_proxy::clock::{Clock, ManualClock, SystemClock};
-use rocketmq_timer_proxy::dispatch::lane::{Pace, Parked};
+use rocketmq_timer_proxy::dispatch::lane::{LaneConfig, Parked};
 use rocketmq_timer_proxy::remoting::batch::Entries;
 use rocketmq_timer_proxy::store::Due;
 
-use super::harness::{Rig, pace};
+use super::harness::{Harness, lane_config};
 use super::{bodies, past, send, until};
 use crate::support::client::send_v2;
-use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
-use crate::support::soon;
+use crate::support::peer::{Act, Reply, ScriptedPeer, ack_sends};
+use crate::support::with_timeout;
 
 /// The test settings, with batching once a lane is one second late.
-fn with_batches() -> Pace {
-    Pace { batches_after: Some(Duration::from_secs(1)), ..pace() }
+fn with_batches() -> LaneConfig {
+    LaneConfig { batches_after: Some(Duration::from_secs(1)), ..lane_config() }
 }
 
-async fn rig_of(broker: &ScriptedPeer, clock: Arc<dyn Clock>, pace: Pace) -> Rig {
+async fn start_harness_with(
+    broker: &ScriptedPeer,
+    clock: Arc<dyn Clock>,
+    config: LaneConfig,
+) -> Harness {
     let name_server = ScriptedPeer::name_server("{}", "{}").await;
-    Rig::start_with(&[("a", broker.address())], &name_server, clock, pace)
+    Harness::start_with(&[("a", broker.address())], &name_server, clock, config)
 }
 
-async fn rig(broker: &ScriptedPeer) -> Rig {
-    rig_of(broker, Arc::new(SystemClock::new()), with_batches()).await
+async fn start_harness(broker: &ScriptedPeer) -> Harness {
+    start_harness_with(broker, Arc::new(SystemClock::new()), with_batches()).await
 }
 
 /// Holds `count` messages across `queues` queues, about ten seconds overdue, in due order.
-fn late(rig: &Rig, queues: i32, count: usize) -> Vec<Due> {
+fn hold_overdue(harness: &Harness, queues: i32, count: usize) -> Vec<Due> {
     let first = past() - 10_000;
     (0..count)
         .map(|number| {
             let queue = i32::try_from(number).unwrap() % queues;
-            rig.shelf.hold(&send(queue, number), "a", first + i64::try_from(number / 10).unwrap())
+            harness.store.hold(
+                &send(queue, number),
+                "a",
+                first + i64::try_from(number / 10).unwrap(),
+            )
         })
         .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn late_messages_leave_in_few_requests_and_in_order() {
+async fn late_messages_are_batched_in_order() {
     let broker = ScriptedPeer::broker().await;
-    let rig = rig(&broker).await;
-    rig.fall_due(late(&rig, 4, 2_000));
-    rig.shelf.until_completed(2_000).await;
+    let harness = start_harness(&broker).await;
+    harness.make_due(hold_overdue(&harness, 4, 2_000));
+    harness.store.until_completed(2_000).await;
     let batches = broker.requests_of(320);
     assert!(batches.len() < 60, "{}", batches.len());
     assert!(bodies(&batches).len() > 1_700);
@@ -61,63 +69,63 @@ async fn late_messages_leave_in_few_requests_and_in_order() {
     }
     assert!(queues.len() == 4 && queues.values().all(|numbers| numbers.is_sorted()));
     assert_eq!(bodies(&broker.requests()).len(), 2_000, "no duplicates");
-    rig.assert_idle(2_000);
+    harness.assert_idle(2_000);
 }
 
 /// Only the invalid message is parked, and the rest of its batch is stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_batch_is_broken_up() {
+async fn rejected_batch_is_split() {
     let broker = ScriptedPeer::start(|seen| match seen.bodies().iter().any(|b| b == "bad") {
         true => Act::Reply(Reply::code(13).remark("the message is illegal")),
-        false => stores(seen),
+        false => ack_sends(seen),
     })
     .await;
-    let pace = Pace { park_after: Duration::from_millis(30), ..with_batches() };
-    let rig = rig_of(&broker, Arc::new(SystemClock::new()), pace).await;
-    let mut due = late(&rig, 1, 1_000);
-    let bad = rig.shelf.hold(&send_v2("Orders", 0, "", "bad"), "a", due[500].due_ms);
+    let config = LaneConfig { park_after: Duration::from_millis(30), ..with_batches() };
+    let harness = start_harness_with(&broker, Arc::new(SystemClock::new()), config).await;
+    let mut due = hold_overdue(&harness, 1, 1_000);
+    let bad = harness.store.hold(&send_v2("Orders", 0, "", "bad"), "a", due[500].due_ms);
     due.push(bad);
     due.sort();
-    rig.fall_due(due);
-    rig.shelf.until_completed(1_000).await;
-    soon("parking", until(|| rig.metrics.dispatch_parked.get() == 1)).await;
-    let parked = rig.controls.parked().await;
+    harness.make_due(due);
+    harness.store.until_completed(1_000).await;
+    with_timeout("parking", until(|| harness.metrics.dispatch_parked.get() == 1)).await;
+    let parked = harness.controls.parked().await;
     assert_eq!((parked[0].due, parked[0].why), (bad, Parked::Refused(13)));
     // The others used single-message batches. Only the bad message needed a plain send.
     let plain = bodies(&broker.requests_of(310));
     assert!(plain.len() > 1 && plain.iter().all(|body| body == "bad"), "{plain:?}");
     // The metric counts the original batch's messages, plus one for each attempt of the bad one.
-    let batches = usize::try_from(rig.retries("batch")).unwrap() - plain.len();
+    let batches = usize::try_from(harness.retries("batch")).unwrap() - plain.len();
     assert!((2..=64).contains(&batches), "{batches}");
 }
 
 /// The fallback works however the batch fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_takes_no_batches_gets_single_messages() {
-    for answer in [Act::Reply(Reply::code(3)), Act::Close, Act::Reply(Reply::code(1))] {
+async fn broker_without_batch_support_gets_plain_sends() {
+    for act in [Act::Reply(Reply::code(3)), Act::Close, Act::Reply(Reply::code(1))] {
         let broker = ScriptedPeer::start(move |seen| match seen.code() {
-            320 => answer.clone(),
-            _ => stores(seen),
+            320 => act.clone(),
+            _ => ack_sends(seen),
         })
         .await;
-        let rig = rig(&broker).await;
-        rig.fall_due(late(&rig, 4, 2_000));
-        rig.shelf.until_completed(2_000).await;
+        let harness = start_harness(&broker).await;
+        harness.make_due(hold_overdue(&harness, 4, 2_000));
+        harness.store.until_completed(2_000).await;
         assert!(!broker.requests_of(320).is_empty());
-        rig.assert_idle(2_000);
+        harness.assert_idle(2_000);
     }
 }
 
 /// The clock is set back after the timer wheel fires but before the send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_set_back_before_a_batch_is_sent() {
+async fn clock_set_back_postpones_the_batch() {
     let clock = ManualClock::new(1_000_000);
     let broker = ScriptedPeer::broker().await;
-    let rig = rig_of(&broker, Arc::new(clock.clone()), with_batches()).await;
-    rig.fall_due(vec![rig.shelf.hold(&send(0, 0), "a", 900_000)]);
-    rig.shelf.until_completed(1).await;
+    let harness = start_harness_with(&broker, Arc::new(clock.clone()), with_batches()).await;
+    harness.make_due(vec![harness.store.hold(&send(0, 0), "a", 900_000)]);
+    harness.store.until_completed(1).await;
     let armed = Arc::new(AtomicBool::new(true));
-    rig.shelf.on_read({
+    harness.store.on_read({
         let clock = clock.clone();
         move || {
             if armed.swap(false, Ordering::Relaxed) {
@@ -126,13 +134,13 @@ async fn a_clock_set_back_before_a_batch_is_sent() {
         }
     });
     let due = [(990_000, 1), (998_000, 2), (998_001, 3)]
-        .map(|(due_ms, number)| rig.shelf.hold(&send(0, number), "a", due_ms));
-    rig.fall_due(due.to_vec());
-    rig.shelf.until_completed(3).await;
-    assert_eq!(rig.retries("clock"), 3);
+        .map(|(due_ms, number)| harness.store.hold(&send(0, number), "a", due_ms));
+    harness.make_due(due.to_vec());
+    harness.store.until_completed(3).await;
+    assert_eq!(harness.retries("clock"), 3);
     assert_eq!(bodies(&broker.requests()), ["0", "1", "2"]);
     clock.advance(Duration::from_millis(1));
-    rig.shelf.until_completed(4).await;
+    harness.store.until_completed(4).await;
     assert_eq!(bodies(&broker.requests()), ["0", "1", "2", "3"]);
 }
 
@@ -140,29 +148,29 @@ async fn a_clock_set_back_before_a_batch_is_sent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_broker_gets_smaller_batches() {
     let broker = ScriptedPeer::start(|seen| match seen.bodies().len() {
-        ..=16 => stores(seen),
+        ..=16 => ack_sends(seen),
         _ => Act::Reply(Reply::code(2).remark("[OVERLOAD]")),
     })
     .await;
-    let rig = rig(&broker).await;
-    rig.fall_due(late(&rig, 1, 1_000));
-    rig.shelf.until_completed(1_000).await;
+    let harness = start_harness(&broker).await;
+    harness.make_due(hold_overdue(&harness, 1, 1_000));
+    harness.store.until_completed(1_000).await;
     let sizes = broker.requests_of(320).into_iter().map(|seen| seen.bodies().len());
     assert!(sizes.filter(|size| (2..=16).contains(size)).count() > 5);
-    rig.assert_idle(1_000);
+    harness.assert_idle(1_000);
 }
 
 /// A burst in many lanes must not starve another lane of the same broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_is_on_time_does_not_wait_for_a_storm() {
+async fn burst_does_not_starve_other_lanes() {
     let broker = ScriptedPeer::broker().await;
-    let rig = rig(&broker).await;
-    rig.fall_due(late(&rig, 40, 8_000));
-    rig.shelf.until_completed(500).await;
+    let harness = start_harness(&broker).await;
+    harness.make_due(hold_overdue(&harness, 40, 8_000));
+    harness.store.until_completed(500).await;
     let seen = bodies(&broker.requests()).len();
-    rig.fall_due(vec![rig.shelf.hold(&send_v2("Punctual", 0, "", "now"), "a", past())]);
-    rig.shelf.until_completed(8_001).await;
-    let place = bodies(&broker.requests()).iter().position(|body| body == "now").unwrap();
+    harness.make_due(vec![harness.store.hold(&send_v2("Punctual", 0, "", "now"), "a", past())]);
+    harness.store.until_completed(8_001).await;
+    let position = bodies(&broker.requests()).iter().position(|body| body == "now").unwrap();
     // It waits at most for the in-flight messages and one round of each lane.
-    assert!(place - seen < 5_000, "{place} - {seen}");
+    assert!(position - seen < 5_000, "{position} - {seen}");
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::config::failover::FailoverAfter;
 use rocketmq_timer_proxy::dispatch::dispatcher::Failover;
-use rocketmq_timer_proxy::dispatch::lane::Pace;
+use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::route::{BrokerId, cluster_body};
 use rocketmq_timer_proxy::store::{Due, Notice, Withdrawal, Withdrawn};
@@ -17,17 +17,17 @@ use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 use tokio::time::advance;
 
-use super::harness::{Rig, pace};
+use super::harness::{Harness, lane_config};
 use super::{past, send};
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen, stores};
-use crate::support::stands;
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
+use crate::support::spin_until;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Longer than a replaced leader may be silent, and much shorter than the request timeout.
 const SILENCE: Duration = Duration::from_millis(1_100);
 
 struct Election {
-    rig: Rig,
+    harness: Harness,
     name_server: ScriptedPeer,
     old: ScriptedPeer,
     new: ScriptedPeer,
@@ -36,11 +36,11 @@ struct Election {
 }
 
 impl Election {
-    async fn start(old: impl Fn(&Seen) -> Act + Send + Sync + 'static) -> Self {
+    async fn start(old: impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static) -> Self {
         let (_clock, dropped) = mpsc::channel();
         tokio::task::spawn_blocking(move || dropped.recv());
         let (old, new) = (ScriptedPeer::start(old).await, ScriptedPeer::broker().await);
-        let name_server = ScriptedPeer::start(lists(&[&old, &new])).await;
+        let name_server = ScriptedPeer::start(cluster_script(&[&old, &new])).await;
         let timeouts = NameServerSettings { read_within: HOUR, ..NameServerSettings::default() };
         let cluster = Cluster::start(
             NameServers::new(&[name_server.address()], timeouts, Metrics::new()),
@@ -54,39 +54,45 @@ impl Election {
         );
         cluster.refresh().await;
         let zero = Duration::ZERO;
-        let pace = Pace { pause: (zero, zero), batches_after: Some(zero), ..pace() };
+        let config = LaneConfig { pause: (zero, zero), batches_after: Some(zero), ..lane_config() };
         let failover = Failover::new(FailoverAfter::default());
-        let rig =
-            Rig::start_in(cluster, &name_server, Arc::new(SystemClock::new()), pace, failover);
-        Self { rig, name_server, old, new, _clock }
+        let harness = Harness::start_with_cluster(
+            cluster,
+            &name_server,
+            Arc::new(SystemClock::new()),
+            config,
+            failover,
+        );
+        Self { harness, name_server, old, new, _clock }
     }
 
     /// Makes `count` messages of one queue due, and returns the first.
-    fn fall_due(&self, count: usize) -> Due {
+    fn make_due(&self, count: usize) -> Due {
         let due: Vec<_> =
-            (0..count).map(|n| self.rig.shelf.hold(&send(0, n), "a", past())).collect();
-        self.rig.fall_due(due.clone());
+            (0..count).map(|n| self.harness.store.hold(&send(0, n), "a", past())).collect();
+        self.harness.make_due(due.clone());
         due[0]
     }
 
     async fn old_received(&self, code: i32, count: usize) {
-        stands("requests at the old leader", || self.old.requests_of(code).len() >= count).await;
+        spin_until("requests at the old leader", || self.old.requests_of(code).len() >= count)
+            .await;
     }
 
     async fn elect(&self, replicas: &[&ScriptedPeer]) {
-        self.name_server.script(lists(replicas));
-        self.rig.cluster.refresh().await;
+        self.name_server.script(cluster_script(replicas));
+        self.harness.cluster.refresh().await;
     }
 
     /// Waits for the deliveries, and returns how many are possible duplicates.
     async fn delivered(&self, count: usize) -> u64 {
-        stands("the deliveries", || self.rig.shelf.completed().len() == count).await;
-        self.rig.metrics.dispatch_possible_duplicates.get()
+        spin_until("the deliveries", || self.harness.store.completed().len() == count).await;
+        self.harness.metrics.dispatch_possible_duplicates.get()
     }
 }
 
 /// A name server that lists these replicas, the leader first.
-fn lists(replicas: &[&ScriptedPeer]) -> impl Fn(&Seen) -> Act + use<> {
+fn cluster_script(replicas: &[&ScriptedPeer]) -> impl Fn(&ReceivedRequest) -> Act + use<> {
     let id = |id| BrokerId { cluster: "c".to_owned(), name: "a".to_owned(), id };
     let table: BTreeMap<_, _> = (0..).map(id).zip(replicas.iter().map(|r| r.address())).collect();
     move |_| Act::Reply(Reply::body(cluster_body(&table)))
@@ -94,48 +100,48 @@ fn lists(replicas: &[&ScriptedPeer]) -> impl Fn(&Seen) -> Act + use<> {
 
 /// A leader that closes the connection on its first sends and never responds to later ones. After
 /// two disconnects, the message is sent on a dedicated connection.
-fn freezes_after(closes: usize) -> impl Fn(&Seen) -> Act {
+fn freezes_after(closes: usize) -> impl Fn(&ReceivedRequest) -> Act {
     let sends = AtomicUsize::new(0);
     move |seen| match seen.code() {
         320 if sends.fetch_add(1, Ordering::SeqCst) < closes => Act::Close,
         320 => Act::Never,
-        _ => stores(seen),
+        _ => ack_sends(seen),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_send_to_a_frozen_leader_is_repeated_at_its_successor() {
+async fn send_to_frozen_leader_is_retried_at_new_leader() {
     for (closes, stays_listed) in [(0, false), (0, true), (2, false)] {
         let test = Election::start(freezes_after(closes)).await;
-        test.fall_due(1);
+        test.make_due(1);
         test.old_received(320, closes + 1).await;
         advance(SILENCE).await;
         test.elect(&[&test.new, &test.old][..=usize::from(stays_listed)]).await;
         assert_eq!(test.delivered(1).await, 1);
         assert_eq!(test.new.requests_of(320).len(), 1);
-        assert_eq!(test.rig.retries("hung_up"), 0, "the message is not a poison message");
+        assert_eq!(test.harness.retries("hung_up"), 0, "the message is not a poison message");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cancel_reports_that_the_frozen_leader_may_have_the_message() {
     let test = Election::start(freezes_after(0)).await;
-    let due = test.fall_due(1);
+    let due = test.make_due(1);
     test.old_received(320, 1).await;
     let outcome = Arc::new(OnceLock::new());
     let slot = Arc::clone(&outcome);
     let cancel = Withdrawal::new((due.due_ms, due.lsn), move |found| slot.set(found).unwrap());
-    test.rig.due.send(Notice::Withdraw(cancel)).unwrap();
+    test.harness.due.send(Notice::Withdraw(cancel)).unwrap();
     advance(SILENCE).await;
     test.elect(&[&test.new]).await;
-    stands("the cancel", || outcome.get().is_some()).await;
+    spin_until("the cancel", || outcome.get().is_some()).await;
     assert_eq!(outcome.get(), Some(&Withdrawn::Here { due, maybe_sent: true }));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unanswered_handshake_is_abandoned_without_a_possible_duplicate() {
     let test = Election::start(|_| Act::Never).await;
-    test.fall_due(1);
+    test.make_due(1);
     test.old_received(28, 1).await;
     test.elect(&[&test.new]).await;
     assert_eq!(test.delivered(1).await, 0);
@@ -144,31 +150,31 @@ async fn an_unanswered_handshake_is_abandoned_without_a_possible_duplicate() {
 #[tokio::test(start_paused = true)]
 async fn a_replaced_leader_that_still_responds_finishes_its_send() {
     let test = Election::start(freezes_after(0)).await;
-    test.fall_due(1);
+    test.make_due(1);
     test.old_received(320, 1).await;
     test.elect(&[&test.new]).await;
-    test.rig.fall_due(vec![test.rig.shelf.hold(&send(1, 1), "a", past())]);
+    test.harness.make_due(vec![test.harness.store.hold(&send(1, 1), "a", past())]);
     test.delivered(1).await;
-    test.old.answer(&test.old.requests_of(320)[0], &Reply::stored(0, 0));
+    test.old.respond(&test.old.requests_of(320)[0], &Reply::stored(0, 0));
     assert_eq!(test.delivered(2).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_send_triggers_a_lookup_of_the_master() {
     let test = Election::start(freezes_after(0)).await;
-    test.fall_due(1);
+    test.make_due(1);
     test.old_received(320, 1).await;
-    test.name_server.script(lists(&[&test.new]));
+    test.name_server.script(cluster_script(&[&test.new]));
     for _ in 0..6 {
         advance(SILENCE).await;
     }
-    stands("the lookup", || test.rig.cluster.master("a") == Some(test.new.address())).await;
+    spin_until("the lookup", || test.harness.cluster.master("a") == Some(test.new.address())).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_timeout_at_the_old_leader_does_not_disable_batches_for_the_new_one() {
     let test = Election::start(freezes_after(0)).await;
-    test.fall_due(8);
+    test.make_due(8);
     test.old_received(320, 1).await;
     test.old.script(|_| Act::Never);
     advance(Duration::from_secs(11)).await;

@@ -7,15 +7,15 @@ use std::time::Duration;
 use rocketmq_timer_proxy::clock::{Clock, EpochMs, SystemClock};
 use rocketmq_timer_proxy::config::failover::FailoverAfter;
 use rocketmq_timer_proxy::dispatch::dispatcher::Failover;
-use rocketmq_timer_proxy::dispatch::lane::Pace;
+use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use super::harness::{Rig, pace};
+use super::harness::{Harness, lane_config};
 use super::{bodies, fill, past, send, until};
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
-use crate::support::soon;
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::with_timeout;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -32,30 +32,31 @@ pub(super) fn route(brokers: &[(&str, i32, i32)]) -> String {
 }
 
 /// A home broker `a` behind a fault relay, a healthy broker `b`, and a name server.
-struct Cluster {
+struct FailoverCluster {
     a: ScriptedPeer,
     to_a: FaultRelay,
     b: ScriptedPeer,
-    names: ScriptedPeer,
+    name_server: ScriptedPeer,
 }
 
-impl Cluster {
+impl FailoverCluster {
     async fn new() -> Self {
         let a = ScriptedPeer::broker().await;
         let to_a = FaultRelay::start(a.address()).await;
-        let names = ScriptedPeer::name_server(&route(&[("a", 8, 6), ("b", 3, 6)]), "{}").await;
-        Self { a, to_a, b: ScriptedPeer::broker().await, names }
+        let name_server =
+            ScriptedPeer::name_server(&route(&[("a", 8, 6), ("b", 3, 6)]), "{}").await;
+        Self { a, to_a, b: ScriptedPeer::broker().await, name_server }
     }
 
-    fn rig(&self, after: FailoverAfter) -> Rig {
+    fn harness(&self, after: FailoverAfter) -> Harness {
         let brokers = [("a", self.to_a.address()), ("b", self.b.address())];
-        self.rig_of(&brokers, after)
+        self.harness_with(&brokers, after)
     }
 
-    fn rig_of(&self, brokers: &[(&str, String)], after: FailoverAfter) -> Rig {
+    fn harness_with(&self, brokers: &[(&str, String)], after: FailoverAfter) -> Harness {
         let failover = Failover { after, refresh: 40 * MS };
         let clock = Arc::new(SystemClock::new());
-        Rig::start_failing_over(brokers, &self.names, clock, pace(), failover)
+        Harness::start_with_failover(brokers, &self.name_server, clock, lane_config(), failover)
     }
 }
 
@@ -64,19 +65,23 @@ pub(super) fn sharded(queue: i32, number: usize) -> Command {
     send_v2("Orders", queue, &properties, number.to_string())
 }
 
-fn sends(broker: &ScriptedPeer) -> Vec<Seen> {
+fn sends(broker: &ScriptedPeer) -> Vec<ReceivedRequest> {
     broker.requests_of(310)
 }
 
 /// Delivers messages for `a` one at a time until `done`. Returns the total number stored, including
 /// the `before` earlier ones.
-pub(super) async fn one_by_one(rig: &Rig, before: usize, done: impl Fn() -> bool) -> usize {
+pub(super) async fn deliver_until(
+    harness: &Harness,
+    before: usize,
+    done: impl Fn() -> bool,
+) -> usize {
     let mut count = before;
-    soon("deliveries to switch brokers", async {
+    with_timeout("deliveries to switch brokers", async {
         while !done() {
-            rig.fall_due(vec![rig.shelf.hold(&send(1, count), "a", past())]);
+            harness.make_due(vec![harness.store.hold(&send(1, count), "a", past())]);
             count += 1;
-            rig.shelf.until_completed(count).await;
+            harness.store.until_completed(count).await;
         }
     })
     .await;
@@ -94,233 +99,234 @@ fn sorted(mut bodies: Vec<String>) -> Vec<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_broker_takes_the_messages_of_a_dead_one_after_the_time_and_not_before() {
+async fn fails_over_only_after_the_delay() {
     const AFTER: i64 = 400;
-    let cluster = Cluster::new().await;
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
-    let rig = cluster.rig(FailoverAfter::all(Duration::from_millis(AFTER.unsigned_abs())));
+    let harness = cluster.harness(FailoverAfter::all(Duration::from_millis(AFTER.unsigned_abs())));
     let start = now();
-    rig.fall_due(fill(&rig.shelf, "a", 200));
-    rig.shelf.until_completed(200).await;
-    let taken = sends(&cluster.b);
+    harness.make_due(fill(&harness.store, "a", 200));
+    harness.store.until_completed(200).await;
+    let received = sends(&cluster.b);
     // No duplicates, and each queue maps to its id modulo the target's queue count.
-    assert_eq!(sorted(bodies(&taken)), (0..200).collect::<Vec<_>>());
-    for seen in &taken {
+    assert_eq!(sorted(bodies(&received)), (0..200).collect::<Vec<_>>());
+    for seen in &received {
         let queue = bodies(std::slice::from_ref(seen))[0].parse::<usize>().unwrap() % 4;
         assert_eq!(seen.ext("e"), (queue % 3).to_string());
     }
-    let first = taken.iter().map(|seen| seen.at_ms).min().unwrap();
+    let first = received.iter().map(|seen| seen.at_ms).min().unwrap();
     assert!(first >= start + AFTER, "{} ms too early", start + AFTER - first);
-    assert_eq!(rig.metrics.dispatch_failed_over.get(), 200);
+    assert_eq!(harness.metrics.dispatch_failed_over.get(), 200);
     // Nothing reached the dead broker, so no duplicate is possible.
-    assert_eq!(rig.metrics.dispatch_possible_duplicates.get(), 0);
+    assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 0);
     // A reopened lane does not wait for the failover delay again.
     let start = now();
-    rig.fall_due(vec![rig.shelf.hold(&send(1, 200), "a", past())]);
-    rig.shelf.until_completed(201).await;
+    harness.make_due(vec![harness.store.hold(&send(1, 200), "a", past())]);
+    harness.store.until_completed(201).await;
     assert!(now() < start + AFTER, "waited again");
-    rig.assert_idle(201);
+    harness.assert_idle(201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_go_home_again_when_home_is_back() {
-    let cluster = Cluster::new().await;
+async fn fails_back_when_home_broker_recovers() {
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
-    let rig = cluster.rig(FailoverAfter::all(50 * MS));
-    rig.fall_due(fill(&rig.shelf, "a", 40));
-    rig.shelf.until_completed(40).await;
+    let harness = cluster.harness(FailoverAfter::all(50 * MS));
+    harness.make_due(fill(&harness.store, "a", 40));
+    harness.store.until_completed(40).await;
     assert_eq!(sends(&cluster.b).len(), 40);
     cluster.to_a.set(Fault::Pass).await;
     // A health probe precedes any message.
     cluster.a.until_requests(28, 1).await;
     let home = || !sends(&cluster.a).is_empty();
-    let count = one_by_one(&rig, 40, home).await;
+    let count = deliver_until(&harness, 40, home).await;
     assert_eq!(cluster.a.requests()[0].code(), 28);
     let before = sends(&cluster.b).len();
-    rig.fall_due(fill(&rig.shelf, "a", 100));
-    rig.shelf.until_completed(count + 100).await;
+    harness.make_due(fill(&harness.store, "a", 100));
+    harness.store.until_completed(count + 100).await;
     assert_eq!(sends(&cluster.b).len(), before, "all messages go to the home broker");
-    rig.assert_idle(count as u64 + 100);
+    harness.assert_idle(count as u64 + 100);
 }
 
 /// The lane never closes, because one message stays in flight at the failover target.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_lane_goes_home_again_too() {
-    let cluster = Cluster::new().await;
+async fn lane_with_message_in_flight_also_fails_back() {
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
     cluster.b.script(|seen| match bodies(std::slice::from_ref(seen))[0].as_str() {
         "0" => Act::Never,
         _ => Act::Reply(Reply::stored(1, 0)),
     });
-    let rig = cluster.rig(FailoverAfter::all(50 * MS));
-    rig.fall_due(vec![rig.shelf.hold(&send(1, 0), "a", past())]);
-    let kept = cluster.b.until_requests(310, 1).await;
+    let harness = cluster.harness(FailoverAfter::all(50 * MS));
+    harness.make_due(vec![harness.store.hold(&send(1, 0), "a", past())]);
+    let pending = cluster.b.until_requests(310, 1).await;
     // That is the trial message, so later ones wait for its response.
-    rig.fall_due((1..20).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
+    harness.make_due((1..20).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
     cluster.to_a.set(Fault::Pass).await;
-    rig.shelf.until_completed(19).await;
+    harness.store.until_completed(19).await;
     assert_eq!(sorted(bodies(&sends(&cluster.a))), (1..20).collect::<Vec<_>>());
     assert_eq!(cluster.a.requests()[0].code(), 28, "the probe comes first");
-    cluster.b.answer(&kept[0], &Reply::stored(1, 0));
-    rig.shelf.until_completed(20).await;
-    rig.assert_idle(20);
+    cluster.b.respond(&pending[0], &Reply::stored(1, 0));
+    harness.store.until_completed(20).await;
+    harness.assert_idle(20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ordered_lane_waits_for_its_broker() {
-    let cluster = Cluster::new().await;
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
-    let rig = cluster.rig(FailoverAfter::all(30 * MS));
-    let ordered = (0..10).map(|n| rig.shelf.hold(&sharded(1, n), "a", past())).collect();
-    rig.fall_due(ordered);
-    rig.fall_due((10..20).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
-    rig.shelf.until_completed(10).await;
+    let harness = cluster.harness(FailoverAfter::all(30 * MS));
+    let ordered = (0..10).map(|n| harness.store.hold(&sharded(1, n), "a", past())).collect();
+    harness.make_due(ordered);
+    harness.make_due((10..20).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
+    harness.store.until_completed(10).await;
     assert_eq!(sorted(bodies(&sends(&cluster.b))), (10..20).collect::<Vec<_>>());
-    let before = rig.retries("connect");
-    soon("more retries", until(|| rig.retries("connect") > before + 5)).await;
+    let before = harness.retries("connect");
+    with_timeout("more retries", until(|| harness.retries("connect") > before + 5)).await;
     assert_eq!(sends(&cluster.b).len(), 10);
     cluster.to_a.set(Fault::Pass).await;
-    rig.shelf.until_completed(20).await;
+    harness.store.until_completed(20).await;
     let expected: Vec<_> = (0..10).map(|n| n.to_string()).collect();
     assert_eq!(bodies(&sends(&cluster.a)), expected);
-    assert_eq!(rig.metrics.dispatch_failed_over.get(), 10);
-    rig.assert_idle(20);
+    assert_eq!(harness.metrics.dispatch_failed_over.get(), 10);
+    harness.assert_idle(20);
 }
 
 /// Failover can be disabled per topic or globally.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn off_is_never() {
+async fn disabled_failover_never_switches_brokers() {
     for (after, other_topics) in [("Orders=off,1s", true), ("off", false)] {
-        let cluster = Cluster::new().await;
+        let cluster = FailoverCluster::new().await;
         cluster.to_a.set(Fault::Refuse).await;
-        let rig = cluster.rig(after.parse().unwrap());
-        rig.fall_due(fill(&rig.shelf, "a", 20));
+        let harness = cluster.harness(after.parse().unwrap());
+        harness.make_due(fill(&harness.store, "a", 20));
         let other = send_v2("Other", 1, "UNIQ_KEY\u{1}x", "other");
-        rig.fall_due(vec![rig.shelf.hold(&other, "a", past())]);
+        harness.make_due(vec![harness.store.hold(&other, "a", past())]);
         if other_topics {
-            rig.shelf.until_completed(1).await;
+            harness.store.until_completed(1).await;
             assert_eq!(bodies(&sends(&cluster.b)), ["other"]);
         }
-        let before = rig.retries("connect");
-        soon("more retries", until(|| rig.retries("connect") > before + 40)).await;
+        let before = harness.retries("connect");
+        with_timeout("more retries", until(|| harness.retries("connect") > before + 40)).await;
         assert_eq!(sends(&cluster.b).len(), usize::from(other_topics));
         cluster.to_a.set(Fault::Pass).await;
-        rig.shelf.until_completed(21).await;
-        rig.assert_idle(21);
+        harness.store.until_completed(21).await;
+        harness.assert_idle(21);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_one_takes_what_another_one_does_not() {
-    let cluster = Cluster::new().await;
+async fn failed_target_is_replaced_by_the_next() {
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
     let to_b = FaultRelay::start(cluster.b.address()).await;
     to_b.set(Fault::Refuse).await;
     let body = route(&[("a", 8, 6), ("b", 3, 6), ("c", 2, 6), ("shut", 9, 4)]);
-    cluster.names.script(move |_| Act::Reply(Reply::body(body.clone())));
+    cluster.name_server.script(move |_| Act::Reply(Reply::body(body.clone())));
     let c = ScriptedPeer::broker().await;
     let brokers = [("a", cluster.to_a.address()), ("b", to_b.address()), ("c", c.address())];
-    let rig = cluster.rig_of(&brokers, FailoverAfter::all(30 * MS));
-    rig.fall_due(fill(&rig.shelf, "a", 80));
-    rig.shelf.until_completed(80).await;
+    let harness = cluster.harness_with(&brokers, FailoverAfter::all(30 * MS));
+    harness.make_due(fill(&harness.store, "a", 80));
+    harness.store.until_completed(80).await;
     assert_eq!(sorted(bodies(&sends(&c))), (0..80).collect::<Vec<_>>());
-    assert_eq!(rig.metrics.dispatch_failed_over.get(), 80);
-    rig.assert_idle(80);
+    assert_eq!(harness.metrics.dispatch_failed_over.get(), 80);
+    harness.assert_idle(80);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lane_goes_elsewhere_when_it_is_time_though_nothing_is_tried() {
-    let cluster = Cluster::new().await;
+async fn fails_over_at_deadline_even_during_backoff() {
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
     let hour = Duration::from_secs(3_600);
     let brokers = [("a", cluster.to_a.address()), ("b", cluster.b.address())];
     let failover = Failover { after: FailoverAfter::all(100 * MS), refresh: hour };
     let clock = Arc::new(SystemClock::new());
-    let pace = Pace { pause: (hour, hour), ..pace() };
-    let rig = Rig::start_failing_over(&brokers, &cluster.names, clock, pace, failover);
+    let config = LaneConfig { pause: (hour, hour), ..lane_config() };
+    let harness =
+        Harness::start_with_failover(&brokers, &cluster.name_server, clock, config, failover);
     let start = now();
-    rig.fall_due(fill(&rig.shelf, "a", 40));
-    rig.shelf.until_completed(40).await;
+    harness.make_due(fill(&harness.store, "a", 40));
+    harness.store.until_completed(40).await;
     let first = sends(&cluster.b).iter().map(|seen| seen.at_ms).min().unwrap();
     assert!(first >= start + 100, "{} ms", first - start);
     assert_eq!(sorted(bodies(&sends(&cluster.b))), (0..40).collect::<Vec<_>>());
-    assert_eq!(cluster.names.requests_of(105).len(), 1, "one route lookup per topic");
-    rig.assert_idle(40);
+    assert_eq!(cluster.name_server.requests_of(105).len(), 1, "one route lookup per topic");
+    harness.assert_idle(40);
 }
 
 /// The failover target has fewer queues than the cached route lists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_that_is_gone_elsewhere() {
-    let cluster = Cluster::new().await;
+async fn remaps_queue_missing_on_failover_target() {
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
     let body = |queues| Act::Reply(Reply::body(route(&[("a", 8, 6), ("b", queues, 6)])));
-    cluster.names.script(move |_| body(8));
+    cluster.name_server.script(move |_| body(8));
     cluster.b.script(|seen| {
         Act::Reply(match seen.ext("e").parse() {
             Ok(queue @ ..2) => Reply::stored(queue, 0),
             _ => Reply::code(1).remark("request queueId[3] is illegal, TopicConfig"),
         })
     });
-    let rig = cluster.rig(FailoverAfter::all(30 * MS));
-    rig.fall_due((0..20).map(|n| rig.shelf.hold(&send(3, n), "a", past())).collect());
-    soon("an invalid queue response", until(|| rig.retries("queue") > 0)).await;
-    cluster.names.script(move |_| body(2));
-    rig.shelf.until_completed(20).await;
+    let harness = cluster.harness(FailoverAfter::all(30 * MS));
+    harness.make_due((0..20).map(|n| harness.store.hold(&send(3, n), "a", past())).collect());
+    with_timeout("an invalid queue response", until(|| harness.retries("queue") > 0)).await;
+    cluster.name_server.script(move |_| body(2));
+    harness.store.until_completed(20).await;
     let stored = sends(&cluster.b);
     assert_eq!(stored.iter().filter(|seen| seen.ext("e") == "1").count(), 20);
     assert!(stored.iter().all(|seen| matches!(seen.ext("e").as_str(), "1" | "3")));
-    rig.assert_idle(20);
+    harness.assert_idle(20);
 }
 
 // === Possible duplicates ===
 
 /// The home broker may have stored a message that it never confirmed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_home_did_not_answer_is_counted() {
-    let cluster = Cluster::new().await;
+async fn unconfirmed_send_counts_as_possible_duplicate() {
+    let cluster = FailoverCluster::new().await;
     cluster.a.script(|_| Act::Never);
-    let rig = cluster.rig(FailoverAfter::all(50 * MS));
-    rig.fall_due((0..3).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
+    let harness = cluster.harness(FailoverAfter::all(50 * MS));
+    harness.make_due((0..3).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
     cluster.a.until_requests(310, 3).await;
     // Close the connection and refuse new ones, so that later messages never reach the broker.
     cluster.to_a.set(Fault::Refuse).await;
-    soon("the disconnect", until(|| rig.retries("closed") == 3)).await;
-    rig.fall_due((3..5).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
-    rig.shelf.until_completed(5).await;
+    with_timeout("the disconnect", until(|| harness.retries("closed") == 3)).await;
+    harness.make_due((3..5).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
+    harness.store.until_completed(5).await;
     assert_eq!(sorted(bodies(&sends(&cluster.b))), [0, 1, 2, 3, 4]);
-    assert_eq!(rig.metrics.dispatch_possible_duplicates.get(), 3);
-    assert_eq!(rig.metrics.dispatch_failed_over.get(), 5);
-    rig.assert_idle(5);
+    assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 3);
+    assert_eq!(harness.metrics.dispatch_failed_over.get(), 5);
+    harness.assert_idle(5);
 }
 
 /// An error response proves that the message was not stored. The home broker still responds to
 /// probes, so it gets occasional trial messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_home_refused_clearly_is_no_duplicate() {
-    let cluster = Cluster::new().await;
+async fn error_response_is_not_a_possible_duplicate() {
+    let cluster = FailoverCluster::new().await;
     cluster.a.script(|seen| {
         Act::Reply(match seen.code() {
             310 => Reply::code(14).remark("service not available now, maybe disk full"),
             _ => Reply::code(0),
         })
     });
-    let rig = cluster.rig(FailoverAfter::all(50 * MS));
-    rig.fall_due(fill(&rig.shelf, "a", 100));
-    rig.shelf.until_completed(100).await;
+    let harness = cluster.harness(FailoverAfter::all(50 * MS));
+    harness.make_due(fill(&harness.store, "a", 100));
+    harness.store.until_completed(100).await;
     assert_eq!(sorted(bodies(&sends(&cluster.b))), (0..100).collect::<Vec<_>>());
-    assert_eq!(rig.metrics.dispatch_possible_duplicates.get(), 0);
-    assert_eq!(rig.metrics.dispatch_failed_over.get(), 100);
-    assert_eq!(rig.retries("timeout") + rig.retries("closed"), 0);
-    rig.assert_idle(100);
+    assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 0);
+    assert_eq!(harness.metrics.dispatch_failed_over.get(), 100);
+    assert_eq!(harness.retries("timeout") + harness.retries("closed"), 0);
+    harness.assert_idle(100);
 }
 
 // === Write permission ===
 
 /// Scripts the name server so that the test can change the permission of `a`.
-fn with_permission(names: &ScriptedPeer) -> Arc<AtomicI32> {
+fn with_permission(name_server: &ScriptedPeer) -> Arc<AtomicI32> {
     let perm = Arc::new(AtomicI32::new(6));
     let now = Arc::clone(&perm);
-    names.script(move |_| {
+    name_server.script(move |_| {
         let body = route(&[("a", 8, now.load(Ordering::SeqCst)), ("b", 3, 6)]);
         Act::Reply(Reply::body(body))
     });
@@ -328,46 +334,46 @@ fn with_permission(names: &ScriptedPeer) -> Arc<AtomicI32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_write_permission_messages_that_may_go_elsewhere_do_so_at_once() {
-    let cluster = Cluster::new().await;
-    let perm = with_permission(&cluster.names);
-    let rig = cluster.rig(FailoverAfter::all(Duration::from_secs(3_600)));
-    rig.fall_due(fill(&rig.shelf, "a", 4));
-    rig.shelf.until_completed(4).await;
+async fn unwritable_home_fails_over_immediately() {
+    let cluster = FailoverCluster::new().await;
+    let perm = with_permission(&cluster.name_server);
+    let harness = cluster.harness(FailoverAfter::all(Duration::from_secs(3_600)));
+    harness.make_due(fill(&harness.store, "a", 4));
+    harness.store.until_completed(4).await;
     assert_eq!(sends(&cluster.b).len(), 0);
     perm.store(4, Ordering::SeqCst);
-    let count = one_by_one(&rig, 4, || !sends(&cluster.b).is_empty()).await;
+    let count = deliver_until(&harness, 4, || !sends(&cluster.b).is_empty()).await;
     let before = sends(&cluster.a).len();
-    rig.fall_due((0..50).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
-    rig.shelf.until_completed(count + 50).await;
+    harness.make_due((0..50).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
+    harness.store.until_completed(count + 50).await;
     assert_eq!(sends(&cluster.a).len(), before);
-    assert_eq!(rig.metrics.dispatch_unwritable.get(), 0, "no lane is blocked");
+    assert_eq!(harness.metrics.dispatch_unwritable.get(), 0, "no lane is blocked");
     perm.store(6, Ordering::SeqCst);
-    let count = one_by_one(&rig, count + 50, || sends(&cluster.a).len() > before).await;
-    assert_eq!(rig.metrics.dispatch_possible_duplicates.get(), 0);
-    rig.assert_idle(count as u64);
+    let count = deliver_until(&harness, count + 50, || sends(&cluster.a).len() > before).await;
+    assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 0);
+    harness.assert_idle(count as u64);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_write_permission_the_others_wait_and_raise_an_alarm() {
+async fn unwritable_home_without_failover_blocks_and_alerts() {
     for (after, send) in [
         (FailoverAfter::default(), send as fn(i32, usize) -> Command),
         (FailoverAfter::all(30 * MS), sharded),
     ] {
-        let cluster = Cluster::new().await;
-        let perm = with_permission(&cluster.names);
-        let rig = cluster.rig(after);
-        rig.fall_due((0..5).map(|n| rig.shelf.hold(&send(1, n), "a", past())).collect());
-        rig.shelf.until_completed(5).await;
+        let cluster = FailoverCluster::new().await;
+        let perm = with_permission(&cluster.name_server);
+        let harness = cluster.harness(after);
+        harness.make_due((0..5).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
+        harness.store.until_completed(5).await;
         perm.store(4, Ordering::SeqCst);
         let mut count = 5;
-        let alarm = || rig.metrics.dispatch_unwritable.get() > 0;
+        let alarm = || harness.metrics.dispatch_unwritable.get() > 0;
         // Messages do not wait for route lookups, so they go home until the new route arrives.
-        soon("the unwritable gauge to rise", async {
+        with_timeout("the unwritable gauge to rise", async {
             while !alarm() {
-                rig.fall_due(vec![rig.shelf.hold(&send(1, count), "a", past())]);
+                harness.make_due(vec![harness.store.hold(&send(1, count), "a", past())]);
                 count += 1;
-                let done = rig.shelf.until_completed(count);
+                let done = harness.store.until_completed(count);
                 tokio::select! {
                     () = done => {}
                     () = until(alarm) => {}
@@ -376,32 +382,40 @@ async fn without_write_permission_the_others_wait_and_raise_an_alarm() {
         })
         .await;
         // The last response may empty the lane, which clears the gauge.
-        soon("responses", until(|| rig.metrics.dispatch_in_flight.get() == 0)).await;
+        with_timeout("responses", until(|| harness.metrics.dispatch_in_flight.get() == 0)).await;
         let before = sends(&cluster.a).len();
-        rig.fall_due((0..10).map(|n| rig.shelf.hold(&send(1, count + n), "a", past())).collect());
-        let asked = cluster.names.requests_of(105).len();
-        cluster.names.until_requests(105, asked + 3).await;
+        harness.make_due(
+            (0..10).map(|n| harness.store.hold(&send(1, count + n), "a", past())).collect(),
+        );
+        let lookups = cluster.name_server.requests_of(105).len();
+        cluster.name_server.until_requests(105, lookups + 3).await;
         assert_eq!((sends(&cluster.a).len(), sends(&cluster.b).len()), (before, 0));
-        assert_eq!(rig.metrics.dispatch_unwritable.get(), 1);
+        assert_eq!(harness.metrics.dispatch_unwritable.get(), 1);
         perm.store(6, Ordering::SeqCst);
-        rig.shelf.until_completed(count + 10).await;
+        harness.store.until_completed(count + 10).await;
         assert_eq!(sends(&cluster.a).len(), count + 10);
-        soon("the gauge to clear", until(|| rig.metrics.dispatch_unwritable.get() == 0)).await;
+        with_timeout(
+            "the gauge to clear",
+            until(|| harness.metrics.dispatch_unwritable.get() == 0),
+        )
+        .await;
         assert_eq!(sends(&cluster.b).len(), 0);
-        rig.assert_idle(count as u64 + 10);
+        harness.assert_idle(count as u64 + 10);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_master_is_probed_without_the_backoff_of_the_old_one() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let cluster = Cluster::new().await;
+    let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
     let brokers = [("a", cluster.to_a.address()), ("b", cluster.b.address())];
     let failover = Failover::new(FailoverAfter::all(MS));
-    let (clock, pace) = (Arc::new(SystemClock::new()), Pace { pause: (HOUR, HOUR), ..pace() });
-    let rig = Rig::start_failing_over(&brokers, &cluster.names, clock, pace, failover);
-    let count = one_by_one(&rig, 0, || !sends(&cluster.b).is_empty()).await;
-    rig.meet("a", cluster.a.address());
-    one_by_one(&rig, count, || !sends(&cluster.a).is_empty()).await;
+    let (clock, config) =
+        (Arc::new(SystemClock::new()), LaneConfig { pause: (HOUR, HOUR), ..lane_config() });
+    let harness =
+        Harness::start_with_failover(&brokers, &cluster.name_server, clock, config, failover);
+    let count = deliver_until(&harness, 0, || !sends(&cluster.b).is_empty()).await;
+    harness.add_broker("a", cluster.a.address());
+    deliver_until(&harness, count, || !sends(&cluster.a).is_empty()).await;
 }

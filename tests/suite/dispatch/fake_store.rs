@@ -14,20 +14,20 @@ use rocketmq_timer_proxy::store::{
 };
 use tokio::sync::watch;
 
-use crate::support::soon;
+use crate::support::with_timeout;
 
 #[derive(Clone, Default)]
-pub(super) struct Shelf(Arc<ShelfState>);
+pub(super) struct FakeStore(Arc<FakeStoreState>);
 
 #[derive(Default)]
-struct ShelfState {
+struct FakeStoreState {
     held: Mutex<BTreeMap<u64, Result<Held, ReadError>>>,
     lanes: Mutex<Vec<Arc<LaneKey>>>,
     completed: watch::Sender<Vec<Due>>,
     on_read: Mutex<Option<Box<dyn FnMut() + Send>>>,
 }
 
-impl Shelf {
+impl FakeStore {
     pub(super) fn hold(&self, send: &Command, broker: &str, due_ms: EpochMs) -> Due {
         // In these tests, only a sharding key makes a message ordered.
         let ordered = is_ordered(send, &TopicPatterns::default(), &HashSet::new());
@@ -53,7 +53,7 @@ impl Shelf {
         }
     }
 
-    pub(super) fn spoil(&self, due: Due, err: ReadError) {
+    pub(super) fn fail_read(&self, due: Due, err: ReadError) {
         self.0.held.lock().unwrap().insert(due.lsn.0, Err(err));
     }
 
@@ -68,11 +68,11 @@ impl Shelf {
     pub(super) async fn until_completed(&self, count: usize) {
         let mut completed = self.0.completed.subscribe();
         let done = completed.wait_for(|completed| completed.len() >= count);
-        drop(soon(&format!("{count} completions"), done).await.unwrap());
+        drop(with_timeout(&format!("{count} completions"), done).await.unwrap());
     }
 }
 
-impl Source for Shelf {
+impl Source for FakeStore {
     async fn read(&self, due: Vec<Due>) -> Vec<(Due, Result<Held, ReadError>)> {
         if let Some(hook) = self.0.on_read.lock().unwrap().as_mut() {
             hook();

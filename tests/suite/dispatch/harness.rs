@@ -9,7 +9,7 @@ use rocketmq_timer_proxy::config::failover::FailoverAfter;
 use rocketmq_timer_proxy::dispatch::dispatcher::{
     Controls, DispatchError, Dispatcher, Failover, Parts,
 };
-use rocketmq_timer_proxy::dispatch::lane::Pace;
+use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 use rocketmq_timer_proxy::metrics::{Metrics, count};
 use rocketmq_timer_proxy::remoting::route::BrokerId;
 use rocketmq_timer_proxy::shutdown::{Stop, stop};
@@ -20,11 +20,11 @@ use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::fake_store::Shelf;
+use super::fake_store::FakeStore;
 use crate::support::peer::ScriptedPeer;
 
-pub(super) struct Rig {
-    pub(super) shelf: Shelf,
+pub(super) struct Harness {
+    pub(super) store: FakeStore,
     pub(super) due: mpsc::UnboundedSender<Notice>,
     pub(super) cluster: Cluster,
     pub(super) metrics: Metrics,
@@ -34,57 +34,62 @@ pub(super) struct Rig {
 }
 
 /// Lane settings with short backoffs, to keep tests fast, and with batching disabled.
-pub(super) fn pace() -> Pace {
+pub(super) fn lane_config() -> LaneConfig {
     let ms = Duration::from_millis;
-    let usual = Pace::new(Duration::from_secs(900));
-    Pace { pause: (ms(2), ms(50)), slow: (ms(5), ms(20)), batches_after: None, ..usual }
+    let defaults = LaneConfig::new(Duration::from_secs(900));
+    LaneConfig { pause: (ms(2), ms(50)), slow: (ms(5), ms(20)), batches_after: None, ..defaults }
 }
 
-impl Rig {
+impl Harness {
     pub(super) async fn start(brokers: &[(&str, String)]) -> Self {
         let name_server = ScriptedPeer::name_server("{}", "{}").await;
-        Self::start_with(brokers, &name_server, Arc::new(SystemClock::new()), pace())
+        Self::start_with(brokers, &name_server, Arc::new(SystemClock::new()), lane_config())
     }
 
     pub(super) fn start_with(
         brokers: &[(&str, String)],
         name_server: &ScriptedPeer,
         clock: Arc<dyn Clock>,
-        pace: Pace,
+        config: LaneConfig,
     ) -> Self {
         let failover = Failover::new(FailoverAfter::default());
-        Self::start_failing_over(brokers, name_server, clock, pace, failover)
+        Self::start_with_failover(brokers, name_server, clock, config, failover)
     }
 
-    pub(super) fn start_failing_over(
+    pub(super) fn start_with_failover(
         brokers: &[(&str, String)],
         name_server: &ScriptedPeer,
         clock: Arc<dyn Clock>,
-        pace: Pace,
+        config: LaneConfig,
         failover: Failover,
     ) -> Self {
-        let rig =
-            Self::start_in(Cluster::fixed(BTreeMap::new()), name_server, clock, pace, failover);
+        let harness = Self::start_with_cluster(
+            Cluster::fixed(BTreeMap::new()),
+            name_server,
+            clock,
+            config,
+            failover,
+        );
         for (name, address) in brokers {
-            rig.meet(name, address.clone());
+            harness.add_broker(name, address.clone());
         }
-        rig
+        harness
     }
 
-    pub(super) fn start_in(
+    pub(super) fn start_with_cluster(
         cluster: Cluster,
         name_server: &ScriptedPeer,
         clock: Arc<dyn Clock>,
-        pace: Pace,
+        config: LaneConfig,
         failover: Failover,
     ) -> Self {
-        let (shelf, metrics) = (Shelf::default(), Metrics::new());
+        let (store, metrics) = (FakeStore::default(), Metrics::new());
         let (due, incoming) = mpsc::unbounded_channel();
         let (stop, stopping) = stop();
         let pool = Pool::new(PoolSettings::brokers(), metrics.clone());
         tokio::spawn(pool.clone().follow(cluster.watch()));
         let (dispatcher, controls) = Dispatcher::new(Parts {
-            source: shelf.clone(),
+            source: store.clone(),
             due: incoming,
             cluster: cluster.clone(),
             pool,
@@ -96,17 +101,17 @@ impl Rig {
             clock,
             metrics: metrics.clone(),
             stopping,
-            pace,
+            pace: config,
             failover,
         });
-        Self { shelf, due, cluster, metrics, controls, stop, task: tokio::spawn(dispatcher.run()) }
+        Self { store, due, cluster, metrics, controls, stop, task: tokio::spawn(dispatcher.run()) }
     }
 
-    pub(super) fn meet(&self, name: &str, address: String) {
+    pub(super) fn add_broker(&self, name: &str, address: String) {
         self.cluster.learn(&BTreeMap::from([master(name, address)]));
     }
 
-    pub(super) fn fall_due(&self, due: Vec<Due>) {
+    pub(super) fn make_due(&self, due: Vec<Due>) {
         self.due.send(Notice::Due(due)).unwrap();
     }
 

@@ -5,33 +5,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rocketmq_timer_proxy::clock::SystemClock;
-use rocketmq_timer_proxy::dispatch::lane::Pace;
+use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 use rocketmq_timer_proxy::remoting::batch::Entries;
 use rocketmq_timer_proxy::remoting::properties::Properties;
 
-use super::harness::{Rig, pace};
+use super::harness::{Harness, lane_config};
 use super::{past, send, until};
 use crate::support::client::send_v2;
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen, stores};
-use crate::support::soon;
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
+use crate::support::with_timeout;
 
-async fn rig(broker: &ScriptedPeer) -> Rig {
+async fn start_harness(broker: &ScriptedPeer) -> Harness {
     let name_server = ScriptedPeer::name_server("{}", "{}").await;
-    let pace = Pace { batches_after: Some(Duration::ZERO), ..pace() };
+    let config = LaneConfig { batches_after: Some(Duration::ZERO), ..lane_config() };
     let brokers = [("a", broker.address())];
-    Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace)
+    Harness::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), config)
 }
 
 /// Delivers `count` messages with a delay level, one at a time.
-async fn deliver(rig: &Rig, count: usize) {
+async fn deliver(harness: &Harness, count: usize) {
     for number in 0..count {
-        rig.fall_due(vec![rig.shelf.hold(&send(0, number), "a", past())]);
-        soon("a delivery", rig.shelf.until_completed(number + 1)).await;
+        harness.make_due(vec![harness.store.hold(&send(0, number), "a", past())]);
+        with_timeout("a delivery", harness.store.until_completed(number + 1)).await;
     }
 }
 
 /// The delay level of each message in a request, or 0 if it has none.
-fn levels(seen: &Seen) -> Vec<i32> {
+fn levels(seen: &ReceivedRequest) -> Vec<i32> {
     let level = |properties: Properties<'_>| {
         let level = properties.get("DELAY").map(|level| String::from_utf8_lossy(level).parse());
         level.map_or(0, Result::unwrap)
@@ -46,60 +46,60 @@ fn levels(seen: &Seen) -> Vec<i32> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_message_keeps_its_level() {
     let broker = ScriptedPeer::broker().await;
-    let rig = rig(&broker).await;
-    deliver(&rig, 3).await;
+    let harness = start_harness(&broker).await;
+    deliver(&harness, 3).await;
     let sends = broker.requests_of(320);
     assert_eq!(sends.iter().map(levels).collect::<Vec<_>>(), [[3]; 3]);
     assert!(sends.iter().all(|seen| seen.ext("heldUntilDueByTimerProxy") == "true"));
     assert_eq!(broker.requests().len(), 4, "three sends and one version probe");
-    rig.assert_idle(3);
+    harness.assert_idle(3);
 }
 
 /// DLedger brokers up to 4.7 reject every batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_refuses_batches_is_remembered() {
+async fn batch_rejection_is_remembered() {
     let broker = ScriptedPeer::start(|seen| match seen.code() {
         320 => Act::Reply(Reply::code(13).remark("the message is illegal")),
-        _ => stores(seen),
+        _ => ack_sends(seen),
     })
     .await;
-    let rig = rig(&broker).await;
-    deliver(&rig, 20).await;
+    let harness = start_harness(&broker).await;
+    deliver(&harness, 20).await;
     assert_eq!(broker.requests_of(320).len(), 1);
     let plain = broker.requests_of(310);
     assert_eq!(plain.iter().flat_map(levels).collect::<Vec<_>>(), [0; 20]);
-    rig.assert_idle(20);
+    harness.assert_idle(20);
 }
 
 /// A 5.x broker has timers of its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_of_another_release_gets_plain_sends() {
+async fn v5_broker_gets_plain_sends() {
     let broker = ScriptedPeer::start(|seen| {
-        let mut answer = Reply::stored(0, 0).to(&seen.request);
-        answer.header.version = 413;
-        Act::Raw(answer.encode())
+        let mut response = Reply::stored(0, 0).to(&seen.request);
+        response.header.version = 413;
+        Act::Raw(response.encode())
     })
     .await;
-    let rig = rig(&broker).await;
-    deliver(&rig, 3).await;
+    let harness = start_harness(&broker).await;
+    deliver(&harness, 3).await;
     assert!(broker.requests_of(320).is_empty());
     assert_eq!(broker.requests_of(310).iter().flat_map(levels).collect::<Vec<_>>(), [0; 3]);
 }
 
 /// The topic is created later. Batching did not cause the rejection, so it stays enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_was_refused_for_its_topic_keeps_its_level() {
+async fn message_keeps_its_level_after_topic_rejection() {
     let broker = ScriptedPeer::start(|seen| match seen.code() {
-        28 => stores(seen),
+        28 => ack_sends(seen),
         _ => Act::Reply(Reply::code(17).remark("topic[New] not exist, apply first please!")),
     })
     .await;
-    let rig = rig(&broker).await;
-    rig.fall_due(vec![rig.shelf.hold(&send_v2("New", 0, "DELAY\u{1}5", "x"), "a", past())]);
-    soon("rejections", until(|| rig.retries("refused") > 1)).await;
-    broker.script(stores);
-    rig.shelf.until_completed(1).await;
+    let harness = start_harness(&broker).await;
+    harness.make_due(vec![harness.store.hold(&send_v2("New", 0, "DELAY\u{1}5", "x"), "a", past())]);
+    with_timeout("rejections", until(|| harness.retries("refused") > 1)).await;
+    broker.script(ack_sends);
+    harness.store.until_completed(1).await;
     assert!(broker.requests_of(310).is_empty());
     assert_eq!(levels(broker.requests().last().unwrap()), [5]);
-    rig.assert_idle(1);
+    harness.assert_idle(1);
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use rocketmq_timer_proxy::clock::SystemClock;
 
-use super::harness::{Rig, pace};
+use super::harness::{Harness, lane_config};
 use super::{past, send};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
 /// The remark quotes the topic name, which must not be mistaken for a busy response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_that_is_gone_from_a_topic_with_a_busy_name() {
+async fn topic_named_busy_is_not_mistaken_for_overload() {
     let route = r#"{"brokerDatas":[{"brokerAddrs":{0:"127.0.0.1:1"},"brokerName":"a","cluster":"c"}],
         "queueDatas":[{"brokerName":"a","perm":6,"readQueueNums":4,"writeQueueNums":4}]}"#;
     let name_server = ScriptedPeer::name_server(route, "{}").await;
@@ -27,17 +27,18 @@ async fn a_queue_that_is_gone_from_a_topic_with_a_busy_name() {
     })
     .await;
     let brokers = [("a", broker.address())];
-    let rig = Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace());
-    rig.fall_due(vec![rig.shelf.hold(&send_v2("busy-t", 7, "", "x"), "a", past())]);
-    rig.shelf.until_completed(1).await;
+    let harness =
+        Harness::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), lane_config());
+    harness.make_due(vec![harness.store.hold(&send_v2("busy-t", 7, "", "x"), "a", past())]);
+    harness.store.until_completed(1).await;
     assert_eq!(broker.requests().last().unwrap().ext("e"), "3");
-    assert_eq!(rig.retries("busy"), 0);
-    rig.assert_idle(1);
+    assert_eq!(harness.retries("busy"), 0);
+    harness.assert_idle(1);
 }
 
 /// All messages of a removed queue go to the same remaining queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_that_is_gone() {
+async fn removed_queue_is_remapped() {
     let route = r#"{"brokerDatas":[{"brokerAddrs":{0:"127.0.0.1:1"},"brokerName":"a","cluster":"c"}],
         "filterServerTable":{},"queueDatas":[
         {"brokerName":"b","perm":6,"readQueueNums":8,"topicSysFlag":0,"writeQueueNums":8},
@@ -55,19 +56,20 @@ async fn a_queue_that_is_gone() {
     .await;
     let brokers = [("a", broker.address())];
     let clock = Arc::new(SystemClock::new());
-    let rig = Rig::start_with(&brokers, &name_server, clock, pace());
-    let due = (0..80).map(|n| rig.shelf.hold(&send(7 - n % 2, 0), "a", past() + i64::from(n) - 80));
-    rig.fall_due(due.collect());
-    rig.shelf.until_completed(80).await;
+    let harness = Harness::start_with(&brokers, &name_server, clock, lane_config());
+    let due =
+        (0..80).map(|n| harness.store.hold(&send(7 - n % 2, 0), "a", past() + i64::from(n) - 80));
+    harness.make_due(due.collect());
+    harness.store.until_completed(80).await;
     let mut stored = BTreeMap::new();
     for seen in broker.requests() {
         *stored.entry(seen.ext("e")).or_insert(0) += 1;
     }
     assert_eq!((stored["3"], stored["2"]), (40, 40));
     // One initial route lookup and at most one per lane, not one per message.
-    let asked = name_server.requests_of(105);
-    assert!(asked.len() <= 3, "{}", asked.len());
-    assert_eq!(asked[0].ext("topic"), "Orders");
-    assert_eq!(rig.retries("queue"), stored["6"] + stored["7"]);
-    rig.assert_idle(80);
+    let lookups = name_server.requests_of(105);
+    assert!(lookups.len() <= 3, "{}", lookups.len());
+    assert_eq!(lookups[0].ext("topic"), "Orders");
+    assert_eq!(harness.retries("queue"), stored["6"] + stored["7"]);
+    harness.assert_idle(80);
 }

@@ -12,7 +12,7 @@ use rocketmq_timer_proxy::store::{Held, TimerId};
 use crate::support::client::{send_v1, send_v2};
 
 /// Returns the request that the broker receives after `send` is encoded, held and delivered.
-fn there_and_back(send: &Command) -> Command {
+fn round_trip(send: &Command) -> Command {
     let frame = Frame::take(&mut BytesMut::from(&send.encode()[..]));
     let received = Command::decode(&frame.unwrap().unwrap()).unwrap();
     let hold = hold::record(&received, "a", 9, 1, String::new(), false);
@@ -22,9 +22,9 @@ fn there_and_back(send: &Command) -> Command {
     Command::decode(&frame.unwrap().unwrap()).unwrap()
 }
 
-fn fields(command: &Command, leave_out: &str) -> Vec<(Bytes, Bytes)> {
+fn fields(command: &Command, excluded: &str) -> Vec<(Bytes, Bytes)> {
     let ext = command.header.ext.iter();
-    ext.filter(|(key, _)| *key != leave_out)
+    ext.filter(|(key, _)| *key != excluded)
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
@@ -48,7 +48,7 @@ fn property() -> impl Strategy<Value = String> {
 proptest! {
     /// Every field and property byte is preserved, except for the changes of rule P10.
     #[test]
-    fn what_leaves_is_what_was_sent(
+    fn delivered_request_matches_the_original(
         long_names: bool,
         binary: bool,
         oneway: bool,
@@ -73,16 +73,16 @@ proptest! {
         sent.header.version = i32::from(version);
         sent.header.language = Bytes::from_static(b"GO");
         sent.serialize = if binary { SerializeType::RocketMq } else { SerializeType::Json };
-        let left = there_and_back(&sent);
+        let delivered = round_trip(&sent);
 
-        prop_assert_eq!(left.header.code, sent.header.code);
-        prop_assert_eq!(left.header.version, sent.header.version);
-        prop_assert_eq!(&left.header.language, &sent.header.language);
-        prop_assert_eq!(left.header.flag, 0);
-        prop_assert_eq!(left.serialize, SerializeType::Json);
-        prop_assert_eq!(&left.body, &sent.body);
-        prop_assert_eq!(fields(&left, key), fields(&sent, key));
-        let after = left.header.ext.get(key).map_or(&[][..], |value| value);
+        prop_assert_eq!(delivered.header.code, sent.header.code);
+        prop_assert_eq!(delivered.header.version, sent.header.version);
+        prop_assert_eq!(&delivered.header.language, &sent.header.language);
+        prop_assert_eq!(delivered.header.flag, 0);
+        prop_assert_eq!(delivered.serialize, SerializeType::Json);
+        prop_assert_eq!(&delivered.body, &sent.body);
+        prop_assert_eq!(fields(&delivered, key), fields(&sent, key));
+        let after = delivered.header.ext.get(key).map_or(&[][..], |value| value);
         let is_removed = |name: &[u8]| REMOVED.iter().any(|removed| name == removed.as_bytes());
         let all: Vec<_> = Properties::new(text.as_bytes()).iter().collect();
         let mut kept = all.clone();

@@ -4,48 +4,48 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rocketmq_timer_proxy::clock::SystemClock;
-use rocketmq_timer_proxy::dispatch::lane::Pace;
+use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 
-use super::harness::{Rig, pace};
+use super::harness::{Harness, lane_config};
 use super::{bodies, past, send};
 use crate::support::client::send_v2;
-use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
+use crate::support::peer::{Act, Reply, ScriptedPeer, ack_sends};
 
-async fn rig(broker: &ScriptedPeer, batches_after: Option<Duration>) -> Rig {
+async fn start_harness(broker: &ScriptedPeer, batches_after: Option<Duration>) -> Harness {
     let name_server = ScriptedPeer::name_server("{}", "{}").await;
-    let pace = Pace { batches_after, ..pace() };
+    let config = LaneConfig { batches_after, ..lane_config() };
     let brokers = [("a", broker.address())];
-    Rig::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), pace)
+    Harness::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), config)
 }
 
 /// A broker that responds to sends only when the test tells it to.
 async fn slow_broker() -> ScriptedPeer {
-    ScriptedPeer::start(|seen| if seen.code() == 28 { stores(seen) } else { Act::Never }).await
+    ScriptedPeer::start(|seen| if seen.code() == 28 { ack_sends(seen) } else { Act::Never }).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_falls_due_meanwhile_waits_for_the_answer_and_goes_together() {
+async fn later_messages_wait_for_the_response_and_are_batched() {
     for batches_after in [Some(Duration::ZERO), None] {
         let broker = slow_broker().await;
-        let rig = rig(&broker, batches_after).await;
+        let harness = start_harness(&broker, batches_after).await;
         let due_ms = past();
-        let hold = |queue, number| rig.shelf.hold(&send(queue, number), "a", due_ms);
-        rig.fall_due(vec![hold(0, 0)]);
-        rig.fall_due((1..=5).map(|number| hold(0, number)).collect());
+        let hold = |queue, number| harness.store.hold(&send(queue, number), "a", due_ms);
+        harness.make_due(vec![hold(0, 0)]);
+        harness.make_due((1..=5).map(|number| hold(0, number)).collect());
         // Another queue is not blocked, so its message shows that the first queue is waiting.
-        rig.fall_due(vec![hold(1, 9)]);
-        let is =
-            |count| move |log: &crate::support::peer::Log| bodies(&log.requests).len() == count;
-        let mut log = broker.until("one message per queue", is(2)).await;
+        harness.make_due(vec![hold(1, 9)]);
+        let has_bodies =
+            |count| move |log: &crate::support::peer::PeerLog| bodies(&log.requests).len() == count;
+        let mut log = broker.until("one message per queue", has_bodies(2)).await;
         log.requests.retain(|seen| !seen.bodies().is_empty());
         assert_eq!(bodies(&log.requests), ["0", "9"]);
-        broker.answer(&log.requests[0], &Reply::stored(0, 0));
+        broker.respond(&log.requests[0], &Reply::stored(0, 0));
         if batches_after.is_some() {
-            let log = broker.until("the remaining messages", is(7)).await;
+            let log = broker.until("the remaining messages", has_bodies(7)).await;
             assert_eq!(bodies(&log.requests[3..]), ["1", "2", "3", "4", "5"]);
             assert_eq!(log.requests.len(), 4, "in one request");
         } else {
-            let log = broker.until("the next message", is(3)).await;
+            let log = broker.until("the next message", has_bodies(3)).await;
             assert_eq!(bodies(&log.requests[2..]), ["1"]);
         }
     }
@@ -53,18 +53,19 @@ async fn what_falls_due_meanwhile_waits_for_the_answer_and_goes_together() {
 
 /// With a hung slave, a broker takes 5 s per request, so a long queue would block all its clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_has_few_requests_until_it_answers() {
+async fn in_flight_limit_stays_low_until_broker_responds() {
     let broker = slow_broker().await;
-    let rig = rig(&broker, None).await;
+    let harness = start_harness(&broker, None).await;
     let due_ms = past() - 5_000;
-    let hold = |number| rig.shelf.hold(&send(number % 4, number as usize), "a", due_ms);
-    rig.fall_due((0..400).map(hold).collect());
-    let is = |count| move |log: &crate::support::peer::Log| bodies(&log.requests).len() == count;
-    let mut log = broker.until("the initial requests", is(16)).await;
+    let hold = |number| harness.store.hold(&send(number % 4, number as usize), "a", due_ms);
+    harness.make_due((0..400).map(hold).collect());
+    let has_bodies =
+        |count| move |log: &crate::support::peer::PeerLog| bodies(&log.requests).len() == count;
+    let mut log = broker.until("the initial requests", has_bodies(16)).await;
     log.requests.retain(|seen| !seen.bodies().is_empty());
-    broker.answer(&log.requests[0], &Reply::stored(0, 0));
-    broker.until("the limit to grow by one", is(18)).await;
-    assert_eq!(rig.metrics.dispatch_in_flight.get(), 17);
+    broker.respond(&log.requests[0], &Reply::stored(0, 0));
+    broker.until("the limit to grow by one", has_bodies(18)).await;
+    assert_eq!(harness.metrics.dispatch_in_flight.get(), 17);
 }
 
 /// Incompatible messages go in consecutive batches, and a rejected message is skipped.
@@ -76,10 +77,10 @@ async fn messages_of_several_producers_are_stored_in_order() {
         false if seen.ext("a") == "slow" => {
             Act::Later(Duration::from_millis(2), Reply::stored(0, 0))
         }
-        false => stores(seen),
+        false => ack_sends(seen),
     })
     .await;
-    let rig = rig(&broker, Some(Duration::ZERO)).await;
+    let harness = start_harness(&broker, Some(Duration::ZERO)).await;
     let due_ms = past() - 5_000;
     let due: Vec<_> = (0..300)
         .map(|number| {
@@ -87,12 +88,12 @@ async fn messages_of_several_producers_are_stored_in_order() {
             let mut send = send_v2("Orders", 0, "DELAY\u{1}3", body);
             let group = if number % 7 < 3 { "slow" } else { "fast" };
             send.header.ext.set("a".into(), group.into());
-            rig.shelf.hold(&send, "a", due_ms)
+            harness.store.hold(&send, "a", due_ms)
         })
         .collect();
-    rig.fall_due(due);
-    rig.shelf.until_completed(299).await;
-    let stored = rig.shelf.completed().into_iter().map(|due| due.lsn).collect::<Vec<_>>();
+    harness.make_due(due);
+    harness.store.until_completed(299).await;
+    let stored = harness.store.completed().into_iter().map(|due| due.lsn).collect::<Vec<_>>();
     // Each request is written only after the previous response.
     assert!(stored.is_sorted(), "{stored:?}");
     let mut sent = bodies(&broker.requests());

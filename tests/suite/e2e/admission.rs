@@ -2,10 +2,10 @@
 
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use super::harness::{Proxy, TestClock, hold_all, is_ours, names_of, until};
-use super::transactions::{broker, committed, ends, half};
+use super::harness::{Proxy, TestClock, hold_all, is_from_proxy, namesrv_for, until};
+use super::transactions::{broker, commit, decisions, half};
 use crate::support::client::{RawClient, send_v2};
-use crate::support::peer::{Act, GET_BROKER_CONFIG, ScriptedPeer, stores};
+use crate::support::peer::{Act, GET_BROKER_CONFIG, ScriptedPeer, ack_sends};
 
 fn delayed() -> Command {
     send_v2("Orders", 0, "UNIQ_KEY\u{1}A1\u{2}TIMER_DELAY_SEC\u{1}60", "x")
@@ -16,23 +16,24 @@ fn cancel(key: &str) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holds_for_a_silent_broker_need_it_to_have_been_seen_without_acl() {
+async fn holds_for_unresponsive_broker_only_if_known_to_have_no_acl() {
     let broker = ScriptedPeer::start(|_| Act::Never).await;
-    let names = names_of(&[("broker-a", 0, &broker.address())]).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     let response = proxy.client().await.call(delayed(), 1).await;
     assert_eq!((response.header.code, proxy.held()), (2, 0));
 
     // A response to any unsigned request is enough.
-    broker.script(|seen| if seen.code() == GET_BROKER_CONFIG { Act::Never } else { stores(seen) });
+    broker
+        .script(|seen| if seen.code() == GET_BROKER_CONFIG { Act::Never } else { ack_sends(seen) });
     let dir = proxy.dir();
     until("the saved state", || dir.path().join("data/broker-acl.json").exists()).await;
     broker.script(|_| Act::Never);
     hold_all(&mut proxy.client().await, vec![delayed()]).await;
     proxy.stop().await;
 
-    let mut proxy = Proxy::start_in(dir, vec![names.address()], TestClock::new()).await;
+    let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], TestClock::new()).await;
     proxy.ready().await;
     hold_all(&mut proxy.client().await, vec![delayed()]).await;
     let response = proxy.client().await.call(cancel("A1"), 1).await;
@@ -42,23 +43,24 @@ async fn holds_for_a_silent_broker_need_it_to_have_been_seen_without_acl() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_held_before_its_topic_was_skipped_can_still_be_cancelled() {
+async fn cancels_message_held_before_its_topic_was_skipped() {
     let broker = ScriptedPeer::broker().await;
-    let names = names_of(&[("broker-a", 0, &broker.address())]).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     hold_all(&mut proxy.client().await, vec![delayed()]).await;
     let dir = proxy.dir();
     proxy.stop().await;
 
-    let mut proxy = Proxy::start_set(dir, vec![names.address()], TestClock::new(), |settings| {
-        settings.adoption.skipped = "Orders".parse().unwrap();
-    })
-    .await;
+    let mut proxy =
+        Proxy::with_settings(dir, vec![namesrv.address()], TestClock::new(), |settings| {
+            settings.adoption.skipped = "Orders".parse().unwrap();
+        })
+        .await;
     proxy.ready().await;
     until("the key index", || proxy.metrics.store_keys_ready.get() == 1).await;
-    assert!(!is_ours(&proxy.client().await.call(cancel("B2"), 1).await));
-    assert!(is_ours(&proxy.client().await.call(cancel("A1"), 1).await));
+    assert!(!is_from_proxy(&proxy.client().await.call(cancel("B2"), 1).await));
+    assert!(is_from_proxy(&proxy.client().await.call(cancel("A1"), 1).await));
     assert_eq!(broker.requests_of(310).len(), 1);
     proxy.pending(0).await;
     proxy.stop().await;
@@ -67,17 +69,17 @@ async fn a_message_held_before_its_topic_was_skipped_can_still_be_cancelled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_on_the_port_of_a_promoted_follower_is_held() {
     let (old, (promoted, _halves)) = (ScriptedPeer::broker().await, broker().await);
-    let names =
-        names_of(&[("broker-a", 0, &old.address()), ("broker-a", 1, &promoted.address())]).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let namesrv =
+        namesrv_for(&[("broker-a", 0, &old.address()), ("broker-a", 1, &promoted.address())]).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     until("the key index", || proxy.metrics.store_keys_ready.get() == 1).await;
     let replicated = half("__STARTDELIVERTIME\u{1}1800000060000", "order");
     RawClient::connect(promoted.address()).await.call(replicated, 1).await;
 
     let mut client = RawClient::connect(proxy.port_of("broker-a", 1)).await;
-    assert_eq!(committed(&mut client, 0, true).await.header.code, 0);
-    assert_eq!(ends(&promoted), ["12"], "rolled back at the broker");
+    assert_eq!(commit(&mut client, 0, true).await.header.code, 0);
+    assert_eq!(decisions(&promoted), ["12"], "rolled back at the broker");
     proxy.pending(1).await;
     drop(client);
     proxy.stop().await;

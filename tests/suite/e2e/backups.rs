@@ -6,9 +6,9 @@ use std::process::Command;
 use rocketmq_timer_proxy::remoting::properties::Properties;
 use tokio::task::spawn_blocking;
 
-use super::harness::{Proxy, START, TestClock, hold_all, names_of};
+use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
 use crate::support::client::{RawClient, send_v2};
-use crate::support::peer::{ScriptedPeer, Seen};
+use crate::support::peer::{ReceivedRequest, ScriptedPeer};
 
 /// "x", compressed with zlib.
 const BODY: &[u8] = b"\x78\x9c\xab\x00\x00\x00\x79\x00\x79";
@@ -20,18 +20,18 @@ struct Cluster {
     proxy: Proxy,
     brokers: [ScriptedPeer; 2],
     clock: TestClock,
-    _names: ScriptedPeer,
+    _namesrv: ScriptedPeer,
 }
 
 impl Cluster {
     async fn start() -> Self {
         let brokers = [ScriptedPeer::broker().await, ScriptedPeer::broker().await];
         let [a, b] = brokers.each_ref().map(ScriptedPeer::address);
-        let names = names_of(&[("broker-a", 0, &a), ("broker-b", 0, &b)]).await;
+        let namesrv = namesrv_for(&[("broker-a", 0, &a), ("broker-b", 0, &b)]).await;
         let clock = TestClock::new();
-        let mut proxy = Proxy::start(names.address(), clock.clone()).await;
+        let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
         proxy.ready().await;
-        Self { proxy, brokers, clock, _names: names }
+        Self { proxy, brokers, clock, _namesrv: namesrv }
     }
 
     /// Holds a compressed message for queue 3 of `broker-b`, reschedules it to `DUE_MS` and
@@ -45,14 +45,14 @@ impl Cluster {
         let mut client = RawClient::connect(proxy.port_of("broker-b", 0)).await;
         hold_all(&mut client, vec![send]).await;
         let path = "/api/v1/timers?topic=Orders&key=order-7";
-        let (status, response) = proxy.ask("PATCH", path, r#"{"due": "1.5min"}"#).await;
+        let (status, response) = proxy.http("PATCH", path, r#"{"due": "1.5min"}"#).await;
         assert_eq!(status, 200, "{response}");
         let (_, export) = proxy.get("/api/v1/export").await;
 
         let path = "/api/v1/timers?topic=Orders&from=-1h&to=2027-01-16+10:00+0800";
-        let (_, preview) = proxy.told("DELETE", path, "").await;
+        let (_, preview) = proxy.http_json("DELETE", path, "").await;
         let path = format!("{path}&confirm={}", preview["confirm"].as_str().unwrap());
-        let (_, done) = proxy.told("DELETE", &path, "").await;
+        let (_, done) = proxy.http_json("DELETE", &path, "").await;
         proxy.pending(0).await;
         let saved = proxy.dir().path().join("data").join(done["saved"].as_str().unwrap());
         (export + r#"{"messages":1,"complete":true}"#, fs::read_to_string(saved).unwrap())
@@ -74,15 +74,16 @@ impl Cluster {
         fs::write(&path, text).unwrap();
         let result = self.send(&["--from", path.to_str().unwrap()]).await;
         let path = if result.is_ok() { path.with_extension("sent") } else { path };
-        assert!(fs::read_to_string(path).is_ok_and(|kept| kept == text), "{result:?}");
+        assert!(fs::read_to_string(path).is_ok_and(|contents| contents == text), "{result:?}");
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
         result
     }
 
     /// Expects `count` messages to be held until `DUE_MS`. Returns the sends at each broker.
-    async fn deliver(self, count: usize) -> [Vec<Seen>; 2] {
+    async fn deliver(self, count: usize) -> [Vec<ReceivedRequest>; 2] {
         let (_, list) = self.proxy.json("/api/v1/timers?topic=Orders&state=pending").await;
-        let due = list["messages"].as_array().unwrap().iter().map(|one| one["dueMs"].clone());
+        let due =
+            list["messages"].as_array().unwrap().iter().map(|message| message["dueMs"].clone());
         assert_eq!(due.collect::<Vec<_>>(), vec![DUE_MS; count]);
         self.clock.set(DUE_MS);
         self.proxy.delivered(count).await;
@@ -91,7 +92,7 @@ impl Cluster {
     }
 }
 
-fn assert_original(seen: &Seen, queue: &str) {
+fn assert_original(seen: &ReceivedRequest, queue: &str) {
     let fields = ["a", "b", "e", "f", "g", "h"].map(|key| seen.ext(key));
     assert_eq!(fields, ["group", "Orders", queue, "769", "1700000000000", "7"]);
     assert_eq!(seen.request.body, BODY);
@@ -129,16 +130,16 @@ async fn another_proxy_imports_a_backup() {
     let (source, target) = (Cluster::start().await, Cluster::start().await);
     let (_, backup) = source.cancelled_message().await;
     source.proxy.stop().await;
-    let (_, response) = target.proxy.ask("POST", "/api/v1/import", &backup).await;
+    let (_, response) = target.proxy.http("POST", "/api/v1/import", &backup).await;
     assert!(response.starts_with("held "), "{response}");
     let [_, b] = target.deliver(1).await;
     assert_original(&b[0], "3");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_backup_can_be_sent_and_import_says_so() {
+async fn old_backup_is_rejected_by_import_but_restored_by_send() {
     let cluster = Cluster::start().await;
-    let (_, response) = cluster.proxy.ask("POST", "/api/v1/import", OLD_BACKUP).await;
+    let (_, response) = cluster.proxy.http("POST", "/api/v1/import", OLD_BACKUP).await;
     assert!(response.contains("restore it with send --from"), "{response}");
     cluster.send_file(&format!("\u{feff}{OLD_BACKUP}\r\n\r\n")).await.unwrap();
     let [a, _] = cluster.deliver(1).await;

@@ -15,18 +15,18 @@ fn as_batch(entries: &[(&str, &str)]) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_message_comes_at_its_own_time() {
+async fn delivers_each_batch_entry_at_its_own_due_time() {
     let clock = TestClock::new();
     let broker = ScriptedPeer::broker().await;
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     let at = |ms| format!("UNIQ_KEY\u{1}A{ms}\u{2}__STARTDELIVERTIME\u{1}{}", START + ms);
     let entries = [(&*at(2_000), "third"), ("UNIQ_KEY\u{1}B", "first"), (&*at(1_000), "second")];
 
-    let answer = client.call(as_batch(&entries), 1).await;
+    let response = client.call(as_batch(&entries), 1).await;
 
-    let header = &answer.header;
-    assert_eq!((header.code, header.ext.get("queueId").unwrap()), (0, &"2".into()), "{answer:?}");
+    let header = &response.header;
+    assert_eq!((header.code, header.ext.get("queueId").unwrap()), (0, &"2".into()), "{response:?}");
     let ids = String::from_utf8(header.ext.get("msgId").unwrap().to_vec()).unwrap();
     let ids: Vec<_> = ids.split(',').collect();
     assert_eq!(ids.len(), 3);
@@ -54,9 +54,9 @@ async fn each_message_comes_at_its_own_time() {
 
 /// Since 5.3, clients can automatically batch the sends of several threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_takes_another_back_does_so_in_a_batch_too() {
+async fn cancel_entry_in_a_batch_cancels_its_target() {
     let broker = ScriptedPeer::broker().await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
     for (number, others) in [(1, &[("UNIQ_KEY\u{1}B", "plain"), ("", "last")][..]), (5, &[])] {
         let held =
@@ -64,15 +64,15 @@ async fn a_message_that_takes_another_back_does_so_in_a_batch_too() {
         assert_eq!(held.header.code, 0);
         let mut entries = others.to_vec();
         entries.insert(others.len() / 2, ("TIMER_DEL_UNIQKEY\u{1}A\u{2}TIMER_DELAY_MS\u{1}9", "x"));
-        let answer = client.call(as_batch(&entries), number + 1).await;
-        assert_eq!(answer.header.code, 0, "{answer:?}");
-        let ids = String::from_utf8(answer.header.ext.get("msgId").unwrap().to_vec()).unwrap();
+        let response = client.call(as_batch(&entries), number + 1).await;
+        assert_eq!(response.header.code, 0, "{response:?}");
+        let ids = String::from_utf8(response.header.ext.get("msgId").unwrap().to_vec()).unwrap();
         let ids: Vec<_> = ids.split(',').collect();
         assert_eq!(ids.len(), entries.len());
         proxy.pending(0).await;
         if let [_, _, last] = ids[..] {
-            let (_, shown) = proxy.get(&format!("/api/v1/timers/{last}")).await;
-            assert!(shown.contains("delivered"), "{shown}");
+            let (_, body) = proxy.get(&format!("/api/v1/timers/{last}")).await;
+            assert!(body.contains("delivered"), "{body}");
         }
     }
     let seen: Vec<_> = broker.requests().iter().map(|seen| seen.request.body.clone()).collect();
@@ -83,14 +83,14 @@ async fn a_message_that_takes_another_back_does_so_in_a_batch_too() {
 
 /// Only part of the second batch would fit in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_of_them_are_held_or_none() {
+async fn batch_is_held_atomically() {
     let broker = ScriptedPeer::broker().await;
     let cluster = super::harness::cluster_body(&[("broker-a", 0, &broker.address())], "");
-    let names = ScriptedPeer::name_server("{}", &cluster).await;
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
     // Capacity for 2,048 messages.
     let small = |config: &mut rocketmq_timer_proxy::config::Config| config.near_memory = 64 << 10;
-    let mut proxy = Proxy::start_as(dir, vec![names.address()], TestClock::new(), small).await;
+    let mut proxy = Proxy::with_config(dir, vec![namesrv.address()], TestClock::new(), small).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
     let entries = vec![("TIMER_DELAY_MS\u{1}5000", "x"); 1_500];

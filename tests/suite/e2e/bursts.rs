@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::harness::{Proxy, START, TestClock, Witness, cluster_body, hold_all, until};
+use super::harness::{Proxy, RecordingBroker, START, TestClock, cluster_body, hold_all, until};
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
@@ -11,7 +11,7 @@ const HOUR: i64 = 3_600_000;
 
 fn sends(
     topics: usize,
-    each: usize,
+    per_topic: usize,
     due: impl Fn(usize) -> i64,
 ) -> Vec<rocketmq_timer_proxy::remoting::command::Command> {
     let send = |n: usize| {
@@ -19,7 +19,7 @@ fn sends(
         let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
         send_v2(&format!("T{topic}"), 0, &properties, format!("{due}:{topic}:{}", n / topics))
     };
-    (0..topics * each).map(send).collect()
+    (0..topics * per_topic).map(send).collect()
 }
 
 /// Topic and number of each message, in the order of arrival.
@@ -32,23 +32,23 @@ fn arrivals(bodies: &[String]) -> Vec<(usize, usize)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_among_thousands_that_are_due_with_it_waits_for_its_turn_only() {
+async fn burst_does_not_starve_another_topic() {
     const TOPICS: usize = 20;
-    const EACH: usize = 500;
+    const PER_TOPIC: usize = 500;
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let broker = RecordingBroker::start(&clock).await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     let due = START + HOUR;
-    hold_all(&mut client, sends(TOPICS, EACH, |_| due)).await;
+    hold_all(&mut client, sends(TOPICS, PER_TOPIC, |_| due)).await;
     // Accepted last, with the same due time as the burst.
     let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
     let other = send_v2("other", 0, &properties, format!("{due}:{TOPICS}:0"));
     hold_all(&mut client, vec![other]).await;
     clock.set(due);
-    proxy.delivered(TOPICS * EACH + 1).await;
-    let arrived = arrivals(&witness.bodies());
-    assert_eq!(arrived.iter().collect::<BTreeSet<_>>().len(), TOPICS * EACH + 1);
+    proxy.delivered(TOPICS * PER_TOPIC + 1).await;
+    let arrived = arrivals(&broker.bodies());
+    assert_eq!(arrived.iter().collect::<BTreeSet<_>>().len(), TOPICS * PER_TOPIC + 1);
     let before = arrived.iter().position(|(topic, _)| *topic == TOPICS).unwrap();
     // Lanes are served round-robin, at most one window of messages at a time.
     assert!(before < TOPICS * 128, "{before} messages were delivered before it");
@@ -57,9 +57,9 @@ async fn a_message_among_thousands_that_are_due_with_it_waits_for_its_turn_only(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_has_gathered_in_an_hour_leaves_with_what_falls_due_meanwhile() {
+async fn delivers_outage_backlog_along_with_newly_due_messages() {
     const TOPICS: usize = 10;
-    const EACH: usize = 200;
+    const PER_TOPIC: usize = 200;
     let clock = TestClock::new();
     let broker = ScriptedPeer::start(|seen| {
         Act::Reply(match seen.ext("b").as_str() {
@@ -68,30 +68,31 @@ async fn what_has_gathered_in_an_hour_leaves_with_what_falls_due_meanwhile() {
         })
     })
     .await;
-    let way = FaultRelay::start(broker.address()).await;
-    let cluster = cluster_body(&[("broker-a", 0, &way.address())], "");
-    let names = ScriptedPeer::name_server("{}", &cluster).await;
-    let mut proxy = Proxy::start(names.address(), clock.clone()).await;
+    let relay = FaultRelay::start(broker.address()).await;
+    let cluster = cluster_body(&[("broker-a", 0, &relay.address())], "");
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+    let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
     // 90% are due during the one-hour outage, and the rest a minute after it.
-    let step = HOUR / (EACH as i64 * 9 / 10);
-    let due = |n: usize| match n < EACH * 9 / 10 {
+    let step = HOUR / (PER_TOPIC as i64 * 9 / 10);
+    let due = |n: usize| match n < PER_TOPIC * 9 / 10 {
         true => START + 60_000 + n as i64 * step,
         false => START + HOUR + 120_000 + n as i64,
     };
-    hold_all(&mut client, sends(TOPICS, EACH, due)).await;
-    way.set(Fault::Refuse).await;
+    hold_all(&mut client, sends(TOPICS, PER_TOPIC, due)).await;
+    relay.set(Fault::Refuse).await;
     for minute in 1..=61 {
         clock.set(START + minute * 60_000);
     }
     let overdue = &proxy.metrics.dispatch_overdue;
-    until("the backlog", || overdue.get() == (TOPICS * EACH * 9 / 10) as i64).await;
-    way.set(Fault::Pass).await;
+    until("the backlog", || overdue.get() == (TOPICS * PER_TOPIC * 9 / 10) as i64).await;
+    relay.set(Fault::Pass).await;
     clock.set(START + HOUR + 180_000);
-    let taken = (TOPICS - 1) * EACH;
-    until("all topics except T3", || proxy.metrics.dispatch_delivered.get() == taken as u64).await;
-    assert_eq!(overdue.get(), EACH as i64);
+    let deliverable = (TOPICS - 1) * PER_TOPIC;
+    until("all topics except T3", || proxy.metrics.dispatch_delivered.get() == deliverable as u64)
+        .await;
+    assert_eq!(overdue.get(), PER_TOPIC as i64);
     let mut by_topic: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     let bodies: Vec<_> = broker.requests().iter().flat_map(|seen| seen.bodies()).collect();
     let bodies: Vec<_> =
@@ -100,8 +101,8 @@ async fn what_has_gathered_in_an_hour_leaves_with_what_falls_due_meanwhile() {
         by_topic.entry(topic).or_default().push(number);
     }
     for (topic, numbers) in by_topic.into_iter().filter(|(topic, _)| *topic != 3) {
-        assert_eq!(numbers.iter().collect::<BTreeSet<_>>().len(), EACH, "topic {topic}");
-        assert_eq!(numbers.len(), EACH, "topic {topic} has duplicates");
+        assert_eq!(numbers.iter().collect::<BTreeSet<_>>().len(), PER_TOPIC, "topic {topic}");
+        assert_eq!(numbers.len(), PER_TOPIC, "topic {topic} has duplicates");
     }
     drop(client);
     proxy.stop().await;

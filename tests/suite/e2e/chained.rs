@@ -10,15 +10,15 @@ use crate::support::client::send_v2;
 use crate::support::peer::ScriptedPeer;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_is_held_once() {
+async fn chained_proxies_hold_a_message_only_once() {
     let broker = ScriptedPeer::broker().await;
     // This proxy's clock never reaches the due time.
-    let second = Proxy::before(&broker.address(), TestClock::new()).await;
+    let second = Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let clock = TestClock::new();
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    let names = vec![second.app.namesrv.to_string()];
+    let servers = vec![second.app.namesrv.to_string()];
     let batches = |config: &mut rocketmq_timer_proxy::config::Config| config.storm_batches = true;
-    let mut first = Proxy::start_as(dir, names, clock.clone(), batches).await;
+    let mut first = Proxy::with_config(dir, servers, clock.clone(), batches).await;
     first.ready().await;
     let properties = format!("DELAY\u{1}1\u{2}__STARTDELIVERTIME\u{1}{}", START + 1_000);
     hold_all(&mut first.client().await, vec![send_v2("Orders", 0, &properties, "x")]).await;

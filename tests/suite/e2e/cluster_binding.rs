@@ -10,33 +10,35 @@ use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::harness::{Proxy, START, TestClock, Witness, body_of, cluster_body, hold_all, until};
+use super::harness::{
+    Proxy, RecordingBroker, START, TestClock, body_of, cluster_body, hold_all, until,
+};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::{bytes, soon};
+use crate::support::{bytes, with_timeout};
 
 const DUE: i64 = START + 5_000;
 
 /// A cluster info body with one broker, `broker-<cluster>`, per (cluster, address) pair.
-fn answer(clusters: &[(&str, &str)]) -> String {
-    let one = |(cluster, broker): &(&str, &str)| {
+fn cluster_info(clusters: &[(&str, &str)]) -> String {
+    let body_for = |(cluster, broker): &(&str, &str)| {
         let name = format!("broker-{cluster}");
         cluster_body(&[(&name, 0, broker)], "").replace("DefaultCluster", cluster)
     };
     match clusters {
         [] => r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#.to_owned(),
-        [cluster] => one(cluster),
+        [cluster] => body_for(cluster),
         // Merge only brokerAddrTable, which names each broker's cluster.
-        [first, others @ ..] => others.iter().fold(one(first), |all, other| {
-            let other = one(other);
+        [first, others @ ..] => others.iter().fold(body_for(first), |all, other| {
+            let other = body_for(other);
             let entry = other.split_once("Table\":{").unwrap().1.split_once("},\"cluster").unwrap();
             all.replacen("Table\":{", &format!("Table\":{{{},", entry.0), 1)
         }),
     }
 }
 
-async fn names_of(clusters: &[(&str, &str)]) -> ScriptedPeer {
-    ScriptedPeer::name_server("{}", &answer(clusters)).await
+async fn start_namesrv(clusters: &[(&str, &str)]) -> ScriptedPeer {
+    ScriptedPeer::name_server("{}", &cluster_info(clusters)).await
 }
 
 fn delayed(body: &str) -> Command {
@@ -44,10 +46,10 @@ fn delayed(body: &str) -> Command {
 }
 
 /// Waits until `/ready` reports exactly these conditions as missing.
-pub(crate) async fn ready_says(proxy: &Proxy, missing: &[&str]) {
-    let wanted = json!({"ready": missing.is_empty(), "missing": missing});
-    soon(&format!("{wanted}"), async {
-        while proxy.json("/ready").await.1 != wanted {
+pub(crate) async fn until_ready_reports(proxy: &Proxy, missing: &[&str]) {
+    let expected = json!({"ready": missing.is_empty(), "missing": missing});
+    with_timeout(&format!("{expected}"), async {
+        while proxy.json("/ready").await.1 != expected {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
@@ -55,15 +57,15 @@ pub(crate) async fn ready_says(proxy: &Proxy, missing: &[&str]) {
 }
 
 /// Creates a directory with one held message for `broker-old` in cluster `old`.
-async fn used_by_old(old: &Witness, clock: &TestClock) -> Arc<TempDir> {
+async fn dir_bound_to_old_cluster(old: &RecordingBroker, clock: &TestClock) -> Arc<TempDir> {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     // Use small segments, because each startup reads one.
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
     let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":262144}"#;
     std::fs::write(data.join("FORMAT"), format).unwrap();
-    let names = names_of(&[("old", &old.peer.address())]).await;
-    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    let namesrv = start_namesrv(&[("old", &old.peer.address())]).await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;
     let mut client = RawClient::connect(proxy.port_of("broker-old", 0)).await;
     hold_all(&mut client, vec![delayed("for old")]).await;
@@ -73,24 +75,24 @@ async fn used_by_old(old: &Witness, clock: &TestClock) -> Arc<TempDir> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_clusters_name_servers_get_nothing_and_bring_nothing() {
+async fn neither_delivers_to_nor_holds_for_another_cluster() {
     let clock = TestClock::new();
-    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
-    let dir = used_by_old(&old, &clock).await;
-    let names = names_of(&[("new", &new.peer.address())]).await;
-    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    let (old, new) = (RecordingBroker::start(&clock).await, RecordingBroker::start(&clock).await);
+    let dir = dir_bound_to_old_cluster(&old, &clock).await;
+    let namesrv = start_namesrv(&[("new", &new.peer.address())]).await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;
     let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
-    let refused = client.call(delayed("refused"), 1).await;
-    assert_eq!(refused.header.code, 2);
+    let rejected = client.call(delayed("refused"), 1).await;
+    assert_eq!(rejected.header.code, 2);
     assert_eq!(
-        refused.header.remark.unwrap(),
+        rejected.header.remark.unwrap(),
         "the messages held here are for cluster old, and not for new: correct --namesrv or \
          --data-dir, or start once with --adopt-store to give them to new"
     );
     let plain = format!("{START}:plain");
     assert_eq!(client.call(send_v2("Orders", 0, "", plain.clone()), 2).await.header.code, 0);
-    ready_says(&proxy, &["ownCluster"]).await;
+    until_ready_reports(&proxy, &["ownCluster"]).await;
     clock.set(DUE);
     until("two attempts", || proxy.retries("no_master") >= 2).await;
     assert_eq!((old.count(), new.bodies()), (0, vec![plain]));
@@ -98,8 +100,8 @@ async fn another_clusters_name_servers_get_nothing_and_bring_nothing() {
     proxy.stop().await;
 
     // Restart with the original cluster.
-    let names = names_of(&[("old", &old.peer.address())]).await;
-    let proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+    let namesrv = start_namesrv(&[("old", &old.peer.address())]).await;
+    let proxy = Proxy::start_in(dir, vec![namesrv.address()], clock.clone()).await;
     proxy.delivered(1).await;
     assert_eq!((old.bodies(), new.count()), (vec![format!("{DUE}:for old")], 1));
     proxy.stop().await;
@@ -107,21 +109,21 @@ async fn another_clusters_name_servers_get_nothing_and_bring_nothing() {
 
 /// With no pending messages, nothing can be delivered to the wrong cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_directory_is_for_whichever_cluster_there_is() {
+async fn empty_directory_binds_to_any_cluster() {
     let clock = TestClock::new();
-    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
-    let dir = used_by_old(&old, &clock).await;
+    let (old, new) = (RecordingBroker::start(&clock).await, RecordingBroker::start(&clock).await);
+    let dir = dir_bound_to_old_cluster(&old, &clock).await;
     clock.set(DUE);
-    let names = names_of(&[("old", &old.peer.address())]).await;
-    let proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    let namesrv = start_namesrv(&[("old", &old.peer.address())]).await;
+    let proxy = Proxy::start_in(dir.clone(), vec![namesrv.address()], clock.clone()).await;
     proxy.delivered(1).await;
     proxy.pending(0).await;
     proxy.stop().await;
 
-    let names = names_of(&[("new", &new.peer.address())]).await;
-    let mut proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+    let namesrv = start_namesrv(&[("new", &new.peer.address())]).await;
+    let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;
-    ready_says(&proxy, &[]).await;
+    until_ready_reports(&proxy, &[]).await;
     let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
     hold_all(&mut client, vec![send_v2("Orders", 0, "DELAY\u{1}1", format!("{DUE}:more"))]).await;
     drop(client);
@@ -129,17 +131,17 @@ async fn an_empty_directory_is_for_whichever_cluster_there_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_adopted_directory_is_the_other_clusters_from_then_on() {
+async fn adopt_store_permanently_rebinds_the_directory() {
     let clock = TestClock::new();
-    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
-    let dir = used_by_old(&old, &clock).await;
+    let (old, new) = (RecordingBroker::start(&clock).await, RecordingBroker::start(&clock).await);
+    let dir = dir_bound_to_old_cluster(&old, &clock).await;
     clock.set(DUE);
     // The same broker name in another cluster.
-    let body = answer(&[("new", &new.peer.address())]).replace("broker-new", "broker-old");
-    let names = ScriptedPeer::name_server("{}", &body).await;
-    let servers = vec![names.address()];
+    let body = cluster_info(&[("new", &new.peer.address())]).replace("broker-new", "broker-old");
+    let namesrv = ScriptedPeer::name_server("{}", &body).await;
+    let servers = vec![namesrv.address()];
     let adopt = |config: &mut Config| config.adopt_store = true;
-    let proxy = Proxy::start_as(dir.clone(), servers.clone(), clock.clone(), adopt).await;
+    let proxy = Proxy::with_config(dir.clone(), servers.clone(), clock.clone(), adopt).await;
     proxy.delivered(1).await;
     proxy.pending(0).await;
     assert_eq!((old.count(), new.bodies()), (0, vec![format!("{DUE}:for old")]));
@@ -149,39 +151,39 @@ async fn an_adopted_directory_is_the_other_clusters_from_then_on() {
     proxy.ready().await;
     let mut client = RawClient::connect(proxy.port_of("broker-old", 0)).await;
     hold_all(&mut client, vec![send_v2("Orders", 0, "DELAY\u{1}1", format!("{START}:more"))]).await;
-    ready_says(&proxy, &[]).await;
+    until_ready_reports(&proxy, &[]).await;
     drop(client);
     proxy.stop().await;
 }
 
 /// Two default installations have the same names and differ only in their addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_the_same_name_elsewhere_is_another_one() {
+async fn same_name_at_other_addresses_is_another_cluster() {
     let clock = TestClock::new();
-    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
-    let dir = used_by_old(&old, &clock).await;
+    let (old, new) = (RecordingBroker::start(&clock).await, RecordingBroker::start(&clock).await);
+    let dir = dir_bound_to_old_cluster(&old, &clock).await;
     clock.set(DUE);
-    let body = |at: &Witness| answer(&[("old", &at.peer.address())]);
-    let names = ScriptedPeer::name_server("{}", &body(&new)).await;
-    let servers = vec![names.address()];
+    let body = |at: &RecordingBroker| cluster_info(&[("old", &at.peer.address())]);
+    let namesrv = ScriptedPeer::name_server("{}", &body(&new)).await;
+    let servers = vec![namesrv.address()];
     let mut proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
     proxy.ready().await;
-    ready_says(&proxy, &["ownCluster"]).await;
+    until_ready_reports(&proxy, &["ownCluster"]).await;
     until("two attempts", || proxy.retries("no_master") >= 2).await;
     proxy.stop().await;
     assert_eq!((old.count(), new.count()), (0, 0));
 
     // It is the same cluster if the name server's address changes first and the broker's later.
     let first = body(&old);
-    names.script(move |_| Act::Reply(Reply::body(first.clone())));
+    namesrv.script(move |_| Act::Reply(Reply::body(first.clone())));
     let proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
     proxy.delivered(1).await;
     proxy.stop().await;
     let second = body(&new);
-    names.script(move |_| Act::Reply(Reply::body(second.clone())));
+    namesrv.script(move |_| Act::Reply(Reply::body(second.clone())));
     let mut proxy = Proxy::start_in(dir, servers, clock.clone()).await;
     proxy.ready().await;
-    ready_says(&proxy, &[]).await;
+    until_ready_reports(&proxy, &[]).await;
     proxy.stop().await;
     assert_eq!((old.count(), new.count()), (1, 0));
 }
@@ -189,24 +191,24 @@ async fn a_cluster_of_the_same_name_elsewhere_is_another_one() {
 /// The proxy starts three times. The name server lists no cluster (as after its own restart), then
 /// the old and a new cluster, then only the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ignorance_and_further_clusters_are_no_other_cluster() {
+async fn empty_or_extended_cluster_list_is_not_a_mismatch() {
     let clock = TestClock::new();
-    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
-    let dir = used_by_old(&old, &clock).await;
+    let (old, new) = (RecordingBroker::start(&clock).await, RecordingBroker::start(&clock).await);
+    let dir = dir_bound_to_old_cluster(&old, &clock).await;
     clock.set(DUE);
     let (at_old, at_new) = (old.peer.address(), new.peer.address());
-    let names = names_of(&[]).await;
-    let servers = vec![names.address()];
+    let namesrv = start_namesrv(&[]).await;
+    let servers = vec![namesrv.address()];
     let proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
     proxy.delivered(1).await;
     assert_eq!(old.count(), 1);
     proxy.stop().await;
     for clusters in [&[("old", &*at_old), ("new", &*at_new)][..], &[("new", &*at_new)]] {
-        let body = answer(clusters);
-        names.script(move |_| Act::Reply(Reply::body(body.clone())));
+        let body = cluster_info(clusters);
+        namesrv.script(move |_| Act::Reply(Reply::body(body.clone())));
         let mut proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
         proxy.ready().await;
-        ready_says(&proxy, &[]).await;
+        until_ready_reports(&proxy, &[]).await;
         let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
         let due = clock.now() + 1_000;
         let send = send_v2("Orders", 0, "DELAY\u{1}1", format!("{due}:for new"));
@@ -221,24 +223,24 @@ async fn ignorance_and_further_clusters_are_no_other_cluster() {
 
 /// A client needs only a route to reach a broker, so it can send before the cluster is verified.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_producer_that_is_faster_than_the_first_answer_is_refused_too() {
+async fn rejects_holds_before_the_cluster_is_verified() {
     let clock = TestClock::new();
-    let (old, new) = (Witness::start(&clock).await, Witness::start(&clock).await);
-    let dir = used_by_old(&old, &clock).await;
+    let (old, new) = (RecordingBroker::start(&clock).await, RecordingBroker::start(&clock).await);
+    let dir = dir_bound_to_old_cluster(&old, &clock).await;
     let route = format!(
         r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{}"}},"brokerName":"broker-new","cluster":"new"}}],"queueDatas":[]}}"#,
         new.peer.address()
     );
-    let names = ScriptedPeer::start(move |seen| match seen.code() {
+    let namesrv = ScriptedPeer::start(move |seen| match seen.code() {
         105 => Act::Reply(Reply::body(route.clone())),
         _ => Act::Never,
     })
     .await;
-    let mut proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+    let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], clock.clone()).await;
     proxy.app.ready().await.unwrap();
-    let ask = Command::request(105, &[("topic", "Orders")], bytes(""));
-    let answer = proxy.names_client().await.call(ask, 1).await;
-    let brokers = broker_addresses(&answer.body).unwrap();
+    let request = Command::request(105, &[("topic", "Orders")], bytes(""));
+    let response = proxy.namesrv_client().await.call(request, 1).await;
+    let brokers = broker_addresses(&response.body).unwrap();
     let port = brokers.into_values().next().unwrap();
     let mut client = RawClient::connect(port).await;
     assert_eq!(client.call(delayed("refused"), 1).await.header.code, 2);

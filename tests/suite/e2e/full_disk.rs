@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex};
 use rocketmq_timer_proxy::config::Config;
 use rocketmq_timer_proxy::store::{Depth, survey};
 
-use super::cluster_binding::ready_says;
+use super::cluster_binding::until_ready_reports;
 use super::harness::{Proxy, START, TestClock, cluster_body, until};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::soon;
+use crate::support::with_timeout;
 
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 24 * 60 * MINUTE;
 /// Used in rotation, so that messages wait in memory and in the slot files of every level.
 const DELAYS: [i64; 4] = [2 * MINUTE, 30 * MINUTE, 2 * DAY, 20 * DAY];
-const BODY: usize = 64 << 10;
+const BODY_BYTES: usize = 64 << 10;
 
 /// A tmpfs that is unmounted on drop.
 struct Tmpfs(PathBuf);
@@ -48,15 +48,15 @@ impl Drop for Tmpfs {
 }
 
 /// Delivery counts by message number.
-type Came = Arc<Mutex<BTreeMap<usize, usize>>>;
+type DeliveryCounts = Arc<Mutex<BTreeMap<usize, usize>>>;
 
-async fn broker(clock: &TestClock, came: &Came) -> ScriptedPeer {
-    let (clock, came) = (clock.clone(), Arc::clone(came));
+async fn broker(clock: &TestClock, deliveries: &DeliveryCounts) -> ScriptedPeer {
+    let (clock, deliveries) = (clock.clone(), Arc::clone(deliveries));
     ScriptedPeer::start(move |seen| {
         let text = std::str::from_utf8(&seen.request.body).unwrap().trim_end_matches('.');
         if let Some((due, number)) = text.split_once(':') {
             assert!(due.parse::<i64>().unwrap() <= clock.now(), "{text} was delivered early");
-            *came.lock().unwrap().entry(number.parse().unwrap()).or_default() += 1;
+            *deliveries.lock().unwrap().entry(number.parse().unwrap()).or_default() += 1;
         }
         Act::Reply(Reply::stored(0, 0))
     })
@@ -77,14 +77,14 @@ impl Producer {
         self.sent += 1;
         let due = now + DELAYS[number % DELAYS.len()];
         let mut body = format!("{due}:{number}");
-        body.extend(std::iter::repeat_n('.', BODY - body.len()));
+        body.extend(std::iter::repeat_n('.', BODY_BYTES - body.len()));
         let send = send_v2("Orders", 0, &format!("TIMER_DELIVER_MS\u{1}{due}"), body);
-        let answer = self.client.call(send, 1).await.header;
-        match answer.code {
+        let header = self.client.call(send, 1).await.header;
+        match header.code {
             0 => self.accepted.push(number),
             code => assert_eq!(code, 2),
         }
-        answer.remark.map(|remark| String::from_utf8(remark.to_vec()).unwrap())
+        header.remark.map(|remark| String::from_utf8(remark.to_vec()).unwrap())
     }
 
     async fn relay(&mut self) {
@@ -93,39 +93,39 @@ impl Producer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
+async fn full_disk_rejects_holds_loses_nothing_and_recovers() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
     let _tmpfs = Tmpfs::mount(&data, 200);
     let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":8388608}"#;
     std::fs::write(data.join("FORMAT"), format).unwrap();
-    let (clock, came) = (TestClock::new(), Came::default());
-    let broker = broker(&clock, &came).await;
+    let (clock, deliveries) = (TestClock::new(), DeliveryCounts::default());
+    let broker = broker(&clock, &deliveries).await;
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
-    let names = ScriptedPeer::name_server("{}", &cluster).await;
-    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;
     let client = proxy.client().await;
     let mut producer = Producer { client, sent: 0, accepted: Vec::new() };
 
-    let refusal = loop {
-        if let Some(refusal) = producer.hold(START).await {
-            break refusal;
+    let rejection = loop {
+        if let Some(rejection) = producer.hold(START).await {
+            break rejection;
         }
     };
-    assert!(refusal.starts_with("disk full: "), "{refusal}");
+    assert!(rejection.starts_with("disk full: "), "{rejection}");
     // Relaying keeps working, whether or not more holds fit.
     for _ in 0..200 {
         producer.hold(START).await;
         producer.relay().await;
     }
-    broker.forget();
+    broker.clear_requests();
 
     // Restart while the disk is full.
     drop(producer.client);
     proxy.stop().await;
-    let mut proxy = Proxy::start_in(dir.clone(), vec![names.address()], clock.clone()).await;
+    let mut proxy = Proxy::start_in(dir.clone(), vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;
     producer.client = proxy.client().await;
     producer.relay().await;
@@ -134,7 +134,7 @@ async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
     clock.set(START + DELAYS[0]);
     let near = producer.accepted.iter().filter(|number| *number % DELAYS.len() == 0).count();
     proxy.delivered(near).await;
-    soon("a hold to be accepted", async {
+    with_timeout("a hold to be accepted", async {
         while producer.hold(clock.now()).await.is_some() {
             // The far levels retry every 15 s.
             clock.advance(1_000);
@@ -148,7 +148,7 @@ async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
     clock.set(START + 100 * DAY);
     proxy.delivered(producer.accepted.len()).await;
     proxy.pending(0).await;
-    let counts = std::mem::take(&mut *came.lock().unwrap());
+    let counts = std::mem::take(&mut *deliveries.lock().unwrap());
     assert!(counts.keys().eq(&producer.accepted), "missing or unexpected messages");
     assert!(counts.values().all(|times| *times == 1), "duplicate deliveries");
     until("free space", || {
@@ -164,15 +164,15 @@ async fn a_full_disk_refuses_holds_loses_nothing_and_recovers_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_below_the_watermark_at_the_start_is_not_ready() {
+async fn not_ready_when_free_space_is_low_at_startup() {
     let broker = ScriptedPeer::broker().await;
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
-    let names = ScriptedPeer::name_server("{}", &cluster).await;
-    let (dir, servers) = (Arc::new(tempfile::tempdir().unwrap()), vec![names.address()]);
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+    let (dir, servers) = (Arc::new(tempfile::tempdir().unwrap()), vec![namesrv.address()]);
     let low = |config: &mut Config| config.min_free = u64::MAX / 2;
-    let mut proxy = Proxy::start_as(dir, servers, TestClock::new(), low).await;
+    let mut proxy = Proxy::with_config(dir, servers, TestClock::new(), low).await;
     proxy.ready().await;
-    ready_says(&proxy, &["storeHealthy"]).await;
+    until_ready_reports(&proxy, &["storeHealthy"]).await;
     let mut client = proxy.client().await;
     let refused = client.call(send_v2("Orders", 0, "DELAY\u{1}1", "x"), 1).await;
     assert_eq!(refused.header.code, 2);

@@ -19,13 +19,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::client::RawClient;
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
-use crate::support::{bytes, soon};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::{bytes, with_timeout};
 
 /// The initial wall time: a whole second, unrelated to the real clock.
 pub(crate) const START: EpochMs = 1_800_000_000_000;
 /// Below the number of outstanding responses at which a session stops reading.
-const AT_ONCE: usize = 1_000;
+const MAX_PIPELINED_SENDS: usize = 1_000;
 
 // === Time ===
 
@@ -34,14 +34,14 @@ const AT_ONCE: usize = 1_000;
 pub(crate) struct TestClock {
     wall: ManualClock,
     real: Arc<SystemClock>,
-    gate: Arc<Gate>,
+    gate: Arc<RecoveryGate>,
 }
 
 /// Blocks the store's recovery while it is closed.
 #[derive(Default)]
-struct Gate {
-    shut: Mutex<bool>,
-    bell: Condvar,
+struct RecoveryGate {
+    closed: Mutex<bool>,
+    opened: Condvar,
 }
 
 impl TestClock {
@@ -63,13 +63,13 @@ impl TestClock {
     }
 
     /// Blocks recovery until [`TestClock::unblock_recovery`] is called.
-    pub(crate) fn hold_up_recovery(&self) {
-        *self.gate.shut.lock().unwrap() = true;
+    pub(crate) fn block_recovery(&self) {
+        *self.gate.closed.lock().unwrap() = true;
     }
 
-    pub(crate) fn let_recover(&self) {
-        *self.gate.shut.lock().unwrap() = false;
-        self.gate.bell.notify_all();
+    pub(crate) fn unblock_recovery(&self) {
+        *self.gate.closed.lock().unwrap() = false;
+        self.gate.opened.notify_all();
     }
 }
 
@@ -82,11 +82,11 @@ impl Clock for TestClock {
         match std::thread::current().name() {
             // The writer thread first reads the clock to time its recovery.
             Some("store-writer") => {
-                let shut = self.gate.shut.lock().unwrap();
-                drop(self.gate.bell.wait_while(shut, |shut| *shut).unwrap());
+                let closed = self.gate.closed.lock().unwrap();
+                drop(self.gate.opened.wait_while(closed, |closed| *closed).unwrap());
             }
             // Freeze the watchdog so that waiting holds cannot time out on a busy machine.
-            Some("store-watch") if *self.gate.shut.lock().unwrap() => return Duration::ZERO,
+            Some("store-watch") if *self.gate.closed.lock().unwrap() => return Duration::ZERO,
             _ => {}
         }
         self.real.monotonic()
@@ -104,17 +104,17 @@ pub(crate) struct Proxy {
     pub(crate) metrics: Metrics,
     ports: BTreeMap<(String, i64), SocketAddr>,
     /// Keeps the name server alive for route (105) and cluster info (106) requests.
-    _names: Option<ScriptedPeer>,
+    _namesrv: Option<ScriptedPeer>,
     dir: Arc<TempDir>,
 }
 
 impl Proxy {
     /// Starts a proxy in front of one broker, `broker-a`, and waits until it accepts holds.
-    pub(crate) async fn before(broker: &str, clock: impl Clock) -> Self {
+    pub(crate) async fn for_broker(broker: &str, clock: impl Clock) -> Self {
         let cluster = cluster_body(&[("broker-a", 0, broker)], "");
-        let names = ScriptedPeer::name_server("{}", &cluster).await;
-        let mut proxy = Self::start(names.address(), clock).await;
-        proxy._names = Some(names);
+        let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+        let mut proxy = Self::start(namesrv.address(), clock).await;
+        proxy._namesrv = Some(namesrv);
         proxy.ready().await;
         proxy
     }
@@ -131,22 +131,22 @@ impl Proxy {
         name_servers: Vec<String>,
         clock: impl Clock,
     ) -> Self {
-        Self::start_as(dir, name_servers, clock, |_| ()).await
+        Self::with_config(dir, name_servers, clock, |_| ()).await
     }
 
     /// Like [`Proxy::start_in`], with a modified [`Config`].
-    pub(crate) async fn start_as(
+    pub(crate) async fn with_config(
         dir: Arc<TempDir>,
         name_servers: Vec<String>,
         clock: impl Clock,
         change: impl FnOnce(&mut Config),
     ) -> Self {
         let change = |settings: &mut Settings| change(&mut settings.config);
-        Self::start_set(dir, name_servers, clock, change).await
+        Self::with_settings(dir, name_servers, clock, change).await
     }
 
     /// Like [`Proxy::start_in`], with modified [`Settings`].
-    pub(crate) async fn start_set(
+    pub(crate) async fn with_settings(
         dir: Arc<TempDir>,
         name_servers: Vec<String>,
         clock: impl Clock,
@@ -156,7 +156,7 @@ impl Proxy {
         change(&mut settings);
         let app = App::start(settings, Arc::new(clock)).await.unwrap();
         let metrics = app.metrics.clone();
-        Self { app, metrics, ports: BTreeMap::new(), _names: None, dir }
+        Self { app, metrics, ports: BTreeMap::new(), _namesrv: None, dir }
     }
 
     /// The proxy's directory. Keep it to restart with the same data.
@@ -166,15 +166,15 @@ impl Proxy {
 
     /// Waits until holds are accepted, then discovers the broker ports as a client would.
     pub(crate) async fn ready(&mut self) {
-        soon("recovery", self.app.ready()).await.unwrap();
-        self.learn_ports().await;
+        with_timeout("recovery", self.app.ready()).await.unwrap();
+        self.discover_ports().await;
     }
 
-    pub(crate) async fn learn_ports(&mut self) {
-        let mut client = self.names_client().await;
-        let answer = client.call(Command::request(106, &[], bytes("")), 1).await;
-        assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
-        let addresses = broker_addresses(&answer.body).unwrap().into_iter();
+    pub(crate) async fn discover_ports(&mut self) {
+        let mut client = self.namesrv_client().await;
+        let response = client.call(Command::request(106, &[], bytes("")), 1).await;
+        assert_eq!(response.header.code, 0, "{:?}", response.header.remark);
+        let addresses = broker_addresses(&response.body).unwrap().into_iter();
         let port = |(broker, address): (_, String)| {
             let rocketmq_timer_proxy::remoting::route::BrokerId { name, id, .. } = broker;
             ((name, id), address.parse().unwrap())
@@ -192,17 +192,17 @@ impl Proxy {
         RawClient::connect(self.port_of("broker-a", 0)).await
     }
 
-    pub(crate) async fn names_client(&self) -> RawClient {
+    pub(crate) async fn namesrv_client(&self) -> RawClient {
         RawClient::connect(self.app.namesrv).await
     }
 
     /// Sends a GET request to the admin API. Returns the status and body.
     pub(crate) async fn get(&self, path: &str) -> (u16, String) {
-        self.ask("GET", path, "").await
+        self.http("GET", path, "").await
     }
 
     /// Sends a request to the admin API. Returns the status and body.
-    pub(crate) async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    pub(crate) async fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let (host, len) = (self.app.admin, body.len());
         let mut stream = TcpStream::connect(host).await.unwrap();
         let request = format!(
@@ -210,21 +210,21 @@ impl Proxy {
              Connection: close\r\n\r\n{body}"
         );
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        soon(path, stream.read_to_string(&mut answer)).await.unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut response = String::new();
+        with_timeout(path, stream.read_to_string(&mut response)).await.unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].parse().unwrap(), body.to_owned())
     }
 
     pub(crate) async fn json(&self, path: &str) -> (u16, Value) {
-        self.told("GET", path, "").await
+        self.http_json("GET", path, "").await
     }
 
     /// Like [`Proxy::http`], but parses the body as JSON.
-    pub(crate) async fn told(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
-        let (status, text) = self.ask(method, path, body).await;
-        let answer = serde_json::from_str(&text);
-        (status, answer.unwrap_or_else(|_| panic!("{method} {path}: {text}")))
+    pub(crate) async fn http_json(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
+        let (status, text) = self.http(method, path, body).await;
+        let parsed = serde_json::from_str(&text);
+        (status, parsed.unwrap_or_else(|_| panic!("{method} {path}: {text}")))
     }
 
     /// Waits until dispatch is idle, and asserts that exactly `total` messages were delivered. An
@@ -255,7 +255,7 @@ impl Proxy {
 
     /// Shuts down gracefully, and asserts that no session or in-flight delivery remains.
     pub(crate) async fn stop(self) {
-        soon("the proxy to stop", self.app.stop()).await;
+        with_timeout("the proxy to stop", self.app.stop()).await;
         assert_eq!(self.metrics.session_open.get(), 0);
         assert_eq!(self.metrics.dispatch_in_flight.get(), 0);
     }
@@ -282,11 +282,11 @@ pub(crate) fn cluster_body(brokers: &[(&str, i64, &str)], quote: &str) -> String
     let mut names: Vec<_> = brokers.iter().map(|(name, ..)| *name).collect();
     names.dedup();
     for name in &names {
-        let own = brokers.iter().filter(|(of, ..)| of == name);
-        let own = own.map(|(_, id, at)| format!("{quote}{id}{quote}:\"{at}\""));
-        let own = own.collect::<Vec<_>>().join(",");
+        let addresses = brokers.iter().filter(|(broker_name, ..)| broker_name == name);
+        let addresses = addresses.map(|(_, id, at)| format!("{quote}{id}{quote}:\"{at}\""));
+        let addresses = addresses.collect::<Vec<_>>().join(",");
         tables.push(format!(
-            r#""{name}":{{"brokerAddrs":{{{own}}},"brokerName":"{name}","cluster":"DefaultCluster"}}"#
+            r#""{name}":{{"brokerAddrs":{{{addresses}}},"brokerName":"{name}","cluster":"DefaultCluster"}}"#
         ));
     }
     let (tables, names) = (tables.join(","), names.join("\",\""));
@@ -297,7 +297,7 @@ pub(crate) fn cluster_body(brokers: &[(&str, i64, &str)], quote: &str) -> String
 
 /// Starts a name server that routes every topic to all of these brokers. The first broker has eight
 /// queues and the others have four.
-pub(crate) async fn names_of(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
+pub(crate) async fn namesrv_for(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
     let data = brokers.iter().map(|(name, _, at)| {
         format!(
             r#"{{"brokerAddrs":{{0:"{at}"}},"brokerName":"{name}","cluster":"DefaultCluster"}}"#
@@ -314,7 +314,7 @@ pub(crate) async fn names_of(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
 
 /// Polls until `done` returns true, because metrics have no change notification.
 pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
-    soon(what, async {
+    with_timeout(what, async {
         while !done() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -326,25 +326,25 @@ pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
 
 /// Sends all messages and asserts that each one is held.
 pub(crate) async fn hold_all(client: &mut RawClient, sends: Vec<Command>) {
-    for part in sends.chunks(AT_ONCE) {
+    for chunk in sends.chunks(MAX_PIPELINED_SENDS) {
         let mut wire = Vec::new();
-        for (opaque, send) in (0..).zip(part) {
+        for (opaque, send) in (0..).zip(chunk) {
             let mut send = send.clone();
             send.header.opaque = opaque;
             wire.extend_from_slice(&send.encode());
         }
         client.send_bytes(&wire).await;
-        for (opaque, _) in (0..).zip(part) {
-            let answer = client.answer(opaque).await;
-            assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
-            assert!(is_ours(&answer), "relayed instead of held: {answer:?}");
+        for (opaque, _) in (0..).zip(chunk) {
+            let response = client.response(opaque).await;
+            assert_eq!(response.header.code, 0, "{:?}", response.header.remark);
+            assert!(is_from_proxy(&response), "relayed instead of held: {response:?}");
         }
     }
 }
 
 /// Whether the proxy generated this send response, as shown by offset bit 62 in the message id.
-pub(crate) fn is_ours(answer: &Command) -> bool {
-    let id = answer.header.ext.get("msgId").map_or(&[][..], |id| id);
+pub(crate) fn is_from_proxy(response: &Command) -> bool {
+    let id = response.header.ext.get("msgId").map_or(&[][..], |id| id);
     let offset = id.get(16..).and_then(|text| std::str::from_utf8(text).ok());
     let offset = offset.and_then(|text| u64::from_str_radix(text, 16).ok());
     offset.is_some_and(|offset| offset >> 62 == 1)
@@ -356,35 +356,35 @@ pub(crate) fn oneway(mut send: Command) -> Command {
     send
 }
 
-pub(crate) fn body_of(seen: &Seen) -> String {
+pub(crate) fn body_of(seen: &ReceivedRequest) -> String {
     String::from_utf8(seen.request.body.to_vec()).unwrap()
 }
 
 /// A broker that records the body and arrival wall time of each send. Bodies must have the form
 /// `<due time>:<anything>`.
-pub(crate) struct Witness {
+pub(crate) struct RecordingBroker {
     pub(crate) peer: ScriptedPeer,
-    seen: Arc<Mutex<Vec<(String, EpochMs)>>>,
+    arrivals: Arc<Mutex<Vec<(String, EpochMs)>>>,
 }
 
-impl Witness {
+impl RecordingBroker {
     pub(crate) async fn start(clock: &TestClock) -> Self {
         let seen: Arc<Mutex<Vec<_>>> = Arc::default();
-        let (clock, notes) = (clock.clone(), Arc::clone(&seen));
+        let (clock, log) = (clock.clone(), Arc::clone(&seen));
         let peer = ScriptedPeer::start(move |seen| {
             if !matches!(seen.code(), 10 | 310) {
                 return Act::Reply(Reply::code(0));
             }
-            notes.lock().unwrap().push((body_of(seen), clock.now()));
+            log.lock().unwrap().push((body_of(seen), clock.now()));
             Act::Reply(Reply::stored(0, 0))
         })
         .await;
-        Self { peer, seen }
+        Self { peer, arrivals: seen }
     }
 
     /// Returns the bodies in arrival order, and asserts that none arrived early.
     pub(crate) fn bodies(&self) -> Vec<String> {
-        let seen = self.seen.lock().unwrap();
+        let seen = self.arrivals.lock().unwrap();
         for (body, at) in &*seen {
             assert!(due_of(body) <= *at, "{body} arrived early, at {at}");
         }
@@ -392,7 +392,7 @@ impl Witness {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.seen.lock().unwrap().len()
+        self.arrivals.lock().unwrap().len()
     }
 }
 

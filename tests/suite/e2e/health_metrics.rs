@@ -5,10 +5,12 @@ use std::time::Duration;
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::{Value, json};
 
-use super::harness::{Proxy, START, TestClock, cluster_body, hold_all, is_ours, oneway, until};
+use super::harness::{
+    Proxy, START, TestClock, cluster_body, hold_all, is_from_proxy, oneway, until,
+};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::{bytes, soon};
+use crate::support::{bytes, with_timeout};
 
 fn delayed(kind: &str, value: impl std::fmt::Display) -> Command {
     send_v2("Orders", 0, &format!("{kind}\u{1}{value}"), "x")
@@ -22,14 +24,14 @@ fn counts(stats: &Value) -> [u64; 6] {
 
 /// Ten messages: four will be delivered, two get no broker response, and four stay pending.
 fn to_hold() -> Vec<Command> {
-    let mute = || send_v2("Mute", 3, "TIMER_DELAY_SEC\u{1}3", "x");
+    let unacked = || send_v2("Mute", 3, "TIMER_DELAY_SEC\u{1}3", "x");
     vec![
         delayed("DELAY", 1),
         delayed("TIMER_DELAY_MS", 2_000),
         delayed("TIMER_DELIVER_MS", START + 2_000),
         delayed("__STARTDELIVERTIME", START + 2_000),
-        mute(),
-        mute(),
+        unacked(),
+        unacked(),
         delayed("DELAY", 18),
         delayed("TIMER_DELAY_SEC", 7_200),
         delayed("TIMER_DELAY_SEC", 7_200),
@@ -57,20 +59,20 @@ async fn send_others(client: &mut RawClient) {
         send_v2("Orders", 0, "KEYS\u{1}k", "x"),
         delayed("DELAY", 0),
     ] {
-        let answer = client.call(send, 1).await;
-        assert!(answer.header.code == 0 && !is_ours(&answer));
+        let response = client.call(send, 1).await;
+        assert!(response.header.code == 0 && !is_from_proxy(&response));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn counts_and_metrics_agree_with_what_happened() {
+async fn stats_and_metrics_match_the_traffic() {
     let broker = ScriptedPeer::start(|seen| match seen.ext("b").as_str() {
         "Mute" => Act::Never,
         _ => Act::Reply(Reply::stored(0, 0)),
     })
     .await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     assert_eq!(proxy.json("/live").await, (200, json!({"live": true, "wheelStuckMs": 0})));
     assert_eq!(proxy.json("/ready").await, (200, json!({"ready": true, "missing": []})));
@@ -95,14 +97,14 @@ async fn counts_and_metrics_agree_with_what_happened() {
     assert_eq!(stats["config"]["max-delay"], "366d");
     assert_eq!(stats["config"]["flush"], "sync");
     assert_eq!(stats["version"], env!("CARGO_PKG_VERSION"));
-    let (status, page) = proxy.get("/metrics").await;
+    let (status, text) = proxy.get("/metrics").await;
     assert_eq!(status, 200);
-    assert_page(&page);
+    assert_metrics(&text);
     assert_eq!(proxy.get("/nowhere").await.0, 404);
 
     // The broker finally responds to the remaining two.
     for seen in broker.requests().iter().filter(|seen| seen.ext("b") == "Mute") {
-        broker.answer(seen, &Reply::stored(3, 0));
+        broker.respond(seen, &Reply::stored(3, 0));
     }
     proxy.delivered(6).await;
     proxy.pending(4).await;
@@ -137,7 +139,7 @@ fn assert_reasons(stats: &Value) {
     assert_eq!(stats["relayed"], relayed);
 }
 
-fn assert_page(page: &str) {
+fn assert_metrics(text: &str) {
     for line in [
         "store_pending 6",
         "store_accepted_total 10",
@@ -155,9 +157,9 @@ fn assert_page(page: &str) {
         "intercept_held_total{why=\"TIMER_DELAY_SEC\"} 4",
     ] {
         let line = format!("rocketmq_timer_proxy_{line}");
-        assert!(page.lines().any(|have| have == line), "no line {line:?} in\n{page}");
+        assert!(text.lines().any(|actual| actual == line), "no line {line:?} in\n{text}");
     }
-    assert!(page.ends_with("# EOF\n"));
+    assert!(text.ends_with("# EOF\n"));
 }
 
 /// Three of the four messages were 3.1 s late. The fourth's exact lateness is not checked.
@@ -176,14 +178,14 @@ fn assert_lateness(lateness: &Value) {
 
 /// Relaying continues during recovery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn until_the_log_has_been_read_holds_wait() {
+async fn holds_wait_until_recovery_finishes() {
     let broker = ScriptedPeer::broker().await;
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
-    let names = ScriptedPeer::name_server("{}", &cluster).await;
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let clock = TestClock::new();
-    clock.hold_up_recovery();
-    let mut proxy = Proxy::start(names.address(), clock.clone()).await;
-    proxy.learn_ports().await;
+    clock.block_recovery();
+    let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
+    proxy.discover_ports().await;
     let mut client = proxy.client().await;
     for n in 1..=3 {
         client.send(delayed("DELAY", 1), 2 * n).await;
@@ -191,8 +193,8 @@ async fn until_the_log_has_been_read_holds_wait() {
         assert_eq!(plain.header.code, 0);
         client.send(oneway(delayed("DELAY", 1)), 1).await;
     }
-    let mut names_client = proxy.names_client().await;
-    let routes = names_client.call(Command::request(106, &[], bytes("")), 1).await;
+    let mut namesrv_client = proxy.namesrv_client().await;
+    let routes = namesrv_client.call(Command::request(106, &[], bytes("")), 1).await;
     assert_eq!(routes.header.code, 0);
     let (status, ready) = proxy.json("/ready").await;
     assert_eq!((status, &ready["ready"]), (503, &json!(false)));
@@ -202,13 +204,13 @@ async fn until_the_log_has_been_read_holds_wait() {
     // Delays start on arrival, so these messages are due before recovery finishes.
     clock.advance(1_000);
     assert_eq!(broker.requests().len(), 3);
-    clock.let_recover();
+    clock.unblock_recovery();
     proxy.ready().await;
     assert_eq!(proxy.get("/ready").await.0, 200);
     for n in 1..=3 {
-        let answer = client.answer(2 * n).await;
-        assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
-        assert!(is_ours(&answer), "relayed: {answer:?}");
+        let response = client.response(2 * n).await;
+        assert_eq!(response.header.code, 0, "{:?}", response.header.remark);
+        assert!(is_from_proxy(&response), "relayed: {response:?}");
     }
     broker.until_requests(310, 9).await;
     proxy.delivered(6).await;
@@ -217,7 +219,7 @@ async fn until_the_log_has_been_read_holds_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_without_a_name_server_is_not_ready_until_it_has_one() {
+async fn not_ready_until_a_name_server_responds() {
     let broker = ScriptedPeer::broker().await;
     let mut gone = ScriptedPeer::broker().await;
     let address = gone.socket_address();
@@ -226,25 +228,25 @@ async fn a_proxy_without_a_name_server_is_not_ready_until_it_has_one() {
     proxy.app.ready().await.unwrap();
     let missing = json!({"ready": false, "missing": ["nameServer"]});
     assert_eq!(proxy.json("/ready").await, (503, missing));
-    let mut client = proxy.names_client().await;
-    let answer = client.call(Command::request(106, &[], bytes("")), 1).await;
-    assert_eq!(answer.header.code, 1);
-    let remark = answer.header.remark.unwrap();
+    let mut client = proxy.namesrv_client().await;
+    let response = client.call(Command::request(106, &[], bytes("")), 1).await;
+    assert_eq!(response.header.code, 1);
+    let remark = response.header.remark.unwrap();
     let remark = std::str::from_utf8(&remark).unwrap();
     assert!(remark.contains("no name server answered"), "{remark}");
     assert!(remark.contains(&address.to_string()), "{remark}");
 
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
-    let _names =
+    let _namesrv =
         ScriptedPeer::start_at(address, move |_| Act::Reply(Reply::body(cluster.clone()))).await;
     // The name server is polled every five seconds.
-    soon("ready", async {
+    with_timeout("ready", async {
         while proxy.get("/ready").await.0 != 200 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;
-    proxy.learn_ports().await;
+    proxy.discover_ports().await;
     proxy.client().await.call(send_v2("Orders", 0, "", "plain"), 1).await;
     assert_eq!(broker.requests().len(), 1);
     drop(client);

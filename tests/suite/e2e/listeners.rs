@@ -10,28 +10,28 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::harness::{Proxy, START, TestClock, body_of, cluster_body, is_ours};
+use super::harness::{Proxy, START, TestClock, body_of, cluster_body, is_from_proxy};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::fault::{Fault, FaultRelay};
-use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
-use crate::support::{bytes, soon};
+use crate::support::peer::{Act, Reply, ScriptedPeer, ack_sends};
+use crate::support::{bytes, with_timeout};
 
 #[tokio::test]
-async fn every_broker_has_a_vip_port_of_its_own_for_plain_and_delayed_sends() {
+async fn each_broker_has_a_vip_port_for_plain_and_delayed_sends() {
     let clock = TestClock::new();
     // Dedicated IP addresses ensure that nothing else listens on port - 2. Only the second broker
     // has a VIP port.
-    let first = ScriptedPeer::broker_alone([127, 77, 0, 1]).await;
-    let second = ScriptedPeer::broker_alone([127, 77, 0, 2]).await;
-    let mut beside = second.socket_address();
-    beside.set_port(beside.port() - 2);
-    let second_vip = ScriptedPeer::start_at(beside, stores).await;
+    let first = ScriptedPeer::broker_at_ip([127, 77, 0, 1]).await;
+    let second = ScriptedPeer::broker_at_ip([127, 77, 0, 2]).await;
+    let mut vip_address = second.socket_address();
+    vip_address.set_port(vip_address.port() - 2);
+    let second_vip = ScriptedPeer::start_at(vip_address, ack_sends).await;
     let brokers = [("broker-a", &first), ("broker-b", &second)];
     let addresses = brokers.map(|(_, peer)| peer.address());
     let cluster =
         cluster_body(&[("broker-a", 0, &addresses[0]), ("broker-b", 0, &addresses[1])], "");
-    let names = ScriptedPeer::name_server("{}", &cluster).await;
-    let mut proxy = Proxy::start(names.address(), clock.clone()).await;
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+    let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
     proxy.ready().await;
     let mut ports = BTreeSet::new();
     let due = START + 60_000;
@@ -43,14 +43,14 @@ async fn every_broker_has_a_vip_port_of_its_own_for_plain_and_delayed_sends() {
         for (opaque, address) in [(1, main), (2, vip)] {
             let mut client = RawClient::connect(address).await;
             let plain = send_v2("T", 0, "", format!("{name} plain {opaque}"));
-            let answer = client.call(plain, opaque).await;
-            assert_eq!((answer.header.code, is_ours(&answer)), (0, false));
+            let response = client.call(plain, opaque).await;
+            assert_eq!((response.header.code, is_from_proxy(&response)), (0, false));
             let delay = format!("TIMER_DELIVER_MS\u{1}{due}\u{2}");
             let delayed = send_v2("T", 0, &delay, format!("{name} delayed {opaque}"));
-            let answer = client.call(delayed, opaque).await;
-            assert!(is_ours(&answer), "{answer:?}");
+            let response = client.call(delayed, opaque).await;
+            assert!(is_from_proxy(&response), "{response:?}");
             // The id contains the main port; clients subtract 2 themselves.
-            let id = answer.header.ext.get("msgId").unwrap();
+            let id = response.header.ext.get("msgId").unwrap();
             let port = u32::from_str_radix(std::str::from_utf8(&id[8..16]).unwrap(), 16).unwrap();
             assert_eq!(port, u32::from(main.port()));
         }
@@ -72,7 +72,7 @@ async fn every_broker_has_a_vip_port_of_its_own_for_plain_and_delayed_sends() {
 }
 
 #[tokio::test]
-async fn a_role_switch_cuts_the_masters_clients_and_no_others() {
+async fn role_switch_resets_only_the_old_masters_clients() {
     let old = ScriptedPeer::broker().await;
     let new = ScriptedPeer::broker().await;
     let other = ScriptedPeer::broker().await;
@@ -81,36 +81,36 @@ async fn a_role_switch_cuts_the_masters_clients_and_no_others() {
         &[("broker-a", 0, &old_at), ("broker-a", 1, &new_at), ("broker-b", 0, &other_at)],
         "",
     );
-    let names = ScriptedPeer::name_server("{}", &before).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let namesrv = ScriptedPeer::name_server("{}", &before).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
     let mut bystander = RawClient::connect(proxy.port_of("broker-b", 0)).await;
-    let ask = |body: &str| Command::request(34, &[], bytes(body));
-    client.call(ask("to the old"), 1).await;
-    bystander.call(ask("before"), 1).await;
+    let heartbeat = |body: &str| Command::request(34, &[], bytes(body));
+    client.call(heartbeat("to the old"), 1).await;
+    bystander.call(heartbeat("before"), 1).await;
 
     // Promote the slave. The proxy must detect this without a client request.
     let after = cluster_body(&[("broker-a", 0, &new_at), ("broker-b", 0, &other_at)], "");
-    let told: Arc<Mutex<Option<Instant>>> = Arc::default();
-    let note = Arc::clone(&told);
-    names.script(move |_| {
-        note.lock().unwrap().get_or_insert_with(Instant::now);
+    let changed_at: Arc<Mutex<Option<Instant>>> = Arc::default();
+    let recorder = Arc::clone(&changed_at);
+    namesrv.script(move |_| {
+        recorder.lock().unwrap().get_or_insert_with(Instant::now);
         Act::Reply(Reply::body(after.clone()))
     });
-    client.reset().await;
-    let since = told.lock().unwrap().unwrap().elapsed();
+    client.expect_reset().await;
+    let since = changed_at.lock().unwrap().unwrap().elapsed();
     assert!(since < Duration::from_secs(1), "reset {since:?} after the route change");
     old.until("the upstream connection to close", |log| log.open == 0).await;
 
-    bystander.call(ask("after"), 2).await;
+    bystander.call(heartbeat("after"), 2).await;
     // The same port leads to the new master.
-    proxy.client().await.call(ask("to the new"), 1).await;
-    let heard =
+    proxy.client().await.call(heartbeat("to the new"), 1).await;
+    let received =
         |peer: &ScriptedPeer| -> Vec<_> { peer.requests_of(34).iter().map(body_of).collect() };
-    assert_eq!(heard(&old), ["to the old"]);
-    assert_eq!(heard(&new), ["to the new"]);
-    assert_eq!(heard(&other), ["before", "after"]);
+    assert_eq!(received(&old), ["to the old"]);
+    assert_eq!(received(&new), ["to the new"]);
+    assert_eq!(received(&other), ["before", "after"]);
     let heartbeats = other.requests_of(34);
     assert_eq!(heartbeats[0].connection, heartbeats[1].connection);
     drop(bystander);
@@ -119,20 +119,22 @@ async fn a_role_switch_cuts_the_masters_clients_and_no_others() {
 
 /// The old pod's host is gone and sends nothing, not even a FIN or RST.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_that_moved_takes_its_clients_along_though_the_old_one_is_mute() {
-    let olds = [ScriptedPeer::broker().await, ScriptedPeer::broker().await];
-    let relays =
-        [FaultRelay::start(olds[0].address()).await, FaultRelay::start(olds[1].address()).await];
-    let news = [
-        ScriptedPeer::broker_alone([127, 77, 0, 3]).await,
-        ScriptedPeer::broker_alone([127, 77, 0, 4]).await,
+async fn clients_follow_a_moved_broker_when_the_old_pod_hangs() {
+    let old_pods = [ScriptedPeer::broker().await, ScriptedPeer::broker().await];
+    let relays = [
+        FaultRelay::start(old_pods[0].address()).await,
+        FaultRelay::start(old_pods[1].address()).await,
+    ];
+    let new_pods = [
+        ScriptedPeer::broker_at_ip([127, 77, 0, 3]).await,
+        ScriptedPeer::broker_at_ip([127, 77, 0, 4]).await,
     ];
     let body =
         |at: [String; 2]| cluster_body(&[("broker-a", 0, &at[0]), ("broker-a", 1, &at[1])], "");
     let before = body(relays.each_ref().map(FaultRelay::address));
-    let after = body(news.each_ref().map(ScriptedPeer::address));
-    let names = ScriptedPeer::name_server("{}", &before).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let after = body(new_pods.each_ref().map(ScriptedPeer::address));
+    let namesrv = ScriptedPeer::name_server("{}", &before).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     let [master, slave] = [0, 1].map(|id| proxy.port_of("broker-a", id));
     let vip = SocketAddr::new(master.ip(), master.port() - 2);
@@ -157,22 +159,22 @@ async fn a_pod_that_moved_takes_its_clients_along_though_the_old_one_is_mute() {
     let large = send_v2("T", 0, "", vec![b'x'; 1 << 20]).encode();
     let stuck = tokio::spawn(async move { while stuck.write_all(&large).await.is_ok() {} });
 
-    names.script(move |_| Act::Reply(Reply::body(after.clone())));
-    let told = Instant::now();
-    proxy.names_client().await.call(Command::request(106, &[], bytes("")), 1).await;
+    namesrv.script(move |_| Act::Reply(Reply::body(after.clone())));
+    let changed_at = Instant::now();
+    proxy.namesrv_client().await.call(Command::request(106, &[], bytes("")), 1).await;
     for client in &mut clients {
-        client.reset().await;
+        client.expect_reset().await;
     }
-    soon("the blocked connection to close", stuck).await.unwrap();
-    let took = told.elapsed();
+    with_timeout("the blocked connection to close", stuck).await.unwrap();
+    let took = changed_at.elapsed();
     assert!(took < Duration::from_secs(1), "{took:?}");
 
     for (address, body) in [(master, "master"), (vip, "vip"), (slave, "slave")] {
         let mut client = RawClient::connect(address).await;
         client.call(Command::request(34, &[], bytes(body)), 3).await;
     }
-    let heard: [Vec<_>; 2] =
-        news.each_ref().map(|new| new.requests_of(34).iter().map(body_of).collect());
-    assert_eq!(heard, [vec!["master".to_owned(), "vip".into()], vec!["slave".into()]]);
+    let received: [Vec<_>; 2] =
+        new_pods.each_ref().map(|new| new.requests_of(34).iter().map(body_of).collect());
+    assert_eq!(received, [vec!["master".to_owned(), "vip".into()], vec!["slave".into()]]);
     proxy.stop().await;
 }

@@ -36,7 +36,7 @@ fn garbage() -> Vec<(Vec<u8>, &'static str)> {
         (b"\0\0\0\x0a\0\0\0\x07", "header longer than its frame"),
         (b"\0\0\0\x04\x02\0\0\0", "unknown serialize type"),
     ]
-    .map(|(bytes, guess)| (bytes.to_vec(), guess))
+    .map(|(bytes, label)| (bytes.to_vec(), label))
     .into();
     let seed = rand::random();
     println!("seed {seed}");
@@ -52,7 +52,7 @@ fn garbage() -> Vec<(Vec<u8>, &'static str)> {
 }
 
 /// Writes one byte at a time, and stops if the peer closes the connection.
-async fn dribble(client: &mut RawClient, bytes: &[u8]) {
+async fn write_bytewise(client: &mut RawClient, bytes: &[u8]) {
     for byte in bytes {
         if client.socket.write_all(&[*byte]).await.is_err() {
             return;
@@ -60,66 +60,67 @@ async fn dribble(client: &mut RawClient, bytes: &[u8]) {
     }
 }
 
-struct Neighbours {
+struct HealthyClients {
     broker: RawClient,
-    names: RawClient,
+    namesrv: RawClient,
     calls: i32,
 }
 
-impl Neighbours {
+impl HealthyClients {
     async fn new(proxy: &Proxy) -> Self {
-        Self { broker: proxy.client().await, names: proxy.names_client().await, calls: 0 }
+        Self { broker: proxy.client().await, namesrv: proxy.namesrv_client().await, calls: 0 }
     }
 
     async fn assert_served(&mut self) {
         self.calls += 1;
         let plain = self.broker.call(send_v2("Orders", 0, "", "plain"), self.calls).await;
         assert_eq!(plain.header.code, 0);
-        let names = self.names.call(Command::request(106, &[], bytes("")), self.calls).await;
-        assert_eq!(names.header.code, 0);
+        let namesrv = self.namesrv.call(Command::request(106, &[], bytes("")), self.calls).await;
+        assert_eq!(namesrv.header.code, 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_no_frame_closes_its_connection_and_no_other() {
+async fn malformed_input_closes_only_its_own_connection() {
     let broker = ScriptedPeer::start(|seen| match seen.code() {
         11 => Act::Never,
         _ => Act::Reply(Reply::stored(0, 0)),
     })
     .await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
-    let mut neighbours = Neighbours::new(&proxy).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let mut healthy = HealthyClients::new(&proxy).await;
     // This long poll stays pending throughout the test.
     let mut waiting = proxy.client().await;
     waiting.send(Command::request(11, &[], bytes("")), 77).await;
     let poll = broker.until_requests(11, 1).await.remove(0);
     let rejected = &proxy.metrics.session_rejected;
-    for (bytes, guess) in garbage() {
-        let on_names =
-            if [HTTP_1, HTTP_2, TLS, PROXY].contains(&guess) { guess } else { "not a frame" };
-        let before = [count(rejected, guess), count(rejected, on_names)];
-        for dribbled in [false, true] {
-            let clients = [proxy.client().await, proxy.names_client().await];
+    for (bytes, label) in garbage() {
+        let namesrv_label =
+            if [HTTP_1, HTTP_2, TLS, PROXY].contains(&label) { label } else { "not a frame" };
+        let before = [count(rejected, label), count(rejected, namesrv_label)];
+        for bytewise in [false, true] {
+            let clients = [proxy.client().await, proxy.namesrv_client().await];
             for mut client in clients {
-                if dribbled {
-                    dribble(&mut client, &bytes[..bytes.len().min(64)]).await;
+                if bytewise {
+                    write_bytewise(&mut client, &bytes[..bytes.len().min(64)]).await;
                 } else {
                     client.send_bytes(&bytes).await;
                 }
-                client.closed().await;
+                client.expect_closed().await;
             }
         }
-        let more = || [count(rejected, guess) - before[0], count(rejected, on_names) - before[1]];
-        let expected = if guess == on_names { [4, 4] } else { [2, 2] };
-        until(guess, || more() == expected).await;
-        neighbours.assert_served().await;
+        let increase =
+            || [count(rejected, label) - before[0], count(rejected, namesrv_label) - before[1]];
+        let expected = if label == namesrv_label { [4, 4] } else { [2, 2] };
+        until(label, || increase() == expected).await;
+        healthy.assert_served().await;
     }
     // Garbage after a valid frame also closes the connection, but without protocol detection.
-    for mut client in [proxy.client().await, proxy.names_client().await] {
+    for mut client in [proxy.client().await, proxy.namesrv_client().await] {
         let before = count(rejected, HTTP_1);
         assert_eq!(client.call(Command::request(106, &[], bytes("")), 1).await.header.code, 0);
         client.send_bytes(b"GET / HTTP/1.1\r\n\r\n").await;
-        client.closed().await;
+        client.expect_closed().await;
         assert_eq!(count(rejected, HTTP_1), before);
     }
     // A malformed header that mentions a delay is not relayed: the message could arrive early.
@@ -127,23 +128,23 @@ async fn whatever_is_no_frame_closes_its_connection_and_no_other() {
     let len = u8::try_from(header.len()).unwrap();
     let mut client = proxy.client().await;
     client.send_bytes(&[&[0, 0, 0, 4 + len, 0, 0, 0, len], &header[..]].concat()).await;
-    client.closed().await;
+    client.expect_closed().await;
     assert_eq!(count(rejected, "unreadable delayed send"), 1);
-    let mut client = proxy.names_client().await;
+    let mut client = proxy.namesrv_client().await;
     client.send_bytes(b"\0\0\0\x08\0\0\0\x04nope").await;
-    client.closed().await;
-    neighbours.assert_served().await;
+    client.expect_closed().await;
+    healthy.assert_served().await;
     // None of the malformed input reached the broker.
-    let foreign: Vec<_> = broker
+    let unexpected: Vec<_> = broker
         .requests()
         .iter()
         .map(|s| s.code())
         .filter(|c| ![11, 106, 310].contains(c))
         .collect();
-    assert!(foreign.is_empty(), "{foreign:?}");
-    broker.answer(&poll, &Reply::code(19));
-    assert_eq!(waiting.answer(77).await.header.code, 19);
-    drop((waiting, neighbours));
+    assert!(unexpected.is_empty(), "{unexpected:?}");
+    broker.respond(&poll, &Reply::code(19));
+    assert_eq!(waiting.response(77).await.header.code, 19);
+    drop((waiting, healthy));
     proxy.stop().await;
 }
 
@@ -158,48 +159,48 @@ fn status_mib(name: &str) -> u64 {
 /// The bounds are loose because other tests share this process. Allocating 100 declared lengths of
 /// 2 GiB would still far exceed them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn announced_lengths_and_silent_connections_cost_no_memory() {
+async fn declared_lengths_and_idle_connections_use_little_memory() {
     let broker = ScriptedPeer::broker().await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
-    let mut neighbours = Neighbours::new(&proxy).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let mut healthy = HealthyClients::new(&proxy).await;
     let before = [status_mib("VmPeak"), status_mib("VmRSS")];
     for _ in 0..50 {
-        for mut client in [proxy.client().await, proxy.names_client().await] {
+        for mut client in [proxy.client().await, proxy.namesrv_client().await] {
             client.send_bytes(b"\x7f\xff\xff\xff\0\x7f\xff\xff").await;
-            client.closed().await;
+            client.expect_closed().await;
         }
     }
     // Declare the maximum frame length, then send only the header.
     let header = br#"{"code":310,"opaque":1,"extFields":{"b":"T","i":"DELAY\u00013"}}"#;
     let prefix = [0, 0xff, 0xff, 0xfc, 0, 0, 0, u8::try_from(header.len()).unwrap()];
-    let begun = [&prefix[..], header].concat();
+    let partial = [&prefix[..], header].concat();
     let plain = [&prefix[..7], &[2], b"{}"].concat();
-    let mut silent = Vec::new();
+    let mut idle = Vec::new();
     // Exceed the frame budget. Large frames wait for it, but small frames must still pass.
     for _ in 0..8 {
-        let (mut client, mut names) = (proxy.client().await, proxy.names_client().await);
-        client.send_bytes(&begun).await;
-        names.send_bytes(&begun[..40]).await;
-        silent.extend([client, names]);
+        let (mut client, mut namesrv) = (proxy.client().await, proxy.namesrv_client().await);
+        client.send_bytes(&partial).await;
+        namesrv.send_bytes(&partial[..40]).await;
+        idle.extend([client, namesrv]);
     }
     for _ in 0..50 {
         let mut client = proxy.client().await;
         client.send_bytes(&plain).await;
-        silent.push(client);
+        idle.push(client);
     }
     for _ in 0..200 {
-        silent.push(proxy.client().await);
-        silent.push(proxy.names_client().await);
+        idle.push(proxy.client().await);
+        idle.push(proxy.namesrv_client().await);
     }
-    neighbours.assert_served().await;
-    hold_all(&mut neighbours.broker, vec![send_v2("Orders", 0, "DELAY\u{1}3", "x")]).await;
+    healthy.assert_served().await;
+    hold_all(&mut healthy.broker, vec![send_v2("Orders", 0, "DELAY\u{1}3", "x")]).await;
     let after = [status_mib("VmPeak"), status_mib("VmRSS")];
     assert!(after[0] < before[0] + 8_192, "VmPeak in MiB: {} -> {}", before[0], after[0]);
     assert!(after[1] < before[1] + 256, "VmRSS in MiB: {} -> {}", before[1], after[1]);
-    drop(silent);
+    drop(idle);
     let open = &proxy.metrics.session_open;
     until("the idle sessions to close", || open.get() == 1).await;
-    neighbours.assert_served().await;
-    drop(neighbours);
+    healthy.assert_served().await;
+    drop(healthy);
     proxy.stop().await;
 }

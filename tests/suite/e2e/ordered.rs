@@ -9,7 +9,10 @@ use crate::support::peer::{Act, Reply, ScriptedPeer};
 
 /// Starts a broker that rejects the message "first" once, with `code`. Also returns the bodies that
 /// it stores, in order.
-async fn not_at_first(code: i32, remark: &'static str) -> (ScriptedPeer, Arc<Mutex<Vec<String>>>) {
+async fn broker_rejecting_once(
+    code: i32,
+    remark: &'static str,
+) -> (ScriptedPeer, Arc<Mutex<Vec<String>>>) {
     let stored: Arc<Mutex<Vec<String>>> = Arc::default();
     let (log, first) = (Arc::clone(&stored), AtomicBool::new(true));
     let broker = ScriptedPeer::start(move |seen| {
@@ -28,10 +31,10 @@ async fn not_at_first(code: i32, remark: &'static str) -> (ScriptedPeer, Arc<Mut
 
 /// The proxy knows that the topic is ordered only from its saved file, not from the name server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_of_a_configured_topic_are_stored_in_order_after_a_restart() {
-    let (broker, stored) = not_at_first(2, "[OVERLOAD]system busy").await;
+async fn ordered_topic_keeps_its_order_after_a_restart() {
+    let (broker, stored) = broker_rejecting_once(2, "[OVERLOAD]system busy").await;
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
-    let names = ScriptedPeer::start(move |seen| match seen.code() {
+    let namesrv = ScriptedPeer::start(move |seen| match seen.code() {
         219 => Act::Reply(Reply::code(3).remark("not now")),
         _ => Act::Reply(Reply::body(cluster.clone())),
     })
@@ -39,10 +42,10 @@ async fn messages_of_a_configured_topic_are_stored_in_order_after_a_restart() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
-    let kept = r#"{"format":1,"topics":["ledger"]}"#;
-    std::fs::write(data.join("order-topics.json"), kept).unwrap();
+    let saved = r#"{"format":1,"topics":["ledger"]}"#;
+    std::fs::write(data.join("order-topics.json"), saved).unwrap();
     let clock = TestClock::new();
-    let servers = vec![names.address()];
+    let servers = vec![namesrv.address()];
     let mut proxy = Proxy::start_in(Arc::clone(&dir), servers.clone(), clock.clone()).await;
     proxy.ready().await;
     let due = START + 60_000;
@@ -63,10 +66,10 @@ async fn messages_of_a_configured_topic_are_stored_in_order_after_a_restart() {
 
 /// On an unordered topic, a message is overtaken only if the broker rejects that specific message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_an_order_the_others_pass_a_message_that_is_refused() {
-    let (broker, stored) = not_at_first(13, "the message is illegal").await;
+async fn rejected_message_is_overtaken_on_an_unordered_topic() {
+    let (broker, stored) = broker_rejecting_once(13, "the message is illegal").await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let due = START + 60_000;
     let properties = format!("TIMER_DELIVER_MS\u{1}{due}");
     let sends = ["first", "second", "third"];

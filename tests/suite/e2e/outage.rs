@@ -3,7 +3,9 @@
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 
-use super::harness::{Proxy, TestClock, Witness, body_of, cluster_body, hold_all, names_of, until};
+use super::harness::{
+    Proxy, RecordingBroker, TestClock, body_of, cluster_body, hold_all, namesrv_for, until,
+};
 use crate::support::bytes;
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
@@ -15,65 +17,65 @@ pub(crate) fn route_body(master: &str) -> String {
     )
 }
 
-fn ask(topic: &str) -> Command {
+fn route_request(topic: &str) -> Command {
     Command::request(105, &[("topic", topic)], bytes(""))
 }
 
 #[tokio::test]
 async fn a_restart_without_name_servers_serves_routes_relays_and_holds() {
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let broker = witness.peer.address();
+    let recorder = RecordingBroker::start(&clock).await;
+    let broker = recorder.peer.address();
     let cluster = cluster_body(&[("broker-a", 0, &broker)], "");
-    let mut names = ScriptedPeer::name_server(&route_body(&broker), &cluster).await;
-    let mut proxy = Proxy::start(names.address(), clock.clone()).await;
+    let mut namesrv = ScriptedPeer::name_server(&route_body(&broker), &cluster).await;
+    let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
     proxy.ready().await;
-    let before = proxy.names_client().await.call(ask("T"), 1).await.body;
+    let before = proxy.namesrv_client().await.call(route_request("T"), 1).await.body;
     let dir = proxy.dir();
-    names.stop().await;
+    namesrv.stop().await;
     proxy.stop().await;
 
-    let mut proxy = Proxy::start_in(dir, vec![names.address()], clock.clone()).await;
+    let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;
-    let answer = proxy.names_client().await.call(ask("T"), 1).await;
-    assert_eq!(answer.body, before, "the route changed across the restart");
-    let ours = broker_addresses(&before).unwrap().into_values().next().unwrap();
-    assert_eq!(ours, proxy.port_of("broker-a", 0).to_string());
+    let response = proxy.namesrv_client().await.call(route_request("T"), 1).await;
+    assert_eq!(response.body, before, "the route changed across the restart");
+    let advertised = broker_addresses(&before).unwrap().into_values().next().unwrap();
+    assert_eq!(advertised, proxy.port_of("broker-a", 0).to_string());
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 2);
     // Relaying and delivery both work.
     let mut client = proxy.client().await;
     let body = format!("{}:plain", clock.now());
     client.call(send_v2("T", 1, "", body.clone()), 1).await;
-    assert_eq!(body_of(&witness.peer.requests_of(310)[0]), body);
+    assert_eq!(body_of(&recorder.peer.requests_of(310)[0]), body);
     let due = clock.now() + 5_000;
     let delayed = send_v2("T", 1, &format!("TIMER_DELIVER_MS\u{1}{due}\u{2}"), format!("{due}:d"));
     hold_all(&mut client, vec![delayed]).await;
     clock.set(due);
     proxy.delivered(1).await;
-    assert_eq!(witness.bodies().len(), 2);
+    assert_eq!(recorder.bodies().len(), 2);
     // The readiness endpoint reports the missing name server.
-    let (status, page) = proxy.get("/ready").await;
-    assert_eq!((status, page.contains("nameServer")), (503, true), "{page}");
+    let (status, ready) = proxy.get("/ready").await;
+    assert_eq!((status, ready.contains("nameServer")), (503, true), "{ready}");
     drop(client);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_master_is_looked_for_every_second() {
+async fn polls_for_a_new_master_every_second() {
     let clock = TestClock::new();
     let broker = ScriptedPeer::broker().await;
-    let to_it = FaultRelay::start(broker.address()).await;
-    let names = names_of(&[("broker-a", 0, &to_it.address())]).await;
-    let mut proxy = Proxy::start(names.address(), clock.clone()).await;
+    let relay = FaultRelay::start(broker.address()).await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &relay.address())]).await;
+    let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
     proxy.ready().await;
     let send = send_v2("Orders", 0, "TIMER_DELAY_SEC\u{1}1", "x");
     hold_all(&mut proxy.client().await, vec![send]).await;
-    to_it.set(Fault::Refuse).await;
+    relay.set(Fault::Refuse).await;
     clock.advance(1_000);
     until("a failed attempt", || proxy.retries("connect") > 0).await;
-    let asked = || names.requests_of(106).len();
-    let before = asked();
+    let polls = || namesrv.requests_of(106).len();
+    let before = polls();
     // At the normal five-second interval, this wait would time out.
-    until("seven more polls", || asked() >= before + 7).await;
+    until("seven more polls", || polls() >= before + 7).await;
     proxy.stop().await;
 }

@@ -8,25 +8,25 @@ use rocketmq_timer_proxy::metrics::{ByWhy, count};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::SerializeType;
 
-use super::harness::{Proxy, START, TestClock, hold_all, is_ours, oneway, until};
+use super::harness::{Proxy, START, TestClock, hold_all, is_from_proxy, oneway, until};
 use crate::support::client::{RawClient, batch, send_v1, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
-const TIMED: [&str; 4] =
+const TIME_PROPERTIES: [&str; 4] =
     ["__STARTDELIVERTIME", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"];
 
 /// Measured on the real clock.
-const PROMPT: Duration = Duration::from_millis(100);
+const MAX_RESPONSE_TIME: Duration = Duration::from_millis(100);
 /// A busy machine can delay one response, but a blocking bug would delay all of them.
-const TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// How the proxy should handle a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum SendOutcome {
     /// Passed to the broker unchanged.
     Relayed,
     Held,
-    Refused,
+    Rejected,
     /// Discarded, because a one-way send cannot be given a rejection.
     Dropped,
 }
@@ -41,7 +41,7 @@ async fn broker() -> ScriptedPeer {
     .await
 }
 
-struct Scene {
+struct SendFixture {
     broker: ScriptedPeer,
     proxy: Proxy,
     client: RawClient,
@@ -51,37 +51,48 @@ struct Scene {
     held: u64,
 }
 
-impl Scene {
+impl SendFixture {
     async fn new(clock: impl Clock) -> Self {
         let broker = broker().await;
-        let proxy = Proxy::before(&broker.address(), clock).await;
+        let proxy = Proxy::for_broker(&broker.address(), clock).await;
         let client = proxy.client().await;
         Self { broker, proxy, client, relayed: 0, held: 0 }
     }
 
     /// Asserts the outcome of a send. Then checks that a plain send on the same connection reaches
     /// the broker, with nothing unexpected before it.
-    async fn assert_fate(&mut self, send: Command, fate: Fate, what: &str) -> Option<Command> {
+    async fn assert_outcome(
+        &mut self,
+        send: Command,
+        outcome: SendOutcome,
+        what: &str,
+    ) -> Option<Command> {
         let wire = {
             let mut send = send.clone();
             send.header.opaque = 5;
             send.encode()
         };
-        let (answer, tries) = self.prompt_answer(&send, what).await;
-        match (fate, &answer) {
+        let (response, tries) = self.send_until_fast(&send, what).await;
+        match (outcome, &response) {
             (_, None) => {}
-            (Fate::Held, Some(answer)) => assert!(is_ours(answer), "{what}: {answer:?}"),
-            (Fate::Relayed, Some(answer)) => assert!(!is_ours(answer), "{what}: {answer:?}"),
-            (Fate::Refused, Some(answer)) => assert_eq!(answer.header.code, 13, "{what}"),
-            (Fate::Dropped, Some(_)) => panic!("{what}: a one-way send got a response"),
+            (SendOutcome::Held, Some(response)) => {
+                assert!(is_from_proxy(response), "{what}: {response:?}")
+            }
+            (SendOutcome::Relayed, Some(response)) => {
+                assert!(!is_from_proxy(response), "{what}: {response:?}")
+            }
+            (SendOutcome::Rejected, Some(response)) => {
+                assert_eq!(response.header.code, 13, "{what}")
+            }
+            (SendOutcome::Dropped, Some(_)) => panic!("{what}: a one-way send got a response"),
         }
         let plain = self.client.call(send_v2("Orders", 0, "KEYS\u{1}k", "plain"), 6).await;
         assert_eq!(plain.header.code, 0, "{what}");
         let requests = self.broker.requests();
         let tried = requests.len() - self.relayed - 1;
         assert_eq!(requests.last().unwrap().request.body, "plain", "{what}");
-        match fate {
-            Fate::Relayed => {
+        match outcome {
+            SendOutcome::Relayed => {
                 assert_eq!(tried, tries, "{what}: not relayed");
                 for seen in &requests[self.relayed..self.relayed + tried] {
                     assert!(seen.frame.bytes() == &wire, "{what}: modified");
@@ -89,28 +100,28 @@ impl Scene {
             }
             _ => assert_eq!(tried, 0, "{what}: unexpectedly relayed"),
         }
-        self.held += if fate == Fate::Held { tries as u64 } else { 0 };
+        self.held += if outcome == SendOutcome::Held { tries as u64 } else { 0 };
         until(what, || self.proxy.metrics.store_accepted.get() == self.held).await;
         self.relayed = requests.len();
-        answer
+        response
     }
 
     /// Repeats the send until a response arrives quickly enough. Returns the response (`None` for a
     /// one-way send) and the number of attempts.
-    async fn prompt_answer(&mut self, send: &Command, what: &str) -> (Option<Command>, usize) {
+    async fn send_until_fast(&mut self, send: &Command, what: &str) -> (Option<Command>, usize) {
         let clock = SystemClock::new();
-        for tries in 1..=TRIES {
-            let begun = clock.monotonic();
+        for tries in 1..=MAX_ATTEMPTS {
+            let started = clock.monotonic();
             self.client.send(send.clone(), 5).await;
             if send.is_oneway() {
                 return (None, tries);
             }
-            let answer = self.client.answer(5).await;
-            if clock.monotonic() - begun < PROMPT {
-                return (Some(answer), tries);
+            let response = self.client.response(5).await;
+            if clock.monotonic() - started < MAX_RESPONSE_TIME {
+                return (Some(response), tries);
             }
         }
-        panic!("{what}: no response within {PROMPT:?}");
+        panic!("{what}: no response within {MAX_RESPONSE_TIME:?}");
     }
 }
 
@@ -134,9 +145,9 @@ fn raw_send(oneway: bool, kind: &str, value: &[u8]) -> Vec<u8> {
 }
 
 /// Test values, each with its outcome as a timestamp, as a relative delay and as a delay level.
-fn values() -> Vec<(String, [Fate; 3])> {
-    use Fate::{Held, Refused, Relayed};
-    let no_number = [Refused, Refused, Relayed];
+fn values() -> Vec<(String, [SendOutcome; 3])> {
+    use SendOutcome::{Held, Rejected, Relayed};
+    let non_numeric = [Rejected, Rejected, Relayed];
     let mut values: Vec<_> = [
         " ",
         "5e3",
@@ -156,7 +167,7 @@ fn values() -> Vec<(String, [Fate; 3])> {
         "\u{2167}",
         "\u{1d7d8}",
     ]
-    .map(|value| (value.to_owned(), no_number))
+    .map(|value| (value.to_owned(), non_numeric))
     .into();
     // Brokers ignore a property with an empty value.
     values.push((String::new(), [Relayed, Relayed, Relayed]));
@@ -167,79 +178,83 @@ fn values() -> Vec<(String, [Fate; 3])> {
     values.push(("\u{ff15}\u{ff10}\u{ff10}\u{ff10}".to_owned(), readable));
     // The first overflows i64. The second is also larger than one socket read.
     for digits in ["9223372036854775808".to_owned(), "7".repeat(64 * 1024)] {
-        values.push((digits, no_number));
+        values.push((digits, non_numeric));
     }
     values
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_value_that_is_no_number_is_answered_at_once() {
-    let mut scene = Scene::new(TestClock::new()).await;
-    for (value, fates) in values() {
+async fn non_numeric_delays_get_an_immediate_response() {
+    let mut fixture = SendFixture::new(TestClock::new()).await;
+    for (value, outcomes) in values() {
         let excerpt: String = value.chars().take(20).collect();
-        for kind in ["DELAY"].iter().chain(&TIMED) {
-            let fate = match *kind {
-                "DELAY" => fates[2],
-                "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" => fates[0],
-                _ => fates[1],
+        for kind in ["DELAY"].iter().chain(&TIME_PROPERTIES) {
+            let outcome = match *kind {
+                "DELAY" => outcomes[2],
+                "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" => outcomes[0],
+                _ => outcomes[1],
             };
             let properties = format!("UNIQ_KEY\u{1}U\u{2}{kind}\u{1}{value}");
-            let body = if fate == Fate::Relayed && *kind == "DELAY" { "bad level" } else { "x" };
+            let body =
+                if outcome == SendOutcome::Relayed && *kind == "DELAY" { "bad level" } else { "x" };
             for send in [send_v1, send_v2] as [fn(&str, i32, &str, &'static str) -> Command; 2] {
                 let send = send("Orders", 0, &properties, body);
                 let what = format!("{kind}={excerpt:?}, code {}", send.header.code);
-                let answer = scene.assert_fate(send, fate, &what).await.unwrap();
-                let remark = answer.header.remark.unwrap_or_default();
-                if fate == Fate::Refused {
+                let response = fixture.assert_outcome(send, outcome, &what).await.unwrap();
+                let remark = response.header.remark.unwrap_or_default();
+                if outcome == SendOutcome::Rejected {
                     // The remark is short and printable for any value.
                     let text = std::str::from_utf8(&remark).unwrap();
                     assert!(text.contains(kind) && text.len() < 400, "{text}");
                     assert!(!text.chars().any(char::is_control), "{text:?}");
                     assert!(text.contains("--max-delay"), "{text}");
                 } else if body == "bad level" {
-                    assert_eq!(answer.header.code, 1, "expected the broker's response");
+                    assert_eq!(response.header.code, 1, "expected the broker's response");
                     assert_eq!(remark, "java.lang.NumberFormatException");
                 }
             }
         }
     }
-    let Scene { proxy, client, .. } = scene;
+    let SendFixture { proxy, client, .. } = fixture;
     drop(client);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_way_sends_follow_the_same_rule_without_an_answer() {
-    let mut scene = Scene::new(TestClock::new()).await;
+async fn one_way_sends_with_invalid_delays_are_relayed_or_dropped() {
+    let mut fixture = SendFixture::new(TestClock::new()).await;
     let (mut unreadable, mut too_long) = (0, 0);
-    for (value, fates) in values() {
+    for (value, outcomes) in values() {
         let excerpt: String = value.chars().take(20).collect();
         let digits = value.len() > 18 && value.bytes().all(|b| b.is_ascii_digit());
-        for kind in ["DELAY"].iter().chain(&TIMED) {
-            let fate = match *kind {
-                "DELAY" => fates[2],
-                "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" => fates[0],
-                _ => fates[1],
+        for kind in ["DELAY"].iter().chain(&TIME_PROPERTIES) {
+            let outcome = match *kind {
+                "DELAY" => outcomes[2],
+                "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" => outcomes[0],
+                _ => outcomes[1],
             };
             // Relaying a huge number would deliver it early. A non-numeric value has no due time.
-            let fate = match fate {
-                Fate::Refused if digits => Fate::Dropped,
-                Fate::Refused => Fate::Relayed,
-                fate => fate,
+            let outcome = match outcome {
+                SendOutcome::Rejected if digits => SendOutcome::Dropped,
+                SendOutcome::Rejected => SendOutcome::Relayed,
+                outcome => outcome,
             };
-            too_long += u64::from(fate == Fate::Dropped);
-            unreadable +=
-                u64::from(fates[0] == Fate::Refused && fate == Fate::Relayed && *kind != "DELAY");
+            too_long += u64::from(outcome == SendOutcome::Dropped);
+            unreadable += u64::from(
+                outcomes[0] == SendOutcome::Rejected
+                    && outcome == SendOutcome::Relayed
+                    && *kind != "DELAY",
+            );
             let send = oneway(send_v2("Orders", 0, &format!("{kind}\u{1}{value}"), "x"));
-            scene.assert_fate(send, fate, &format!("{kind}={excerpt:?}")).await;
+            fixture.assert_outcome(send, outcome, &format!("{kind}={excerpt:?}")).await;
         }
     }
-    let metrics = &scene.proxy.metrics;
+    let metrics = &fixture.proxy.metrics;
     assert_eq!(count(&metrics.intercept_relayed, "oneway_unreadable"), unreadable);
     assert_eq!(count(&metrics.intercept_dropped, "over_max_delay"), too_long);
     assert_eq!(total(&metrics.intercept_refused, &["unreadable", "over_max_delay"]), 0);
     assert!(unreadable > 0 && too_long == 8, "{unreadable} {too_long}");
-    let Scene { proxy, client, .. } = scene;
+    let SendFixture { proxy, client, .. } = fixture;
     drop(client);
     proxy.stop().await;
 }
@@ -249,15 +264,15 @@ fn total(family: &ByWhy, reasons: &[&'static str]) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_that_are_no_text_are_refused_too() {
-    let Scene { broker, proxy, mut client, .. } = Scene::new(TestClock::new()).await;
+async fn rejects_delay_values_that_are_not_utf8() {
+    let SendFixture { broker, proxy, mut client, .. } = SendFixture::new(TestClock::new()).await;
     let mut relayed = 0;
-    for kind in TIMED {
+    for kind in TIME_PROPERTIES {
         for value in [&b"5\xff"[..], b"\xc3\x28", b"\xed\xa0\x80", b"5000\xf0\x9f"] {
             client.send_bytes(&raw_send(false, kind, value)).await;
-            let answer = client.answer(5).await;
-            assert_eq!(answer.header.code, 13, "{kind} {value:?}");
-            let remark = answer.header.remark.unwrap();
+            let response = client.response(5).await;
+            assert_eq!(response.header.code, 13, "{kind} {value:?}");
+            let remark = response.header.remark.unwrap();
             assert!(remark.starts_with(format!("{kind}=\"").as_bytes()), "{remark:?}");
             assert!(std::str::from_utf8(&remark).unwrap().contains("\\x"), "{remark:?}");
             client.send_bytes(&raw_send(true, kind, value)).await;
@@ -273,9 +288,9 @@ async fn values_that_are_no_text_are_refused_too() {
 
 /// Seen in production: a marker instead of a timestamp, together with a huge delay level.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_huge_level_beside_an_unreadable_time_is_the_last_level() {
+async fn huge_level_with_invalid_timestamp_uses_the_last_level() {
     let clock = TestClock::new();
-    let Scene { broker, proxy, mut client, .. } = Scene::new(clock.clone()).await;
+    let SendFixture { broker, proxy, mut client, .. } = SendFixture::new(clock.clone()).await;
     let properties = "__STARTDELIVERTIME\u{1}marker\u{2}DELAY\u{1}2147483647\u{2}KEYS\u{1}k";
     hold_all(&mut client, vec![send_v2("Orders", 0, properties, "x")]).await;
     clock.advance(7_200_000 - 1);
@@ -287,9 +302,9 @@ async fn a_huge_level_beside_an_unreadable_time_is_the_last_level() {
     // preload it.
     let held = seen.iter().find(|seen| seen.request.body == "x").unwrap();
     let due = START + 7_200_000;
-    let left =
+    let remaining =
         format!("__STARTDELIVERTIME\u{1}marker\u{2}KEYS\u{1}k\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
-    assert_eq!(held.ext("i"), left);
+    assert_eq!(held.ext("i"), remaining);
     drop(client);
     proxy.stop().await;
 }
@@ -297,10 +312,10 @@ async fn a_huge_level_beside_an_unreadable_time_is_the_last_level() {
 // === Past due times and zero delays ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn past_zero_and_negative_times_go_through_untouched() {
-    use Fate::{Held, Refused, Relayed};
+async fn handles_past_zero_and_negative_times() {
+    use SendOutcome::{Held, Rejected, Relayed};
     let clock = TestClock::new();
-    let mut scene = Scene::new(clock.clone()).await;
+    let mut fixture = SendFixture::new(clock.clone()).await;
     let now = START;
     let low = i64::MIN;
     let mut cases = Vec::new();
@@ -311,29 +326,29 @@ async fn past_zero_and_negative_times_go_through_untouched() {
         cases.push((kind, now + 1, Held));
         cases.push((kind, now + 3, Held));
         // Timestamps in seconds instead of milliseconds.
-        cases.extend([1_000_000_000, now / 1_000, 10_000_000_000].map(|s| (kind, s, Refused)));
+        cases.extend([1_000_000_000, now / 1_000, 10_000_000_000].map(|s| (kind, s, Rejected)));
     }
     for kind in ["TIMER_DELAY_SEC", "TIMER_DELAY_MS"] {
         cases.push((kind, 0, Relayed));
-        cases.extend([-1, low].map(|value| (kind, value, Refused)));
+        cases.extend([-1, low].map(|value| (kind, value, Rejected)));
     }
     cases.extend([0, -1, i64::from(i32::MIN)].map(|level| ("DELAY", level, Relayed)));
-    for (kind, value, fate) in cases {
+    for (kind, value, outcome) in cases {
         for send in [send_v1, send_v2] as [fn(&str, i32, &str, &'static str) -> Command; 2] {
             let properties = format!("KEYS\u{1}k\u{2}{kind}\u{1}{value}\u{2}");
             let send = send("Orders", 1, &properties, "x");
             let what = format!("{kind}={value}, code {}", send.header.code);
-            let answer = scene.assert_fate(send.clone(), fate, &what).await.unwrap();
-            let remark = answer.header.remark.unwrap_or_default();
-            if fate == Refused && value > 0 {
+            let response = fixture.assert_outcome(send.clone(), outcome, &what).await.unwrap();
+            let remark = response.header.remark.unwrap_or_default();
+            if outcome == Rejected && value > 0 {
                 assert!(std::str::from_utf8(&remark).unwrap().contains("seconds"), "{remark:?}");
             }
             // One-way sends have the same outcome, except that they are relayed, not rejected.
-            let fate = if fate == Refused { Relayed } else { fate };
-            scene.assert_fate(oneway(send), fate, &format!("{what}, one-way")).await;
+            let outcome = if outcome == Rejected { Relayed } else { outcome };
+            fixture.assert_outcome(oneway(send), outcome, &format!("{what}, one-way")).await;
         }
     }
-    let Scene { broker, proxy, client, .. } = scene;
+    let SendFixture { broker, proxy, client, .. } = fixture;
     let metrics = &proxy.metrics;
     // These are lower bounds, because a slow response causes a retry.
     assert!(count(&metrics.intercept_relayed, "past") >= 2 * (2 * 12 + 2 * 2));
@@ -355,29 +370,30 @@ async fn past_zero_and_negative_times_go_through_untouched() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delays_beyond_the_longest_are_refused_in_words_that_name_the_limit() {
+async fn rejects_delays_over_the_maximum_and_names_the_limit() {
     const DAY: i64 = 86_400_000;
-    let mut scene = Scene::new(TestClock::new()).await;
-    for (kind, longest, unit) in [
+    let mut fixture = SendFixture::new(TestClock::new()).await;
+    for (kind, max, unit) in [
         ("__STARTDELIVERTIME", START + 366 * DAY, 1),
         ("TIMER_DELIVER_MS", START + 366 * DAY, 1),
         ("TIMER_DELAY_MS", 366 * DAY, 1),
         ("TIMER_DELAY_SEC", 366 * DAY, 1_000),
     ] {
         let send = |value: i64| send_v2("Orders", 0, &format!("{kind}\u{1}{value}"), "x");
-        scene.assert_fate(send(longest / unit), Fate::Held, kind).await;
-        for value in [longest / unit + 1, i64::MAX / 1_000, i64::MAX] {
-            let answer = scene.assert_fate(send(value), Fate::Refused, kind).await.unwrap();
-            let remark = answer.header.remark.unwrap();
+        fixture.assert_outcome(send(max / unit), SendOutcome::Held, kind).await;
+        for value in [max / unit + 1, i64::MAX / 1_000, i64::MAX] {
+            let response =
+                fixture.assert_outcome(send(value), SendOutcome::Rejected, kind).await.unwrap();
+            let remark = response.header.remark.unwrap();
             let text = std::str::from_utf8(&remark).unwrap();
-            for word in [kind, "366d", "--max-delay", &value.to_string()] {
-                assert!(text.contains(word), "{text}");
+            for expected in [kind, "366d", "--max-delay", &value.to_string()] {
+                assert!(text.contains(expected), "{text}");
             }
-            scene.assert_fate(oneway(send(value)), Fate::Dropped, kind).await;
+            fixture.assert_outcome(oneway(send(value)), SendOutcome::Dropped, kind).await;
         }
     }
-    assert_eq!(count(&scene.proxy.metrics.intercept_dropped, "over_max_delay"), 12);
-    let Scene { proxy, client, .. } = scene;
+    assert_eq!(count(&fixture.proxy.metrics.intercept_dropped, "over_max_delay"), 12);
+    let SendFixture { proxy, client, .. } = fixture;
     drop(client);
     proxy.stop().await;
 }
@@ -385,9 +401,9 @@ async fn delays_beyond_the_longest_are_refused_in_words_that_name_the_limit() {
 // === Sends that cannot be held ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
-    let mut scene = Scene::new(TestClock::new()).await;
-    let ahead = format!("__STARTDELIVERTIME\u{1}{}", START + 1_000);
+async fn rejects_invalid_batches_and_half_messages_with_a_reason() {
+    let mut fixture = SendFixture::new(TestClock::new()).await;
+    let future = format!("__STARTDELIVERTIME\u{1}{}", START + 1_000);
     let past = format!("__STARTDELIVERTIME\u{1}{}", START - 1_000);
     let as_batch = |entries: &[(&str, &str)]| {
         let mut send = send_v2("Orders", 0, "WAIT\u{1}true", batch(entries));
@@ -404,24 +420,25 @@ async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
         send.header.ext.set("Signature".into(), "s".into());
         send
     };
-    let cut = |mut send: Command| {
+    let truncated = |mut send: Command| {
         send.body = send.body.slice(..send.body.len() - 1);
         send
     };
-    let unreadable = [(&*ahead, "one"), ("TIMER_DELAY_SEC\u{1}99999999999", "two")];
-    for (send, word) in [
+    let unreadable = [(&*future, "one"), ("TIMER_DELAY_SEC\u{1}99999999999", "two")];
+    for (send, expected) in [
         (as_batch(&unreadable), "message 2 of the batch"),
         (binary(as_batch(&unreadable)), "message 2 of the batch"),
-        (cut(as_batch(&[("", "one"), (&ahead, "two")])), "malformed batch"),
+        (truncated(as_batch(&[("", "one"), (&future, "two")])), "malformed batch"),
         (half("TIMER_DEL_UNIQKEY\u{1}A1"), "cannot be used in a transaction"),
     ] {
-        let form = send.serialize;
-        let answer = scene.assert_fate(send.clone(), Fate::Refused, word).await.unwrap();
-        let remark = answer.header.remark.unwrap();
+        let encoding = send.serialize;
+        let response =
+            fixture.assert_outcome(send.clone(), SendOutcome::Rejected, expected).await.unwrap();
+        let remark = response.header.remark.unwrap();
         let text = std::str::from_utf8(&remark).unwrap();
-        assert!(text.contains(word), "{text}");
-        assert_eq!(answer.serialize, form, "the response must use the request's encoding");
-        scene.assert_fate(oneway(send), Fate::Dropped, word).await;
+        assert!(text.contains(expected), "{text}");
+        assert_eq!(response.serialize, encoding, "the response must use the request's encoding");
+        fixture.assert_outcome(oneway(send), SendOutcome::Dropped, expected).await;
     }
     // Without a future due time, they are relayed.
     for send in [
@@ -429,25 +446,25 @@ async fn batches_and_halves_that_cannot_be_held_are_refused_in_words() {
         as_batch(&[("KEYS\u{1}DELAY", "one"), ("", "DELAY\u{2}")]),
         half(&past),
         // The broker stores a half message until its commit, and has no ACL.
-        signed(half(&ahead)),
+        signed(half(&future)),
         half("KEYS\u{1}k"),
         binary(send_v2("Orders", 0, &past, "x")),
         binary(send_v2("Orders", 0, "KEYS\u{1}k", "x")),
     ] {
-        scene.assert_fate(send, Fate::Relayed, "no future due time").await;
+        fixture.assert_outcome(send, SendOutcome::Relayed, "no future due time").await;
     }
-    let dropped = &scene.proxy.metrics.intercept_dropped;
+    let dropped = &fixture.proxy.metrics.intercept_dropped;
     assert_eq!(["batch", "half"].map(|why| count(dropped, why)), [3, 1]);
-    let Scene { proxy, client, .. } = scene;
+    let SendFixture { proxy, client, .. } = fixture;
     drop(client);
     proxy.stop().await;
 }
 
 /// If the proxy closed the connection instead, the client would retry without learning the cause.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_over_the_limit_is_answered_and_the_next_one_served() {
+async fn rejects_oversized_request_and_keeps_the_connection() {
     let broker = broker().await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
     let body = vec![b'x'; 17 << 20];
     let header = Command::request(310, &[("b", "Orders"), ("i", "")], Default::default()).encode();
@@ -457,9 +474,9 @@ async fn a_request_over_the_limit_is_answered_and_the_next_one_served() {
     frame[..4].copy_from_slice(&length.to_be_bytes());
     for _ in 0..2 {
         client.send_bytes(&frame).await;
-        let answer = client.answer(0).await;
-        let remark = String::from_utf8(answer.header.remark.clone().unwrap().to_vec()).unwrap();
-        assert!(answer.header.code == 13 && remark.contains("--max-frame"), "{answer:?}");
+        let response = client.response(0).await;
+        let remark = String::from_utf8(response.header.remark.clone().unwrap().to_vec()).unwrap();
+        assert!(response.header.code == 13 && remark.contains("--max-frame"), "{response:?}");
         assert_eq!(client.call(send_v2("Orders", 0, "", "plain"), 1).await.header.code, 0);
     }
     assert_eq!(broker.requests().len(), 2);

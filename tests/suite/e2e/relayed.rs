@@ -22,11 +22,11 @@ fn route_body(brokers: &[(&str, i64, &str)], quote: &str) -> String {
     names.dedup();
     let (mut data, mut queues) = (Vec::new(), Vec::new());
     for name in names {
-        let own = brokers.iter().filter(|(of, ..)| *of == name);
-        let own = own.map(|(_, id, at)| format!("{quote}{id}{quote}:\"{at}\""));
-        let own = own.collect::<Vec<_>>().join(",");
+        let addresses = brokers.iter().filter(|(broker_name, ..)| *broker_name == name);
+        let addresses = addresses.map(|(_, id, at)| format!("{quote}{id}{quote}:\"{at}\""));
+        let addresses = addresses.collect::<Vec<_>>().join(",");
         data.push(format!(
-            r#"{{"brokerAddrs":{{{own}}},"brokerName":"{name}","cluster":"DefaultCluster","later":[1,{{"x":null}}]}}"#
+            r#"{{"brokerAddrs":{{{addresses}}},"brokerName":"{name}","cluster":"DefaultCluster","later":[1,{{"x":null}}]}}"#
         ));
         queues.push(format!(
             r#"{{"brokerName":"{name}","perm":6,"readQueueNums":8,"topicSysFlag":0,"writeQueueNums":4}}"#
@@ -49,7 +49,8 @@ fn without_opaque(frame: &[u8]) -> Vec<u8> {
 }
 
 /// The stock name server's remark for an unknown topic.
-const UNKNOWN: &str = "No topic route info in name server for the topic: Unknown\nSee http://x";
+const UNKNOWN_TOPIC_REMARK: &str =
+    "No topic route info in name server for the topic: Unknown\nSee http://x";
 
 /// A name server that quotes broker ids depending on the request, as 4.9.4 does.
 async fn quoting_name_server(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
@@ -59,7 +60,7 @@ async fn quoting_name_server(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
         let newer = seen.request.header.version >= VERSION_4_9_4;
         let quoted = newer || seen.ext("acceptStandardJsonOnly") == "true";
         Act::Reply(match seen.code() {
-            105 if seen.ext("topic") == "Unknown" => Reply::code(17).remark(UNKNOWN),
+            105 if seen.ext("topic") == "Unknown" => Reply::code(17).remark(UNKNOWN_TOPIC_REMARK),
             105 => Reply::body(routes[usize::from(quoted)].clone()),
             106 => Reply::body(cluster.clone()),
             _ => Reply::code(0),
@@ -69,28 +70,28 @@ async fn quoting_name_server(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_carry_our_addresses_and_nothing_else_is_changed() {
+async fn rewrites_only_broker_addresses_in_routes() {
     let mut peers = Vec::new();
     for n in 1..=3 {
-        peers.push(ScriptedPeer::broker_alone([127, 78, 0, n]).await);
+        peers.push(ScriptedPeer::broker_at_ip([127, 78, 0, n]).await);
     }
     let real: Vec<_> = peers.iter().map(ScriptedPeer::address).collect();
     let brokers = |at: &[String]| {
-        let place = |n: usize, name, id| (name, id, at[n].clone());
-        [place(0, "broker-a", 0), place(1, "broker-a", 1), place(2, "broker-b", 0)]
+        let entry = |n: usize, name, id| (name, id, at[n].clone());
+        [entry(0, "broker-a", 0), entry(1, "broker-a", 1), entry(2, "broker-b", 0)]
     };
-    let own = brokers(&real);
-    let table = own.each_ref().map(|(name, id, at)| (*name, *id, at.as_str()));
-    let names = quoting_name_server(&table).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let real_brokers = brokers(&real);
+    let table = real_brokers.each_ref().map(|(name, id, at)| (*name, *id, at.as_str()));
+    let namesrv = quoting_name_server(&table).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
-    let ours = [("broker-a", 0), ("broker-a", 1), ("broker-b", 0)]
+    let advertised = [("broker-a", 0), ("broker-a", 1), ("broker-b", 0)]
         .map(|(name, id)| proxy.port_of(name, id).to_string());
-    let different: BTreeSet<_> = ours.iter().chain(&real).collect();
-    assert_eq!(different.len(), 6, "{different:?}");
-    let expected = brokers(&ours);
+    let distinct: BTreeSet<_> = advertised.iter().chain(&real).collect();
+    assert_eq!(distinct.len(), 6, "{distinct:?}");
+    let expected = brokers(&advertised);
     let expected = expected.each_ref().map(|(name, id, at)| (*name, *id, at.as_str()));
-    let mut client = proxy.names_client().await;
+    let mut client = proxy.namesrv_client().await;
     let mut opaque = 0;
     for (version, standard, quote) in [
         (399, false, ""),
@@ -100,21 +101,21 @@ async fn routes_carry_our_addresses_and_nothing_else_is_changed() {
         (409, true, "\""),
         (2_147_483_459, false, "\""),
     ] {
-        for form in [SerializeType::Json, SerializeType::RocketMq] {
+        for encoding in [SerializeType::Json, SerializeType::RocketMq] {
             let mut request = Command::request(105, &[("topic", "Orders")], bytes(""));
             if standard {
                 request.header.ext.set("acceptStandardJsonOnly".into(), "true".into());
             }
             // The binary encoding has only 16 bits for the version.
             request.header.version = version;
-            request.serialize = form;
-            let quote = match form {
+            request.serialize = encoding;
+            let quote = match encoding {
                 SerializeType::RocketMq if version > 1 << 15 => "",
                 _ => quote,
             };
             opaque += 1;
-            let answer = client.call(request, opaque).await;
-            let body = std::str::from_utf8(&answer.body).unwrap();
+            let response = client.call(request, opaque).await;
+            let body = std::str::from_utf8(&response.body).unwrap();
             assert_eq!(body, route_body(&expected, quote), "version {version}");
         }
     }
@@ -122,10 +123,13 @@ async fn routes_carry_our_addresses_and_nothing_else_is_changed() {
     assert_eq!(cluster.body, cluster_body(&expected, ""));
     let unknown = Command::request(105, &[("topic", "Unknown")], bytes(""));
     let unknown = client.call(unknown, 71).await;
-    assert_eq!((unknown.header.code, unknown.header.remark.unwrap()), (17, UNKNOWN.into()));
+    assert_eq!(
+        (unknown.header.code, unknown.header.remark.unwrap()),
+        (17, UNKNOWN_TOPIC_REMARK.into())
+    );
     // Each advertised address and its VIP port lead to the right broker.
     for (n, peer) in (0..).zip(&peers) {
-        let port: SocketAddr = ours[n].parse().unwrap();
+        let port: SocketAddr = advertised[n].parse().unwrap();
         for port in [port.port(), port.port() - 2] {
             let mut client = RawClient::connect(("127.0.0.1", port)).await;
             client.call(send_v2("Orders", 0, "", format!("to {n}")), 1).await;
@@ -139,12 +143,12 @@ async fn routes_carry_our_addresses_and_nothing_else_is_changed() {
 
 /// Nothing is held on a slave's port, because a slave serves only reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sends_to_a_slave_and_topics_of_the_brokers_own_are_relayed() {
+async fn relays_sends_to_slaves_and_system_topics() {
     let (master, slave) = (ScriptedPeer::broker().await, ScriptedPeer::broker().await);
     let at = [master.address(), slave.address()];
     let cluster = cluster_body(&[("broker-a", 0, &at[0]), ("broker-a", 1, &at[1])], "");
-    let names = ScriptedPeer::name_server("{}", &cluster).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     let mut client = RawClient::connect(proxy.port_of("broker-a", 1)).await;
     let delayed = |topic| send_v2(topic, 0, "KEYS\u{1}k\u{2}DELAY\u{1}3", "x");
@@ -160,9 +164,9 @@ async fn sends_to_a_slave_and_topics_of_the_brokers_own_are_relayed() {
     proxy.stop().await;
 }
 
-fn frame_of(form: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
+fn frame_of(encoding: u8, header: &[u8], body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(4 + header.len() + body.len()).unwrap();
-    let header_len = u32::try_from(header.len()).unwrap() | u32::from(form) << 24;
+    let header_len = u32::try_from(header.len()).unwrap() | u32::from(encoding) << 24;
     let mut frame = [len.to_be_bytes(), header_len.to_be_bytes()].concat();
     frame.extend_from_slice(header);
     frame.extend_from_slice(body);
@@ -208,10 +212,10 @@ fn client_frames() -> Vec<Vec<u8>> {
         frames.push(frame(opaque));
     };
     for code in CODES {
-        for form in [SerializeType::Json, SerializeType::RocketMq] {
+        for encoding in [SerializeType::Json, SerializeType::RocketMq] {
             add(&|opaque| {
                 let mut request = Command::request(code, &[("topic", "T")], bytes("body"));
-                request.serialize = form;
+                request.serialize = encoding;
                 request.header.opaque = opaque;
                 request.encode().to_vec()
             });
@@ -253,7 +257,7 @@ fn client_frames() -> Vec<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
     // A response of any size, with unusual but valid formatting.
-    let answer = |opaque: i32, len: usize| {
+    let response = |opaque: i32, len: usize| {
         let header = format!(
             r#"{{ 'code':-7, flag:1,"language":"XX","opaque":{opaque},"extFields":{{"n":1,"b":true,"z":null}},"remark":"\u00e9","more":[1]}}"#
         );
@@ -262,15 +266,15 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
     let broker = ScriptedPeer::start(without_acl(move |seen| {
         let opaque = seen.request.header.opaque;
         let len = usize::try_from(opaque).unwrap() * 7_919;
-        Act::Raw(answer(opaque, len).into())
+        Act::Raw(response(opaque, len).into())
     }))
     .await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
     let frames = client_frames();
     let all = frames.concat();
     let expected: Vec<_> =
-        (0..frames.len()).map(|n| answer(i32::try_from(n).unwrap(), n * 7_919)).collect();
+        (0..frames.len()).map(|n| response(i32::try_from(n).unwrap(), n * 7_919)).collect();
     // First one at a time, then pipelined in chunks that ignore frame boundaries.
     for (frame, expected) in frames.iter().zip(&expected) {
         client.send_bytes(frame).await;
@@ -290,7 +294,7 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
             assert!(frame.bytes() == expected);
         }
     };
-    crate::support::soon("all responses", async { tokio::join!(write, read) }).await;
+    crate::support::with_timeout("all responses", async { tokio::join!(write, read) }).await;
     let requests = broker.requests();
     assert_eq!(requests.len(), 2 * frames.len());
     for (n, seen) in requests.iter().enumerate() {
@@ -302,8 +306,8 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frames_for_name_servers_pass_but_for_their_number() {
-    let names = ScriptedPeer::start(move |seen| match seen.code() {
+async fn name_server_frames_are_unchanged_except_for_the_opaque() {
+    let namesrv = ScriptedPeer::start(move |seen| match seen.code() {
         // A 4.x name server does not respond to unknown request codes.
         9_999 => Act::Never,
         106 => Act::Reply(Reply::body(cluster_body(&[("broker-a", 0, "127.0.0.1:1")], ""))),
@@ -316,10 +320,10 @@ async fn frames_for_name_servers_pass_but_for_their_number() {
         }
     })
     .await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
-    let mut client = proxy.names_client().await;
-    let before = names.requests().len();
+    let mut client = proxy.namesrv_client().await;
+    let before = namesrv.requests().len();
     let mut sent = Vec::new();
     for (n, code) in (0..).zip([101, 201, 206, 219, 224, 311, 313, 319, 777, -5]) {
         let header = format!(
@@ -328,17 +332,17 @@ async fn frames_for_name_servers_pass_but_for_their_number() {
         );
         let frame = frame_of(0, header.as_bytes(), b"body");
         client.send_bytes(&frame).await;
-        let answer = client.answer_frame(n - 3).await;
-        let body = &answer.bytes()[answer.bytes().len() - 20..];
+        let response = client.response_frame(n - 3).await;
+        let body = &response.bytes()[response.bytes().len() - 20..];
         assert_eq!(body, b"{0:\"10.0.0.1:10911\"}", "code {code}");
         let expected = format!(
             r#"{{"code":{code},"extFields":{{"x":"é\u0001"}},"flag":1,"language":"JAVA","opaque":0,"remark":"r","version":407}}"#
         );
         let expected = frame_of(0, expected.as_bytes(), body);
-        assert_eq!(without_opaque(answer.bytes()), without_opaque(&expected), "code {code}");
+        assert_eq!(without_opaque(response.bytes()), without_opaque(&expected), "code {code}");
         sent.push(frame);
     }
-    let seen = names.requests().split_off(before);
+    let seen = namesrv.requests().split_off(before);
     let seen: Vec<_> = seen.iter().filter(|seen| seen.code() != 106).collect();
     assert_eq!(seen.len(), sent.len());
     for (seen, sent) in seen.iter().zip(&sent) {
@@ -346,15 +350,15 @@ async fn frames_for_name_servers_pass_but_for_their_number() {
     }
     // A request that the name server ignores gets no response and does not block later requests.
     client.send(Command::request(9_999, &[], Bytes::new()), 40).await;
-    names.until_requests(9_999, 1).await;
+    namesrv.until_requests(9_999, 1).await;
     client.send(Command::request(201, &[], Bytes::new()), 41).await;
     let next = Command::decode(&client.next_frame().await.unwrap()).unwrap();
     assert_eq!(next.header.opaque, 41);
     // Requests reserved for brokers are rejected and never reach the name server.
     for code in [103, 104, 322] {
-        let answer = client.call(Command::request(code, &[], Bytes::new()), code).await;
-        assert_eq!(answer.header.code, 3);
-        assert!(names.requests_of(code).is_empty());
+        let response = client.call(Command::request(code, &[], Bytes::new()), code).await;
+        assert_eq!(response.header.code, 3);
+        assert!(namesrv.requests_of(code).is_empty());
     }
     assert!(TcpStream::connect("127.0.0.1:1").await.is_err());
     drop(client);

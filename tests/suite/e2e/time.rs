@@ -9,7 +9,9 @@ use rocketmq_timer_proxy::clock::{Clock, EpochMs, SystemClock};
 use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use super::harness::{Proxy, START, TestClock, Witness, body_of, due_of, hold_all, is_ours};
+use super::harness::{
+    Proxy, RecordingBroker, START, TestClock, body_of, due_of, hold_all, is_from_proxy,
+};
 use crate::support::client::{send_v1, send_v2};
 use crate::support::peer::ScriptedPeer;
 
@@ -19,22 +21,22 @@ fn delayed(kind: &str, value: EpochMs, due: EpochMs) -> Command {
     send_v2("Orders", 0, &format!("{kind}\u{1}{value}"), format!("{due}:{kind}={value}"))
 }
 
-fn at(due: EpochMs) -> Command {
+fn due_at(due: EpochMs) -> Command {
     delayed(ABSOLUTE[usize::from(due % 2 == 0)], due, due)
 }
 
 /// Steps the clock through the due times, and checks that exactly the due messages are delivered.
-struct Walk<'a> {
+struct ClockStepper<'a> {
     clock: &'a TestClock,
     proxy: &'a Proxy,
-    witness: &'a Witness,
+    broker: &'a RecordingBroker,
     pending: BTreeMap<EpochMs, usize>,
-    left: usize,
+    delivered: usize,
 }
 
-impl<'a> Walk<'a> {
-    fn new(clock: &'a TestClock, proxy: &'a Proxy, witness: &'a Witness) -> Self {
-        Self { clock, proxy, witness, pending: BTreeMap::new(), left: witness.count() }
+impl<'a> ClockStepper<'a> {
+    fn new(clock: &'a TestClock, proxy: &'a Proxy, broker: &'a RecordingBroker) -> Self {
+        Self { clock, proxy, broker, pending: BTreeMap::new(), delivered: broker.count() }
     }
 
     fn expect(&mut self, sends: &[Command]) {
@@ -44,19 +46,19 @@ impl<'a> Walk<'a> {
         }
     }
 
-    async fn to(&mut self, now: EpochMs) {
+    async fn advance_to(&mut self, now: EpochMs) {
         self.clock.set(now);
         let later = self.pending.split_off(&(now + 1));
-        self.left += std::mem::replace(&mut self.pending, later).values().sum::<usize>();
-        self.proxy.delivered(self.left).await;
-        assert_eq!(self.witness.count(), self.left, "at {now}");
+        self.delivered += std::mem::replace(&mut self.pending, later).values().sum::<usize>();
+        self.proxy.delivered(self.delivered).await;
+        assert_eq!(self.broker.count(), self.delivered, "at {now}");
     }
 
-    async fn through(mut self) {
+    async fn finish(mut self) {
         while let Some(next) = self.pending.keys().next().copied() {
-            self.to(next).await;
+            self.advance_to(next).await;
         }
-        self.witness.bodies();
+        self.broker.bodies();
         self.proxy.pending(0).await;
     }
 }
@@ -64,10 +66,10 @@ impl<'a> Walk<'a> {
 // === Millisecond precision ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_leaves_early_around_the_borders_of_slots() {
+async fn nothing_is_delivered_early_near_slot_boundaries() {
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let broker = RecordingBroker::start(&clock).await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     // Messages arrive just before, on and just after a boundary.
     for (round, offset) in (0..).zip([-1, 0, 1]) {
@@ -75,10 +77,10 @@ async fn nothing_leaves_early_around_the_borders_of_slots() {
         let now = clock.now();
         let mut sends = Vec::new();
         for second in [1, 2, 3, 10, 60] {
-            let border = START + round * 100_000 + second * 1_000;
+            let boundary = START + round * 100_000 + second * 1_000;
             // Also cover the moment at which a slot is prepared, shortly before it opens.
-            let about = (-3..=3).chain(-202..=-198);
-            sends.extend(about.map(|ms| at(border + ms)));
+            let around = (-3..=3).chain(-202..=-198);
+            sends.extend(around.map(|ms| due_at(boundary + ms)));
         }
         let ms = [1, 2, 3, 999, 1_000, 1_001, 1_998, 1_999, 2_000, 2_001];
         sends.extend(ms.map(|ms| delayed("TIMER_DELAY_MS", ms, now + ms)));
@@ -89,13 +91,13 @@ async fn nothing_leaves_early_around_the_borders_of_slots() {
         // at that time and did not release the later message.
         let due = |send: &Command| due_of(std::str::from_utf8(&send.body).unwrap());
         let dues: Vec<_> = sends.iter().map(due).collect();
-        sends.extend(dues.into_iter().filter(|due| due - 1 > now).map(|due| at(due - 1)));
+        sends.extend(dues.into_iter().filter(|due| due - 1 > now).map(|due| due_at(due - 1)));
         sends.shuffle(&mut StdRng::seed_from_u64(7));
-        let mut walk = Walk::new(&clock, &proxy, &witness);
-        walk.expect(&sends);
+        let mut stepper = ClockStepper::new(&clock, &proxy, &broker);
+        stepper.expect(&sends);
         hold_all(&mut client, sends).await;
-        walk.to(now).await;
-        walk.through().await;
+        stepper.advance_to(now).await;
+        stepper.finish().await;
     }
     drop(client);
     proxy.stop().await;
@@ -103,45 +105,45 @@ async fn nothing_leaves_early_around_the_borders_of_slots() {
 
 /// Whether it is held or relayed, the message must not need another clock tick.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_due_as_it_arrives_leaves_at_once() {
+async fn message_due_on_arrival_is_delivered_immediately() {
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let broker = RecordingBroker::start(&clock).await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    let mut ours = 0;
+    let mut held = 0;
     for n in 0..200 {
         // In every second round, the clock advances while the send is in flight.
         let due = clock.now() + n % 2;
-        client.send(at(due), 0).await;
+        client.send(due_at(due), 0).await;
         if n % 4 == 3 {
             tokio::task::yield_now().await;
         }
         clock.set(due);
-        let answer = client.answer(0).await;
-        assert_eq!(answer.header.code, 0);
-        ours += usize::from(is_ours(&answer));
-        witness.peer.until_requests(310, usize::try_from(n + 1).unwrap()).await;
+        let response = client.response(0).await;
+        assert_eq!(response.header.code, 0);
+        held += usize::from(is_from_proxy(&response));
+        broker.peer.until_requests(310, usize::try_from(n + 1).unwrap()).await;
     }
-    witness.bodies();
-    assert!(ours <= 100, "{ours} held");
-    assert_eq!(count(&proxy.metrics.intercept_relayed, "past"), 200 - ours as u64);
-    proxy.delivered(ours).await;
+    broker.bodies();
+    assert!(held <= 100, "{held} held");
+    assert_eq!(count(&proxy.metrics.intercept_relayed, "past"), 200 - held as u64);
+    proxy.delivered(held).await;
     proxy.pending(0).await;
     drop(client);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_the_machines_clock_too_nothing_is_early() {
+async fn nothing_is_delivered_early_on_the_system_clock() {
     let clock = SystemClock::new();
     let broker = ScriptedPeer::broker().await;
-    let proxy = Proxy::before(&broker.address(), SystemClock::new()).await;
+    let proxy = Proxy::for_broker(&broker.address(), SystemClock::new()).await;
     let mut client = proxy.client().await;
     let now = clock.wall_ms();
     let second = (now / 1_000 + 2) * 1_000;
-    let borders = (-3..=3).map(|ms| at(second + ms));
-    let spread = (0..100).map(|n| at(second - 500 + n * 10));
-    let sends: Vec<_> = borders.chain(spread).collect();
+    let boundaries = (-3..=3).map(|ms| due_at(second + ms));
+    let spread = (0..100).map(|n| due_at(second - 500 + n * 10));
+    let sends: Vec<_> = boundaries.chain(spread).collect();
     let total = sends.len();
     hold_all(&mut client, sends).await;
     for seen in broker.until_requests(310, total).await {
@@ -166,12 +168,12 @@ async fn on_the_machines_clock_too_nothing_is_early() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relative_delays_count_from_arrival_by_the_proxys_clock() {
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let broker = RecordingBroker::start(&clock).await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     let born = (START - 7_000).to_string();
     let arrival = START + 400;
-    let mut sends = vec![at(arrival + 9_999)];
+    let mut sends = vec![due_at(arrival + 9_999)];
     for (kind, value) in [("DELAY", 3), ("TIMER_DELAY_SEC", 10), ("TIMER_DELAY_MS", 10_000)] {
         let body = format!("{}:{kind}", arrival + 10_000);
         let properties = format!("{kind}\u{1}{value}");
@@ -189,15 +191,15 @@ async fn relative_delays_count_from_arrival_by_the_proxys_clock() {
         client.send_bytes(first).await;
         clock.set(arrival);
         client.send_bytes(rest).await;
-        let answer = client.answer(opaque).await;
-        assert!(answer.header.code == 0 && is_ours(&answer));
+        let response = client.response(opaque).await;
+        assert!(response.header.code == 0 && is_from_proxy(&response));
     }
-    let mut walk = Walk::new(&clock, &proxy, &witness);
-    walk.expect(&sends);
-    walk.to(arrival + 9_998).await;
-    walk.to(arrival + 9_999).await;
-    walk.through().await;
-    for seen in witness.peer.requests() {
+    let mut stepper = ClockStepper::new(&clock, &proxy, &broker);
+    stepper.expect(&sends);
+    stepper.advance_to(arrival + 9_998).await;
+    stepper.advance_to(arrival + 9_999).await;
+    stepper.finish().await;
+    for seen in broker.peer.requests() {
         let key = if seen.code() == 10 { "bornTimestamp" } else { "g" };
         assert_eq!(seen.ext(key), born);
     }
@@ -208,17 +210,17 @@ async fn relative_delays_count_from_arrival_by_the_proxys_clock() {
 // === Ordering ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_that_came_in_descending_order_leave_in_ascending_order() {
+async fn delivers_in_due_order_when_sent_in_reverse() {
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let broker = RecordingBroker::start(&clock).await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    let sends: Vec<_> = (0..1_000).rev().map(|n| at(START + 1_000 + n * 3)).collect();
-    let mut walk = Walk::new(&clock, &proxy, &witness);
-    walk.expect(&sends);
+    let sends: Vec<_> = (0..1_000).rev().map(|n| due_at(START + 1_000 + n * 3)).collect();
+    let mut stepper = ClockStepper::new(&clock, &proxy, &broker);
+    stepper.expect(&sends);
     hold_all(&mut client, sends).await;
-    walk.through().await;
-    assert!(witness.bodies().is_sorted());
+    stepper.finish().await;
+    assert!(broker.bodies().is_sorted());
     drop(client);
     proxy.stop().await;
 }
@@ -229,35 +231,36 @@ async fn no_message_waits_for_one_that_is_due_later() {
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let broker = RecordingBroker::start(&clock).await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    let mut walk = Walk::new(&clock, &proxy, &witness);
+    let mut stepper = ClockStepper::new(&clock, &proxy, &broker);
     // Hold new messages while earlier ones become due.
     for round in 0..5 {
         let now = clock.now();
-        let sends: Vec<_> = (0..200).map(|_| at(now + random.random_range(1..60_000))).collect();
-        walk.expect(&sends);
+        let sends: Vec<_> =
+            (0..200).map(|_| due_at(now + random.random_range(1..60_000))).collect();
+        stepper.expect(&sends);
         hold_all(&mut client, sends).await;
         for _ in 0..40 {
-            walk.to(clock.now() + random.random_range(0..300)).await;
+            stepper.advance_to(clock.now() + random.random_range(0..300)).await;
         }
-        assert!(walk.left < (round + 1) * 200, "the rounds do not overlap");
+        assert!(stepper.delivered < (round + 1) * 200, "the rounds do not overlap");
     }
-    walk.through().await;
-    let in_order = witness.bodies();
+    stepper.finish().await;
+    let in_order = broker.bodies();
     assert!(in_order.is_sorted_by_key(|body| due_of(body)), "out of order");
     // The first message is due an hour after the others in its queue.
     let now = clock.now();
-    let mut sends = vec![at(now + 3_600_000)];
+    let mut sends = vec![due_at(now + 3_600_000)];
     sends.extend((0..10).map(|_| delayed("TIMER_DELAY_SEC", 1, now + 1_000)));
-    let mut walk = Walk::new(&clock, &proxy, &witness);
-    walk.expect(&sends);
+    let mut stepper = ClockStepper::new(&clock, &proxy, &broker);
+    stepper.expect(&sends);
     hold_all(&mut client, sends).await;
-    walk.to(now + 999).await;
-    walk.to(now + 1_000).await;
-    assert_eq!(walk.left, 1_010);
-    walk.through().await;
+    stepper.advance_to(now + 999).await;
+    stepper.advance_to(now + 1_000).await;
+    assert_eq!(stepper.delivered, 1_010);
+    stepper.finish().await;
     drop(client);
     proxy.stop().await;
 }
@@ -265,50 +268,54 @@ async fn no_message_waits_for_one_that_is_due_later() {
 // === Clock jumps ===
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_set_an_hour_back_and_five_years_forward() {
+async fn handles_backward_and_forward_clock_jumps() {
     const HOUR: EpochMs = 3_600_000;
     const DAY: EpochMs = 24 * HOUR;
     let clock = TestClock::new();
-    let witness = Witness::start(&clock).await;
-    let proxy = Proxy::before(&witness.peer.address(), clock.clone()).await;
+    let broker = RecordingBroker::start(&clock).await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    let mut walk = Walk::new(&clock, &proxy, &witness);
-    let sends: Vec<_> = [10, 10_000, 2 * HOUR, 10 * DAY, 365 * DAY].map(|ms| at(START + ms)).into();
-    walk.expect(&sends);
+    let mut stepper = ClockStepper::new(&clock, &proxy, &broker);
+    let sends: Vec<_> =
+        [10, 10_000, 2 * HOUR, 10 * DAY, 365 * DAY].map(|ms| due_at(START + ms)).into();
+    stepper.expect(&sends);
     hold_all(&mut client, sends).await;
-    walk.to(START + 10).await;
+    stepper.advance_to(START + 10).await;
     // One hour back: held messages keep their due times, and new delays start at the new time.
     let now = START + 10 - HOUR;
-    walk.to(now).await;
-    let sends =
-        vec![delayed("TIMER_DELAY_MS", 5, now + 5), delayed("DELAY", 1, now + 1_000), at(now + 4)];
-    walk.expect(&sends);
+    stepper.advance_to(now).await;
+    let sends = vec![
+        delayed("TIMER_DELAY_MS", 5, now + 5),
+        delayed("DELAY", 1, now + 1_000),
+        due_at(now + 4),
+    ];
+    stepper.expect(&sends);
     hold_all(&mut client, sends).await;
     for due in [now + 3, now + 4, now + 5, now + 999, now + 1_000] {
-        walk.to(due).await;
+        stepper.advance_to(due).await;
     }
-    walk.to(START + 9_999).await;
-    assert_eq!(walk.left, 4);
-    walk.to(START + 10_000).await;
-    assert_eq!(walk.left, 5);
+    stepper.advance_to(START + 9_999).await;
+    assert_eq!(stepper.delivered, 4);
+    stepper.advance_to(START + 10_000).await;
+    assert_eq!(stepper.delivered, 5);
     // Five years forward: everything is due at once.
     let now = START + 5 * 365 * DAY;
-    walk.to(now).await;
-    assert_eq!(walk.left, 8);
-    let sends = vec![delayed("TIMER_DELAY_SEC", 1, now + 1_000), at(now + 999)];
-    walk.expect(&sends);
+    stepper.advance_to(now).await;
+    assert_eq!(stepper.delivered, 8);
+    let sends = vec![delayed("TIMER_DELAY_SEC", 1, now + 1_000), due_at(now + 999)];
+    stepper.expect(&sends);
     hold_all(&mut client, sends).await;
-    walk.to(now + 998).await;
-    walk.to(now + 999).await;
-    walk.to(now + 1_000).await;
+    stepper.advance_to(now + 998).await;
+    stepper.advance_to(now + 999).await;
+    stepper.advance_to(now + 1_000).await;
     // Back at the original time, delivery works normally.
-    let sends = vec![delayed("TIMER_DELAY_SEC", 1, START + 1_000), at(START + 999)];
-    walk.to(START).await;
-    walk.expect(&sends);
+    let sends = vec![delayed("TIMER_DELAY_SEC", 1, START + 1_000), due_at(START + 999)];
+    stepper.advance_to(START).await;
+    stepper.expect(&sends);
     hold_all(&mut client, sends).await;
-    walk.to(START + 998).await;
-    walk.through().await;
-    assert_eq!(witness.bodies().len(), 12);
+    stepper.advance_to(START + 998).await;
+    stepper.finish().await;
+    assert_eq!(broker.bodies().len(), 12);
     drop(client);
     proxy.stop().await;
 }

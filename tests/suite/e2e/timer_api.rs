@@ -15,30 +15,30 @@ pub(crate) fn order(number: u32, tag: &str, delay_ms: u32) -> Command {
     send_v2("Orders", 0, &properties, "x")
 }
 
-pub(crate) fn outcomes(answer: &Value) -> Vec<&str> {
-    let messages = answer["messages"].as_array().unwrap_or_else(|| panic!("{answer}"));
-    messages.iter().map(|one| one["outcome"].as_str().unwrap()).collect()
+pub(crate) fn outcomes(response: &Value) -> Vec<&str> {
+    let messages = response["messages"].as_array().unwrap_or_else(|| panic!("{response}"));
+    messages.iter().map(|message| message["outcome"].as_str().unwrap()).collect()
 }
 
-pub(crate) fn states(answer: &Value) -> Vec<&str> {
-    let messages = answer["messages"].as_array().unwrap_or_else(|| panic!("{answer}"));
-    messages.iter().map(|one| one["state"].as_str().unwrap()).collect()
+pub(crate) fn states(response: &Value) -> Vec<&str> {
+    let messages = response["messages"].as_array().unwrap_or_else(|| panic!("{response}"));
+    messages.iter().map(|message| message["state"].as_str().unwrap()).collect()
 }
 
 const BY_KEY: &str = "/api/v1/timers?topic=Orders&key=order-7";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paid_order_is_not_closed() {
+async fn cancel_by_key_prevents_delivery() {
     let broker = ScriptedPeer::broker().await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     let far = 86_400_000;
     let sends =
         vec![order(7, "close", 1_800_000), order(7, "remind", far), order(8, "close", 1_000)];
     hold_all(&mut client, sends).await;
 
-    let (status, found) = proxy.told("GET", BY_KEY, "").await;
+    let (status, found) = proxy.http_json("GET", BY_KEY, "").await;
     assert_eq!((status, states(&found)), (200, vec!["pending", "pending"]));
     let first = &found["messages"][0];
     for (field, value) in [
@@ -52,18 +52,18 @@ async fn a_paid_order_is_not_closed() {
     ] {
         assert_eq!(first[field], value, "{field}");
     }
-    let (_, closed) = proxy.told("DELETE", &format!("{BY_KEY}&tag=close"), "").await;
+    let (_, closed) = proxy.http_json("DELETE", &format!("{BY_KEY}&tag=close"), "").await;
     assert_eq!(outcomes(&closed), ["never"]);
     // Cancelling again is safe. Without the tag, it also cancels the second message.
-    let (_, both) = proxy.told("DELETE", BY_KEY, "").await;
+    let (_, both) = proxy.http_json("DELETE", BY_KEY, "").await;
     assert_eq!((&both["by"], outcomes(&both)), (&json!("key"), vec!["never", "never"]));
-    assert_eq!(states(&proxy.told("GET", BY_KEY, "").await.1), ["cancelled", "cancelled"]);
+    assert_eq!(states(&proxy.http_json("GET", BY_KEY, "").await.1), ["cancelled", "cancelled"]);
     proxy.pending(1).await;
 
     clock.advance(1_000);
     proxy.delivered(1).await;
     until("the completion", || proxy.metrics.store_pending.get() == 0).await;
-    let (status, late) = proxy.told("DELETE", "/api/v1/timers/AC110008close", "").await;
+    let (status, late) = proxy.http_json("DELETE", "/api/v1/timers/AC110008close", "").await;
     assert_eq!(
         (status, &late["by"], outcomes(&late)),
         (200, &json!("uniqueKey"), vec!["delivered"])
@@ -77,22 +77,22 @@ async fn a_paid_order_is_not_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_is_moved_by_the_id_that_its_producer_got() {
+async fn reschedules_by_the_id_from_the_send_response() {
     let broker = ScriptedPeer::broker().await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    let answer = client.call(order(1, "close", 60_000), 1).await;
-    let id = std::str::from_utf8(answer.header.ext.get("msgId").unwrap()).unwrap().to_owned();
+    let response = client.call(order(1, "close", 60_000), 1).await;
+    let id = std::str::from_utf8(response.header.ext.get("msgId").unwrap()).unwrap().to_owned();
     let path = format!("/api/v1/timers/{id}");
-    let (status, moved) = proxy.told("PATCH", &path, r#"{"due": "5s"}"#).await;
+    let (status, moved) = proxy.http_json("PATCH", &path, r#"{"due": "5s"}"#).await;
     assert_eq!((status, &moved["by"], outcomes(&moved)), (200, &json!("id"), vec!["moved"]));
     assert!(id.ends_with(moved["messages"][0]["id"].as_str().unwrap()));
-    let (_, found) = proxy.told("GET", &path, "").await;
+    let (_, found) = proxy.http_json("GET", &path, "").await;
     assert_eq!(found["messages"][0]["dueMs"], START + 5_000);
     clock.advance(4_999);
     let due = "2027-01-15T16:00:08 08:00";
-    let (_, moved) = proxy.told("PATCH", &path, &json!({ "due": due }).to_string()).await;
+    let (_, moved) = proxy.http_json("PATCH", &path, &json!({ "due": due }).to_string()).await;
     assert_eq!(outcomes(&moved), ["moved"]);
     clock.advance(3_000);
     assert_eq!(proxy.metrics.dispatch_delivered.get(), 0);
@@ -103,47 +103,47 @@ async fn a_message_is_moved_by_the_id_that_its_producer_got() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_tag_is_another_message() {
+async fn cancel_matches_the_tag_exactly() {
     let broker = ScriptedPeer::broker().await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     hold_all(&mut proxy.client().await, vec![order(7, "remind", 1_000)]).await;
     clock.advance(1_000);
     proxy.delivered(1).await;
     hold_all(&mut proxy.client().await, vec![order(7, "close", 60_000)]).await;
-    let (status, _) = proxy.told("DELETE", &format!("{BY_KEY}&tag=closed"), "").await;
+    let (status, _) = proxy.http_json("DELETE", &format!("{BY_KEY}&tag=closed"), "").await;
     assert_eq!(status, 404);
-    let (_, answer) = proxy.told("DELETE", &format!("{BY_KEY}&tag=close"), "").await;
-    assert_eq!(outcomes(&answer), ["never"]);
+    let (_, response) = proxy.http_json("DELETE", &format!("{BY_KEY}&tag=close"), "").await;
+    assert_eq!(outcomes(&response), ["never"]);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_broker_may_have_is_not_promised_to_stay_away() {
+async fn cancel_of_in_flight_message_is_undecided_then_maybe() {
     let broker = ScriptedPeer::start(without_acl(|_| Act::Never)).await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     hold_all(&mut client, vec![order(7, "close", 1_000)]).await;
     clock.advance(1_000);
     until("a delivery in flight", || proxy.metrics.dispatch_in_flight.get() == 1).await;
-    let (status, answer) = proxy.told("DELETE", BY_KEY, "").await;
-    assert_eq!((status, outcomes(&answer)), (200, vec!["undecided"]));
+    let (status, response) = proxy.http_json("DELETE", BY_KEY, "").await;
+    assert_eq!((status, outcomes(&response)), (200, vec!["undecided"]));
     until("the delivery to time out", || proxy.retries("timeout") > 0).await;
     proxy.pending(0).await;
     for _ in 0..2 {
-        let (_, answer) = proxy.told("DELETE", BY_KEY, "").await;
-        assert_eq!(outcomes(&answer), ["maybe"], "the outcome must be stable");
+        let (_, response) = proxy.http_json("DELETE", BY_KEY, "").await;
+        assert_eq!(outcomes(&response), ["maybe"], "the outcome must be stable");
     }
     drop(client);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_and_sums_of_what_is_pending() {
+async fn lists_pending_messages_by_page_and_counts_them_by_topic() {
     let broker = ScriptedPeer::broker().await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     let other = send_v2("%odd/topic", 0, "TIMER_DELAY_SEC\u{1}60", "x");
     let orders = (0..5).map(|number| order(number, "close", 10_000 + number));
@@ -152,18 +152,20 @@ async fn pages_and_sums_of_what_is_pending() {
     let mut due = Vec::new();
     let mut path = "/api/v1/timers?topic=Orders&limit=2".to_owned();
     loop {
-        let (status, page) = proxy.told("GET", &path, "").await;
+        let (status, page) = proxy.http_json("GET", &path, "").await;
         assert_eq!(status, 200, "{page}");
-        due.extend(page["messages"].as_array().unwrap().iter().map(|one| one["dueMs"].clone()));
+        due.extend(
+            page["messages"].as_array().unwrap().iter().map(|message| message["dueMs"].clone()),
+        );
         let Some(next) = page["next"].as_str() else { break };
         path = format!("/api/v1/timers?topic=Orders&limit=2&after={next}");
     }
     assert_eq!(due, (0..5).map(|n| json!(START + 10_000 + n)).collect::<Vec<_>>());
-    let (_, odd) = proxy.told("GET", "/api/v1/timers?topic=%25odd%2Ftopic&from=30s", "").await;
+    let (_, odd) = proxy.http_json("GET", "/api/v1/timers?topic=%25odd%2Ftopic&from=30s", "").await;
     assert_eq!(states(&odd), ["pending"]);
-    let (_, none) = proxy.told("GET", "/api/v1/timers?state=overdue", "").await;
+    let (_, none) = proxy.http_json("GET", "/api/v1/timers?state=overdue", "").await;
     assert_eq!(none, json!({"messages": [], "next": null}));
-    let (_, topics) = proxy.told("GET", "/api/v1/topics", "").await;
+    let (_, topics) = proxy.http_json("GET", "/api/v1/topics", "").await;
     let orders = &topics["topics"][0];
     assert_eq!(topics["topics"].as_array().unwrap().len(), 2);
     for (name, value) in [
@@ -176,25 +178,25 @@ async fn pages_and_sums_of_what_is_pending() {
         assert_eq!(orders[name], value, "{name}");
     }
     assert_eq!(
-        proxy.told("GET", "/api/v1/parked", "").await.1,
+        proxy.http_json("GET", "/api/v1/parked", "").await.1,
         json!({"count": 0, "messages": [], "next": null})
     );
-    let redriven = proxy.told("POST", "/api/v1/parked/redrive", "").await;
+    let redriven = proxy.http_json("POST", "/api/v1/parked/redrive", "").await;
     assert_eq!(redriven, (200, json!({"redriven": 0})));
     drop(client);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_careless_request_changes_nothing() {
+async fn invalid_requests_change_nothing() {
     let broker = ScriptedPeer::broker().await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
     let sends = (0..101).map(|n| order(7, &n.to_string(), 60_000)).collect();
     hold_all(&mut client, sends).await;
     let timers = "/api/v1/timers";
-    let one = "/api/v1/timers/AC1100071";
-    for (method, path, body, status, words) in [
+    let one_timer = "/api/v1/timers/AC1100071";
+    for (method, path, body, status, expected) in [
         ("DELETE", timers.to_owned(), "", 400, "missing field `topic`"),
         ("DELETE", format!("{timers}/"), "", 400, "id: is empty"),
         ("DELETE", format!("{timers}/%20"), "", 400, "id: is empty"),
@@ -206,24 +208,24 @@ async fn a_careless_request_changes_nothing() {
         ("DELETE", BY_KEY.to_owned(), "", 409, "repeat it with expect=101"),
         ("DELETE", format!("{BY_KEY}&expect=7"), "", 409, "expect=101"),
         ("DELETE", format!("{timers}/AC119999"), "", 404, "no such message"),
-        ("PATCH", one.to_owned(), "", 400, "{\"due\": \"30m\"}"),
-        ("PATCH", one.to_owned(), r#"{"dueMs": 5}"#, 400, "unknown field `dueMs`"),
-        ("PATCH", one.to_owned(), r#"{"due": true}"#, 400, "due must be a string"),
-        ("PATCH", one.to_owned(), r#"{"due": 1800000060}"#, 400, "seems to be in seconds"),
-        ("PATCH", one.to_owned(), r#"{"due": "2027-01-15T07:59:59Z"}"#, 400, "has passed"),
-        ("PATCH", one.to_owned(), r#"{"due": "400d"}"#, 400, "--max-delay allows 366d"),
+        ("PATCH", one_timer.to_owned(), "", 400, "{\"due\": \"30m\"}"),
+        ("PATCH", one_timer.to_owned(), r#"{"dueMs": 5}"#, 400, "unknown field `dueMs`"),
+        ("PATCH", one_timer.to_owned(), r#"{"due": true}"#, 400, "due must be a string"),
+        ("PATCH", one_timer.to_owned(), r#"{"due": 1800000060}"#, 400, "seems to be in seconds"),
+        ("PATCH", one_timer.to_owned(), r#"{"due": "2027-01-15T07:59:59Z"}"#, 400, "has passed"),
+        ("PATCH", one_timer.to_owned(), r#"{"due": "400d"}"#, 400, "--max-delay allows 366d"),
         ("GET", format!("{timers}?after=1800000060000"), "", 400, "after: "),
         ("GET", format!("{timers}?state=late"), "", 400, "`pending`, `overdue`, `in-flight`"),
         ("GET", format!("{timers}?from=yesterday"), "", 400, "from: a time is a date"),
         ("GET", format!("{timers}?limit=0"), "", 400, "limit: must be from 1 to 10000"),
     ] {
-        let (had, problem) = proxy.told(method, &path, body).await;
+        let (actual, problem) = proxy.http_json(method, &path, body).await;
         let detail = problem["detail"].as_str().unwrap_or_else(|| panic!("{path}: {problem}"));
-        assert_eq!(had, status, "{method} {path} {body}: {detail}");
-        assert!(detail.contains(words), "{method} {path} {body}: {detail}");
+        assert_eq!(actual, status, "{method} {path} {body}: {detail}");
+        assert!(detail.contains(expected), "{method} {path} {body}: {detail}");
     }
     assert_eq!(proxy.metrics.store_pending.get(), 101);
-    let (status, all) = proxy.told("DELETE", &format!("{BY_KEY}&expect=101"), "").await;
+    let (status, all) = proxy.http_json("DELETE", &format!("{BY_KEY}&expect=101"), "").await;
     assert_eq!((status, outcomes(&all)), (200, vec!["never"; 101]));
     proxy.pending(0).await;
     drop(client);
@@ -231,24 +233,24 @@ async fn a_careless_request_changes_nothing() {
 }
 
 /// Runs a CLI command. Returns its exit code and its combined stdout and stderr.
-async fn command(proxy: &Proxy, args: &[&str]) -> (i32, String) {
+async fn run_cli(proxy: &Proxy, args: &[&str]) -> (i32, String) {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
     command.args(args).arg("--admin").arg(proxy.app.admin.to_string());
     let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.code().unwrap(), String::from_utf8(said).unwrap())
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.code().unwrap(), String::from_utf8(text).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_from_the_command_line() {
+async fn cli_finds_cancels_and_reschedules() {
     let broker = ScriptedPeer::broker().await;
     let clock = TestClock::new();
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     hold_all(&mut client, vec![order(7, "close", 60_000), order(8, "close", 60_000)]).await;
 
     let by_key = ["order-7", "--topic", "Orders"];
-    for (args, code, words) in [
+    for (args, code, expected) in [
         (&["find", "AC110007close"][..], 0, "state      pending\n"),
         (&["find", "order-7"], 0, "uniqueKey  AC110007close\n"),
         (&["find", "order-9"], 4, "error: no such message is known"),
@@ -265,23 +267,23 @@ async fn the_same_from_the_command_line() {
         (&["parked"], 0, "none\ncount: 0\n"),
         (&["redrive"], 0, "redriven: 0\n"),
     ] {
-        let (had, said) = command(&proxy, args).await;
-        assert_eq!(had, code, "{args:?}: {said}");
-        assert!(said.contains(words), "{args:?}: {said}");
+        let (actual, text) = run_cli(&proxy, args).await;
+        assert_eq!(actual, code, "{args:?}: {text}");
+        assert!(text.contains(expected), "{args:?}: {text}");
     }
     clock.advance(60_000);
     proxy.delivered(1).await;
-    let (code, said) = command(&proxy, &["cancel", "AC110008close"]).await;
-    assert_eq!(code, 3, "{said}");
-    assert!(said.contains("  delivered  2027-01-15T08:01:00.000Z\n"), "{said}");
+    let (code, text) = run_cli(&proxy, &["cancel", "AC110008close"]).await;
+    assert_eq!(code, 3, "{text}");
+    assert!(text.contains("  delivered  2027-01-15T08:01:00.000Z\n"), "{text}");
 
     hold_all(&mut client, vec![order(5, "close", 60_000), order(6, "close", 120_000)]).await;
     let soon = ["cancel", "--topic", "Orders", "--to", "90s"];
-    let (code, said) = command(&proxy, &soon).await;
-    assert!(code == 1 && said.contains("order-5 shop-1\nmatching messages: 1"), "{said}");
-    let mark = said.trim_end().rsplit("repeat it with --confirm ").next().unwrap();
-    let (code, said) = command(&proxy, &[&soon[..], &["--confirm", mark]].concat()).await;
-    assert!(code == 0 && said.contains("  never\n"), "{said}");
+    let (code, text) = run_cli(&proxy, &soon).await;
+    assert!(code == 1 && text.contains("order-5 shop-1\nmatching messages: 1"), "{text}");
+    let token = text.trim_end().rsplit("repeat it with --confirm ").next().unwrap();
+    let (code, text) = run_cli(&proxy, &[&soon[..], &["--confirm", token]].concat()).await;
+    assert!(code == 0 && text.contains("  never\n"), "{text}");
     proxy.pending(1).await;
     drop(client);
     proxy.stop().await;
@@ -290,7 +292,7 @@ async fn the_same_from_the_command_line() {
         .args(unused)
         .output();
     let output = command.unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.starts_with("error: no response from 127.0.0.1:1"), "{said}");
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.starts_with("error: no response from 127.0.0.1:1"), "{text}");
 }

@@ -6,34 +6,34 @@ use std::sync::{Arc, Mutex};
 
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use super::harness::{Proxy, START, TestClock, names_of};
+use super::harness::{Proxy, START, TestClock, namesrv_for};
 use crate::support::client::{RawClient, send_v2};
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 
 /// The properties and body of each half message at the broker, indexed by queue offset.
-pub(super) type Halves = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
+pub(super) type HalfMessages = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 
 pub(super) const COMMIT: &str = "8";
 const ROLLBACK: &str = "12";
 
-fn place(number: usize) -> u64 {
+fn log_offset(number: usize) -> u64 {
     5_000 + 1_000 * number as u64
 }
 
 /// Encodes a half message in the broker's stored message format.
-fn shown(number: usize, (properties, body): &(String, Vec<u8>)) -> Vec<u8> {
+fn encode_half(number: usize, (properties, body): &(String, Vec<u8>)) -> Vec<u8> {
     let topic = b"RMQ_SYS_TRANS_HALF_TOPIC";
     let host = [&[127, 0, 0, 1][..], &10_911_u32.to_be_bytes()].concat();
     let int = |number: i32| number.to_be_bytes().to_vec();
     let long = |number: u64| number.to_be_bytes().to_vec();
-    let own = format!("REAL_TOPIC\u{1}Orders\u{2}REAL_QID\u{1}0\u{2}{properties}");
+    let all_properties = format!("REAL_TOPIC\u{1}Orders\u{2}REAL_QID\u{1}0\u{2}{properties}");
     let parts = [
         int(0xDAA3_20A7_u32.cast_signed()),
         int(0),
         int(0),
         int(0),
         long(number as u64),
-        long(place(number)),
+        long(log_offset(number)),
         int(0),
         long(1_700_000_000_000),
         host.clone(),
@@ -45,27 +45,27 @@ fn shown(number: usize, (properties, body): &(String, Vec<u8>)) -> Vec<u8> {
         body.clone(),
         vec![u8::try_from(topic.len()).unwrap()],
         topic.to_vec(),
-        i16::try_from(own.len()).unwrap().to_be_bytes().to_vec(),
-        own.into_bytes(),
+        i16::try_from(all_properties.len()).unwrap().to_be_bytes().to_vec(),
+        all_properties.into_bytes(),
     ];
     let rest = parts.concat();
     [int(i32::try_from(4 + rest.len()).unwrap()), rest].concat()
 }
 
-fn number_at(seen: &Seen, key: &str) -> usize {
+fn number_at(seen: &ReceivedRequest, key: &str) -> usize {
     (seen.ext(key).parse::<usize>().unwrap() - 5_000) / 1_000
 }
 
-pub(super) async fn broker() -> (ScriptedPeer, Halves) {
-    let halves = Halves::default();
-    let kept = Arc::clone(&halves);
+pub(super) async fn broker() -> (ScriptedPeer, HalfMessages) {
+    let halves = HalfMessages::default();
+    let shared = Arc::clone(&halves);
     let peer = ScriptedPeer::start(move |seen| {
-        let mut halves = kept.lock().unwrap();
+        let mut halves = shared.lock().unwrap();
         Act::Reply(match seen.code() {
             310 if seen.ext("i").contains("TRAN_MSG") => {
                 halves.push((seen.ext("i"), seen.request.body.to_vec()));
                 let number = halves.len() - 1;
-                let id = format!("7F00000100002A9F{:016X}", place(number));
+                let id = format!("7F00000100002A9F{:016X}", log_offset(number));
                 Reply::code(0)
                     .with("msgId", &id)
                     .with("queueId", "0")
@@ -73,7 +73,7 @@ pub(super) async fn broker() -> (ScriptedPeer, Halves) {
             }
             33 => {
                 let number = number_at(seen, "offset");
-                Reply::body(shown(number, &halves[number]))
+                Reply::body(encode_half(number, &halves[number]))
             }
             _ => Reply::stored(0, 0),
         })
@@ -89,48 +89,48 @@ pub(super) fn half(delay: &str, body: &'static str) -> Command {
 }
 
 /// The END_TRANSACTION request for half message `number`.
-fn end(number: usize, how: &str, is_answer: bool) -> Command {
-    let (place, number) = (place(number).to_string(), number.to_string());
+fn end_request(number: usize, decision: &str, from_check: bool) -> Command {
+    let (offset, number) = (log_offset(number).to_string(), number.to_string());
     let ext = [
         ("producerGroup", "group"),
         ("tranStateTableOffset", &number),
-        ("commitLogOffset", &place),
-        ("commitOrRollback", how),
-        ("fromTransactionCheck", if is_answer { "true" } else { "false" }),
+        ("commitLogOffset", &offset),
+        ("commitOrRollback", decision),
+        ("fromTransactionCheck", if from_check { "true" } else { "false" }),
         ("msgId", "A1"),
     ];
     Command::request(37, &ext, bytes::Bytes::new())
 }
 
-pub(super) async fn committed(client: &mut RawClient, number: usize, is_answer: bool) -> Command {
-    client.call(end(number, COMMIT, is_answer), 7).await
+pub(super) async fn commit(client: &mut RawClient, number: usize, from_check: bool) -> Command {
+    client.call(end_request(number, COMMIT, from_check), 7).await
 }
 
 /// The `commitOrRollback` values of the END_TRANSACTION requests that the broker received.
-pub(super) fn ends(broker: &ScriptedPeer) -> Vec<String> {
+pub(super) fn decisions(broker: &ScriptedPeer) -> Vec<String> {
     broker.requests_of(37).iter().map(|seen| seen.ext("commitOrRollback")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_before_its_time_is_held_once_however_often_it_comes() {
+async fn repeated_commits_hold_the_message_once() {
     let clock = TestClock::new();
     let (broker, halves) = broker().await;
-    let proxy = Proxy::before(&broker.address(), clock.clone()).await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    let answer = client.call(half("TIMER_DELAY_SEC\u{1}5", "order"), 1).await;
-    assert_eq!(answer.header.code, 0);
+    let response = client.call(half("TIMER_DELAY_SEC\u{1}5", "order"), 1).await;
+    assert_eq!(response.header.code, 0);
     let due = START + 5_000;
-    let as_sent = format!("__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
-    assert!(halves.lock().unwrap()[0].0.ends_with(&as_sent), "the half message has no due time");
+    let suffix = format!("__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
+    assert!(halves.lock().unwrap()[0].0.ends_with(&suffix), "the half message has no due time");
 
     for _ in 0..2 {
-        assert_eq!(committed(&mut client, 0, false).await.header.code, 0);
+        assert_eq!(commit(&mut client, 0, false).await.header.code, 0);
     }
     // A transaction check stores the half message again at a new offset.
     let again = halves.lock().unwrap()[0].clone();
     halves.lock().unwrap().push(again);
-    assert_eq!(committed(&mut client, 1, true).await.header.code, 0);
-    assert_eq!(ends(&broker), [ROLLBACK; 3]);
+    assert_eq!(commit(&mut client, 1, true).await.header.code, 0);
+    assert_eq!(decisions(&broker), [ROLLBACK; 3]);
     proxy.pending(1).await;
 
     clock.set(due - 1);
@@ -138,12 +138,13 @@ async fn a_commit_before_its_time_is_held_once_however_often_it_comes() {
     proxy.delivered(1).await;
     let sent = broker.requests().pop().unwrap();
     assert_eq!((sent.request.body.as_ref(), sent.ext("b").as_str()), (&b"order"[..], "Orders"));
-    let left = format!("UNIQ_KEY\u{1}A1\u{2}PGROUP\u{1}group\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
-    assert_eq!(sent.ext("i"), left);
+    let remaining =
+        format!("UNIQ_KEY\u{1}A1\u{2}PGROUP\u{1}group\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}");
+    assert_eq!(sent.ext("i"), remaining);
     // A duplicate commit is detected even after delivery.
-    assert_eq!(committed(&mut client, 1, true).await.header.code, 0);
+    assert_eq!(commit(&mut client, 1, true).await.header.code, 0);
     assert_eq!(
-        (ends(&broker), proxy.metrics.store_accepted.get()),
+        (decisions(&broker), proxy.metrics.store_accepted.get()),
         (vec![ROLLBACK.to_owned(); 4], 1)
     );
     drop(client);
@@ -151,19 +152,19 @@ async fn a_commit_before_its_time_is_held_once_however_often_it_comes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn halves_without_a_delay_are_the_brokers_and_cost_no_question() {
+async fn relays_undelayed_transactions_without_a_lookup() {
     let (broker, _halves) = broker().await;
-    let names = names_of(&[("broker-a", 0, &broker.address())]).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
     client.call(half("KEYS\u{1}k", "one"), 1).await;
     client.call(half("KEYS\u{1}k", "two"), 2).await;
     client.call(half("KEYS\u{1}k", "three"), 3).await;
-    committed(&mut client, 0, false).await;
-    client.call(end(1, ROLLBACK, false), 4).await;
+    commit(&mut client, 0, false).await;
+    client.call(end_request(1, ROLLBACK, false), 4).await;
     assert_eq!(
-        (ends(&broker), broker.requests_of(33).len()),
+        (decisions(&broker), broker.requests_of(33).len()),
         (vec![COMMIT.into(), ROLLBACK.into()], 0)
     );
     drop(client);
@@ -171,62 +172,68 @@ async fn halves_without_a_delay_are_the_brokers_and_cost_no_question() {
     // After a restart, the proxy must fetch the half message once, as another proxy would.
     let dir = proxy.dir();
     proxy.stop().await;
-    let mut proxy = Proxy::start_in(dir, vec![names.address()], TestClock::new()).await;
+    let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], TestClock::new()).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
-    committed(&mut client, 2, false).await;
-    assert_eq!((ends(&broker).pop().unwrap(), broker.requests_of(33).len()), (COMMIT.into(), 1));
+    commit(&mut client, 2, false).await;
+    assert_eq!(
+        (decisions(&broker).pop().unwrap(), broker.requests_of(33).len()),
+        (COMMIT.into(), 1)
+    );
     assert_eq!(proxy.metrics.store_accepted.get(), 0);
     drop(client);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_fails_before_the_message_is_on_disk_leaves_the_half() {
+async fn failed_commit_leaves_the_half_message_at_the_broker() {
     let (broker, halves) = broker().await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
     client.call(half("TIMER_DELAY_SEC\u{1}5", "order"), 1).await;
     broker.script(|seen| match seen.code() {
         33 => Act::Reply(Reply::code(2).remark("[TIMEOUT_CLEAN_QUEUE]")),
         _ => Act::Reply(Reply::code(0)),
     });
-    let answer = committed(&mut client, 0, false).await;
-    assert_eq!((answer.header.code, ends(&broker).len()), (2, 0), "{answer:?}");
+    let response = commit(&mut client, 0, false).await;
+    assert_eq!((response.header.code, decisions(&broker).len()), (2, 0), "{response:?}");
     // A commit from another producer group is relayed for the broker to reject.
-    let shown = shown(0, &halves.lock().unwrap()[0]);
+    let encoded = encode_half(0, &halves.lock().unwrap()[0]);
     broker.script(move |seen| match seen.code() {
-        33 => Act::Reply(Reply::body(shown.clone())),
+        33 => Act::Reply(Reply::body(encoded.clone())),
         _ => Act::Reply(Reply::code(1).remark("the producer group id not matched")),
     });
-    let mut wrong = end(0, COMMIT, false);
+    let mut wrong = end_request(0, COMMIT, false);
     wrong.header.ext.set("producerGroup".into(), "other".into());
-    let answer = client.call(wrong, 8).await;
-    assert_eq!((answer.header.code, ends(&broker)), (1, vec![COMMIT.to_owned()]));
+    let response = client.call(wrong, 8).await;
+    assert_eq!((response.header.code, decisions(&broker)), (1, vec![COMMIT.to_owned()]));
     assert_eq!(proxy.metrics.store_accepted.get(), 0);
     drop(client);
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_right_after_a_start_waits_for_the_log() {
+async fn commit_right_after_startup_waits_for_recovery() {
     let (broker, _halves) = broker().await;
-    let names = names_of(&[("broker-a", 0, &broker.address())]).await;
-    let mut proxy = Proxy::start(names.address(), TestClock::new()).await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
     client.call(half("TIMER_DELAY_SEC\u{1}5", "order"), 1).await;
     drop(client);
     let dir = proxy.dir();
     proxy.stop().await;
-    let mut proxy = Proxy::start_in(dir, vec![names.address()], TestClock::new()).await;
-    proxy.learn_ports().await;
+    let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], TestClock::new()).await;
+    proxy.discover_ports().await;
     let mut client = proxy.client().await;
-    let response = committed(&mut client, 0, false).await;
+    let response = commit(&mut client, 0, false).await;
     // On a busy machine the key index opens late, and the commit completes in the background.
     assert!([0, 2].contains(&response.header.code), "{response:?}");
     broker.until_requests(37, 1).await;
-    assert_eq!((ends(&broker), proxy.metrics.store_accepted.get()), (vec![ROLLBACK.into()], 1));
+    assert_eq!(
+        (decisions(&broker), proxy.metrics.store_accepted.get()),
+        (vec![ROLLBACK.into()], 1)
+    );
     drop(client);
     proxy.stop().await;
 }
@@ -234,24 +241,27 @@ async fn a_commit_right_after_a_start_waits_for_the_log() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancel_does_not_overtake_a_commit() {
     let (broker, halves) = broker().await;
-    let proxy = Proxy::before(&broker.address(), TestClock::new()).await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
     client.call(half("KEYS\u{1}order-1\u{2}TIMER_DELAY_SEC\u{1}60", "x"), 1).await;
     broker.script(|seen| Act::Reply(Reply::code(if seen.code() == 33 { 2 } else { 0 })));
-    assert_eq!(committed(&mut client, 0, false).await.header.code, 2);
+    assert_eq!(commit(&mut client, 0, false).await.header.code, 2);
 
     let cancel = send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A1", "x");
     assert_eq!(client.call(cancel.clone(), 2).await.header.code, 2);
-    assert_eq!(proxy.told("DELETE", "/api/v1/timers?topic=Orders&key=order-1", "").await.0, 503);
-    let (_, lines) = proxy.ask("POST", "/api/v1/timers/cancel", "A1\nA2").await;
+    assert_eq!(
+        proxy.http_json("DELETE", "/api/v1/timers?topic=Orders&key=order-1", "").await.0,
+        503
+    );
+    let (_, lines) = proxy.http("POST", "/api/v1/timers/cancel", "A1\nA2").await;
     assert_eq!(lines, "undecided A1\nunknown A2\n");
 
     broker.script(move |seen| match seen.code() {
-        33 => Act::Reply(Reply::body(shown(0, &halves.lock().unwrap()[0]))),
+        33 => Act::Reply(Reply::body(encode_half(0, &halves.lock().unwrap()[0]))),
         _ => Act::Reply(Reply::code(0)),
     });
     // A transaction check completes the commit without waiting for the background retry.
-    assert_eq!(committed(&mut client, 0, true).await.header.code, 0);
+    assert_eq!(commit(&mut client, 0, true).await.header.code, 0);
     assert_eq!(client.call(cancel, 3).await.header.code, 0);
     proxy.pending(0).await;
     drop(client);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::{BrokerId, cluster_body};
 
-use super::{Proxy, broker};
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
-use crate::support::{bytes, soon};
+use super::{TestFacade, broker};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::{bytes, with_timeout};
 
 type Replicas<'a> = &'a [(i64, &'a str)];
 
@@ -32,45 +32,45 @@ fn route(replicas: Replicas<'_>) -> String {
 }
 
 /// A name server with these replicas in its broker list, and that response to route requests.
-fn responds(replicas: Replicas<'static>, route: Reply) -> impl Fn(&Seen) -> Act {
-    move |seen| match seen.code() {
+fn responds(replicas: Replicas<'static>, route: Reply) -> impl Fn(&ReceivedRequest) -> Act {
+    move |received| match received.code() {
         105 => Act::Reply(route.clone()),
         _ => Act::Reply(Reply::body(cluster_body(&table(replicas)))),
     }
 }
 
-fn lists(replicas: Replicas<'static>) -> impl Fn(&Seen) -> Act {
+fn lists(replicas: Replicas<'static>) -> impl Fn(&ReceivedRequest) -> Act {
     responds(replicas, Reply::body(route(replicas)))
 }
 
 /// Name servers that list `A_LEADS`, and a proxy that has processed a response from each.
-async fn start(count: usize) -> (Vec<ScriptedPeer>, Proxy) {
+async fn start(count: usize) -> (Vec<ScriptedPeer>, TestFacade) {
     let mut servers = Vec::new();
     for _ in 0..count {
         servers.push(ScriptedPeer::start(lists(A_LEADS)).await);
     }
     let addresses: Vec<_> = servers.iter().map(ScriptedPeer::address).collect();
-    let proxy = Proxy::start(&addresses).await;
+    let proxy = TestFacade::start(&addresses).await;
     refresh_until(&proxy, || servers.iter().all(|server| server.requests_of(106).len() > 1)).await;
     (servers, proxy)
 }
 
-async fn refresh_until(proxy: &Proxy, done: impl Fn() -> bool) {
+async fn refresh_until(proxy: &TestFacade, done: impl Fn() -> bool) {
     let refreshing = async {
         while !done() {
             proxy.cluster.refresh().await;
         }
     };
-    soon("polls of the name servers", refreshing).await;
+    with_timeout("polls of the name servers", refreshing).await;
 }
 
-async fn request_route(proxy: &Proxy) -> Command {
+async fn request_route(proxy: &TestFacade) -> Command {
     let mut request = Command::request(105, &[("topic", "T")], bytes(""));
     request.header.version = 399;
     proxy.client().await.call(request, 1).await
 }
 
-fn current(proxy: &Proxy) -> BTreeMap<BrokerId, String> {
+fn current(proxy: &TestFacade) -> BTreeMap<BrokerId, String> {
     proxy.cluster.watch().borrow().clone()
 }
 
@@ -80,15 +80,15 @@ async fn a_route_with_a_new_leader_disconnects_its_follower_port() {
     servers[0].script(lists(B_LEADS));
     request_route(&proxy).await;
     for _ in A_LEADS {
-        let mut endpoint = soon("an endpoint", proxy.created.recv()).await.unwrap();
+        let mut endpoint = with_timeout("an endpoint", proxy.created.recv()).await.unwrap();
         let expected = table(B_LEADS).remove(&endpoint.broker);
         let updated = endpoint.target.wait_for(|target| *target == expected);
-        soon("the port's new target", updated).await.unwrap();
+        with_timeout("the port's new target", updated).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_replica_has_one_id_through_every_change_of_role() {
+async fn replica_has_one_id_across_role_changes() {
     let (servers, proxy) = start(1).await;
     let restarting: Replicas<'_> = &[(-1, A), (0, B), (3, C)];
     let rejoined: Replicas<'_> = &[(0, B), (1, A), (3, C)];
@@ -158,7 +158,7 @@ async fn a_route_cached_during_an_election_is_served_with_the_new_leader() {
     proxy.cluster.refresh().await;
     servers[0].stop().await;
     let served = request_route(&proxy).await.body;
-    let [leader, follower] = [0, 3].map(|id| proxy.ours(&broker("a", id)));
+    let [leader, follower] = [0, 3].map(|id| proxy.endpoint_address(&broker("a", id)));
     assert_eq!(served, route(&[(0, &leader), (3, &follower)]));
 }
 
@@ -181,6 +181,6 @@ async fn a_slave_acting_as_master_is_reached_on_its_own_port_in_read_only_routes
         let acting = |address: &str| route(&[(0, address)]).replace("[]", &queues);
         servers[0].script(responds(NO_LEADER, Reply::body(acting(B))));
         let served = request_route(&proxy).await.body;
-        assert_eq!(served, acting(&proxy.ours(&broker("a", port_of))));
+        assert_eq!(served, acting(&proxy.endpoint_address(&broker("a", port_of))));
     }
 }

@@ -9,13 +9,13 @@ use rocketmq_timer_proxy::clock::ManualClock;
 use rocketmq_timer_proxy::config::BrokerPorts;
 use rocketmq_timer_proxy::config::broker_map::BrokerMap;
 use rocketmq_timer_proxy::namesrv::endpoints::{EndpointError, Endpoints, NewEndpoint};
-use rocketmq_timer_proxy::remoting::route::{BrokerId, Ours};
+use rocketmq_timer_proxy::remoting::route::{AddressMapper, BrokerId};
 use rocketmq_timer_proxy::upstream::cluster::Cluster;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use super::{broker, endpoint_settings, own_ip};
-use crate::support::soon;
+use crate::support::with_timeout;
 
 fn table(brokers: &[(BrokerId, &str)]) -> BTreeMap<BrokerId, String> {
     let entry = |(broker, address): &(BrokerId, &str)| (broker.clone(), (*address).to_owned());
@@ -23,11 +23,11 @@ fn table(brokers: &[(BrokerId, &str)]) -> BTreeMap<BrokerId, String> {
 }
 
 async fn next(created: &mut mpsc::Receiver<NewEndpoint>) -> NewEndpoint {
-    soon("an endpoint", created.recv()).await.unwrap()
+    with_timeout("an endpoint", created.recv()).await.unwrap()
 }
 
 #[tokio::test]
-async fn each_broker_gets_a_pair_that_is_bound_and_leads_to_it() {
+async fn each_broker_gets_a_bound_pair_that_targets_it() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::fixed(table(&[(broker("a", 0), "h:1"), (broker("a", 1), "h:2")]));
     let (sender, mut created) = mpsc::channel(8);
@@ -48,16 +48,16 @@ async fn each_broker_gets_a_pair_that_is_bound_and_leads_to_it() {
             TcpStream::connect(bound).await.unwrap();
         }
         endpoints.ensure([&broker("a", id)]).await.unwrap();
-        let ours = format!("{}:{}", own_ip(), endpoint.port);
-        assert_eq!(endpoints.by_id(&broker("a", id)), Some(ours.clone()));
-        assert_eq!(endpoints.by_address(address), Some(ours));
+        let advertised = format!("{}:{}", own_ip(), endpoint.port);
+        assert_eq!(endpoints.by_id(&broker("a", id)), Some(advertised.clone()));
+        assert_eq!(endpoints.by_address(address), Some(advertised));
         if id == 1 {
             // The address changes, then the broker is removed.
             cluster.learn(&table(&[(broker("a", 1), "h:9")]));
-            soon("the change", endpoint.target.changed()).await.unwrap();
+            with_timeout("the change", endpoint.target.changed()).await.unwrap();
             assert_eq!(endpoint.target.borrow_and_update().as_deref(), Some("h:9"));
             cluster.forget(&broker("a", 1));
-            soon("the removal", endpoint.target.changed()).await.unwrap();
+            with_timeout("the removal", endpoint.target.changed()).await.unwrap();
             assert_eq!(endpoint.target.borrow_and_update().as_deref(), None);
         }
     }
@@ -66,7 +66,7 @@ async fn each_broker_gets_a_pair_that_is_bound_and_leads_to_it() {
 }
 
 #[tokio::test]
-async fn a_restart_gives_the_same_ports_before_anybody_asks() {
+async fn restart_reopens_saved_ports_without_a_request() {
     for ports in [BrokerPorts::Any, BrokerPorts::Range(23_000, 23_999)] {
         let directory = tempfile::tempdir().unwrap();
         let brokers = ["a", "b", "c"].map(|name| broker(name, 0));
@@ -95,32 +95,32 @@ async fn a_restart_gives_the_same_ports_before_anybody_asks() {
 }
 
 #[tokio::test]
-async fn a_full_range_refuses_and_keeps_what_it_has() {
+async fn full_range_fails_and_keeps_existing_ports() {
     let directory = tempfile::tempdir().unwrap();
     let (sender, _created) = mpsc::channel(8);
     let ports = BrokerPorts::Range(24_000, 24_003);
     let settings = endpoint_settings(directory.path(), ports);
     let endpoints = Endpoints::start(settings, Cluster::fixed(table(&[])), sender);
     let brokers = ["a", "b", "c"].map(|name| broker(name, 0));
-    let refused = endpoints.ensure(&brokers).await.unwrap_err();
-    assert!(matches!(refused, EndpointError::NoPorts { .. }));
-    let words = "no free pair of ports in --broker-ports for broker c (id 0, DefaultCluster); widen the \
+    let err = endpoints.ensure(&brokers).await.unwrap_err();
+    assert!(matches!(err, EndpointError::NoPorts { .. }));
+    let expected = "no free pair of ports in --broker-ports for broker c (id 0, DefaultCluster); widen the \
          range";
-    assert_eq!(refused.to_string(), words);
-    let given: BTreeSet<u16> = endpoints.ports().values().copied().collect();
-    assert_eq!(given, BTreeSet::from([24_002, 24_003]));
+    assert_eq!(err.to_string(), expected);
+    let assigned: BTreeSet<u16> = endpoints.ports().values().copied().collect();
+    assert_eq!(assigned, BTreeSet::from([24_002, 24_003]));
     assert_eq!(endpoints.by_id(&brokers[2]), None);
 }
 
 #[tokio::test]
-async fn a_port_that_cannot_be_kept_is_not_given_out() {
+async fn port_is_not_advertised_until_saved() {
     let directory = tempfile::tempdir().unwrap();
     let (sender, _created) = mpsc::channel(8);
     let mut settings = endpoint_settings(directory.path(), BrokerPorts::Any);
     settings.file = directory.path().join("missing").join("endpoints.json");
     let endpoints = Endpoints::start(settings.clone(), Cluster::fixed(table(&[])), sender);
-    let refused = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
-    assert!(matches!(refused, EndpointError::Kept { .. }), "{refused}");
+    let err = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
+    assert!(matches!(err, EndpointError::Kept { .. }), "{err}");
     assert_eq!(endpoints.by_id(&broker("a", 0)), None);
     // It recovers as soon as the file can be written.
     std::fs::create_dir(directory.path().join("missing")).unwrap();
@@ -129,7 +129,7 @@ async fn a_port_that_cannot_be_kept_is_not_given_out() {
 }
 
 #[tokio::test]
-async fn pinned_brokers_get_their_port_and_nobody_else_does() {
+async fn pinned_ports_are_reserved_for_their_brokers() {
     let directory = tempfile::tempdir().unwrap();
     let start = |map: &str| {
         let mut settings = endpoint_settings(directory.path(), BrokerPorts::Range(25_000, 25_003));
@@ -141,8 +141,8 @@ async fn pinned_brokers_get_their_port_and_nobody_else_does() {
     // Pins may be outside the range.
     let (endpoints, mut created) = start("a:0=25002,b:0=25101,b:1=25105");
     endpoints.ensure([&c, &b, &a]).await.unwrap();
-    let given = endpoints.ports();
-    assert_eq!([given[&a], given[&b], given[&c]], [25_002, 25_101, 25_003]);
+    let assigned = endpoints.ports();
+    assert_eq!([assigned[&a], assigned[&b], assigned[&c]], [25_002, 25_101, 25_003]);
     for _ in 0..3 {
         let [main, vip] = next(&mut created).await.listeners;
         assert_eq!(main.listener.local_addr().unwrap().port(), vip.port + 2);
@@ -152,30 +152,30 @@ async fn pinned_brokers_get_their_port_and_nobody_else_does() {
     // Pinning another broker's saved port reassigns that broker at startup.
     let (endpoints, created) = start("a:0=25003,b:0=25101");
     endpoints.settled().await;
-    let given = endpoints.ports();
-    assert_eq!((given[&a], given[&c]), (25_003, 25_002));
+    let assigned = endpoints.ports();
+    assert_eq!((assigned[&a], assigned[&c]), (25_003, 25_002));
     drop((endpoints, created));
 
     // Pins of unknown brokers reserve their ports too, and block overlapping pairs.
     let (endpoints, created) = start("x:0=25001,y:0=25004");
     endpoints.settled().await;
-    let refused = endpoints.ensure([&a]).await.unwrap_err();
-    assert!(matches!(refused, EndpointError::NoPorts { .. }), "{refused}");
+    let err = endpoints.ensure([&a]).await.unwrap_err();
+    assert!(matches!(err, EndpointError::NoPorts { .. }), "{err}");
     drop((endpoints, created));
 }
 
 #[tokio::test]
-async fn a_pinned_port_that_is_taken_refuses_the_route_until_it_is_free() {
+async fn pinned_port_in_use_fails_until_it_is_free() {
     let directory = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind((own_ip(), 25_200)).unwrap();
     let mut settings = endpoint_settings(directory.path(), BrokerPorts::Any);
     settings.map = "a:0=25202".parse().unwrap();
     let (sender, _created) = mpsc::channel(8);
     let endpoints = Endpoints::start(settings, Cluster::fixed(table(&[])), sender);
-    let refused = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
-    let words = "--broker-map gives broker a (id 0) port 25202, but 25202 or 25200 is in use; free both \
+    let err = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
+    let expected = "--broker-map gives broker a (id 0) port 25202, but 25202 or 25200 is in use; free both \
          or choose another port";
-    assert_eq!(refused.to_string(), words);
+    assert_eq!(err.to_string(), expected);
     assert_eq!(endpoints.by_id(&broker("a", 0)), None);
     drop(taken);
     endpoints.ensure([&broker("a", 0)]).await.unwrap();
@@ -197,14 +197,14 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     let (sender, mut created) = mpsc::channel(8);
     let endpoints = Endpoints::start(settings.clone(), cluster.clone(), sender);
     endpoints.ensure([&b]).await.unwrap();
-    let of_a = next(&mut created).await;
-    let of_b = next(&mut created).await;
+    let endpoint_a = next(&mut created).await;
+    let endpoint_b = next(&mut created).await;
     let range: BTreeSet<u16> = endpoints.ports().values().copied().collect();
     assert_eq!(range, BTreeSet::from([26_002, 26_003]));
     assert!(endpoints.ensure([&c]).await.is_err(), "the range is full");
 
     // First only a connection keeps the pair in use, then only a route.
-    let connection = of_b.lease.connected();
+    let connection = endpoint_b.lease.connected();
     for day in 0..3 {
         clock.advance(DAY);
         endpoints.settled().await;
@@ -223,10 +223,10 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     // That lookup counted as a use. The pair expires a day later.
     let port = endpoints.ports()[&b];
     clock.advance(DAY);
-    drop(of_b.listeners);
+    drop(endpoint_b.listeners);
     endpoints.ensure([&c]).await.unwrap();
-    soon("the lease to be freed", of_b.lease.freed()).await;
-    assert_eq!(*of_b.target.borrow(), None);
+    with_timeout("the lease to be freed", endpoint_b.lease.freed()).await;
+    assert_eq!(*endpoint_b.target.borrow(), None);
     assert_eq!(endpoints.by_id(&b), None);
     assert_eq!(endpoints.ports()[&c], port);
     assert_eq!(next(&mut created).await.broker, c);
@@ -236,7 +236,7 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     clock.advance(DAY);
     endpoints.settled().await;
     assert_eq!(endpoints.ports().into_keys().collect::<Vec<_>>(), std::slice::from_ref(&a));
-    drop((endpoints, created, of_a));
+    drop((endpoints, created, endpoint_a));
     let (sender, _created) = mpsc::channel(8);
     let again = Endpoints::start(settings, cluster, sender);
     again.settled().await;
@@ -244,7 +244,7 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
 }
 
 #[tokio::test]
-async fn a_kept_pair_that_nobody_wants_again_is_freed_too() {
+async fn unused_saved_pair_expires_after_restart() {
     let directory = tempfile::tempdir().unwrap();
     let clock = ManualClock::new(0);
     let mut settings = endpoint_settings(directory.path(), BrokerPorts::Any);

@@ -8,33 +8,33 @@ use rocketmq_timer_proxy::shutdown::Stage;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
-use super::Proxy;
+use super::TestFacade;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::{bytes, soon};
+use crate::support::{bytes, with_timeout};
 
-fn ask() -> Command {
+fn list_request() -> Command {
     Command::request(206, &[], bytes(""))
 }
 
-async fn proxy() -> (ScriptedPeer, Proxy) {
-    let names = ScriptedPeer::start(|seen| match seen.code() {
+async fn proxy() -> (ScriptedPeer, TestFacade) {
+    let namesrv = ScriptedPeer::start(|received| match received.code() {
         106 => Act::Never,
         _ => Act::Reply(Reply::body("list")),
     })
     .await;
-    let proxy = Proxy::start(&[names.address()]).await;
-    (names, proxy)
+    let proxy = TestFacade::start(&[namesrv.address()]).await;
+    (namesrv, proxy)
 }
 
 #[tokio::test]
-async fn other_protocols_are_closed_at_once_and_named() {
+async fn other_protocols_are_closed_and_counted() {
     const HTTP: &str = "an HTTP/1 request";
     const PROXY: &str = "a PROXY protocol header";
     const OTHER: &str = "not a frame";
-    let (_names, proxy) = proxy().await;
-    let mut neighbour = proxy.client().await;
-    neighbour.call(ask(), 1).await;
+    let (_namesrv, proxy) = proxy().await;
+    let mut other_client = proxy.client().await;
+    other_client.call(list_request(), 1).await;
     let cases: [(&[u8], &'static str); 11] = [
         (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", HTTP),
         (b"POST /a HTTP/1.1\r\n", HTTP),
@@ -53,70 +53,70 @@ async fn other_protocols_are_closed_at_once_and_named() {
     for (first, kind) in cases {
         let mut client = proxy.client().await;
         client.send_bytes(first).await;
-        client.closed().await;
+        client.expect_closed().await;
         *counts.entry(kind).or_insert(0) += 1;
         assert_eq!(count(&proxy.metrics.session_rejected, kind), counts[kind], "{kind}");
     }
-    assert_eq!(neighbour.call(ask(), 2).await.body, "list");
+    assert_eq!(other_client.call(list_request(), 2).await.body, "list");
 }
 
 #[tokio::test]
-async fn garbage_after_a_good_frame_is_no_other_protocol() {
-    let (_names, proxy) = proxy().await;
+async fn protocol_detection_applies_only_to_first_frame() {
+    let (_namesrv, proxy) = proxy().await;
     let mut client = proxy.client().await;
-    client.call(ask(), 1).await;
+    client.call(list_request(), 1).await;
     client.send_bytes(b"GET / HTTP/1.1\r\n\r\n").await;
-    client.closed().await;
+    client.expect_closed().await;
     assert_eq!(count(&proxy.metrics.session_rejected, "not a frame"), 1);
 }
 
 #[tokio::test]
-async fn large_frames_take_budget_while_they_are_held_and_no_longer() {
-    let (names, proxy) = proxy().await;
-    names.script(|_| Act::Never);
+async fn large_frames_reserve_and_release_budget() {
+    let (namesrv, proxy) = proxy().await;
+    namesrv.script(|_| Act::Never);
     let large = Command::request(206, &[], vec![7; 3 * 1024 * 1024].into());
     let mut client = proxy.client().await;
     client.send(large, 1).await;
-    let seen = names.until_requests(206, 1).await.remove(0);
+    let received = namesrv.until_requests(206, 1).await.remove(0);
     let held = proxy.budget.used();
     assert!((3 * 1024 * 1024..4 * 1024 * 1024).contains(&held), "{held}");
-    names.answer(&seen, &Reply::code(0));
-    client.answer(1).await;
+    namesrv.respond(&received, &Reply::code(0));
+    client.response(1).await;
     assert_eq!(proxy.budget.used(), 0);
     // Disconnecting releases the budget of an incomplete frame.
-    let mut liar = proxy.client().await;
-    liar.send_bytes(b"\x00\x40\x00\x00\x00\x00\x00\x10{").await;
-    drop(liar);
+    let mut incomplete = proxy.client().await;
+    incomplete.send_bytes(b"\x00\x40\x00\x00\x00\x00\x00\x10{").await;
+    drop(incomplete);
     let mut other = proxy.client().await;
-    names.script(|_| Act::Reply(Reply::code(0)));
-    other.call(ask(), 1).await;
+    namesrv.script(|_| Act::Reply(Reply::code(0)));
+    other.call(list_request(), 1).await;
     while proxy.budget.used() > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
-async fn connections_that_say_nothing_disturb_nobody_up_to_the_limit() {
-    let (_names, proxy) = proxy().await;
+async fn idle_connections_do_not_block_other_clients() {
+    let (_namesrv, proxy) = proxy().await;
     let mut silent = Vec::new();
     // Stay well below the limit of 2,000: both sides' file descriptors are in this process.
     for _ in 0..300 {
         silent.push(RawClient::connect(&proxy.address).await);
     }
     let mut client = proxy.client().await;
-    assert_eq!(client.call(ask(), 1).await.body, "list");
+    assert_eq!(client.call(list_request(), 1).await.body, "list");
     drop(silent);
-    assert_eq!(client.call(ask(), 2).await.body, "list");
+    assert_eq!(client.call(list_request(), 2).await.body, "list");
 }
 
 #[tokio::test]
-async fn a_connection_that_falls_silent_is_closed_after_two_minutes() {
-    let (_names, proxy) = proxy().await;
+async fn idle_connection_is_closed_after_two_minutes() {
+    let (_namesrv, proxy) = proxy().await;
     let (mut silent, mut half) = (proxy.client().await, proxy.client().await);
-    silent.call(ask(), 1).await;
-    half.send_bytes(&ask().encode()[..30]).await;
+    silent.call(list_request(), 1).await;
+    half.send_bytes(&list_request().encode()[..30]).await;
     // One more round trip ensures that the earlier bytes have arrived.
-    proxy.client().await.call(ask(), 1).await;
+    proxy.client().await.call(list_request(), 1).await;
     // From here on, the clock skips ahead to each timer.
     tokio::time::pause();
     let paused = Instant::now();
@@ -128,8 +128,8 @@ async fn a_connection_that_falls_silent_is_closed_after_two_minutes() {
 }
 
 #[tokio::test]
-async fn a_large_frame_has_half_a_minute_to_be_whole() {
-    let (_names, proxy) = proxy().await;
+async fn incomplete_large_frame_times_out_after_30_s() {
+    let (_namesrv, proxy) = proxy().await;
     let (mut silent, mut slow) = (proxy.client().await, proxy.client().await);
     for client in [&mut silent, &mut slow] {
         client.send_bytes(b"\x00\x20\x00\x00\x00\x00\x00\x10{").await;
@@ -158,16 +158,16 @@ async fn a_large_frame_has_half_a_minute_to_be_whole() {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_no_answers_does_not_keep_the_process() {
-    let (names, proxy) = proxy().await;
+async fn client_that_never_reads_does_not_block_shutdown() {
+    let (namesrv, proxy) = proxy().await;
     let body = vec![7; 8 * 1024 * 1024];
-    names.script(move |_| Act::Reply(Reply::body(body.clone())));
+    namesrv.script(move |_| Act::Reply(Reply::body(body.clone())));
     let mut client = proxy.client().await;
     for opaque in 0..8 {
-        client.send(ask(), opaque).await;
+        client.send(list_request(), opaque).await;
     }
     // The first bytes have arrived; the rest does not fit in the socket buffers.
     client.socket.readable().await.unwrap();
     proxy.stop.enter(Stage::Cut);
-    soon("the facade to stop", proxy.served).await.unwrap();
+    with_timeout("the facade to stop", proxy.task).await.unwrap();
 }

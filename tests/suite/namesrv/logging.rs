@@ -6,15 +6,15 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::unreachable::{CLUSTER, PROMPT, ROUTE, ask};
+use super::unreachable::{CLUSTER, MAX_LATENCY, ROUTE, route_request};
 use crate::support::client::RawClient;
 use crate::support::fault::BlackHole;
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::{bytes, soon};
+use crate::support::{bytes, with_timeout};
 
-fn names(seen: &Seen) -> Act {
-    Act::Reply(Reply::body(if seen.code() == 105 { ROUTE } else { CLUSTER }))
+fn namesrv_script(received: &ReceivedRequest) -> Act {
+    Act::Reply(Reply::body(if received.code() == 105 { ROUTE } else { CLUSTER }))
 }
 
 fn start(upstream: &[String]) -> (ProxyProcess, TempDir) {
@@ -24,71 +24,77 @@ fn start(upstream: &[String]) -> (ProxyProcess, TempDir) {
 }
 
 /// Counts the log lines that contain all `patterns`.
-fn lines(proxy: &ProxyProcess, words: &[&str]) -> usize {
+fn count_lines(proxy: &ProxyProcess, patterns: &[&str]) -> usize {
     let log = proxy.log();
-    log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
+    log.lines().filter(|line| patterns.iter().all(|pattern| line.contains(pattern))).count()
 }
 
 /// Waits for exactly one matching line. Another task may log it just after the response.
-async fn until_logged(proxy: &ProxyProcess, words: &[&str]) {
-    let what = format!("a line with {words:?}");
-    soon(&what, async {
-        while lines(proxy, words) == 0 {
+async fn until_logged(proxy: &ProxyProcess, patterns: &[&str]) {
+    let what = format!("a line with {patterns:?}");
+    with_timeout(&what, async {
+        while count_lines(proxy, patterns) == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
     .await;
-    assert_eq!(lines(proxy, words), 1, "{words:?}: {}", proxy.log());
+    assert_eq!(count_lines(proxy, patterns), 1, "{patterns:?}: {}", proxy.log());
 }
 
-async fn assert_prompt(client: &mut RawClient, request: Command, what: &str) {
-    let asked = Instant::now();
-    let answer = client.call(request, 1).await;
-    assert_eq!(answer.header.code, 0, "{what}");
-    assert!(asked.elapsed() < PROMPT, "{what}: {:?}", asked.elapsed());
+async fn assert_fast_response(client: &mut RawClient, request: Command, what: &str) {
+    let started = Instant::now();
+    let response = client.call(request, 1).await;
+    assert_eq!(response.header.code, 0, "{what}");
+    assert!(started.elapsed() < MAX_LATENCY, "{what}: {:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_bad_name_server_is_named_once_and_routes_are_prompt_in_every_order() {
+async fn logs_each_failed_server_once_and_stays_fast() {
     let hole = BlackHole::new();
-    let mut refusing = ScriptedPeer::start(names).await;
+    let mut refusing = ScriptedPeer::start(namesrv_script).await;
     refusing.stop().await;
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let mut healthy = ScriptedPeer::start(names).await;
+        let mut healthy = ScriptedPeer::start(namesrv_script).await;
         let three = [hole.address(), refusing.address(), healthy.address()];
         let (proxy, _directory) = start(&order.map(|i| three[i].clone()));
         let mut client = RawClient::connect(&proxy.namesrv).await;
         for topic in ["T", "U"] {
-            assert_prompt(&mut client, ask(topic), &format!("{order:?} {topic}")).await;
+            assert_fast_response(&mut client, route_request(topic), &format!("{order:?} {topic}"))
+                .await;
         }
         // Servers listed after the healthy one have not been tried, so they are not logged.
         for bad in order.iter().take_while(|i| **i != 2) {
-            let why = if *bad == 0 { "no answer in time" } else { "Connection refused" };
+            let why = if *bad == 0 { "request timed out" } else { "Connection refused" };
             until_logged(&proxy, &["name server is down", &three[*bad], why]).await;
         }
-        assert_eq!(lines(&proxy, &["name server is down", &three[2]]), 0, "{order:?}");
+        assert_eq!(count_lines(&proxy, &["name server is down", &three[2]]), 0, "{order:?}");
 
         // The healthy server stops, and the one that refused connections recovers.
         healthy.stop().await;
-        let mut back = ScriptedPeer::start_at(refusing.socket_address(), names).await;
-        assert_prompt(&mut client, ask("T"), &format!("{order:?} after the change")).await;
+        let mut recovered = ScriptedPeer::start_at(refusing.socket_address(), namesrv_script).await;
+        assert_fast_response(
+            &mut client,
+            route_request("T"),
+            &format!("{order:?} after the change"),
+        )
+        .await;
         until_logged(&proxy, &["name server is down", &three[2]]).await;
-        assert_eq!(lines(&proxy, &["serving cached routes"]), 0, "{order:?}");
-        back.stop().await;
+        assert_eq!(count_lines(&proxy, &["serving cached routes"]), 0, "{order:?}");
+        recovered.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_outage_and_its_end_are_logged_once_whoever_asks() {
-    let mut only = ScriptedPeer::start(names).await;
+async fn logs_outage_and_recovery_once() {
+    let mut only = ScriptedPeer::start(namesrv_script).await;
     let (proxy, _directory) = start(&[only.address()]);
     let mut client = RawClient::connect(&proxy.namesrv).await;
-    client.call(ask("T"), 1).await;
+    client.call(route_request("T"), 1).await;
     only.stop().await;
     let cluster = || Command::request(106, &[], bytes(""));
     for _ in 0..20 {
         let mut another = RawClient::connect(&proxy.namesrv).await;
-        assert_eq!(another.call(ask("T"), 1).await.header.code, 0);
+        assert_eq!(another.call(route_request("T"), 1).await.header.code, 0);
         assert_eq!(client.call(cluster(), 1).await.header.code, 0);
     }
     let began =
@@ -96,9 +102,9 @@ async fn an_outage_and_its_end_are_logged_once_whoever_asks() {
     let ended = ["name servers have recovered; no longer serving cached routes", "served=40"];
     until_logged(&proxy, &began).await;
     until_logged(&proxy, &["name server is down", &only.address()]).await;
-    let _back = ScriptedPeer::start_at(only.socket_address(), names).await;
+    let _recovered = ScriptedPeer::start_at(only.socket_address(), namesrv_script).await;
     for _ in 0..5 {
-        assert_eq!(client.call(ask("T"), 1).await.header.code, 0);
+        assert_eq!(client.call(route_request("T"), 1).await.header.code, 0);
     }
     until_logged(&proxy, &ended).await;
     until_logged(&proxy, &began).await;
@@ -106,15 +112,15 @@ async fn an_outage_and_its_end_are_logged_once_whoever_asks() {
 
 /// The outage is shorter than the log rate limit, but the recovery must still be logged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_server_that_was_down_for_a_moment_is_not_called_down_for_ever() {
-    let mut only = ScriptedPeer::start(names).await;
+async fn logs_recovery_after_a_short_outage() {
+    let mut only = ScriptedPeer::start(namesrv_script).await;
     let (proxy, _directory) = start(&[only.address()]);
     let mut client = RawClient::connect(&proxy.namesrv).await;
-    client.call(ask("T"), 1).await;
+    client.call(route_request("T"), 1).await;
     only.stop().await;
-    client.call(ask("T"), 1).await;
+    client.call(route_request("T"), 1).await;
     until_logged(&proxy, &["name server is down", &only.address()]).await;
-    let _back = ScriptedPeer::start_at(only.socket_address(), names).await;
-    client.call(ask("T"), 1).await;
-    until_logged(&proxy, &["name server is back", &only.address()]).await;
+    let _recovered = ScriptedPeer::start_at(only.socket_address(), namesrv_script).await;
+    client.call(route_request("T"), 1).await;
+    until_logged(&proxy, &["name server recovered", &only.address()]).await;
 }

@@ -8,10 +8,10 @@ use rocketmq_timer_proxy::remoting::frame::SerializeType;
 use rocketmq_timer_proxy::upstream::nameservers::NameServerSettings;
 use tokio::time::Instant;
 
-use super::{Proxy, broker, patient};
+use super::{TestFacade, broker, long_timeouts};
 use crate::support::bytes;
 use crate::support::client::RawClient;
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 
 const MASTER: &str = "10.0.0.8:10911";
 
@@ -29,9 +29,9 @@ fn cluster(master: &str, slave: &str) -> String {
 }
 
 /// Acts as a name server of 4.9.4 or later, which quotes ids for clients of those versions.
-fn names(seen: &Seen) -> Act {
-    let quote = if seen.request.header.version >= 401 { "\"" } else { "" };
-    Act::Reply(match (seen.code(), seen.ext("topic").as_str()) {
+fn namesrv_script(received: &ReceivedRequest) -> Act {
+    let quote = if received.request.header.version >= 401 { "\"" } else { "" };
+    Act::Reply(match (received.code(), received.ext("topic").as_str()) {
         (105, "none") => Reply::code(17).remark("No topic route info"),
         (105, _) => Reply::body(route(MASTER, "10.0.0.9:10911", quote)),
         (106, _) => Reply::body(cluster(MASTER, "10.0.0.9:10911")),
@@ -39,92 +39,96 @@ fn names(seen: &Seen) -> Act {
     })
 }
 
-fn ask(topic: &str, version: i32) -> Command {
+fn route_request(topic: &str, version: i32) -> Command {
     let mut request = Command::request(105, &[("topic", topic)], bytes(""));
     request.header.version = version;
     request
 }
 
-fn text(command: &Command) -> String {
+fn remark_of(command: &Command) -> String {
     String::from_utf8_lossy(&command.header.remark.clone().unwrap_or_default()).into_owned()
 }
 
 /// Expects the cached routes and cluster info, in the format for each client version.
-async fn assert_last_known(proxy: &Proxy, client: &mut RawClient) {
-    let [master, slave] = [0, 1].map(|id| proxy.ours(&broker("broker-a", id)));
+async fn assert_served_from_cache(proxy: &TestFacade, client: &mut RawClient) {
+    let [master, slave] = [0, 1].map(|id| proxy.endpoint_address(&broker("broker-a", id)));
     for (version, quote) in [(399, ""), (401, "\"")] {
         for topic in ["T", "TBW102"] {
-            let answer = client.call(ask(topic, version), version).await;
-            assert_eq!(answer.header.code, 0, "{}", text(&answer));
-            assert_eq!(answer.body, route(&master, &slave, quote), "{topic} {version}");
+            let response = client.call(route_request(topic, version), version).await;
+            assert_eq!(response.header.code, 0, "{}", remark_of(&response));
+            assert_eq!(response.body, route(&master, &slave, quote), "{topic} {version}");
         }
     }
-    let answer = client.call(Command::request(106, &[], bytes("")), 1).await;
-    assert_eq!(answer.body, cluster(&master, &slave));
+    let response = client.call(Command::request(106, &[], bytes("")), 1).await;
+    assert_eq!(response.body, cluster(&master, &slave));
 }
 
 #[tokio::test]
-async fn routes_last_known_are_served_while_every_name_server_is_down() {
+async fn serves_cached_routes_while_all_servers_are_down() {
     let (mut first, mut second) =
-        (ScriptedPeer::start(names).await, ScriptedPeer::start(names).await);
-    let proxy = Proxy::start(&[first.address(), second.address()]).await;
+        (ScriptedPeer::start(namesrv_script).await, ScriptedPeer::start(namesrv_script).await);
+    let proxy = TestFacade::start(&[first.address(), second.address()]).await;
     let mut client = proxy.client().await;
     for topic in ["T", "TBW102", "none"] {
-        client.call(ask(topic, 401), 1).await;
+        client.call(route_request(topic, 401), 1).await;
     }
     first.stop().await;
-    assert_eq!(client.call(ask("U", 401), 1).await.header.code, 0);
+    assert_eq!(client.call(route_request("U", 401), 1).await.header.code, 0);
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 0);
     second.stop().await;
-    assert_last_known(&proxy, &mut client).await;
+    assert_served_from_cache(&proxy, &mut client).await;
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 5);
     // A binary request gets a binary response.
-    let mut binary = ask("T", 399);
+    let mut binary = route_request("T", 399);
     binary.serialize = SerializeType::RocketMq;
-    let answer = client.call(binary, 1).await;
-    assert_eq!((answer.serialize, answer.header.code), (SerializeType::RocketMq, 0));
+    let response = client.call(binary, 1).await;
+    assert_eq!((response.serialize, response.header.code), (SerializeType::RocketMq, 0));
     // Topics without a cached route get an error.
     for topic in ["none", "new"] {
-        let answer = client.call(ask(topic, 399), 1).await;
-        assert_eq!((answer.header.code, answer.body.len()), (1, 0));
-        assert!(text(&answer).contains("no name server responded"), "{}", text(&answer));
+        let response = client.call(route_request(topic, 399), 1).await;
+        assert_eq!((response.header.code, response.body.len()), (1, 0));
+        assert!(
+            remark_of(&response).contains("no name server responded"),
+            "{}",
+            remark_of(&response)
+        );
     }
     // A recovered name server takes precedence immediately.
     let _second =
         ScriptedPeer::start_at(second.socket_address(), |_| Act::Reply(Reply::body("{}"))).await;
-    assert_eq!(client.call(ask("T", 399), 1).await.body, "{}");
+    assert_eq!(client.call(route_request("T", 399), 1).await.body, "{}");
 }
 
 #[tokio::test]
-async fn name_servers_that_never_quote_are_copied_in_that_too() {
-    let mut old = ScriptedPeer::start(|seen| {
-        Act::Reply(match seen.code() {
+async fn cached_ids_stay_unquoted_for_old_name_servers() {
+    let mut old = ScriptedPeer::start(|received| {
+        Act::Reply(match received.code() {
             105 => Reply::body(route(MASTER, "10.0.0.9:10911", "")),
             _ => Reply::body(cluster(MASTER, "10.0.0.9:10911")),
         })
     })
     .await;
-    let proxy = Proxy::start(&[old.address()]).await;
+    let proxy = TestFacade::start(&[old.address()]).await;
     let mut client = proxy.client().await;
-    client.call(ask("T", 401), 1).await;
+    client.call(route_request("T", 401), 1).await;
     old.stop().await;
-    let [master, slave] = [0, 1].map(|id| proxy.ours(&broker("broker-a", id)));
-    assert_eq!(client.call(ask("T", 401), 1).await.body, route(&master, &slave, ""));
+    let [master, slave] = [0, 1].map(|id| proxy.endpoint_address(&broker("broker-a", id)));
+    assert_eq!(client.call(route_request("T", 401), 1).await.body, route(&master, &slave, ""));
 }
 
 #[tokio::test]
-async fn silent_name_servers_are_waited_for_once_and_not_for_each_client() {
-    let silent = ScriptedPeer::start(names).await;
-    let settings = NameServerSettings { read_within: Duration::from_secs(2), ..patient() };
-    let proxy = Proxy::with(&[silent.address()], BrokerPorts::Any, settings).await;
+async fn known_outage_skips_the_full_timeout() {
+    let silent = ScriptedPeer::start(namesrv_script).await;
+    let settings = NameServerSettings { read_within: Duration::from_secs(2), ..long_timeouts() };
+    let proxy = TestFacade::with(&[silent.address()], BrokerPorts::Any, settings).await;
     let mut client = proxy.client().await;
-    client.call(ask("T", 399), 1).await;
+    client.call(route_request("T", 399), 1).await;
     silent.script(|_| Act::Never);
     proxy.cluster.refresh().await;
-    assert_eq!(client.call(ask("T", 399), 1).await.header.code, 0);
-    let asked = Instant::now();
-    assert_eq!(client.call(ask("T", 399), 1).await.header.code, 0);
-    assert!(asked.elapsed() < Duration::from_millis(1_500), "{:?}", asked.elapsed());
+    assert_eq!(client.call(route_request("T", 399), 1).await.header.code, 0);
+    let started = Instant::now();
+    assert_eq!(client.call(route_request("T", 399), 1).await.header.code, 0);
+    assert!(started.elapsed() < Duration::from_millis(1_500), "{:?}", started.elapsed());
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 2);
 }
 
@@ -137,37 +141,37 @@ async fn a_route_of_a_broker_that_has_moved_is_still_served() {
         route(master, slave, quote).replace(r#""filterServerTable":{}"#, &filters)
     };
     let (slave, moved) = ("10.0.0.9:10911", "10.0.0.7:10911");
-    let mut only = ScriptedPeer::start(move |seen| {
-        let flag = seen.ext("acceptStandardJsonOnly") == "true";
-        let quote = if seen.request.header.version >= 401 || flag { "\"" } else { "" };
-        Act::Reply(match seen.code() {
+    let mut only = ScriptedPeer::start(move |received| {
+        let flag = received.ext("acceptStandardJsonOnly") == "true";
+        let quote = if received.request.header.version >= 401 || flag { "\"" } else { "" };
+        Act::Reply(match received.code() {
             105 => Reply::body(body(MASTER, slave, quote)),
             _ => Reply::body(cluster(MASTER, slave)),
         })
     })
     .await;
-    let proxy = Proxy::start(&[only.address()]).await;
+    let proxy = TestFacade::start(&[only.address()]).await;
     let mut client = proxy.client().await;
     let forms = [(399, "", ""), (317, "true", "\""), (317, "TRUE", "\""), (399, "false", "")];
     let form = |(version, flag, quote): (i32, &'static str, &'static str)| {
-        let mut request = ask("TBW102", version);
+        let mut request = route_request("TBW102", version);
         if !flag.is_empty() {
             request.header.ext.set("acceptStandardJsonOnly".into(), flag.into());
         }
         (request, quote)
     };
     let (request, quote) = form(forms[1]);
-    let answer = client.call(request, 1).await;
-    let [our_master, our_slave] = [0, 1].map(|id| proxy.ours(&broker("broker-a", id)));
-    assert_eq!(answer.body, body(&our_master, &our_slave, quote), "before the outage");
+    let response = client.call(request, 1).await;
+    let [our_master, our_slave] = [0, 1].map(|id| proxy.endpoint_address(&broker("broker-a", id)));
+    assert_eq!(response.body, body(&our_master, &our_slave, quote), "before the outage");
 
     only.script(move |_| Act::Reply(Reply::body(cluster(moved, slave))));
     proxy.cluster.refresh().await;
     only.stop().await;
     for (request, quote) in forms.map(form) {
-        let answer = client.call(request, 2).await;
-        assert_eq!(answer.header.code, 0, "{}", text(&answer));
-        assert_eq!(answer.body, body(&our_master, &our_slave, quote));
+        let response = client.call(request, 2).await;
+        assert_eq!(response.header.code, 0, "{}", remark_of(&response));
+        assert_eq!(response.body, body(&our_master, &our_slave, quote));
     }
     // The stale route does not revert the broker table.
     let table = proxy.cluster.watch().borrow().clone();

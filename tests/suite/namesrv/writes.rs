@@ -4,7 +4,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::SerializeType;
 use rocketmq_timer_proxy::remoting::header::FLAG_ONEWAY;
 
-use super::Proxy;
+use super::TestFacade;
 use crate::support::bytes;
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
@@ -20,32 +20,33 @@ fn write(code: i32, form: SerializeType) -> Command {
     request
 }
 
-fn remark(answer: &Command) -> String {
-    let remark = answer.header.remark.clone().unwrap_or_default();
+fn remark(response: &Command) -> String {
+    let remark = response.header.remark.clone().unwrap_or_default();
     String::from_utf8(remark.to_vec()).unwrap()
 }
 
-async fn answering(code: i32, said: &'static str) -> ScriptedPeer {
-    ScriptedPeer::start(move |_| Act::Reply(Reply::code(code).remark(said))).await
+async fn server_replying(code: i32, text: &'static str) -> ScriptedPeer {
+    ScriptedPeer::start(move |_| Act::Reply(Reply::code(code).remark(text))).await
 }
 
 #[tokio::test]
-async fn each_write_arrives_whole_at_every_name_server() {
-    let three = [answering(0, "").await, answering(0, "").await, answering(0, "").await];
-    let proxy = Proxy::start(&three.each_ref().map(ScriptedPeer::address)).await;
+async fn each_write_reaches_every_name_server_unchanged() {
+    let three =
+        [server_replying(0, "").await, server_replying(0, "").await, server_replying(0, "").await];
+    let proxy = TestFacade::start(&three.each_ref().map(ScriptedPeer::address)).await;
     let mut client = proxy.client().await;
     for form in [SerializeType::Json, SerializeType::RocketMq] {
         for code in WRITES {
-            three.iter().for_each(ScriptedPeer::forget);
-            let answer = client.call(write(code, form), code).await;
-            assert_eq!((answer.header.code, answer.serialize), (0, form), "code {code}");
-            for names in &three {
-                let [seen] = &names.requests_of(code)[..] else {
+            three.iter().for_each(ScriptedPeer::clear_requests);
+            let response = client.call(write(code, form), code).await;
+            assert_eq!((response.header.code, response.serialize), (0, form), "code {code}");
+            for namesrv in &three {
+                let [received] = &namesrv.requests_of(code)[..] else {
                     panic!("expected one request with code {code}")
                 };
                 let mut expected = write(code, form);
-                expected.header.opaque = seen.request.header.opaque;
-                assert_eq!(seen.frame.bytes(), &expected.encode(), "code {code}");
+                expected.header.opaque = received.request.header.opaque;
+                assert_eq!(received.frame.bytes(), &expected.encode(), "code {code}");
             }
         }
     }
@@ -53,38 +54,39 @@ async fn each_write_arrives_whole_at_every_name_server() {
 
 /// Every server is tried, regardless of which ones fail.
 #[tokio::test]
-async fn the_first_failure_in_the_order_of_the_addresses_is_the_answer() {
-    let good = answering(0, "").await;
-    let (bad, worse) = (answering(22, "no such key").await, answering(1, "disk full").await);
+async fn returns_first_failure_in_address_order() {
+    let good = server_replying(0, "").await;
+    let (bad, worse) =
+        (server_replying(22, "no such key").await, server_replying(1, "disk full").await);
     let dead = FaultRelay::start(good.address()).await;
     dead.set(Fault::Refuse).await;
     let all = [good.address(), bad.address(), worse.address(), dead.address()];
-    let refused = |address: &str, why: &str| {
+    let rejected = |address: &str, why: &str| {
         format!("rocketmq-timer-proxy: name server {address} rejected the request: {why}")
     };
-    let lost = format!(
+    let connect_failure = format!(
         "rocketmq-timer-proxy: name server {} failed: cannot connect to {}: Connection refused (os error 111)",
         all[3], all[3]
     );
-    let of_bad = (22, refused(&all[1], "no such key"));
-    let of_worse = (1, refused(&all[2], "disk full"));
-    let of_dead = (1, lost);
+    let bad_error = (22, rejected(&all[1], "no such key"));
+    let worse_error = (1, rejected(&all[2], "disk full"));
+    let dead_error = (1, connect_failure);
     for (order, expected) in [
-        ([0, 1, 2], &of_bad),
-        ([1, 0, 2], &of_bad),
-        ([0, 2, 1], &of_worse),
-        ([2, 1, 0], &of_worse),
-        ([3, 0, 1], &of_dead),
-        ([0, 3, 2], &of_dead),
-        ([0, 1, 3], &of_bad),
+        ([0, 1, 2], &bad_error),
+        ([1, 0, 2], &bad_error),
+        ([0, 2, 1], &worse_error),
+        ([2, 1, 0], &worse_error),
+        ([3, 0, 1], &dead_error),
+        ([0, 3, 2], &dead_error),
+        ([0, 1, 3], &bad_error),
     ] {
-        let proxy = Proxy::start(&order.map(|i| all[i].clone())).await;
+        let proxy = TestFacade::start(&order.map(|i| all[i].clone())).await;
         let mut client = proxy.client().await;
         for code in WRITES {
-            [&good, &bad, &worse].into_iter().for_each(ScriptedPeer::forget);
-            let answer = client.call(write(code, SerializeType::Json), 1).await;
-            let said = (answer.header.code, remark(&answer));
-            assert_eq!(&said, expected, "{order:?} code {code}");
+            [&good, &bad, &worse].into_iter().for_each(ScriptedPeer::clear_requests);
+            let response = client.call(write(code, SerializeType::Json), 1).await;
+            let actual = (response.header.code, remark(&response));
+            assert_eq!(&actual, expected, "{order:?} code {code}");
             for i in order.into_iter().filter(|i| *i != 3) {
                 let peer = [&good, &bad, &worse][i];
                 assert_eq!(peer.requests_of(code).len(), 1, "{order:?} code {code}");
@@ -95,22 +97,22 @@ async fn the_first_failure_in_the_order_of_the_addresses_is_the_answer() {
 
 /// An unreachable server must not keep the write from reaching the others.
 #[tokio::test]
-async fn a_write_without_an_answer_reaches_every_name_server_too() {
-    let good = [answering(0, "").await, answering(0, "").await];
+async fn oneway_write_reaches_every_name_server() {
+    let good = [server_replying(0, "").await, server_replying(0, "").await];
     let dead = FaultRelay::start(good[0].address()).await;
     dead.set(Fault::Refuse).await;
-    let proxy = Proxy::start(&[dead.address(), good[0].address(), good[1].address()]).await;
+    let proxy = TestFacade::start(&[dead.address(), good[0].address(), good[1].address()]).await;
     let mut client = proxy.client().await;
     for code in WRITES {
         let mut oneway = write(code, SerializeType::Json);
         oneway.header.flag = FLAG_ONEWAY;
         client.send(oneway, code).await;
-        for names in &good {
-            names.until_requests(code, 1).await;
+        for namesrv in &good {
+            namesrv.until_requests(code, 1).await;
         }
     }
     for code in WRITES {
-        let times = good.each_ref().map(|names| names.requests_of(code).len());
-        assert_eq!(times, [1, 1], "code {code}");
+        let counts = good.each_ref().map(|namesrv| namesrv.requests_of(code).len());
+        assert_eq!(counts, [1, 1], "code {code}");
     }
 }

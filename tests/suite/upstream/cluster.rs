@@ -10,7 +10,7 @@ use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::soon;
+use crate::support::with_timeout;
 
 type Table = BTreeMap<BrokerId, String>;
 
@@ -25,10 +25,11 @@ fn body(name: &str, addresses: &str) -> String {
     )
 }
 
-const NOBODY: &str = r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#;
+const NO_BROKERS: &str = r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#;
 
 fn cluster(peer: &ScriptedPeer, gone_after: Duration, file: Option<&Path>) -> Cluster {
-    let names = NameServers::new(&[peer.address()], NameServerSettings::default(), Metrics::new());
+    let nameservers =
+        NameServers::new(&[peer.address()], NameServerSettings::default(), Metrics::new());
     let settings = ClusterSettings {
         every: Duration::from_millis(20),
         gone_after,
@@ -36,63 +37,63 @@ fn cluster(peer: &ScriptedPeer, gone_after: Duration, file: Option<&Path>) -> Cl
         bound: None,
         adopt: false,
     };
-    Cluster::start(names, settings)
+    Cluster::start(nameservers, settings)
 }
 
-async fn becomes(cluster: &Cluster, expected: &[(BrokerId, &str)]) {
+async fn wait_for_table(cluster: &Cluster, expected: &[(BrokerId, &str)]) {
     let expected = expected.iter().map(|(b, a)| (b.clone(), (*a).to_owned()));
     let expected: Table = expected.collect();
     let mut watch = cluster.watch();
     let reached = watch.wait_for(|table| *table == expected);
-    drop(soon(&format!("{expected:?}"), reached).await.unwrap());
+    drop(with_timeout(&format!("{expected:?}"), reached).await.unwrap());
 }
 
 #[tokio::test]
-async fn follows_the_answers() {
+async fn table_follows_name_server_responses() {
     let peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1",1:"h:2""#)).await;
     let cluster = cluster(&peer, Duration::ZERO, None);
-    becomes(&cluster, &[(broker("a", 0), "h:1"), (broker("a", 1), "h:2")]).await;
+    wait_for_table(&cluster, &[(broker("a", 0), "h:1"), (broker("a", 1), "h:2")]).await;
     assert_eq!(cluster.master("a").as_deref(), Some("h:1"));
     assert_eq!(cluster.master("b"), None);
     assert_eq!(cluster.broker_at("h:2"), Some(broker("a", 1)));
     // The roles change: the old slave is the master now.
     let changed = body("a", r#"0:"h:2""#);
     peer.script(move |_| Act::Reply(Reply::body(changed.clone())));
-    becomes(&cluster, &[(broker("a", 0), "h:2")]).await;
+    wait_for_table(&cluster, &[(broker("a", 0), "h:2")]).await;
     assert_eq!(cluster.master("a").as_deref(), Some("h:2"));
 }
 
 #[tokio::test]
-async fn a_broker_is_gone_only_after_a_while() {
+async fn missing_broker_is_removed_only_after_grace_period() {
     let peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1""#)).await;
     let cluster = cluster(&peer, Duration::from_secs(3600), None);
-    becomes(&cluster, &[(broker("a", 0), "h:1")]).await;
+    wait_for_table(&cluster, &[(broker("a", 0), "h:1")]).await;
     // A name server that was just restarted.
-    peer.script(|_| Act::Reply(Reply::body(NOBODY)));
+    peer.script(|_| Act::Reply(Reply::body(NO_BROKERS)));
     cluster.refresh().await;
     cluster.refresh().await;
     assert_eq!(cluster.master("a").as_deref(), Some("h:1"));
     let other = body("b", r#"0:"h:3""#);
     peer.script(move |_| Act::Reply(Reply::body(other.clone())));
     cluster.refresh().await;
-    becomes(&cluster, &[(broker("a", 0), "h:1"), (broker("b", 0), "h:3")]).await;
+    wait_for_table(&cluster, &[(broker("a", 0), "h:1"), (broker("b", 0), "h:3")]).await;
 }
 
 #[tokio::test]
-async fn what_a_route_told_counts_until_the_next_answer() {
-    let peer = ScriptedPeer::name_server("", NOBODY).await;
+async fn broker_learned_from_route_lasts_until_next_poll() {
+    let peer = ScriptedPeer::name_server("", NO_BROKERS).await;
     let cluster = cluster(&peer, Duration::ZERO, None);
     cluster.refresh().await;
     let mut watch = cluster.watch();
     watch.mark_unchanged();
     cluster.learn(&Table::from([(broker("a", 0), "h:1".to_owned())]));
-    soon("the change", watch.changed()).await.unwrap();
+    with_timeout("the change", watch.changed()).await.unwrap();
     assert_eq!(*watch.borrow_and_update(), Table::from([(broker("a", 0), "h:1".to_owned())]));
-    becomes(&cluster, &[]).await;
+    wait_for_table(&cluster, &[]).await;
 }
 
 #[tokio::test]
-async fn the_last_answer_survives_a_restart_without_name_servers() {
+async fn saved_table_survives_restart_without_name_servers() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("brokers.json");
     let mut peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1""#)).await;
@@ -111,17 +112,17 @@ async fn the_last_answer_survives_a_restart_without_name_servers() {
         Act::Reply(Reply::body(newer.clone()))
     })
     .await;
-    becomes(&second, &[(broker("a", 0), "h:9")]).await;
+    wait_for_table(&second, &[(broker("a", 0), "h:9")]).await;
 }
 
 #[tokio::test]
-async fn a_damaged_file_and_answers_that_say_nothing_change_nothing() {
+async fn corrupt_file_and_invalid_responses_are_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("brokers.json");
     std::fs::write(&file, "{\"format\":1,\"brokers\":[{").unwrap();
     let peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1""#)).await;
     let cluster = cluster(&peer, Duration::ZERO, Some(&file));
-    becomes(&cluster, &[(broker("a", 0), "h:1")]).await;
+    wait_for_table(&cluster, &[(broker("a", 0), "h:1")]).await;
     for reply in [Reply::code(1).remark("busy"), Reply::body("[1,2"), Reply::body("")] {
         peer.script(move |_| Act::Reply(reply.clone()));
         cluster.refresh().await;

@@ -12,18 +12,18 @@ use rocketmq_timer_proxy::upstream::client::{Client, Request, Silence};
 use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::time::{Instant, advance};
 
-use crate::support::peer::{Act, Reply, ScriptedPeer, Seen, stores};
-use crate::support::{PATIENCE, bytes, stands as until};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
+use crate::support::{TEST_TIMEOUT, bytes, spin_until as until};
 
-const SIGN_OF_LIFE: i32 = 28;
+const KEEPALIVE: i32 = 28;
 const SEND: i32 = 310;
 /// The time limit for replacing a dead connection.
-const REPLACED_WITHIN: Duration = Duration::from_secs(40);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(40);
 const STEP: Duration = Duration::from_secs(5);
 const ROUNDS: usize = 20;
 
 /// A broker behind a firewall.
-struct Guarded {
+struct FirewalledBroker {
     peer: ScriptedPeer,
     traffic: Arc<Mutex<Traffic>>,
     /// Keeps a blocking task alive, which stops the paused clock from auto-advancing. The sockets
@@ -35,21 +35,21 @@ struct Guarded {
 #[derive(Debug, Default)]
 struct Traffic {
     /// Connections that the firewall has dropped.
-    forgotten: HashSet<usize>,
+    dropped: HashSet<usize>,
     stored: Vec<String>,
     lost: usize,
 }
 
 // === impl FirewalledBroker ===
 
-impl Guarded {
-    async fn start(forgets_after: Duration) -> Self {
+impl FirewalledBroker {
+    async fn start(idle_timeout: Duration) -> Self {
         let (clock, held) = mpsc::channel::<()>();
         tokio::task::spawn_blocking(move || held.recv().is_err());
         let traffic = Arc::new(Mutex::new(Traffic::default()));
-        let passing = Arc::clone(&traffic);
+        let shared = Arc::clone(&traffic);
         let peer =
-            ScriptedPeer::start(move |seen| passing.lock().unwrap().pass(seen, forgets_after))
+            ScriptedPeer::start(move |seen| shared.lock().unwrap().handle(seen, idle_timeout))
                 .await;
         Self { peer, traffic, _clock: clock }
     }
@@ -66,29 +66,29 @@ impl Guarded {
 // === impl Traffic ===
 
 impl Traffic {
-    fn pass(&mut self, seen: &Seen, forgets_after: Duration) -> Act {
-        if seen.silent >= forgets_after {
-            self.forgotten.insert(seen.connection);
+    fn handle(&mut self, seen: &ReceivedRequest, idle_timeout: Duration) -> Act {
+        if seen.idle >= idle_timeout {
+            self.dropped.insert(seen.connection);
         }
-        if self.forgotten.contains(&seen.connection) {
+        if self.dropped.contains(&seen.connection) {
             self.lost += 1;
             return Act::Never;
         }
         if seen.code() == SEND {
             self.stored.push(String::from_utf8_lossy(&seen.request.body).into_owned());
         }
-        stores(seen)
+        ack_sends(seen)
     }
 }
 
 /// Advances the clock by `idle` without sending, and lets each keepalive complete.
-async fn pass(silence: Duration, client: &Client, settings: &PoolSettings) {
+async fn stay_idle(idle: Duration, client: &Client, settings: &PoolSettings) {
     let limit = settings.keep_alive_after.unwrap();
-    let end = Instant::now() + silence;
+    let end = Instant::now() + idle;
     while Instant::now() < end && client.is_open() {
         advance(STEP).await;
-        let heard = || client.last_heard().elapsed() < limit || !client.is_open();
-        until("the keepalive response", heard).await;
+        let responded = || client.last_heard().elapsed() < limit || !client.is_open();
+        until("the keepalive response", responded).await;
     }
 }
 
@@ -97,19 +97,19 @@ fn message(body: &str) -> Command {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_silence_of_ours_is_long_enough_to_lose_the_connection() {
-    let broker = Guarded::start(Duration::from_secs(60)).await;
+async fn keepalive_preserves_idle_connection() {
+    let broker = FirewalledBroker::start(Duration::from_secs(60)).await;
     let settings = PoolSettings::brokers();
     let pool = Pool::new(settings.clone(), Metrics::new());
     let first = pool.client(&broker.peer.address()).await.unwrap();
     let mut sent = Vec::new();
-    for silence in [130, 300, 3600] {
+    for idle in [130, 300, 3600] {
         for round in 0..ROUNDS {
-            pass(Duration::from_secs(silence), &first, &settings).await;
-            let body = format!("{round} after {silence} s");
+            stay_idle(Duration::from_secs(idle), &first, &settings).await;
+            let body = format!("{round} after {idle} s");
             let client = pool.client(&broker.peer.address()).await.unwrap();
-            let answer = client.request(message(&body), PATIENCE).await;
-            assert_eq!(answer.map(|answer| answer.header.code).ok(), Some(0), "{body}");
+            let response = client.request(message(&body), TEST_TIMEOUT).await;
+            assert_eq!(response.map(|response| response.header.code).ok(), Some(0), "{body}");
             sent.push(body);
         }
     }
@@ -118,8 +118,8 @@ async fn no_silence_of_ours_is_long_enough_to_lose_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_flow_is_replaced_before_anything_is_sent_on_it() {
-    let broker = Guarded::start(Duration::from_secs(20)).await;
+async fn dropped_connection_is_replaced_before_next_send() {
+    let broker = FirewalledBroker::start(Duration::from_secs(20)).await;
     let settings = PoolSettings::brokers();
     let keep_alive_after = settings.keep_alive_after.unwrap();
     let keep_alive_within = settings.keep_alive_within;
@@ -128,13 +128,13 @@ async fn a_forgotten_flow_is_replaced_before_anything_is_sent_on_it() {
         let client = pool.client(&broker.peer.address()).await.unwrap();
         let since = client.last_heard();
         advance(keep_alive_after).await;
-        until("a keepalive", || broker.peer.requests_of(SIGN_OF_LIFE).len() == round + 1).await;
+        until("a keepalive", || broker.peer.requests_of(KEEPALIVE).len() == round + 1).await;
         advance(keep_alive_within).await;
         until("the dropped connection to close", || !client.is_open()).await;
-        assert!(since.elapsed() <= REPLACED_WITHIN);
+        assert!(since.elapsed() <= REPLACE_TIMEOUT);
         until("another connection", || broker.peer.log().accepted == round + 2).await;
         let client = pool.client(&broker.peer.address()).await.unwrap();
-        client.request(message(&round.to_string()), PATIENCE).await.unwrap();
+        client.request(message(&round.to_string()), TEST_TIMEOUT).await.unwrap();
     }
     let sent: Vec<_> = (0..ROUNDS).map(|round| round.to_string()).collect();
     assert_eq!(broker.stored(), sent);
@@ -142,52 +142,53 @@ async fn a_forgotten_flow_is_replaced_before_anything_is_sent_on_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_sent_on_a_forgotten_flow_is_lost_once_and_known_to_be() {
-    let broker = Guarded::start(Duration::from_secs(20)).await;
+async fn send_on_dropped_connection_times_out_once() {
+    let broker = FirewalledBroker::start(Duration::from_secs(20)).await;
     let pool = Pool::new(PoolSettings::brokers(), Metrics::new());
-    let within = Duration::from_secs(3);
+    let timeout = Duration::from_secs(3);
     let client = pool.client(&broker.peer.address()).await.unwrap();
     advance(Duration::from_secs(25)).await;
-    let first = tokio::spawn(async move { client.request(message("m"), within).await });
+    let first = tokio::spawn(async move { client.request(message("m"), timeout).await });
     until("the lost message", || broker.lost() == 1).await;
-    advance(within).await;
+    advance(timeout).await;
     until("the first attempt to time out", || first.is_finished()).await;
     let outcome = first.await.unwrap();
     assert!(matches!(outcome, Err(UpstreamError::Timeout { .. })), "{outcome:?}");
     let client = pool.client(&broker.peer.address()).await.unwrap();
-    client.request(message("m"), within).await.unwrap();
+    client.request(message("m"), timeout).await.unwrap();
     assert_eq!((broker.stored(), broker.peer.log().accepted), (vec!["m".to_owned()], 2));
 }
 
 /// A busy broker responds slowly. It only counts as down if it sends nothing at all.
 #[tokio::test(start_paused = true)]
-async fn an_answer_is_waited_for_while_others_come() {
+async fn other_responses_extend_the_timeout() {
     const LATE: i32 = 310;
-    let broker = Guarded::start(Duration::MAX).await;
-    broker.peer.script(|seen| if seen.code() == LATE { Act::Never } else { stores(seen) });
-    let client = Client::connect(&broker.peer.address(), PATIENCE, &Metrics::new()).await.unwrap();
-    let (within, most) = (Duration::from_secs(10), Duration::from_secs(60));
-    let ask = |body| {
+    let broker = FirewalledBroker::start(Duration::MAX).await;
+    broker.peer.script(|seen| if seen.code() == LATE { Act::Never } else { ack_sends(seen) });
+    let client =
+        Client::connect(&broker.peer.address(), TEST_TIMEOUT, &Metrics::new()).await.unwrap();
+    let (timeout, max_wait) = (Duration::from_secs(10), Duration::from_secs(60));
+    let spawn_request = |body| {
         let (client, request) = (client.clone(), Request::Command(message(body)));
         tokio::spawn(async move {
-            client.start(request, within, Silence::Ends).await?.answer_in_turn(most).await
+            client.start(request, timeout, Silence::Ends).await?.answer_in_turn(max_wait).await
         })
     };
-    let first = ask("first");
+    let first = spawn_request("first");
     until("the first request", || broker.peer.requests_of(LATE).len() == 1).await;
     for _ in 0..5 {
         advance(Duration::from_secs(9)).await;
-        let other = Command::request(SIGN_OF_LIFE, &[], bytes(""));
-        client.request(other, within).await.unwrap();
+        let other = Command::request(KEEPALIVE, &[], bytes(""));
+        client.request(other, timeout).await.unwrap();
     }
     assert!(!first.is_finished() && client.is_open());
-    broker.peer.answer(&broker.peer.requests_of(LATE)[0], &Reply::stored(0, 0));
+    broker.peer.respond(&broker.peer.requests_of(LATE)[0], &Reply::stored(0, 0));
     until("the first response", || first.is_finished()).await;
     assert_eq!(first.await.unwrap().unwrap().header.code, 0);
 
-    let second = ask("second");
+    let second = spawn_request("second");
     until("the second request", || broker.peer.requests_of(LATE).len() == 2).await;
-    advance(within).await;
+    advance(timeout).await;
     until("the second request to time out", || second.is_finished()).await;
     assert!(matches!(second.await.unwrap(), Err(UpstreamError::Timeout { .. })));
     assert!(!client.is_open());

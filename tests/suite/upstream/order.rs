@@ -11,15 +11,16 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::soon;
+use crate::support::with_timeout;
 
 type Topics = watch::Receiver<Arc<OrderTopics>>;
 
 fn start(peer: &ScriptedPeer, dir: &Path) -> (Topics, AbortOnDropHandle<()>) {
-    let names = NameServers::new(&[peer.address()], NameServerSettings::default(), Metrics::new());
+    let nameservers =
+        NameServers::new(&[peer.address()], NameServerSettings::default(), Metrics::new());
     let every = Duration::from_millis(20);
     let settings = OrderSettings { every, ..OrderSettings::in_dir(dir) };
-    let (topics, task) = order::watch(names, settings);
+    let (topics, task) = order::watch(nameservers, settings);
     (topics, AbortOnDropHandle::new(tokio::spawn(task)))
 }
 
@@ -30,42 +31,42 @@ fn sorted(topics: &OrderTopics) -> Vec<String> {
     topics
 }
 
-async fn becomes(topics: &mut Topics, expected: &[&str]) {
+async fn wait_for_topics(topics: &mut Topics, expected: &[&str]) {
     let reached = topics.wait_for(|topics| sorted(topics) == expected);
-    drop(soon(&format!("{expected:?}"), reached).await.unwrap());
+    drop(with_timeout(&format!("{expected:?}"), reached).await.unwrap());
 }
 
-const TWO: &str = r#"{"table":{"ledger":"broker-a:4;broker-b:4","INST%pay":"broker-a:2"}}"#;
+const TWO_TOPICS: &str = r#"{"table":{"ledger":"broker-a:4;broker-b:4","INST%pay":"broker-a:2"}}"#;
 
 #[tokio::test]
-async fn follows_the_answers_and_survives_a_restart() {
+async fn topics_follow_responses_and_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let peer = ScriptedPeer::start(|_| Act::Reply(Reply::body(TWO))).await;
+    let peer = ScriptedPeer::start(|_| Act::Reply(Reply::body(TWO_TOPICS))).await;
     let (mut topics, task) = start(&peer, dir.path());
-    becomes(&mut topics, &["INST%pay", "ledger"]).await;
-    let asked = &peer.requests_of(219)[0];
-    assert_eq!(asked.ext("namespace"), "ORDER_TOPIC_CONFIG");
+    wait_for_topics(&mut topics, &["INST%pay", "ledger"]).await;
+    let polls = &peer.requests_of(219)[0];
+    assert_eq!(polls.ext("namespace"), "ORDER_TOPIC_CONFIG");
     // The result is persisted before the next poll.
-    let asked = peer.requests_of(219).len();
-    peer.until_requests(219, asked + 1).await;
+    let polls = peer.requests_of(219).len();
+    peer.until_requests(219, polls + 1).await;
     drop(task);
     // After the restart the saved topics apply, and failed polls do not clear them.
     peer.script(|_| Act::Close);
     let (mut topics, task) = start(&peer, dir.path());
     assert_eq!(sorted(&topics.borrow()), ["INST%pay", "ledger"]);
-    let asked = peer.requests_of(219).len();
-    peer.until_requests(219, asked + 1).await;
+    let polls = peer.requests_of(219).len();
+    peer.until_requests(219, polls + 1).await;
     // Code 1 is an exception in the name server.
     for code in [3, 1] {
         peer.script(move |_| Act::Reply(Reply::code(code).remark("java.lang.Error, x")));
-        let asked = peer.requests_of(219).len();
-        peer.until_requests(219, asked + 2).await;
+        let polls = peer.requests_of(219).len();
+        peer.until_requests(219, polls + 2).await;
         assert_eq!(sorted(&topics.borrow()), ["INST%pay", "ledger"], "{code}");
     }
     peer.script(|_| Act::Reply(Reply::code(22).remark("No config item, Namespace: x")));
-    becomes(&mut topics, &[]).await;
-    peer.script(|_| Act::Reply(Reply::body(TWO)));
-    becomes(&mut topics, &["INST%pay", "ledger"]).await;
+    wait_for_topics(&mut topics, &[]).await;
+    peer.script(|_| Act::Reply(Reply::body(TWO_TOPICS)));
+    wait_for_topics(&mut topics, &["INST%pay", "ledger"]).await;
     drop(task);
 }
 
@@ -75,13 +76,13 @@ async fn a_file_that_cannot_be_read_is_replaced() {
     let file = dir.path().join("order-topics.json");
     for text in ["nonsense", r#"{"format":9,"topics":["a"]}"#] {
         std::fs::write(&file, text).unwrap();
-        let peer = ScriptedPeer::start(|_| Act::Reply(Reply::body(TWO))).await;
+        let peer = ScriptedPeer::start(|_| Act::Reply(Reply::body(TWO_TOPICS))).await;
         let (mut topics, _task) = start(&peer, dir.path());
         assert_eq!(sorted(&topics.borrow()), [""; 0]);
-        becomes(&mut topics, &["INST%pay", "ledger"]).await;
-        let asked = peer.requests_of(219).len();
-        peer.until_requests(219, asked + 1).await;
-        let kept = std::fs::read_to_string(&file).unwrap();
-        assert!(kept.contains("ledger"), "{kept}");
+        wait_for_topics(&mut topics, &["INST%pay", "ledger"]).await;
+        let polls = peer.requests_of(219).len();
+        peer.until_requests(219, polls + 1).await;
+        let saved = std::fs::read_to_string(&file).unwrap();
+        assert!(saved.contains("ledger"), "{saved}");
     }
 }

@@ -8,16 +8,16 @@ use clap::{ArgGroup, Args, Subcommand};
 
 use crate::api::messages::StateFilter;
 use crate::api::transfer::Owner;
-use crate::cli::commands::admin::Proxy;
-use crate::cli::commands::send::{Errand, One, What};
-use crate::cli::value_parsers::{Rate, delay, place, rate, time};
+use crate::cli::commands::admin::AdminOptions;
+use crate::cli::commands::send::{SendInput, SendOptions, SingleMessage};
+use crate::cli::value_parsers::{Rate, delay, host_port, rate, time};
 use crate::config;
 
-const TRIAL: &str = "test message";
+const DEFAULT_BODY: &str = "test message";
 
 /// How to connect to the admin API.
 #[derive(Debug, Args)]
-pub(crate) struct Door {
+pub(crate) struct ConnectionArgs {
     /// Admin address of the running proxy.
     #[arg(
         long,
@@ -25,7 +25,7 @@ pub(crate) struct Door {
         env = "ROCKETMQ_TIMER_PROXY_ADMIN",
         hide_env_values = true,
         default_value = config::DEFAULT_ADMIN,
-        value_parser = place
+        value_parser = host_port
     )]
     admin: String,
 
@@ -49,18 +49,18 @@ pub(crate) struct Door {
     admin_ca: Option<PathBuf>,
 }
 
-impl Door {
-    pub(crate) fn into_proxy(self, json: bool) -> Proxy {
+impl ConnectionArgs {
+    pub(crate) fn into_options(self, json: bool) -> AdminOptions {
         let Self { admin, token_file, admin_ca } = self;
-        Proxy { admin, token_file, admin_ca, json }
+        AdminOptions { admin, token_file, admin_ca, json }
     }
 }
 
 /// Connection and output flags of the admin commands.
 #[derive(Debug, Args)]
-pub(crate) struct Reach {
+pub(crate) struct CommonArgs {
     #[command(flatten)]
-    door: Door,
+    connection: ConnectionArgs,
 
     /// Print the response as JSON.
     #[arg(long)]
@@ -69,7 +69,7 @@ pub(crate) struct Reach {
 
 /// Selects messages by id or key.
 #[derive(Debug, Args)]
-pub(crate) struct Which {
+pub(crate) struct SelectorArgs {
     /// Message id, unique key, recall handle or message key. Rescheduling by key requires --topic.
     name: String,
 
@@ -83,7 +83,7 @@ pub(crate) struct Which {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Ask {
+pub(crate) enum AdminSubcommand {
     /// Look up a message by id or key and show its state.
     ///
     /// Also finds delivered and cancelled messages, for as long as the proxy's --history.
@@ -91,9 +91,9 @@ pub(crate) enum Ask {
     /// Exit codes: 0 found, 1 failed, 4 not found.
     Find {
         #[command(flatten)]
-        which: Which,
+        selector: SelectorArgs,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// List held messages by due time.
     List {
@@ -117,7 +117,7 @@ pub(crate) enum Ask {
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Cancel held messages by id, key or due time range.
     ///
@@ -150,7 +150,7 @@ pub(crate) enum Ask {
         #[arg(long, value_name = "TOKEN", conflicts_with = "name")]
         confirm: Option<String>,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Change the due time of held messages.
     ///
@@ -160,7 +160,7 @@ pub(crate) enum Ask {
     /// was cancelled or may already have been delivered, 4 not found.
     Reschedule {
         #[command(flatten)]
-        which: Which,
+        selector: SelectorArgs,
         /// New due time: a date (2026-12-20T03:30:00+08:00), Unix milliseconds, or a duration from
         /// now (30m). 0s delivers immediately.
         #[arg(long, value_name = "TIME", value_parser = time)]
@@ -169,36 +169,36 @@ pub(crate) enum Ask {
         #[arg(long, value_name = "COUNT", requires = "topic")]
         expect: Option<usize>,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Check that the proxy is alive, for container health checks.
     ///
     /// Exit codes: 0 alive, 1 stuck or not responding.
     Health {
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Show overall status, late messages and their causes.
     Status {
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Show message counts, pauses and rate limits per topic.
     Topics {
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Show overdue messages and delivery errors per broker.
     Brokers {
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Show what a proxy in observe mode would hold or reject.
     ///
     /// Groups the delayed sends seen under `serve --mode observe` by client and topic.
     Observed {
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Show how many messages become due in each time interval.
     Forecast {
@@ -209,7 +209,7 @@ pub(crate) enum Ask {
         #[arg(long, value_name = "DURATION")]
         step: Option<String>,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Pause delivery for a topic.
     ///
@@ -224,7 +224,7 @@ pub(crate) enum Ask {
         #[arg(long, default_value = "")]
         reason: String,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Resume delivery for a paused topic.
     ///
@@ -233,7 +233,7 @@ pub(crate) enum Ask {
         /// Topic to resume.
         topic: String,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Set or remove the delivery rate limit of a topic.
     ///
@@ -245,7 +245,7 @@ pub(crate) enum Ask {
         #[arg(value_parser = rate)]
         per_second: Rate,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Deliver a broker's held messages to another broker.
     ///
@@ -256,7 +256,7 @@ pub(crate) enum Ask {
         /// Name of the broker to deliver them to, or "off" to remove the redirect.
         to: String,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// List parked messages and why their broker rejects them.
     ///
@@ -264,7 +264,7 @@ pub(crate) enum Ask {
     /// on disk and is retried every hour, or immediately with `redrive`.
     Parked {
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// List the peer proxies and whether they are reachable.
     Peers {
@@ -273,7 +273,7 @@ pub(crate) enum Ask {
         #[arg(long, value_name = "ADDRESS")]
         remove: Option<String>,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Show or resolve messages in doubt after an interrupted evacuation.
     ///
@@ -286,7 +286,7 @@ pub(crate) enum Ask {
         #[arg(long)]
         owner: Option<Owner>,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
     /// Retry parked messages now.
     Redrive {
@@ -294,13 +294,13 @@ pub(crate) enum Ask {
         #[arg(long)]
         topic: Option<String>,
         #[command(flatten)]
-        reach: Reach,
+        common: CommonArgs,
     },
 }
 
 /// The flags of `send`.
 #[derive(Debug, Args)]
-pub(crate) struct Send {
+pub(crate) struct SendArgs {
     /// Name server address of the proxy (its --listen).
     #[arg(
         long,
@@ -350,16 +350,22 @@ pub(crate) struct Send {
     secret_key_file: Option<PathBuf>,
 }
 
-impl Send {
-    pub(crate) fn into_errand(self) -> Errand {
+impl SendArgs {
+    pub(crate) fn into_options(self) -> SendOptions {
         let Self { namesrv, topic, delay: due, keys, tag, body, from, tls, .. } = self;
         let account = self.access_key.zip(self.secret_key_file);
-        let body = if body.is_empty() { TRIAL.to_owned() } else { body };
-        let what = match from {
-            Some(file) => What::File(file),
+        let body = if body.is_empty() { DEFAULT_BODY.to_owned() } else { body };
+        let input = match from {
+            Some(file) => SendInput::File(file),
             // Clap requires --topic unless --from is given.
-            None => What::One(One { topic: topic.unwrap_or_default(), due, keys, tag, body }),
+            None => SendInput::Single(SingleMessage {
+                topic: topic.unwrap_or_default(),
+                due,
+                keys,
+                tag,
+                body,
+            }),
         };
-        Errand { namesrv, tls, account, what }
+        SendOptions { namesrv, tls, account, input }
     }
 }

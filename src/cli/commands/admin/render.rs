@@ -34,12 +34,12 @@ impl Text {
     }
 
     /// Appends `name: value`, unless the value is empty.
-    pub(super) fn fact(&mut self, name: &str, value: impl Display) {
+    pub(super) fn field(&mut self, name: &str, value: impl Display) {
         named(&format!("{name}:"), Some(value)).into_iter().for_each(|line| self.line(line));
     }
 
     fn optional(&mut self, name: &str, value: Option<impl Display>) {
-        value.into_iter().for_each(|value| self.fact(name, value));
+        value.into_iter().for_each(|value| self.field(name, value));
     }
 
     /// One line per item; missing cells are left out.
@@ -166,11 +166,11 @@ impl Render for Changed {
     }
 
     fn exit(&self, method: &Method, is_partial: bool) -> Exit {
-        let wanted =
+        let expected =
             if method == Method::PATCH { Outcome::Rescheduled } else { Outcome::Cancelled };
         if !self.is_decided() || is_partial {
             Exit::Failed
-        } else if self.results.messages.iter().all(|it| it.outcome == wanted) {
+        } else if self.results.messages.iter().all(|it| it.outcome == expected) {
             Exit::Done
         } else {
             Exit::TooLate
@@ -197,7 +197,7 @@ impl Render for Status {
         for (name, values) in
             [("closed", &self.closed), ("missing", &self.missing), ("warnings", &self.warnings)]
         {
-            text.fact(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
+            text.field(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
         }
         if !self.causes.is_empty() {
             text.rows(&self.causes, |it| {
@@ -269,7 +269,7 @@ impl Render for Observations {
                 named("proxy", it.proxy.as_ref()),
             ]
         });
-        text.fact("others", self.others);
+        text.field("others", self.others);
     }
 }
 
@@ -283,21 +283,21 @@ impl Render for Forecast {
                 named("paused", nonzero(it.paused)),
             ]
         });
-        text.fact("highest delivery rate so far, per second", self.fastest_per_second);
+        text.field("highest delivery rate so far, per second", self.fastest_per_second);
     }
 }
 
 impl Render for Live {
     fn render(&self, text: &mut Text) {
-        text.fact("live", self.live);
-        text.fact("wheelStuckMs", self.wheel_stuck_ms);
+        text.field("live", self.live);
+        text.field("wheelStuckMs", self.wheel_stuck_ms);
     }
 }
 
 impl Render for PauseSet {
     fn render(&self, text: &mut Text) {
-        text.fact("topic", &self.topic);
-        text.fact("pausedUntil", &self.paused_until);
+        text.field("topic", &self.topic);
+        text.field("pausedUntil", &self.paused_until);
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
     }
@@ -305,14 +305,14 @@ impl Render for PauseSet {
 
 impl Render for Resumed {
     fn render(&self, text: &mut Text) {
-        text.fact("topic", &self.topic);
-        text.fact("wasPaused", self.was_paused);
+        text.field("topic", &self.topic);
+        text.field("wasPaused", self.was_paused);
     }
 }
 
 impl Render for RateSet {
     fn render(&self, text: &mut Text) {
-        text.fact("topic", &self.topic);
+        text.field("topic", &self.topic);
         text.optional("limit", self.limit);
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
@@ -321,7 +321,7 @@ impl Render for RateSet {
 
 impl Render for RedirectSet {
     fn render(&self, text: &mut Text) {
-        text.fact("from", &self.from);
+        text.field("from", &self.from);
         text.optional("to", self.to.as_ref());
         text.optional("overdue", self.overdue);
         text.optional("warning", self.warning.as_ref());
@@ -330,7 +330,7 @@ impl Render for RedirectSet {
 
 impl Render for Redriven {
     fn render(&self, text: &mut Text) {
-        text.fact("redriven", self.redriven);
+        text.field("redriven", self.redriven);
     }
 }
 
@@ -349,14 +349,14 @@ impl Render for PeerList {
 
 impl Render for PeerRemoved {
     fn render(&self, text: &mut Text) {
-        text.fact("removed", &self.removed);
+        text.field("removed", &self.removed);
         text.line("if it is listed in --peers, remove it there too");
     }
 }
 
 impl Render for HandoffStatus {
     fn render(&self, text: &mut Text) {
-        text.fact("in doubt at this proxy", self.in_doubt);
+        text.field("in doubt at this proxy", self.in_doubt);
         text.optional("target", self.to.as_ref());
         text.optional("since", self.since.as_ref());
         text.optional("last error", self.why.as_ref());
@@ -368,8 +368,8 @@ impl Render for HandoffResolved {
         if !self.forced {
             text.line("the target has responded, so --owner was not needed");
         }
-        text.fact("transferred to the target", self.moved);
-        text.fact("kept here", self.kept);
+        text.field("transferred to the target", self.moved);
+        text.field("kept here", self.kept);
         if self.forced && self.kept > 0 {
             text.line(
                 "never start the target on its old data directory: it may deliver duplicates",

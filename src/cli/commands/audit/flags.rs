@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::commands::audit::Search;
+use crate::cli::commands::audit::AuditOptions;
 use crate::cli::value_parsers::duration_within;
 
 /// Find clients whose delayed messages bypass the proxy.
@@ -15,7 +15,7 @@ use crate::cli::value_parsers::duration_within;
 ///
 /// Exit codes: 0 no early messages, 1 failed, 3 early messages found.
 #[derive(Debug, Args)]
-pub(crate) struct Audit {
+pub(crate) struct AuditArgs {
     /// Topic to scan.
     topic: String,
 
@@ -41,9 +41,9 @@ pub(crate) struct Audit {
     secret_key_file: Option<PathBuf>,
 }
 
-impl Audit {
-    pub(crate) fn into_search(self) -> Search {
+impl AuditArgs {
+    pub(crate) fn into_options(self) -> AuditOptions {
         let Self { topic, namesrv, since, access_key, secret_key_file } = self;
-        Search { namesrv, topic, since, account: access_key.zip(secret_key_file) }
+        AuditOptions { namesrv, topic, since, account: access_key.zip(secret_key_file) }
     }
 }

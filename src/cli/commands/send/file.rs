@@ -9,15 +9,15 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
-use super::Outcome;
+use super::SendOutcome;
 use crate::clock::EpochMs;
-use crate::timers::export_format::{Entry, Record};
+use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
 
-const SENT: &str = "sent";
+const SENT_EXTENSION: &str = "sent";
 
 #[derive(Default)]
-struct Progress {
+struct SendProgress {
     sent: usize,
     unsent: usize,
     /// The number of the last line that was sent.
@@ -31,11 +31,12 @@ struct Progress {
 pub(super) async fn send_all(
     path: &Path,
     now_ms: EpochMs,
-    send: impl AsyncFnMut(Record, usize) -> Outcome,
+    send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
 ) -> anyhow::Result<bool> {
     let name = path.display();
-    let (done, rest) = (path.with_added_extension(SENT), path.with_added_extension("rest"));
-    if path.extension().is_some_and(|extension| extension == SENT) {
+    let (done, rest) =
+        (path.with_added_extension(SENT_EXTENSION), path.with_added_extension("rest"));
+    if path.extension().is_some_and(|extension| extension == SENT_EXTENSION) {
         bail!("{name} was already sent; rename it to send all its messages again");
     }
     let metadata = fs::metadata(path).with_context(|| match done.exists() {
@@ -50,9 +51,9 @@ pub(super) async fn send_all(
 
     fs::rename(path, &done).with_context(|| format!("nothing was sent: cannot rename {name}"))?;
     note!("renamed {name} to {} to prevent sending it twice", done.display());
-    let mut progress = Progress::default();
+    let mut progress = SendProgress::default();
     let result = send_lines(file, &rest, now_ms, send, &mut progress).await;
-    let Progress { sent, unsent, last_sent, stopped } = progress;
+    let SendProgress { sent, unsent, last_sent, stopped } = progress;
     if sent == 0 && (unsent > 0 || result.is_err()) {
         fs::rename(&done, path).with_context(|| done.display().to_string())?;
         if rest.exists() {
@@ -69,8 +70,8 @@ pub(super) async fn send_all(
     Ok(unsent == 0 && !stopped)
 }
 
-fn parse(number: usize, line: &[u8], now_ms: EpochMs) -> anyhow::Result<Entry> {
-    Entry::parse(line, now_ms).map_err(|err| anyhow!("line {number}: {err}"))
+fn parse(number: usize, line: &[u8], now_ms: EpochMs) -> anyhow::Result<ExportEntry> {
+    ExportEntry::parse(line, now_ms).map_err(|err| anyhow!("line {number}: {err}"))
 }
 
 fn trailer(messages: usize) -> String {
@@ -83,9 +84,9 @@ fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<()> {
     let (mut count, mut needs_trailer) = (0, false);
     while let Some((number, line)) = lines.next_line()? {
         match parse(number, line, now_ms)? {
-            Entry::Backup(_) => count += 1,
-            Entry::Export(_) => (count, needs_trailer) = (count + 1, true),
-            Entry::Trailer { messages, complete } => {
+            ExportEntry::Backup(_) => count += 1,
+            ExportEntry::Export(_) => (count, needs_trailer) = (count + 1, true),
+            ExportEntry::Trailer { messages, complete } => {
                 ensure!(
                     complete && messages <= count,
                     "line {number}: the export is incomplete; to send its {count} messages \
@@ -108,8 +109,8 @@ async fn send_lines(
     file: File,
     rest: &Path,
     now_ms: EpochMs,
-    mut send: impl AsyncFnMut(Record, usize) -> Outcome,
-    progress: &mut Progress,
+    mut send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
+    progress: &mut SendProgress,
 ) -> anyhow::Result<()> {
     let keep = |line: &[u8]| {
         let file = File::options().create(true).append(true).open(rest);
@@ -119,13 +120,14 @@ async fn send_lines(
     let (mut lines, mut needs_trailer) = (LineReader::new(file), false);
     while let Some((number, line)) = lines.next_line()? {
         let (record, is_export) = match parse(number, line, now_ms)? {
-            Entry::Export(record) => (record, true),
-            Entry::Backup(record) => (record, false),
-            Entry::Trailer { .. } => continue,
+            ExportEntry::Export(record) => (record, true),
+            ExportEntry::Backup(record) => (record, false),
+            ExportEntry::Trailer { .. } => continue,
         };
-        let outcome = if progress.stopped { Outcome::Failed } else { send(record, number).await };
-        progress.stopped |= outcome == Outcome::Early;
-        if outcome == Outcome::Failed {
+        let outcome =
+            if progress.stopped { SendOutcome::Failed } else { send(record, number).await };
+        progress.stopped |= outcome == SendOutcome::Early;
+        if outcome == SendOutcome::Failed {
             progress.unsent += 1;
             needs_trailer |= is_export;
             keep(line)?;
@@ -152,10 +154,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [file, rest, last] = ["a", "a.rest", "a.rest.rest"].map(|name| dir.path().join(name));
         fs::write(&file, EXPORT).unwrap();
-        assert!(!send_all(&file, NOW, async |_, _| Outcome::Failed).await.unwrap());
+        assert!(!send_all(&file, NOW, async |_, _| SendOutcome::Failed).await.unwrap());
         assert!(file.exists() && !rest.exists());
 
-        let send = async |_, number| if number <= 2 { Outcome::Failed } else { Outcome::Sent };
+        let send =
+            async |_, number| if number <= 2 { SendOutcome::Failed } else { SendOutcome::Sent };
         assert!(!send_all(&file, NOW, send).await.unwrap());
         let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
         assert!(err.contains("was already sent and renamed"), "{err}");
@@ -163,14 +166,14 @@ mod tests {
         let err = send_all(&file, NOW, send).await.unwrap_err().to_string();
         assert!(err.contains("left from an earlier run"), "{err}");
 
-        assert!(!send_all(&rest, NOW, async |_, _| Outcome::Early).await.unwrap());
+        assert!(!send_all(&rest, NOW, async |_, _| SendOutcome::Early).await.unwrap());
         let expected = format!("{}\n{}\n", EXPORT.lines().nth(1).unwrap(), trailer(1));
         assert_eq!(
             fs::read_to_string(&last).unwrap(),
             expected,
             "must stop after an early delivery"
         );
-        assert!(send_all(&last, NOW, async |_, _| Outcome::Sent).await.unwrap());
+        assert!(send_all(&last, NOW, async |_, _| SendOutcome::Sent).await.unwrap());
     }
 
     #[test]

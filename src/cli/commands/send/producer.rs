@@ -6,31 +6,31 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use super::{Errand, Outcome};
+use super::{SendOptions, SendOutcome};
 use crate::acl::signature::remove_credentials;
-use crate::acl::{Account, Grant, Signer};
+use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::intercept::delay::Kind;
 use crate::metrics::Metrics;
-use crate::net::tls::Upstream;
+use crate::net::tls::UpstreamConnector;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::route::{BrokerId, broker_addresses, queues};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
-use crate::timers::export_format::{Record, TEMPLATE_TOPIC};
+use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
 use crate::upstream::client::Client;
-use crate::upstream::connect_options::Line;
+use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 
 /// A message that is due this soon may be due by the time it arrives.
-const SOON_MS: i64 = 5_000;
+const EARLY_TOLERANCE_MS: i64 = 5_000;
 /// For connecting and for a response: brokers wait for their disk and for a slave.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response codes that mean the message was stored.
-const STORED: [i32; 4] = [
+const STORED_CODES: [i32; 4] = [
     response::SUCCESS,
     response::FLUSH_DISK_TIMEOUT,
     response::SLAVE_NOT_AVAILABLE,
@@ -40,12 +40,12 @@ const STORED: [i32; 4] = [
 pub(super) struct Producer {
     nameservers: NameServers,
     metrics: Metrics,
-    line: Line,
+    connect_options: ConnectOptions,
     /// By broker address.
     connections: HashMap<String, Client>,
 }
 
-struct Destination {
+struct SendDestination {
     broker: String,
     address: String,
     /// -1 leaves the choice to the broker.
@@ -55,32 +55,41 @@ struct Destination {
 }
 
 impl Producer {
-    pub(super) fn new(errand: &Errand) -> anyhow::Result<Self> {
+    pub(super) fn new(options: &SendOptions) -> anyhow::Result<Self> {
         let metrics = Metrics::new();
         let settings = NameServerSettings::default();
-        let tls = errand.tls.then(Upstream::to_anybody).transpose()?.map(Arc::new);
-        let account = errand.account.as_ref().map(|(key, file)| Account::read(key, file));
-        let line = Line { tls, account: account.transpose()?.map(Arc::new) };
-        let namesrv = std::slice::from_ref(&errand.namesrv);
-        let nameservers = NameServers::over(namesrv, settings, metrics.clone(), line.clone());
-        Ok(Self { nameservers, metrics, line, connections: HashMap::new() })
+        let tls = options.tls.then(UpstreamConnector::unverified).transpose()?.map(Arc::new);
+        let account = options.account.as_ref().map(|(key, file)| ProxyAccount::read(key, file));
+        let connect_options = ConnectOptions { tls, account: account.transpose()?.map(Arc::new) };
+        let namesrv = std::slice::from_ref(&options.namesrv);
+        let nameservers =
+            NameServers::with_options(namesrv, settings, metrics.clone(), connect_options.clone());
+        Ok(Self { nameservers, metrics, connect_options, connections: HashMap::new() })
     }
 
     /// Returns the outcome and a line that describes it.
     pub(super) async fn send(
         &mut self,
-        record: Record,
+        record: ExportRecord,
         now_ms: EpochMs,
-    ) -> anyhow::Result<(Outcome, String)> {
+    ) -> anyhow::Result<(SendOutcome, String)> {
         let (to, due_ms) = (self.destination(&record).await?, record.due_ms);
         let client = match self.connections.remove(&to.address).filter(Client::is_open) {
             Some(client) => client,
-            None => Client::connect_over(&to.address, TIMEOUT, &self.metrics, &self.line).await?,
+            None => {
+                Client::connect_with(
+                    &to.address,
+                    REQUEST_TIMEOUT,
+                    &self.metrics,
+                    &self.connect_options,
+                )
+                .await?
+            }
         };
-        let request = client.signed(request(record, &to)?, Some(Grant::for_operator()));
-        let response = client.request(request, TIMEOUT).await?;
+        let request = client.sign(request(record, &to)?, Some(Grant::for_operator()));
+        let response = client.request(request, REQUEST_TIMEOUT).await?;
         self.connections.insert(to.address, client);
-        if !STORED.contains(&response.header.code) {
+        if !STORED_CODES.contains(&response.header.code) {
             bail!("rejected with code {}: {}", response.header.code, response.remark());
         }
         let id = String::from_utf8_lossy(response.header.ext.get("msgId").map_or(&[], |id| id));
@@ -93,19 +102,19 @@ impl Producer {
         }
         Ok(match due_ms {
             Some(due_ms) if message_id::decode(&id).is_some() => {
-                (Outcome::Sent, format!("held until {}  id {id}", stamp(due_ms)))
+                (SendOutcome::Sent, format!("held until {}  id {id}", stamp(due_ms)))
             }
-            Some(due_ms) if due_ms > now_ms + SOON_MS => {
+            Some(due_ms) if due_ms > now_ms + EARLY_TOLERANCE_MS => {
                 let why = "--namesrv must be the --listen of a timer proxy that holds this topic \
                            (--mode, --hold-topics)";
-                (Outcome::Early, format!("delivered early  id {id}: {why}"))
+                (SendOutcome::Early, format!("delivered early  id {id}: {why}"))
             }
-            _ => (Outcome::Sent, format!("sent at once  id {id}")),
+            _ => (SendOutcome::Sent, format!("sent at once  id {id}")),
         })
     }
 
     /// The record's own broker and queue if they are writable, and otherwise another.
-    async fn destination(&self, record: &Record) -> anyhow::Result<Destination> {
+    async fn destination(&self, record: &ExportRecord) -> anyhow::Result<SendDestination> {
         let send = Send::of(&record.send.header).context("not a send request")?;
         let topic = String::from_utf8_lossy(send.topic());
         let mut route = self.nameservers.route(send.topic()).await?;
@@ -117,7 +126,7 @@ impl Producer {
             bail!("no route for topic {topic}: {}", route.remark());
         }
         let (addresses, all) = (broker_addresses(&route.body)?, queues(&route.body)?);
-        let writable = all.iter().filter(|queues| queues.takes_messages()).filter_map(|queues| {
+        let writable = all.iter().filter(|queues| queues.is_writable()).filter_map(|queues| {
             let is_master = |broker: &BrokerId| broker.id == 0 && broker.name == queues.broker;
             Some((queues, addresses.iter().find(|(broker, _)| is_master(broker))?.1))
         });
@@ -126,7 +135,7 @@ impl Producer {
             .min_by_key(|(queues, _)| is_other(&queues.broker))
             .with_context(|| format!("topic {topic} has no writable broker"))?;
         let has_queue = send.queue_id() < queues.write_queues;
-        Ok(Destination {
+        Ok(SendDestination {
             broker: queues.broker.clone(),
             address: address.clone(),
             queue: if has_queue { send.queue_id() } else { send.queue_id() % queues.write_queues },
@@ -136,7 +145,7 @@ impl Producer {
 }
 
 /// The record's request for this destination, without the original credentials or seal.
-fn request(mut record: Record, to: &Destination) -> anyhow::Result<Command> {
+fn request(mut record: ExportRecord, to: &SendDestination) -> anyhow::Result<Command> {
     record.set(SendField::Properties, with_due_time(record.properties(), record.due_ms));
     record.set(SendField::QueueId, to.queue.to_string());
     // Encoding drops the reserved fields.
@@ -170,7 +179,7 @@ fn with_due_time(properties: Properties<'_>, due_ms: Option<EpochMs>) -> Vec<u8>
     if kept.len() != properties.len() {
         added.push((name::DUE_TIMESTAMP, &*due));
     }
-    Properties::new(&kept).with(&added)
+    Properties::new(&kept).with_entries(&added)
 }
 
 #[cfg(test)]
@@ -178,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn properties_ask_for_the_current_due_time_only() {
+    fn properties_carry_only_the_current_due_time() {
         let wire = |text: &str| text.replace('=', "\u{1}").replace(';', "\u{2}").into_bytes();
         for (before, due_ms, after) in [
             ("K=v;", Some(7), "K=v;__STARTDELIVERTIME=7;"),
@@ -195,13 +204,13 @@ mod tests {
 
     #[test]
     fn a_request_names_its_destination_and_has_no_stale_credentials() {
-        let mut record = Record::new("Orders", "x".into(), 0);
+        let mut record = ExportRecord::new("Orders", "x".into(), 0);
         let stale = ["AccessKey", "Signature", "timerProxySigns", "timerProxyAsSigned"];
         for key in stale.into_iter().chain(["bname"]) {
             record.send.header.ext.set(key.into(), "old".into());
         }
         let (broker, address) = ("broker-b".to_owned(), String::new());
-        let to = Destination { broker, address, queue: 3, is_substitute: true };
+        let to = SendDestination { broker, address, queue: 3, is_substitute: true };
         let ext = request(record, &to).unwrap().header.ext;
         assert_eq!(stale.map(|key| ext.get(key)), [None; 4]);
         assert_eq!(["bname", "queueId"].map(|key| ext.get(key).unwrap()), ["broker-b", "3"]);

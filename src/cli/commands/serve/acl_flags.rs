@@ -10,7 +10,7 @@ use crate::config::acl::AclSettings;
 
 /// The values of `--acl`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum AclMode {
     None,
     Probe,
     File,
@@ -19,7 +19,7 @@ enum Mode {
 // No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "ACL (for brokers with aclEnable=true)")]
-pub(crate) struct Acl {
+pub(crate) struct AclArgs {
     /// How to authenticate and authorize a delayed send before holding it. "none" leaves both to
     /// the broker at the due time. "probe" has the broker verify one signature per access key and
     /// client host every five minutes. "file" verifies the signature and the topic permission
@@ -30,9 +30,9 @@ pub(crate) struct Acl {
         env = "ROCKETMQ_TIMER_PROXY_ACL",
         hide_env_values = true,
         default_value = "none",
-        value_parser = one_of([("none", Mode::None), ("probe", Mode::Probe), ("file", Mode::File)])
+        value_parser = one_of([("none", AclMode::None), ("probe", AclMode::Probe), ("file", AclMode::File)])
     )]
-    acl: Mode,
+    acl: AclMode,
 
     /// A broker's conf directory or an up-to-date copy, with plain_acl.yml and the YAML files in
     /// acl/. Required by --acl file. Reloaded when the files change.
@@ -62,21 +62,21 @@ pub(crate) struct Acl {
     secret_key_file: Option<PathBuf>,
 }
 
-impl Acl {
+impl AclArgs {
     pub(crate) fn into_settings(self) -> Result<AclSettings, Invalid> {
         let rules = match (self.acl, self.acl_dir) {
-            (Mode::File, None) => {
+            (AclMode::File, None) => {
                 let why = "--acl file requires --acl-dir, a broker's conf directory or a copy";
                 return Err(Invalid(why.to_owned()));
             }
-            (Mode::None | Mode::Probe, Some(_)) => {
+            (AclMode::None | AclMode::Probe, Some(_)) => {
                 return Err(Invalid("--acl-dir requires --acl file".to_owned()));
             }
             (_, dir) => dir,
         };
         let settings = AclSettings {
             rules,
-            probes: self.acl == Mode::Probe,
+            probes: self.acl == AclMode::Probe,
             own: self.access_key.zip(self.secret_key_file),
         };
         settings.check()?;

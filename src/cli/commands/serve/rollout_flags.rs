@@ -10,7 +10,7 @@ use crate::config::topics::TopicPatterns;
 // No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Gradual rollout")]
-pub(crate) struct Adoption {
+pub(crate) struct RolloutArgs {
     /// "hold" holds delayed messages until they are due. "observe" relays everything unchanged and
     /// records what would be held, changed or rejected; the `observed` command shows the result.
     #[arg(
@@ -46,7 +46,7 @@ pub(crate) struct Adoption {
     skip_topics: TopicPatterns,
 }
 
-impl Adoption {
+impl RolloutArgs {
     pub(crate) fn into_settings(self) -> Result<adoption::Adoption, Invalid> {
         let mut adoption = adoption::Adoption::default();
         (adoption.mode, adoption.topics, adoption.skipped) =

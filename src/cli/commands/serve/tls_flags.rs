@@ -17,7 +17,7 @@ const MODES: [(&str, ClientTls); 3] = [
 // No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "TLS (files are reloaded when they change)")]
-pub(crate) struct Tls {
+pub(crate) struct TlsArgs {
     /// TLS for client connections to the name server port and the broker ports. "off" accepts only
     /// plaintext, "permissive" accepts both like a stock broker, and "required" accepts only TLS.
     /// TLS needs --tls-cert and --tls-key.
@@ -139,7 +139,7 @@ pub(crate) struct Tls {
     admin_ca: Option<PathBuf>,
 }
 
-impl Tls {
+impl TlsArgs {
     pub(crate) fn into_settings(self) -> Result<TlsSettings, Invalid> {
         let identity =
             |cert: Option<PathBuf>, key| cert.zip(key).map(|(cert, key)| Identity { cert, key });

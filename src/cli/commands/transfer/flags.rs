@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 use crate::api::transfer::ExportQuery;
-use crate::cli::commands::admin::Proxy;
-use crate::cli::commands::admin::flags::Door;
-use crate::cli::commands::transfer::Move;
-use crate::cli::value_parsers::{place, time};
+use crate::cli::commands::admin::AdminOptions;
+use crate::cli::commands::admin::flags::ConnectionArgs;
+use crate::cli::commands::transfer::TransferCommand;
+use crate::cli::value_parsers::{host_port, time};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Moving {
+pub(crate) enum TransferSubcommand {
     /// Back up pending messages to stdout as JSON Lines.
     ///
     /// Covers only this proxy, not its peers. The proxy keeps serving. The last line has the
@@ -29,7 +29,7 @@ pub(crate) enum Moving {
         #[arg(long, value_name = "TIME", value_parser = time)]
         to: Option<String>,
         #[command(flatten)]
-        door: Door,
+        connection: ConnectionArgs,
     },
     /// Restore messages from an export file.
     ///
@@ -47,7 +47,7 @@ pub(crate) enum Moving {
         #[arg(long)]
         again: bool,
         #[command(flatten)]
-        door: Door,
+        connection: ConnectionArgs,
     },
     /// Transfer all pending messages to another proxy.
     ///
@@ -58,28 +58,28 @@ pub(crate) enum Moving {
     /// Exit codes: 0 all messages transferred, 1 failed or messages remain.
     Evacuate {
         /// Admin address of the target proxy. Your token must also be valid there.
-        #[arg(long, value_name = "HOST:PORT", value_parser = place)]
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
         to: String,
         /// Print each message's id at the source and target. They differ only with older releases.
         #[arg(long)]
         ids: bool,
         #[command(flatten)]
-        door: Door,
+        connection: ConnectionArgs,
     },
 }
 
-impl Moving {
-    pub(crate) fn into_move(self) -> (Proxy, Move) {
+impl TransferSubcommand {
+    pub(crate) fn into_command(self) -> (AdminOptions, TransferCommand) {
         match self {
-            Self::Export { topic, from, to, door } => {
-                let all = ExportQuery { topic, from, to, ..ExportQuery::default() };
-                (door.into_proxy(false), Move::Export(all))
+            Self::Export { topic, from, to, connection: door } => {
+                let query = ExportQuery { topic, from, to, ..ExportQuery::default() };
+                (door.into_options(false), TransferCommand::Export(query))
             }
-            Self::Import { file, again, door } => {
-                (door.into_proxy(false), Move::Import { file, again })
+            Self::Import { file, again, connection: door } => {
+                (door.into_options(false), TransferCommand::Import { file, again })
             }
-            Self::Evacuate { to, ids, door } => {
-                (door.into_proxy(false), Move::Evacuate { to, ids })
+            Self::Evacuate { to, ids, connection: door } => {
+                (door.into_options(false), TransferCommand::Evacuate { to, ids })
             }
         }
     }

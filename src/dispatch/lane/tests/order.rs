@@ -3,20 +3,20 @@
 use super::*;
 
 fn lane_of(dues: &[(EpochMs, u64)]) -> Lane {
-    let mut lane = Lane::new(&Pace::new(900 * S), false);
+    let mut lane = Lane::new(&LaneConfig::new(900 * S), false);
     dues.iter().for_each(|(due_ms, lsn)| lane.push(due(*due_ms, *lsn)));
     lane
 }
 
 /// Starts all attempts allowed at this wall-clock time, batched or not.
-fn next(lane: &mut Lane, wall: EpochMs) -> Vec<Try> {
-    let mut tries: Vec<_> = std::iter::from_fn(|| lane.start(S, wall)).collect();
-    tries.append(&mut lane.start_batch(S, wall));
-    tries
+fn next(lane: &mut Lane, wall: EpochMs) -> Vec<Attempt> {
+    let mut attempts: Vec<_> = std::iter::from_fn(|| lane.start(S, wall)).collect();
+    attempts.append(&mut lane.start_batch(S, wall));
+    attempts
 }
 
 #[test]
-fn what_falls_due_meanwhile_goes_together_when_the_broker_has_answered() {
+fn messages_due_during_a_round_form_the_next_round() {
     let mut lane = lane_of(&[(10, 1)]);
     let first = next(&mut lane, 10);
     assert_eq!(lsns(&first), [1]);
@@ -25,43 +25,43 @@ fn what_falls_due_meanwhile_goes_together_when_the_broker_has_answered() {
     }
     assert!(next(&mut lane, 13).is_empty());
     assert_eq!(lane.wake(S, 13), None, "the lane waits for a response");
-    first.into_iter().for_each(|one| lane.stored(one, &pace()));
+    first.into_iter().for_each(|attempt| lane.stored(attempt, &lane_config()));
     assert_eq!(lane.wake(S, 13), Some(S));
     assert_eq!(lsns(&next(&mut lane, 13)), [2, 3, 4]);
 }
 
 #[test]
-fn a_refused_message_steps_aside_and_a_failed_one_does_not() {
+fn rejected_message_is_skipped_but_failed_one_is_not() {
     let mut lane = lane_of(&[(10, 1), (10, 2), (10, 3)]);
-    let mut turn = next(&mut lane, 10);
+    let mut round = next(&mut lane, 10);
     // The broker rejects the first message and then fails. The second was sent, the third was not.
-    assert!(!lane.refused(turn.remove(0), Parked::Refused(17), S, &pace()));
-    lane.failed(turn.remove(0), false, S, &pace(), 1.0);
+    assert!(!lane.refused(round.remove(0), Parked::Refused(17), S, &lane_config()));
+    lane.failed(round.remove(0), false, S, &lane_config(), 1.0);
     lane.push(due(10, 4));
     assert!(next(&mut lane, 10).is_empty());
-    lane.untried(turn.remove(0), S);
+    lane.untried(round.remove(0), S);
     lane.hurry(S);
     // One trial message goes first.
     let trial = next(&mut lane, 10);
     assert_eq!(lsns(&trial), [2]);
-    trial.into_iter().for_each(|one| lane.stored(one, &pace()));
+    trial.into_iter().for_each(|attempt| lane.stored(attempt, &lane_config()));
     assert_eq!(lsns(&next(&mut lane, 10)), [3, 4]);
 }
 
 #[test]
-fn a_late_lane_whose_messages_share_no_request_has_several_under_way() {
-    let alone = Pace { batches_after: None, ..Pace::new(900 * S) };
-    for (pace, shared) in [(alone, true), (Pace::new(900 * S), false)] {
-        let mut lane = Lane::new(&pace, false);
+fn late_lane_pipelines_when_it_cannot_batch() {
+    let unbatched = LaneConfig { batches_after: None, ..LaneConfig::new(900 * S) };
+    for (config, batchable) in [(unbatched, true), (LaneConfig::new(900 * S), false)] {
+        let mut lane = Lane::new(&config, false);
         (0..100).for_each(|lsn| lane.push(due(10, lsn)));
-        lane.shared(shared);
+        lane.set_batchable(batchable);
         let first = next(&mut lane, 1_009);
         assert_eq!(lsns(&first), [0]);
         assert_eq!(lane.wake(S, 1_009), Some(S + MS), "wakes when the lane becomes late");
         assert_eq!(lsns(&next(&mut lane, 1_010)), (1..64).collect::<Vec<_>>());
         // Once batching is possible again, the in-flight messages must finish first.
-        first.into_iter().for_each(|one| lane.stored(one, &pace));
-        lane.shared(true);
-        assert_eq!(next(&mut lane, 1_010).is_empty(), pace.batches_after.is_some());
+        first.into_iter().for_each(|attempt| lane.stored(attempt, &config));
+        lane.set_batchable(true);
+        assert_eq!(next(&mut lane, 1_010).is_empty(), config.batches_after.is_some());
     }
 }

@@ -14,13 +14,13 @@ use crate::remoting::command::Command;
 use crate::remoting::message_id;
 use crate::remoting::properties::name;
 use crate::remoting::send::SIGNATURE;
-use crate::session::local_requests::{number, text};
+use crate::session::local_requests::{ext_bytes, ext_number};
 use crate::upstream::client::Client;
 
 const HALF_TOPIC: &[u8] = b"RMQ_SYS_TRANS_HALF_TOPIC";
 const OFFSET_FIELD: &str = "commitLogOffset";
 /// How a broker's remark begins when its commit log has no such offset.
-const NOT_FOUND: &str = "can not find message";
+const NOT_FOUND_PREFIX: &str = "can not find message";
 
 pub(super) async fn fetch_half(
     client: &Client,
@@ -35,11 +35,13 @@ pub(super) async fn fetch_half(
                  been replaced or lost data"
                 .to_owned(),
     };
-    let offset = number(commit, OFFSET_FIELD).ok_or_else(missing)?.to_string();
+    let offset = ext_number(commit, OFFSET_FIELD).ok_or_else(missing)?.to_string();
     let view = Command::request(VIEW_MESSAGE_BY_ID, &[("offset", &offset)], Bytes::new());
     let mut response =
-        client.call(client.signed(view, grant), timeout).await.map_err(CommitError::retry)?;
-    if is_denial(response.header.code, &response.remark()) && !text(commit, SIGNATURE).is_empty() {
+        client.call(client.sign(view, grant), timeout).await.map_err(CommitError::retry)?;
+    if is_denial(response.header.code, &response.remark())
+        && !ext_bytes(commit, SIGNATURE).is_empty()
+    {
         response =
             client.call(view_as_committer(commit), timeout).await.map_err(CommitError::retry)?;
     }
@@ -47,7 +49,7 @@ pub(super) async fn fetch_half(
         (SUCCESS, _) => BrokerMessage::read(&response.body)
             .filter(|half| is_same_transaction(half, commit))
             .ok_or_else(missing),
-        (_, remark) if remark.starts_with(NOT_FOUND) => Err(missing()),
+        (_, remark) if remark.starts_with(NOT_FOUND_PREFIX) => Err(missing()),
         // The broker would deny the commit in the same way.
         (code, remark) if grant.is_none() && is_denial(code, &remark) => {
             Err(CommitError::Final { code, remark })
@@ -78,18 +80,19 @@ fn view_as_committer(commit: &Command) -> Command {
 /// Brokers check only the offset, which refers to another message once a broker has been replaced.
 fn is_same_transaction(half: &BrokerMessage, commit: &Command) -> bool {
     let Some(key) = half.properties().get(name::UNIQ_KEY) else { return true };
-    let id = text(commit, "msgId");
+    let id = ext_bytes(commit, "msgId");
     // A client may quote the broker's id for the half message instead of its unique key.
-    let is_offset_id =
-        std::str::from_utf8(id).ok().and_then(message_id::offset) == number(commit, OFFSET_FIELD);
-    key == id || key == text(commit, "transactionId") || is_offset_id
+    let is_offset_id = std::str::from_utf8(id).ok().and_then(message_id::offset)
+        == ext_number(commit, OFFSET_FIELD);
+    key == id || key == ext_bytes(commit, "transactionId") || is_offset_id
 }
 
 /// Whether the request passes the checks that a broker makes before it commits a half message.
 pub(super) fn broker_would_commit(half: &BrokerMessage, commit: &Command) -> bool {
-    let is = |offset: i64, field| number(commit, field).map(i64::try_from) == Some(Ok(offset));
+    let field_equals =
+        |offset: i64, field| ext_number(commit, field).map(i64::try_from) == Some(Ok(offset));
     half.topic == HALF_TOPIC
-        && is(half.log_offset, OFFSET_FIELD)
-        && is(half.queue_offset, "tranStateTableOffset")
-        && half.properties().get(name::PGROUP) == Some(text(commit, "producerGroup"))
+        && field_equals(half.log_offset, OFFSET_FIELD)
+        && field_equals(half.queue_offset, "tranStateTableOffset")
+        && half.properties().get(name::PGROUP) == Some(ext_bytes(commit, "producerGroup"))
 }

@@ -8,24 +8,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::TransactionKey;
 
 #[derive(Default)]
-pub(super) struct Locks(DashMap<TransactionKey, Arc<Semaphore>>);
+pub(super) struct TransactionLocks(DashMap<TransactionKey, Arc<Semaphore>>);
 
-pub(super) struct Guard<'a> {
-    locks: &'a Locks,
+pub(super) struct TransactionGuard<'a> {
+    locks: &'a TransactionLocks,
     key: TransactionKey,
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Locks {
-    pub(super) async fn acquire(&self, key: TransactionKey) -> Guard<'_> {
+impl TransactionLocks {
+    pub(super) async fn acquire(&self, key: TransactionKey) -> TransactionGuard<'_> {
         let semaphore =
             Arc::clone(&self.0.entry(key.clone()).or_insert_with(|| Arc::new(Semaphore::new(1))));
         // The semaphore is never closed.
-        Guard { locks: self, key, permit: semaphore.acquire_owned().await.ok() }
+        TransactionGuard { locks: self, key, permit: semaphore.acquire_owned().await.ok() }
     }
 }
 
-impl Drop for Guard<'_> {
+impl Drop for TransactionGuard<'_> {
     fn drop(&mut self) {
         drop(self.permit.take());
         self.locks.0.remove_if(&self.key, |_, semaphore| Arc::strong_count(semaphore) == 1);

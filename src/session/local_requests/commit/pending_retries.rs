@@ -10,17 +10,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{TransactionKey, is_check_back};
 use crate::remoting::command::Command;
-use crate::session::local_requests::number;
+use crate::session::local_requests::ext_number;
 use crate::timers::PendingCommit;
 
-const MAX_OPEN: usize = 100_000;
+const MAX_OPEN_COMMITS: usize = 100_000;
 
 /// The half message's offset; `None` for a check-back response, which may mean any earlier offset.
 /// Each retry is identified by its own allocation.
-type Entry = Arc<Option<u64>>;
+type RetryToken = Arc<Option<u64>>;
 
 /// Cancels of the message wait until it is held.
-type Retry = (Entry, Option<PendingCommit>);
+type Retry = (RetryToken, Option<PendingCommit>);
 
 pub(super) struct OpenCommits {
     entries: Mutex<HashMap<TransactionKey, Vec<Retry>>>,
@@ -30,15 +30,19 @@ pub(super) struct OpenCommits {
 
 /// One retry's registration, removed on drop.
 pub(super) struct OpenCommit {
-    all: Arc<OpenCommits>,
+    registry: Arc<OpenCommits>,
     key: TransactionKey,
-    entry: Entry,
+    entry: RetryToken,
     _permit: OwnedSemaphorePermit,
 }
 
 impl OpenCommits {
     pub(super) fn new(gauge: Gauge) -> Self {
-        Self { entries: Mutex::default(), capacity: Arc::new(Semaphore::new(MAX_OPEN)), gauge }
+        Self {
+            entries: Mutex::default(),
+            capacity: Arc::new(Semaphore::new(MAX_OPEN_COMMITS)),
+            gauge,
+        }
     }
 
     /// `None` if too many are open.
@@ -55,7 +59,7 @@ impl OpenCommits {
             Vec::new()
         };
         self.lock().entry(key.clone()).or_insert_with(first).push((Arc::clone(&entry), pending));
-        Some(OpenCommit { all: Arc::clone(self), key: key.clone(), entry, _permit })
+        Some(OpenCommit { registry: Arc::clone(self), key: key.clone(), entry, _permit })
     }
 
     pub(super) fn contains(&self, key: &TransactionKey) -> bool {
@@ -68,7 +72,7 @@ impl OpenCommits {
         self.retain(key, |entry| entry.zip(offset_of(request)).is_some_and(|(a, b)| a != b));
     }
 
-    fn retain(&self, key: &TransactionKey, keep: impl Fn(&Entry) -> bool) {
+    fn retain(&self, key: &TransactionKey, keep: impl Fn(&RetryToken) -> bool) {
         let mut all = self.lock();
         let Some(entries) = all.get_mut(key) else { return };
         entries.retain(|(entry, _)| keep(entry));
@@ -86,7 +90,7 @@ impl OpenCommits {
 impl OpenCommit {
     /// Only the rollback at the broker remains.
     pub(super) fn mark_held(&self) {
-        for (entry, pending) in self.all.lock().get_mut(&self.key).into_iter().flatten() {
+        for (entry, pending) in self.registry.lock().get_mut(&self.key).into_iter().flatten() {
             pending.take_if(|_| Arc::ptr_eq(entry, &self.entry));
         }
     }
@@ -99,12 +103,12 @@ impl OpenCommit {
 
 impl Drop for OpenCommit {
     fn drop(&mut self) {
-        self.all.retain(&self.key, |entry| !Arc::ptr_eq(entry, &self.entry));
+        self.registry.retain(&self.key, |entry| !Arc::ptr_eq(entry, &self.entry));
     }
 }
 
 fn offset_of(request: &Command) -> Option<u64> {
-    number(request, "commitLogOffset").filter(|_| !is_check_back(request))
+    ext_number(request, "commitLogOffset").filter(|_| !is_check_back(request))
 }
 
 #[cfg(test)]

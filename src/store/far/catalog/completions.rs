@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use super::Catalog;
 use crate::clock::EpochMs;
 use crate::store::far::checkpoint::FileState;
-use crate::store::far::checkpoint_delta::Changes;
-use crate::store::far::completed_set::done_path;
-use crate::store::far::sealed_slot::Closed;
+use crate::store::far::checkpoint_delta::CheckpointDelta;
+use crate::store::far::completed_set::completed_set_path;
+use crate::store::far::sealed_slot::SealedSlot;
 use crate::store::level::Slot;
 use crate::store::message::{Lsn, Place};
 
 /// The result of withdrawing a message from the slot files.
 #[derive(Debug, PartialEq, Eq)]
-pub(in super::super) enum Whereabouts {
+pub(in super::super) enum SlotWithdrawal {
     /// The message was only in this file. Unless probing, the caller now owns it.
     File(u32),
-    Ended,
+    Completed,
     /// The message is in memory, or was until it completed.
     Elsewhere,
 }
@@ -26,125 +26,142 @@ impl Catalog {
     /// Withdraws a message from its slot file. An unsealed file has no index, so it is assumed to
     /// contain every message due in its slot that is not known to be completed. A probe changes
     /// nothing.
-    pub(in super::super) fn take_out_one(
+    pub(in super::super) fn withdraw(
         &mut self,
-        place: Place,
+        key: Place,
         is_probe: bool,
-    ) -> io::Result<Whereabouts> {
-        if self.kept.contains(&place.1) {
-            return Ok(Whereabouts::Elsewhere);
+    ) -> io::Result<SlotWithdrawal> {
+        if self.retained.contains(&key.1) {
+            return Ok(SlotWithdrawal::Elsewhere);
         }
         let covers =
-            |state: &&FileState| (state.slot.start_ms..state.slot.end_ms()).contains(&place.0);
+            |state: &&FileState| (state.slot.start_ms..state.slot.end_ms()).contains(&key.0);
         let numbers: Vec<_> =
             self.files.values().filter(covers).map(|state| state.number).collect();
         let mut open = None;
         for number in numbers {
-            let Some(closed) = self.closed.get_mut(&number) else {
+            let Some(sealed) = self.sealed.get_mut(&number) else {
                 // Mark it in every candidate file; sealing reveals which one contains it.
-                let news = match is_probe {
-                    true => !self.marks.contains(number, place),
-                    false => self.marks.take_out(number, place),
+                let is_new = match is_probe {
+                    true => !self.completions.contains(number, key),
+                    false => self.completions.withdraw(number, key),
                 };
-                open = Some(if news { Whereabouts::File(number) } else { Whereabouts::Ended });
+                open = Some(if is_new {
+                    SlotWithdrawal::File(number)
+                } else {
+                    SlotWithdrawal::Completed
+                });
                 continue;
             };
-            let Some(ordinal) = closed.ordinal(place)? else { continue };
-            return Ok(if closed.done.contains(ordinal) || self.marks.contains(number, place) {
-                Whereabouts::Ended
-            } else if closed.is_out(ordinal) {
-                Whereabouts::Elsewhere
-            } else {
-                closed.take_out((!is_probe).then_some(ordinal));
-                Whereabouts::File(number)
-            });
+            let Some(ordinal) = sealed.ordinal(key)? else { continue };
+            return Ok(
+                if sealed.completed.contains(ordinal) || self.completions.contains(number, key) {
+                    SlotWithdrawal::Completed
+                } else if sealed.is_loaded(ordinal) {
+                    SlotWithdrawal::Elsewhere
+                } else {
+                    sealed.mark_loaded((!is_probe).then_some(ordinal));
+                    SlotWithdrawal::File(number)
+                },
+            );
         }
-        Ok(open.unwrap_or(Whereabouts::Elsewhere))
+        Ok(open.unwrap_or(SlotWithdrawal::Elsewhere))
     }
 
     /// Undoes a withdrawal. Returns `false` if the message is only delivered after a restart.
-    pub(in super::super) fn give_back(&mut self, place: Place) -> bool {
-        self.marks.give_back(place)
+    pub(in super::super) fn undo_withdrawal(&mut self, key: Place) -> bool {
+        self.completions.undo_withdrawal(key)
     }
 
     /// Counts the pending messages that are only on disk. May undercount, because a completion in
     /// the time range of an unsealed file is assumed to belong to that file.
-    pub(in super::super) fn waiting(&self) -> u64 {
-        let open = self.files.keys().filter(|number| !self.closed.contains_key(number));
-        let mut ended = self.marks.distinct(open);
-        let mut all = 0;
+    pub(in super::super) fn count_on_disk(&self) -> u64 {
+        let open = self.files.keys().filter(|number| !self.sealed.contains_key(number));
+        let mut completed = self.completions.distinct(open);
+        let mut total = 0;
         for state in self.files.values() {
-            let Some(closed) = self.closed.get(&state.number) else {
-                all += state.messages;
+            let Some(sealed) = self.sealed.get(&state.number) else {
+                total += state.messages;
                 continue;
             };
-            all += closed.count_waiting();
+            total += sealed.count_unloaded();
             // A message found in a sealed file cannot be in an unsealed one.
-            ended.retain(|place| {
-                let covers = (state.slot.start_ms..state.slot.end_ms()).contains(&place.0);
-                !covers || !matches!(closed.ordinal(*place), Ok(Some(_)))
+            completed.retain(|key| {
+                let covers = (state.slot.start_ms..state.slot.end_ms()).contains(&key.0);
+                !covers || !matches!(sealed.ordinal(*key), Ok(Some(_)))
             });
         }
-        all.saturating_sub(ended.len() as u64)
+        total.saturating_sub(completed.len() as u64)
     }
 
     /// Whether a message in an unsealed file has completed.
-    pub(in super::super) fn has_ended(&self, number: u32, place: Place) -> bool {
-        self.marks.contains(number, place)
+    pub(in super::super) fn is_completed(&self, number: u32, key: Place) -> bool {
+        self.completions.contains(number, key)
     }
 
     /// Records the completion of a message that is being copied to the file of `slot`.
-    pub(in super::super) fn note_end_in(&mut self, changes: &Changes, slot: Slot, place: Place) {
-        let file = changes.states.values().find(|state| state.slot == slot && !state.closed);
+    pub(in super::super) fn record_completion_in(
+        &mut self,
+        delta: &CheckpointDelta,
+        slot: Slot,
+        key: Place,
+    ) {
+        let file = delta.states.values().find(|state| state.slot == slot && !state.sealed);
         if let Some(state) = file {
-            self.marks.note(state.number, [place]);
+            self.completions.record(state.number, [key]);
         }
     }
 
     /// Records each completion for every file that covers its due time. The actual file is resolved
     /// later, in bulk.
-    pub(in super::super) fn note_ends(&mut self, ends: &[(EpochMs, Lsn)]) {
-        self.marks.confirm(ends);
+    pub(in super::super) fn record_completions(&mut self, completions: &[(EpochMs, Lsn)]) {
+        self.completions.confirm(completions);
         for state in self.files.values() {
-            let within = state.slot.start_ms..state.slot.end_ms();
-            let here = ends.iter().filter(|(due_ms, _)| within.contains(due_ms)).copied();
-            self.marks.note(state.number, here);
+            let range = state.slot.start_ms..state.slot.end_ms();
+            let in_range = completions.iter().filter(|(due_ms, _)| range.contains(due_ms)).copied();
+            self.completions.record(state.number, in_range);
         }
     }
 
     /// Applies the recorded completions to the completed sets of sealed files.
-    pub(in super::super) fn mark(&mut self) -> io::Result<()> {
-        for (number, closed) in &mut self.closed {
-            if self.marks.count(*number) > 0 {
-                closed.mark(&self.marks.of(*number).0)?;
-                self.marks.forget(*number);
+    pub(in super::super) fn apply_completions(&mut self) -> io::Result<()> {
+        for (number, sealed) in &mut self.sealed {
+            if self.completions.count(*number) > 0 {
+                sealed.mark_completed(&self.completions.for_file(*number).0)?;
+                self.completions.remove_file(*number);
             }
         }
         Ok(())
     }
 
     /// Persists the completions of sealed and unsealed files.
-    pub(super) fn write_ends(&mut self) -> io::Result<()> {
+    pub(super) fn write_completions(&mut self) -> io::Result<()> {
         let changed =
-            self.closed.iter().filter_map(|(number, closed)| self.done_file(*number, closed));
+            self.sealed.iter().filter_map(|(number, sealed)| self.encode_if_dirty(*number, sealed));
         self.disk.replace_all(&self.dir, changed)?;
-        self.closed.values_mut().for_each(|closed| closed.dirty = false);
-        let is_closed = |number| self.closed.contains_key(&number);
-        self.marks.write(is_closed, (&self.dir, &self.format, &self.disk))
+        self.sealed.values_mut().for_each(|sealed| sealed.dirty = false);
+        let is_sealed = |number| self.sealed.contains_key(&number);
+        self.completions.write(is_sealed, (&self.dir, &self.format, &self.disk))
     }
 
     /// Writes a completed set if it has changed.
-    pub(super) fn write_done(&self, number: u32, closed: &mut Closed) -> io::Result<()> {
-        if let Some((path, bytes)) = self.done_file(number, closed) {
+    pub(super) fn write_completed_set(
+        &self,
+        number: u32,
+        sealed: &mut SealedSlot,
+    ) -> io::Result<()> {
+        if let Some((path, bytes)) = self.encode_if_dirty(number, sealed) {
             self.disk.replace(&path, &bytes)?;
         }
-        closed.dirty = false;
+        sealed.dirty = false;
         Ok(())
     }
 
     /// Returns the path and contents of a completed set if it has changed.
-    fn done_file(&self, number: u32, closed: &Closed) -> Option<(PathBuf, Vec<u8>)> {
-        let changed = closed.dirty && closed.done.count() > 0;
-        changed.then(|| (done_path(&self.dir, number), closed.done.encode(number, &self.format)))
+    fn encode_if_dirty(&self, number: u32, sealed: &SealedSlot) -> Option<(PathBuf, Vec<u8>)> {
+        let changed = sealed.dirty && sealed.completed.count() > 0;
+        changed.then(|| {
+            (completed_set_path(&self.dir, number), sealed.completed.encode(number, &self.format))
+        })
     }
 }

@@ -13,14 +13,14 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::store::encoding::{FileKind, Put, u64_at};
+use crate::store::encoding::{FileKind, PutFields, u64_at};
 use crate::store::message::TimerId;
 
 const KIND: FileKind = FileKind { magic: b"RMQTNAME", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 32;
-const BLOCK: usize = 32;
+const BLOCK_BYTES: usize = 32;
 /// Gives a false positive rate of about 1 in 200.
-const NAMES: usize = 21;
+const HASHES_PER_BLOCK: usize = 21;
 /// Multipliers that select one bit in each word of a block.
 const SALT: [u32; 8] = [
     0x47b6_137b,
@@ -33,79 +33,79 @@ const SALT: [u32; 8] = [
     0x5c6b_fb31,
 ];
 
-pub(super) fn of_id(id: TimerId) -> u64 {
+pub(super) fn hash_id(id: TimerId) -> u64 {
     xxh3_64(&id.0.to_le_bytes())
 }
 
-fn place(name: u64, blocks: u64) -> u64 {
-    ((name >> 32) * blocks) >> 32
+fn block_index(hash: u64, blocks: u64) -> u64 {
+    ((hash >> 32) * blocks) >> 32
 }
 
-fn bits(name: u64) -> [u32; 8] {
-    SALT.map(|salt| 1 << ((name as u32).wrapping_mul(salt) >> 27))
+fn bits(hash: u64) -> [u32; 8] {
+    SALT.map(|salt| 1 << ((hash as u32).wrapping_mul(salt) >> 27))
 }
 
-fn has(block: &[u8], name: u64) -> bool {
-    let mut words = block.chunks_exact(4).zip(bits(name));
+fn block_contains(block: &[u8], hash: u64) -> bool {
+    let mut words = block.chunks_exact(4).zip(bits(hash));
     words.all(|(word, bit)| word.iter().zip(bit.to_le_bytes()).all(|(a, b)| a & b == b))
 }
 
 /// An in-memory Bloom filter, kept in its file encoding.
-pub(super) struct Filter {
+pub(super) struct BloomFilter {
     pub(super) bytes: Vec<u8>,
     blocks: u64,
 }
 
-impl Filter {
+impl BloomFilter {
     /// Creates an empty filter. The false positive rate rises beyond `capacity` hashes.
-    pub(super) fn new(room: usize, store_id: u64) -> Self {
-        let blocks = room.div_ceil(NAMES).max(1);
-        let mut bytes = KIND.begin(store_id);
+    pub(super) fn new(capacity: usize, store_id: u64) -> Self {
+        let blocks = capacity.div_ceil(HASHES_PER_BLOCK).max(1);
+        let mut bytes = KIND.encode_header(store_id);
         bytes.put_u64s([blocks as u64]);
-        bytes.resize(HEADER_LEN + blocks * BLOCK, 0);
+        bytes.resize(HEADER_LEN + blocks * BLOCK_BYTES, 0);
         Self { bytes, blocks: blocks as u64 }
     }
 
     /// Returns the byte range of the block for `hash`.
-    fn block(&self, name: u64) -> Range<usize> {
-        let start = HEADER_LEN + place(name, self.blocks) as usize * BLOCK;
-        start..start + BLOCK
+    fn block(&self, hash: u64) -> Range<usize> {
+        let start = HEADER_LEN + block_index(hash, self.blocks) as usize * BLOCK_BYTES;
+        start..start + BLOCK_BYTES
     }
 
-    pub(super) fn add(&mut self, names: &[u64]) {
-        for name in names {
-            let block = self.block(*name);
+    pub(super) fn add(&mut self, hashes: &[u64]) {
+        for hash in hashes {
+            let block = self.block(*hash);
             let words = self.bytes[block].chunks_exact_mut(4);
-            for (word, bit) in words.zip(bits(*name)) {
+            for (word, bit) in words.zip(bits(*hash)) {
                 word.iter_mut().zip(bit.to_le_bytes()).for_each(|(byte, bit)| *byte |= bit);
             }
         }
     }
 
     /// Whether the filter may contain any of `hashes`.
-    pub(super) fn may_have(&self, names: &[u64]) -> bool {
-        names.iter().any(|name| has(&self.bytes[self.block(*name)], *name))
+    pub(super) fn may_contain(&self, hashes: &[u64]) -> bool {
+        hashes.iter().any(|hash| block_contains(&self.bytes[self.block(*hash)], *hash))
     }
 }
 
 /// Whether the filter at `path` may contain any of `hashes`. True if it is missing or invalid.
-pub(super) fn may_have(path: &Path, names: &[u64], store_id: u64) -> bool {
-    let look = || {
+pub(super) fn may_contain(path: &Path, hashes: &[u64], store_id: u64) -> bool {
+    let check = || {
         let file = File::open(path).ok()?;
         let mut header = [0; HEADER_LEN];
         file.read_exact_at(&mut header, 0).ok()?;
-        let blocks = u64_at(&header, 24).filter(|_| KIND.begins(&header, store_id))?;
-        for name in names {
-            let mut block = [0; BLOCK];
-            let at = HEADER_LEN as u64 + place(*name, blocks) * BLOCK as u64;
+        let blocks = u64_at(&header, 24).filter(|_| KIND.has_header(&header, store_id))?;
+        for hash in hashes {
+            let mut block = [0; BLOCK_BYTES];
+            let at = HEADER_LEN as u64 + block_index(*hash, blocks) * BLOCK_BYTES as u64;
             file.read_exact_at(&mut block, at).ok()?;
-            if has(&block, *name) {
+            if block_contains(&block, *hash) {
                 return Some(true);
             }
         }
         Some(false)
     };
-    look().unwrap_or(true)
+    check().unwrap_or(true)
 }
 
 #[cfg(test)]
@@ -113,25 +113,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_there_and_few_others_seem_to_be() {
+    fn has_no_false_negatives_and_few_false_positives() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.names");
-        let names: Vec<_> = (0..20_000).map(|id| of_id(TimerId(id))).collect();
-        assert!(may_have(&path, &names[..1], 5), "a missing filter matches everything");
+        let hashes: Vec<_> = (0..20_000).map(|id| hash_id(TimerId(id))).collect();
+        assert!(may_contain(&path, &hashes[..1], 5), "a missing filter matches everything");
         for count in [0, 1, 20_000] {
-            let mut filter = Filter::new(count, 5);
-            filter.add(&names[..count]);
+            let mut filter = BloomFilter::new(count, 5);
+            filter.add(&hashes[..count]);
             std::fs::write(&path, &filter.bytes).unwrap();
-            assert!(names[..count].iter().all(|name| may_have(&path, &[*name], 5)));
-            assert!((0..30_000).all(|name| {
-                let name = [of_id(TimerId(name))];
-                filter.may_have(&name) == may_have(&path, &name, 5)
+            assert!(hashes[..count].iter().all(|hash| may_contain(&path, &[*hash], 5)));
+            assert!((0..30_000).all(|hash| {
+                let hash = [hash_id(TimerId(hash))];
+                filter.may_contain(&hash) == may_contain(&path, &hash, 5)
             }));
-            let others = (100_000..110_000).map(|id| of_id(TimerId(id)));
-            let seem = others.filter(|name| may_have(&path, &[*name], 5)).count();
-            assert!(seem < 100, "{seem} false positives in 10000");
+            let others = (100_000..110_000).map(|id| hash_id(TimerId(id)));
+            let false_positives = others.filter(|hash| may_contain(&path, &[*hash], 5)).count();
+            assert!(false_positives < 100, "{false_positives} false positives in 10000");
         }
-        assert!(may_have(&path, &[1, 2, names[7]], 5), "one matching hash is enough");
-        assert!(may_have(&path, &[1], 6), "another store's filter matches everything");
+        assert!(may_contain(&path, &[1, 2, hashes[7]], 5), "one matching hash is enough");
+        assert!(may_contain(&path, &[1], 6), "another store's filter matches everything");
     }
 }

@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use crate::clock::EpochMs;
-use crate::store::encoding::{Put, u32_at, u32_of, u64_at};
+use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
 use crate::store::message::TimerId;
 
 /// The keys of an imported message end with this value and its original id.
@@ -46,15 +46,15 @@ pub struct Ending {
 
 /// The history of one completed message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Life {
+pub(crate) struct HistoryRecord {
     pub(crate) ending: Ending,
     /// Key hashes.
     pub(crate) keys: Vec<u64>,
     /// `None` for version 1 records.
-    pub(crate) story: Option<Story>,
+    pub(crate) details: Option<HistoryDetails>,
 }
 
-impl Life {
+impl HistoryRecord {
     /// The id that users know the message by.
     pub(crate) fn public_id(&self) -> TimerId {
         match self.keys[..] {
@@ -64,14 +64,14 @@ impl Life {
     }
 
     /// Whether the message was transferred to another proxy.
-    pub(crate) fn is_moved(&self) -> bool {
-        self.story.as_ref().is_some_and(|story| story.moved)
+    pub(crate) fn is_transferred(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.transferred)
     }
 }
 
 /// The origin, schedule and destination of a completed message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Story {
+pub(crate) struct HistoryDetails {
     pub(crate) due_ms: EpochMs,
     pub(crate) accepted_ms: EpochMs,
     pub(crate) topic: Bytes,
@@ -83,82 +83,89 @@ pub(crate) struct Story {
     /// The queue offset. `None` if the message was not delivered or the broker reported none.
     pub(crate) offset: Option<u64>,
     /// How many times a broker rejected the message.
-    pub(crate) refusals: u32,
+    pub(crate) rejections: u32,
     /// Whether it was cancelled after a delivery attempt that got no response.
     pub(crate) maybe_sent: bool,
     /// Whether it was transferred. If so, `broker` is the address of the target proxy.
-    pub(crate) moved: bool,
+    pub(crate) transferred: bool,
 }
 
 /// A block of records under construction.
 #[derive(Default)]
-pub(super) struct Block {
-    messages: Vec<u8>,
-    texts: Vec<u8>,
-    known: HashMap<Bytes, u64>,
-    last: u64,
+pub(super) struct HistoryBlock {
+    records: Vec<u8>,
+    strings: Vec<u8>,
+    string_indexes: HashMap<Bytes, u64>,
+    last_id: u64,
 }
 
 // === impl HistoryBlock ===
 
-impl Block {
+impl HistoryBlock {
     pub(super) fn len(&self) -> usize {
-        self.messages.len() + self.texts.len()
+        self.records.len() + self.strings.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
+        self.records.is_empty()
     }
 
     /// Appends a record. Its completion time is stored relative to `base_ms`.
-    pub(super) fn add(&mut self, ending: Ending, story: &Story, keys: &[u64], begun_ms: EpochMs) {
-        let texts = [&story.topic, &story.client, &story.broker].map(|text| self.text(text));
-        let out = &mut self.messages;
-        put_signed(out, ending.id.0.wrapping_sub(self.last).cast_signed());
-        self.last = ending.id.0;
-        put_signed(out, ending.at_ms.wrapping_sub(begun_ms));
-        put_signed(out, ending.at_ms.wrapping_sub(story.due_ms));
-        put_signed(out, story.due_ms.wrapping_sub(story.accepted_ms));
+    pub(super) fn add(
+        &mut self,
+        ending: Ending,
+        details: &HistoryDetails,
+        keys: &[u64],
+        base_ms: EpochMs,
+    ) {
+        let strings =
+            [&details.topic, &details.client, &details.broker].map(|text| self.intern(text));
+        let out = &mut self.records;
+        put_signed(out, ending.id.0.wrapping_sub(self.last_id).cast_signed());
+        self.last_id = ending.id.0;
+        put_signed(out, ending.at_ms.wrapping_sub(base_ms));
+        put_signed(out, ending.at_ms.wrapping_sub(details.due_ms));
+        put_signed(out, details.due_ms.wrapping_sub(details.accepted_ms));
         let is_cancelled = ending.end == End::Cancelled;
-        put(
+        put_varint(
             out,
-            match (is_cancelled, story.moved, story.maybe_sent) {
+            match (is_cancelled, details.transferred, details.maybe_sent) {
                 (false, ..) => 0,
                 (true, true, _) => 3,
                 (true, false, maybe_sent) => 1 + u64::from(maybe_sent),
             },
         );
-        texts.into_iter().for_each(|text| put(out, text));
-        put_signed(out, story.queue.into());
-        put(out, story.offset.map_or(0, |offset| offset.wrapping_add(1)));
-        put(out, story.refusals.into());
-        put(out, keys.len() as u64);
+        strings.into_iter().for_each(|text| put_varint(out, text));
+        put_signed(out, details.queue.into());
+        put_varint(out, details.offset.map_or(0, |offset| offset.wrapping_add(1)));
+        put_varint(out, details.rejections.into());
+        put_varint(out, keys.len() as u64);
         keys.iter().for_each(|key| out.put_u64s([*key]));
     }
 
     /// Returns the index of `text` in the string table, adding it if it is new.
-    fn text(&mut self, text: &Bytes) -> u64 {
-        if let Some(known) = self.known.get(text) {
+    fn intern(&mut self, text: &Bytes) -> u64 {
+        if let Some(known) = self.string_indexes.get(text) {
             return *known;
         }
-        let position = self.known.len() as u64;
-        put(&mut self.texts, text.len() as u64);
-        self.texts.extend(text);
+        let position = self.string_indexes.len() as u64;
+        put_varint(&mut self.strings, text.len() as u64);
+        self.strings.extend(text);
         // Copy it, because `text` would keep the buffer of a whole message alive.
-        self.known.insert(Bytes::copy_from_slice(text), position);
+        self.string_indexes.insert(Bytes::copy_from_slice(text), position);
         position
     }
 
     pub(super) fn bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(4 + self.len());
-        out.put_u32s([u32_of(self.messages.len())]);
-        out.extend(&self.messages);
-        out.extend(&self.texts);
+        out.put_u32s([u32_of(self.records.len())]);
+        out.extend(&self.records);
+        out.extend(&self.strings);
         out
     }
 }
 
-fn put(out: &mut Vec<u8>, mut number: u64) {
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -167,14 +174,14 @@ fn put(out: &mut Vec<u8>, mut number: u64) {
 }
 
 fn put_signed(out: &mut Vec<u8>, number: i64) {
-    put(out, (number << 1 ^ number >> 63).cast_unsigned());
+    put_varint(out, (number << 1 ^ number >> 63).cast_unsigned());
 }
 
-fn take(rest: &mut &[u8]) -> Option<u64> {
+fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
-        let (byte, behind) = rest.split_first()?;
-        *rest = behind;
+        let (byte, tail) = rest.split_first()?;
+        *rest = tail;
         number |= u64::from(byte & 0x7F) << shift;
         if *byte < 0x80 {
             return Some(number);
@@ -184,56 +191,57 @@ fn take(rest: &mut &[u8]) -> Option<u64> {
 }
 
 fn take_signed(rest: &mut &[u8]) -> Option<i64> {
-    let number = take(rest)?;
+    let number = take_varint(rest)?;
     Some((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
 }
 
-fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(take(rest)?).ok()?;
-    let (text, behind) = rest.split_at_checked(len)?;
-    *rest = behind;
+fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(take_varint(rest)?).ok()?;
+    let (text, tail) = rest.split_at_checked(len)?;
+    *rest = tail;
     Some(text)
 }
 
-pub(super) fn hashes(keys: &[u8]) -> Vec<u64> {
+pub(super) fn decode_hashes(keys: &[u8]) -> Vec<u64> {
     keys.chunks(8).filter_map(|key| u64_at(key, 0)).collect()
 }
 
 /// Selects records by id and encoded key hashes.
-pub(super) type IsWanted<'a> = &'a dyn Fn(TimerId, &[u8]) -> bool;
+pub(super) type RecordPredicate<'a> = &'a dyn Fn(TimerId, &[u8]) -> bool;
 
 /// Calls `visit` with the matching records of a block. Returns `None` at the first malformed one.
 pub(super) fn read(
     block: &[u8],
-    begun_ms: EpochMs,
-    is_wanted: IsWanted<'_>,
-    each: &mut dyn FnMut(Life),
+    base_ms: EpochMs,
+    matches: RecordPredicate<'_>,
+    visit: &mut dyn FnMut(HistoryRecord),
 ) -> Option<()> {
-    let (messages, texts) =
+    let (records, strings) =
         block.get(4..)?.split_at_checked(usize::try_from(u32_at(block, 0)?).ok()?)?;
     let text = |position: u64| {
-        let mut rest = texts;
-        (0..position).try_for_each(|_| take_text(&mut rest).map(drop))?;
-        take_text(&mut rest).map(Bytes::copy_from_slice)
+        let mut rest = strings;
+        (0..position).try_for_each(|_| take_string(&mut rest).map(drop))?;
+        take_string(&mut rest).map(Bytes::copy_from_slice)
     };
-    let (mut rest, mut id) = (messages, 0u64);
+    let (mut rest, mut id) = (records, 0u64);
     while !rest.is_empty() {
         id = id.wrapping_add(take_signed(&mut rest)?.cast_unsigned());
-        let at_ms = begun_ms.wrapping_add(take_signed(&mut rest)?);
+        let at_ms = base_ms.wrapping_add(take_signed(&mut rest)?);
         let due_ms = at_ms.wrapping_sub(take_signed(&mut rest)?);
         let accepted_ms = due_ms.wrapping_sub(take_signed(&mut rest)?);
-        let how = take(&mut rest)?;
-        let end = if how == 0 { End::Delivered } else { End::Cancelled };
-        let [topic, client, broker] = [take(&mut rest)?, take(&mut rest)?, take(&mut rest)?];
+        let state = take_varint(&mut rest)?;
+        let end = if state == 0 { End::Delivered } else { End::Cancelled };
+        let [topic, client, broker] =
+            [take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?];
         let queue = i32::try_from(take_signed(&mut rest)?).ok()?;
-        let offset = take(&mut rest)?.checked_sub(1);
-        let refusals = u32::try_from(take(&mut rest)?).ok()?;
-        let keys = usize::try_from(take(&mut rest)?).ok()?.checked_mul(8)?;
-        let (keys, behind) = rest.split_at_checked(keys)?;
-        rest = behind;
-        if is_wanted(TimerId(id), keys) {
+        let offset = take_varint(&mut rest)?.checked_sub(1);
+        let rejections = u32::try_from(take_varint(&mut rest)?).ok()?;
+        let keys = usize::try_from(take_varint(&mut rest)?).ok()?.checked_mul(8)?;
+        let (keys, tail) = rest.split_at_checked(keys)?;
+        rest = tail;
+        if matches(TimerId(id), keys) {
             let [topic, client, broker] = [text(topic)?, text(client)?, text(broker)?];
-            let story = Story {
+            let details = HistoryDetails {
                 due_ms,
                 accepted_ms,
                 topic,
@@ -241,12 +249,12 @@ pub(super) fn read(
                 broker,
                 queue,
                 offset,
-                refusals,
-                maybe_sent: how == 2,
-                moved: how == 3,
+                rejections,
+                maybe_sent: state == 2,
+                transferred: state == 3,
             };
             let ending = Ending { id: TimerId(id), at_ms, end };
-            each(Life { ending, keys: hashes(keys), story: Some(story) });
+            visit(HistoryRecord { ending, keys: decode_hashes(keys), details: Some(details) });
         }
     }
     Some(())
@@ -255,19 +263,19 @@ pub(super) fn read(
 /// Like [`read`], for version 1 blocks.
 pub(super) fn read_v1(
     mut rest: &[u8],
-    is_wanted: IsWanted<'_>,
-    each: &mut dyn FnMut(Life),
+    matches: RecordPredicate<'_>,
+    visit: &mut dyn FnMut(HistoryRecord),
 ) -> Option<()> {
     while !rest.is_empty() {
-        let (id, what) = (TimerId(u64_at(rest, 0)?), u64_at(rest, 8)?);
-        let end = if what & 1 == 0 { End::Delivered } else { End::Cancelled };
-        let at_ms = EpochMs::try_from(what >> 16).ok()?;
-        let keys = (what >> 1 & 0x7FFF) as usize * 8;
-        let (message, behind) = rest.split_at_checked(16 + keys)?;
-        rest = behind;
-        if is_wanted(id, &message[16..]) {
-            let keys = hashes(&message[16..]);
-            each(Life { ending: Ending { id, at_ms, end }, keys, story: None });
+        let (id, packed) = (TimerId(u64_at(rest, 0)?), u64_at(rest, 8)?);
+        let end = if packed & 1 == 0 { End::Delivered } else { End::Cancelled };
+        let at_ms = EpochMs::try_from(packed >> 16).ok()?;
+        let keys = (packed >> 1 & 0x7FFF) as usize * 8;
+        let (message, tail) = rest.split_at_checked(16 + keys)?;
+        rest = tail;
+        if matches(id, &message[16..]) {
+            let keys = decode_hashes(&message[16..]);
+            visit(HistoryRecord { ending: Ending { id, at_ms, end }, keys, details: None });
         }
     }
     Some(())
@@ -277,8 +285,8 @@ pub(super) fn read_v1(
 mod tests {
     use super::*;
 
-    fn lives() -> Vec<Life> {
-        let story = Story {
+    fn sample_records() -> Vec<HistoryRecord> {
+        let details = HistoryDetails {
             due_ms: 1_700_000_000_000,
             accepted_ms: 1_699_999_000_000,
             topic: Bytes::from_static(b"orders"),
@@ -286,63 +294,68 @@ mod tests {
             broker: Bytes::from_static(b"broker-a"),
             queue: 3,
             offset: Some(0),
-            refusals: 0,
+            rejections: 0,
             maybe_sent: false,
-            moved: false,
+            transferred: false,
         };
         let ending = |id, at_ms, end| Ending { id: TimerId(id), at_ms, end };
         let first = ending(9 << 50, 1_700_000_000_001, End::Delivered);
-        let odd = Story {
+        let odd = HistoryDetails {
             due_ms: i64::MAX,
             accepted_ms: 0,
             queue: -1,
             offset: None,
-            refusals: u32::MAX,
+            rejections: u32::MAX,
             maybe_sent: true,
-            ..Story::default()
+            ..HistoryDetails::default()
         };
         let earlier = ending(5, 0, End::Cancelled);
         let last = ending(u64::MAX >> 2, 7, End::Delivered);
         vec![
-            Life { ending: first, keys: vec![1, u64::MAX], story: Some(story.clone()) },
-            Life { ending: earlier, keys: vec![], story: Some(odd) },
-            Life { ending: last, keys: vec![8], story: Some(story) },
+            HistoryRecord {
+                ending: first,
+                keys: vec![1, u64::MAX],
+                details: Some(details.clone()),
+            },
+            HistoryRecord { ending: earlier, keys: vec![], details: Some(odd) },
+            HistoryRecord { ending: last, keys: vec![8], details: Some(details) },
         ]
     }
 
     #[test]
-    fn a_life_is_read_back_as_it_was() {
-        let mut block = Block::default();
-        for life in lives() {
-            block.add(life.ending, &life.story.unwrap(), &life.keys, 1_700_000_000_000);
+    fn records_round_trip() {
+        let mut block = HistoryBlock::default();
+        for record in sample_records() {
+            block.add(record.ending, &record.details.unwrap(), &record.keys, 1_700_000_000_000);
         }
         let mut found = Vec::new();
         let bytes = block.bytes();
-        let begun_ms = 1_700_000_000_000;
-        read(&bytes, begun_ms, &|_, _| true, &mut |life| found.push(life)).unwrap();
-        assert_eq!(found, lives());
+        let base_ms = 1_700_000_000_000;
+        read(&bytes, base_ms, &|_, _| true, &mut |record| found.push(record)).unwrap();
+        assert_eq!(found, sample_records());
         // A truncated block never yields a wrong record.
         for end in 0..bytes.len() {
             let mut found = 0;
-            let _torn = read(&bytes[..end], begun_ms, &|_, _| true, &mut |life| {
-                assert!(lives().contains(&life));
+            let _torn = read(&bytes[..end], base_ms, &|_, _| true, &mut |record| {
+                assert!(sample_records().contains(&record));
                 found += 1;
             });
-            assert!(found <= lives().len());
+            assert!(found <= sample_records().len());
         }
         let has_8 = |_, keys: &[u8]| keys == 8u64.to_le_bytes();
         let mut found = 0;
-        read(&bytes, begun_ms, &has_8, &mut |_| found += 1).unwrap();
+        read(&bytes, base_ms, &has_8, &mut |_| found += 1).unwrap();
         assert_eq!(found, 1);
     }
 
     #[test]
-    fn what_an_earlier_release_wrote_is_read() {
+    fn reads_version_1_blocks() {
         let mut block = Vec::new();
         block.put_u64s([7, 1_700_000_000_000 << 16 | 2 << 1 | 1, 11, 12]);
         block.put_u64s([8, 1_700_000_000_001 << 16]);
         let mut found = Vec::new();
-        read_v1(&block, &|_, _| true, &mut |life| found.push((life.ending, life.keys))).unwrap();
+        read_v1(&block, &|_, _| true, &mut |record| found.push((record.ending, record.keys)))
+            .unwrap();
         let ending = |id, at_ms, end| Ending { id: TimerId(id), at_ms, end };
         let cancelled = ending(7, 1_700_000_000_000, End::Cancelled);
         let delivered = ending(8, 1_700_000_000_001, End::Delivered);

@@ -9,29 +9,31 @@ use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::bloom::Filter;
-use super::{BLOCK_HEADER_LEN, Batch, HEADER_LEN, History, KIND, Names, names_shown, record};
+use super::bloom::BloomFilter;
+use super::{
+    ActiveFilter, BLOCK_HEADER_LEN, HEADER_LEN, History, HistoryBatch, KIND, collect_hashes, record,
+};
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::store::encoding::{Put, i64_at, u32_of};
+use crate::store::encoding::{PutFields, i64_at, u32_of};
 
 /// Maximum size of all files. Three days at 1,000 messages per second take 11.6 GiB.
-const ALL_BYTES: u64 = 12 << 30;
+const MAX_TOTAL_BYTES: u64 = 12 << 30;
 /// The size at which a file is rolled. Retention removes whole files.
-const FILE_BYTES: u64 = 32 << 20;
-const FILE_MS: i64 = 3_600_000;
+const MAX_FILE_BYTES: u64 = 32 << 20;
+const MAX_FILE_AGE_MS: i64 = 3_600_000;
 
 pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}.hist"))
 }
 
 /// Returns the path of a file's Bloom filter.
-pub(super) fn names_of(dir: &Path, number: u64) -> PathBuf {
+pub(super) fn filter_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}.names"))
 }
 
 /// Returns the length of each history file, by file number.
-pub(super) fn files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
+pub(super) fn list_files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
     let entries = match std::fs::read_dir(dir) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         entries => entries?,
@@ -50,38 +52,38 @@ pub(super) fn files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
 }
 
 /// State of the history thread.
-pub(crate) struct Chronicler {
+pub(crate) struct HistoryWriter {
     pub(crate) history: Arc<History>,
     pub(crate) disk: Disk,
     /// How long records are kept.
-    pub(crate) keep: Duration,
+    pub(crate) retention: Duration,
     /// Below this many free bytes, new records are dropped and old files are removed.
     pub(crate) min_free: u64,
     pub(crate) gauge: Gauge,
 }
 
 /// The file being appended to.
-struct Growing {
+struct ActiveFile {
     file: File,
     path: PathBuf,
     len: u64,
-    begun_ms: EpochMs,
+    start_ms: EpochMs,
 }
 
 // === impl HistoryWriter ===
 
-impl Chronicler {
+impl HistoryWriter {
     /// Writes batches until the history is stopped.
     pub(crate) fn run(self) {
         // The last file of the previous run has no filter yet.
-        self.name_full();
-        let mut growing = None;
-        let mut fails = false;
-        while let Some(batch) = self.history.next() {
-            match self.write(&batch, &mut growing) {
-                Ok(()) => fails = false,
+        self.write_missing_filters();
+        let mut active = None;
+        let mut failing = false;
+        while let Some(batch) = self.history.next_batch() {
+            match self.write(&batch, &mut active) {
+                Ok(()) => failing = false,
                 // The next batch overwrites any partial write.
-                Err(err) if !std::mem::replace(&mut fails, true) => {
+                Err(err) if !std::mem::replace(&mut failing, true) => {
                     let dir = self.history.dir.display();
                     tracing::warn!(%dir, %err, "cannot write message history; dropping records");
                 }
@@ -90,78 +92,81 @@ impl Chronicler {
         }
     }
 
-    fn write(&self, batch: &Batch, growing: &mut Option<Growing>) -> io::Result<()> {
+    fn write(&self, batch: &HistoryBatch, active: &mut Option<ActiveFile>) -> io::Result<()> {
         std::fs::create_dir_all(&self.history.dir)?;
         if self.disk.free(&self.history.dir)? < self.min_free {
-            return self.let_first_go();
+            return self.remove_oldest();
         }
         let now_ms = self.history.clock.wall_ms();
-        let full = |file: &Growing| {
-            file.len >= FILE_BYTES || !(0..FILE_MS).contains(&(now_ms - file.begun_ms))
+        let full = |file: &ActiveFile| {
+            file.len >= MAX_FILE_BYTES || !(0..MAX_FILE_AGE_MS).contains(&(now_ms - file.start_ms))
         };
-        if growing.as_ref().is_none_or(full) {
-            *growing = None;
-            self.let_go(now_ms)?;
-            self.name_full();
-            *growing = Some(self.begin(now_ms)?);
+        if active.as_ref().is_none_or(full) {
+            *active = None;
+            self.enforce_retention(now_ms)?;
+            self.write_missing_filters();
+            *active = Some(self.create_file(now_ms)?);
         }
-        let Some(file) = growing else { return Ok(()) };
+        let Some(file) = active else { return Ok(()) };
         let messages = batch.block.bytes();
         // Update the filter while queries can still find the batch in memory.
-        let (_, names) =
-            names_shown(|note| record::read(&messages, batch.begun_ms, note, &mut |_| {}));
-        self.history.names().add(&names, self.history.store_id);
+        let (_, hashes) =
+            collect_hashes(|collect| record::read(&messages, batch.base_ms, collect, &mut |_| {}));
+        self.history.active_filter().add(&hashes, self.history.store_id);
         let mut block = Vec::with_capacity(HEADER_LEN + BLOCK_HEADER_LEN + messages.len());
         if file.len == 0 {
-            block.extend(KIND.begin(self.history.store_id));
-            block.put_i64(file.begun_ms);
+            block.extend(KIND.encode_header(self.history.store_id));
+            block.put_i64(file.start_ms);
         }
         block.put_u32s([u32_of(messages.len()), crc32fast::hash(&messages)]);
-        block.put_i64(batch.begun_ms);
+        block.put_i64(batch.base_ms);
         block.extend(messages);
         self.disk.write_at(&file.file, &file.path, &block, file.len)?;
         file.len += block.len() as u64;
         Ok(())
     }
 
-    fn begin(&self, now_ms: EpochMs) -> io::Result<Growing> {
+    fn create_file(&self, now_ms: EpochMs) -> io::Result<ActiveFile> {
         let dir = &self.history.dir;
-        let last = files(dir)?.last_key_value().map_or(0, |(number, _)| *number);
+        let last = list_files(dir)?.last_key_value().map_or(0, |(number, _)| *number);
         let path = path_of(dir, last + 1);
-        *self.history.names() = Names { number: last + 1, filter: None };
-        Ok(Growing { file: self.disk.create(&path)?, path, len: 0, begun_ms: now_ms })
+        *self.history.active_filter() = ActiveFilter { number: last + 1, filter: None };
+        Ok(ActiveFile { file: self.disk.create(&path)?, path, len: 0, start_ms: now_ms })
     }
 
     /// Writes the missing Bloom filters. Call only while no file is active.
-    fn name_full(&self) {
+    fn write_missing_filters(&self) {
         let dir = &self.history.dir;
-        let name = |number| {
-            let (file, path) = (path_of(dir, number), names_of(dir, number));
+        let write_filter = |number| {
+            let (file, path) = (path_of(dir, number), filter_path(dir, number));
             if path.exists() {
                 return Ok(());
             }
-            let (read, names) = names_shown(|note| self.history.read(&file, note, &mut |_| {}));
+            let (read, hashes) =
+                collect_hashes(|collect| self.history.read(&file, collect, &mut |_| {}));
             read?;
-            let mut filter = Filter::new(names.len(), self.history.store_id);
-            filter.add(&names);
+            let mut filter = BloomFilter::new(hashes.len(), self.history.store_id);
+            filter.add(&hashes);
             self.disk.replace(&path, &filter.bytes)
         };
-        if let Err(err) = files(dir).and_then(|files| files.into_keys().try_for_each(name)) {
+        if let Err(err) =
+            list_files(dir).and_then(|files| files.into_keys().try_for_each(write_filter))
+        {
             tracing::warn!(%err, "cannot write a Bloom filter; history lookups will be slower");
         }
     }
 
     /// Removes expired files, and the oldest files while the total size is over the limit.
-    fn let_go(&self, now_ms: EpochMs) -> io::Result<()> {
-        let files = files(&self.history.dir)?;
+    fn enforce_retention(&self, now_ms: EpochMs) -> io::Result<()> {
+        let files = list_files(&self.history.dir)?;
         let mut bytes: u64 = files.values().sum();
-        let keep_ms = i64::try_from(self.keep.as_millis()).unwrap_or(i64::MAX);
+        let retention_ms = i64::try_from(self.retention.as_millis()).unwrap_or(i64::MAX);
         let mut numbers: VecDeque<_> = files.into_iter().collect();
         while let Some((number, len)) = numbers.pop_front() {
             // A file's time range ends where the next file's starts.
-            let ended = numbers.front().and_then(|(next, _)| self.begun(*next));
-            let is_old = ended.is_some_and(|ended| ended < now_ms.saturating_sub(keep_ms));
-            if !is_old && bytes <= ALL_BYTES - FILE_BYTES {
+            let end_ms = numbers.front().and_then(|(next, _)| self.read_start_ms(*next));
+            let is_old = end_ms.is_some_and(|end_ms| end_ms < now_ms.saturating_sub(retention_ms));
+            if !is_old && bytes <= MAX_TOTAL_BYTES - MAX_FILE_BYTES {
                 break;
             }
             self.remove(number)?;
@@ -173,18 +178,18 @@ impl Chronicler {
 
     fn remove(&self, number: u64) -> io::Result<()> {
         self.disk.unlink(&path_of(&self.history.dir, number))?;
-        self.disk.unlink(&names_of(&self.history.dir, number))
+        self.disk.unlink(&filter_path(&self.history.dir, number))
     }
 
-    fn begun(&self, number: u64) -> Option<EpochMs> {
+    fn read_start_ms(&self, number: u64) -> Option<EpochMs> {
         let mut header = [0; HEADER_LEN];
         File::open(path_of(&self.history.dir, number)).ok()?.read_exact(&mut header).ok()?;
         i64_at(&header, 24)
     }
 
     /// Frees disk space by removing the oldest file, unless it is the only one.
-    fn let_first_go(&self) -> io::Result<()> {
-        let files = files(&self.history.dir)?;
+    fn remove_oldest(&self) -> io::Result<()> {
+        let files = list_files(&self.history.dir)?;
         match files.first_key_value().filter(|_| files.len() > 1) {
             Some((number, _)) => self.remove(*number),
             None => Ok(()),

@@ -18,154 +18,155 @@ use rocksdb::{
 };
 
 use super::entries::{
-    APPLIED, Applied, Batch, FORMER_APPLIED, Place, TOPICS, lsn_of, members, stretch_of,
-    ten_minutes,
+    APPLIED_KEY, AppliedState, IndexBatch, LEGACY_APPLIED_KEY, SlotLocation, TOPICS_KEY,
+    decode_locations, group_prefix, lsn_of, ten_minutes,
 };
-use crate::disk::want;
+use crate::disk::prefetch;
 use crate::store::encoding::u16_at;
 use crate::store::far::FileState;
 use crate::store::message::Lsn;
 
 /// Batches with this many entries are ingested as an SST file. Smaller ones go through the
 /// memtable, which costs twice as much per entry.
-const FILE: usize = 1 << 13;
+const MIN_INGEST_ENTRIES: usize = 1 << 13;
 /// Size of a memtable. There can be two at a time.
-const BUFFER: usize = 8 << 20;
+const MEMTABLE_BYTES: usize = 8 << 20;
 /// Size of the block cache, which includes index and filter blocks.
-const CACHE: usize = 8 << 20;
+const CACHE_BYTES: usize = 8 << 20;
 /// SST block size: the bytes read to look up one hash.
-const BLOCK: usize = 4 << 10;
-const OPEN_FILES: i32 = 64;
+const BLOCK_BYTES: usize = 4 << 10;
+const MAX_OPEN_FILES: i32 = 64;
 /// SST files per compaction. A higher value slows lookups slightly but lowers write amplification.
-const MERGED: i32 = 8;
+const MERGE_WIDTH: i32 = 8;
 /// Write rate limit, because the timerlog shares the disk.
-const RATE: i64 = 48 << 20;
+const MAX_WRITE_RATE: i64 = 48 << 20;
 
 /// Filter and index blocks are at the end of an SST file and take less than 1/8 of it.
-const FILTERS: u64 = 8;
+const FILTER_SIZE_DIVISOR: u64 = 8;
 
 /// The SST file being prepared for ingestion. One left by a crash is overwritten.
-const NEXT: &str = "next";
+const INGEST_FILE: &str = "next";
 
 /// The time ranges covered by slot files. Entries due at other times are obsolete.
 #[derive(Debug, Default)]
-pub(super) struct Live(ArcSwapOption<Vec<Range<i32>>>);
+pub(super) struct LiveRanges(ArcSwapOption<Vec<Range<i32>>>);
 
-impl Live {
+impl LiveRanges {
     pub(super) fn set(&self, files: &[FileState]) {
         let mut ranges: Vec<_> = files.iter().map(|state| ten_minutes(&state.slot)).collect();
         ranges.sort_unstable_by_key(|range| range.start);
         // Slots of different levels may overlap.
         ranges.dedup_by(|next, range| {
-            let joins = next.start <= range.end;
-            range.end = if joins { range.end.max(next.end) } else { range.end };
-            joins
+            let overlaps = next.start <= range.end;
+            range.end = if overlaps { range.end.max(next.end) } else { range.end };
+            overlaps
         });
         self.0.store(Some(Arc::new(ranges)));
     }
 
     /// Always true until the slot files are known.
-    fn has(&self, ten_minutes: i32) -> bool {
+    fn contains(&self, ten_minutes: i32) -> bool {
         self.0.load().as_ref().is_none_or(|ranges| {
-            let behind = ranges.partition_point(|range| range.end <= ten_minutes);
-            ranges.get(behind).is_some_and(|range| range.contains(&ten_minutes))
+            let index = ranges.partition_point(|range| range.end <= ten_minutes);
+            ranges.get(index).is_some_and(|range| range.contains(&ten_minutes))
         })
     }
 }
 
 /// An open key index database.
-pub(super) struct KeyTable {
+pub(super) struct KeyDatabase {
     db: DB,
     /// Options for writing SST files for ingestion.
     options: Options,
-    next: PathBuf,
-    live: Arc<Live>,
+    ingest_path: PathBuf,
+    live: Arc<LiveRanges>,
 }
 
 // === impl KeyDatabase ===
 
-impl KeyTable {
+impl KeyDatabase {
     /// Opens the database, creating it if it is missing.
-    pub(super) fn open(dir: &Path, live: &Arc<Live>) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path, live: &Arc<LiveRanges>) -> io::Result<Self> {
         let options = options(Arc::clone(live)).map_err(io::Error::other)?;
         let db = DB::open(&options, dir).map_err(io::Error::other)?;
         // By default these options rewrite every entry once a month, which is unnecessary.
         db.set_options(&[("ttl", "0"), ("periodic_compaction_seconds", "0")])
             .map_err(io::Error::other)?;
-        let table = Self { db, options, next: dir.join(NEXT), live: Arc::clone(live) };
-        table.take_over().map_err(io::Error::other)?;
-        table.want_filters(dir);
+        let table =
+            Self { db, options, ingest_path: dir.join(INGEST_FILE), live: Arc::clone(live) };
+        table.migrate_progress_key().map_err(io::Error::other)?;
+        table.prefetch_filters(dir);
         Ok(table)
     }
 
     /// Renames the legacy progress key. Early releases cannot read grouped id entries, and without
     /// that key they rebuild the index after a downgrade.
-    fn take_over(&self) -> Result<(), rocksdb::Error> {
-        let Some(applied) = self.db.get(FORMER_APPLIED)? else { return Ok(()) };
+    fn migrate_progress_key(&self) -> Result<(), rocksdb::Error> {
+        let Some(applied) = self.db.get(LEGACY_APPLIED_KEY)? else { return Ok(()) };
         let mut renamed = WriteBatch::default();
-        renamed.put(APPLIED, applied);
-        renamed.delete(FORMER_APPLIED);
+        renamed.put(APPLIED_KEY, applied);
+        renamed.delete(LEGACY_APPLIED_KEY);
         self.db.write_without_wal(renamed)
     }
 
     /// Warms the page cache. Otherwise the first lookup would wait for the disk once per SST file.
-    fn want_filters(&self, dir: &Path) {
+    fn prefetch_filters(&self, dir: &Path) {
         for file in self.db.live_files().unwrap_or_default() {
             // A compaction may have just removed the file.
             let Ok(table) = File::open(dir.join(file.name.trim_start_matches('/'))) else {
                 continue;
             };
             let len = table.metadata().map_or(0, |table| table.len());
-            want(&table, len - len / FILTERS, len / FILTERS);
+            prefetch(&table, len - len / FILTER_SIZE_DIVISOR, len / FILTER_SIZE_DIVISOR);
         }
     }
 
     /// Returns the recorded indexing progress, if any.
-    pub(super) fn applied(&self) -> io::Result<Option<Applied>> {
-        let bytes = self.db.get(APPLIED).map_err(io::Error::other)?;
-        Ok(bytes.and_then(|bytes| Applied::decode(&bytes)))
+    pub(super) fn applied(&self) -> io::Result<Option<AppliedState>> {
+        let bytes = self.db.get(APPLIED_KEY).map_err(io::Error::other)?;
+        Ok(bytes.and_then(|bytes| AppliedState::decode(&bytes)))
     }
 
     pub(super) fn topics(&self) -> io::Result<Vec<Vec<u8>>> {
-        let bytes = self.db.get(TOPICS).map_err(io::Error::other)?.unwrap_or_default();
+        let bytes = self.db.get(TOPICS_KEY).map_err(io::Error::other)?.unwrap_or_default();
         let mut rest = bytes.as_slice();
         let mut topics = Vec::new();
         while let Some(len) = u16_at(rest, 0) {
-            let Some((topic, behind)) = rest[2..].split_at_checked(len.into()) else { break };
+            let Some((topic, tail)) = rest[2..].split_at_checked(len.into()) else { break };
             topics.push(topic.to_vec());
-            rest = behind;
+            rest = tail;
         }
         Ok(topics)
     }
 
     /// Writes the batch and clears it.
-    pub(super) fn write(&self, batch: &mut Batch) -> io::Result<()> {
-        if batch.len() >= FILE {
-            return self.write_file(batch).map_err(io::Error::other);
+    pub(super) fn write(&self, batch: &mut IndexBatch) -> io::Result<()> {
+        if batch.len() >= MIN_INGEST_ENTRIES {
+            return self.ingest(batch).map_err(io::Error::other);
         }
-        let mut all = WriteBatch::default();
+        let mut write_batch = WriteBatch::default();
         let Ok(()) = batch.drain(|key, value| {
-            all.put(key, value);
+            write_batch.put(key, value);
             Ok::<_, Infallible>(())
         });
-        self.db.write_without_wal(all).map_err(io::Error::other)
+        self.db.write_without_wal(write_batch).map_err(io::Error::other)
     }
 
-    fn write_file(&self, batch: &mut Batch) -> Result<(), rocksdb::Error> {
+    fn ingest(&self, batch: &mut IndexBatch) -> Result<(), rocksdb::Error> {
         let mut file = SstFileWriter::create(&self.options);
-        file.open(&self.next)?;
+        file.open(&self.ingest_path)?;
         batch.drain(|key, value| file.put(key, value))?;
         file.finish()?;
-        let mut taking = IngestExternalFileOptions::default();
-        taking.set_move_files(true);
-        self.db.ingest_external_file_opts(&taking, vec![&self.next])
+        let mut ingest_options = IngestExternalFileOptions::default();
+        ingest_options.set_move_files(true);
+        self.db.ingest_external_file_opts(&ingest_options, vec![&self.ingest_path])
     }
 
     /// Returns a cursor for a series of lookups. Ascending hash order is fastest.
-    pub(super) fn lookup(&self) -> Lookup<'_> {
+    pub(super) fn cursor(&self) -> KeyCursor<'_> {
         let mut options = ReadOptions::default();
         options.set_prefix_same_as_start(true);
-        Lookup { entries: self.db.raw_iterator_opt(options), live: &self.live }
+        KeyCursor { entries: self.db.raw_iterator_opt(options), live: &self.live }
     }
 
     /// Removes obsolete entries with a full compaction, which rewrites all remaining ones.
@@ -182,52 +183,60 @@ impl KeyTable {
 }
 
 /// A reusable iterator for lookups.
-pub(super) struct Lookup<'a> {
+pub(super) struct KeyCursor<'a> {
     entries: DBRawIterator<'a>,
-    live: &'a Live,
+    live: &'a LiveRanges,
 }
 
-impl Lookup<'_> {
+impl KeyCursor<'_> {
     /// Appends up to `limit` locations for `hash` that follow `after`, in LSN order.
-    pub(super) fn places(
+    pub(super) fn locate(
         &mut self,
-        name: u64,
-        after: Option<Place>,
+        hash: u64,
+        after: Option<SlotLocation>,
         limit: usize,
-        places: &mut Vec<Place>,
+        locations: &mut Vec<SlotLocation>,
     ) -> io::Result<()> {
-        let from = [name, after.map_or(0, |place| place.lsn.0)].map(u64::to_be_bytes);
+        let from = [hash, after.map_or(0, |location| location.lsn.0)].map(u64::to_be_bytes);
         // Seek to the bare hash at first, because legacy keys have no LSN and sort before the rest.
         let len = if after.is_some() { 2 } else { 1 };
-        let most = places.len().saturating_add(limit);
-        self.each(from[..len].as_flattened(), |place| {
-            if after.is_none_or(|after| after.lsn != place.lsn) && places.len() < most {
-                places.push(place);
+        let max_len = locations.len().saturating_add(limit);
+        self.for_each(from[..len].as_flattened(), |location| {
+            if after.is_none_or(|after| after.lsn != location.lsn) && locations.len() < max_len {
+                locations.push(location);
             }
-            places.len() < most
+            locations.len() < max_len
         })
     }
 
     /// Appends the location of the message at `lsn`, if it is in an id group entry.
-    pub(super) fn place_of(&mut self, lsn: Lsn, places: &mut Vec<Place>) -> io::Result<()> {
-        self.each(&stretch_of(lsn).to_be_bytes(), |place| {
-            let is_it = place.lsn == lsn;
-            places.extend(Some(place).filter(|_| is_it));
-            !is_it
+    pub(super) fn locate_id(
+        &mut self,
+        lsn: Lsn,
+        locations: &mut Vec<SlotLocation>,
+    ) -> io::Result<()> {
+        self.for_each(&group_prefix(lsn).to_be_bytes(), |location| {
+            let matches = location.lsn == lsn;
+            locations.extend(Some(location).filter(|_| matches));
+            !matches
         })
     }
 
     /// Seeks to the key `from` and calls `visit` with each live location for the same hash, until
     /// it returns `false`.
-    fn each(&mut self, from: &[u8], mut each: impl FnMut(Place) -> bool) -> io::Result<()> {
+    fn for_each(
+        &mut self,
+        from: &[u8],
+        mut visit: impl FnMut(SlotLocation) -> bool,
+    ) -> io::Result<()> {
         self.entries.seek(from);
         while let Some((key, value)) = self.entries.item() {
-            if !key.starts_with(name_in(from)) {
+            if !key.starts_with(hash_prefix(from)) {
                 return Ok(());
             }
-            let places = lsn_of(key).into_iter().flat_map(|lsn| members(lsn, value));
-            for place in places.filter(|place| self.live.has(place.ten_minutes)) {
-                if !each(place) {
+            let locations = lsn_of(key).into_iter().flat_map(|lsn| decode_locations(lsn, value));
+            for location in locations.filter(|location| self.live.contains(location.ten_minutes)) {
+                if !visit(location) {
                     return Ok(());
                 }
             }
@@ -238,41 +247,41 @@ impl Lookup<'_> {
 }
 
 /// Returns the hash part of a key. RocksDB's fixed prefix extractor aborts on shorter keys.
-fn name_in(key: &[u8]) -> &[u8] {
+fn hash_prefix(key: &[u8]) -> &[u8] {
     key.get(..size_of::<u64>()).unwrap_or(key)
 }
 
-fn options(live: Arc<Live>) -> Result<Options, rocksdb::Error> {
+fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&rocksdb::Cache::new_lru_cache(CACHE)?);
+    blocks.set_block_cache(&rocksdb::Cache::new_lru_cache(CACHE_BYTES)?);
     blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_block_size(BLOCK);
+    blocks.set_block_size(BLOCK_BYTES);
     // Partitioned Bloom filters let a lookup skip most SST files without reading their data blocks
     // and without keeping all filters in memory.
     blocks.set_bloom_filter(10.0, false);
     blocks.set_whole_key_filtering(false);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
-    let mut merging = UniversalCompactOptions::default();
-    merging.set_min_merge_width(MERGED);
+    let mut compaction = UniversalCompactOptions::default();
+    compaction.set_min_merge_width(MERGE_WIDTH);
     let mut options = Options::default();
     options.create_if_missing(true);
-    options.set_prefix_extractor(SliceTransform::create("name", name_in, None));
+    options.set_prefix_extractor(SliceTransform::create("name", hash_prefix, None));
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::None);
     options.set_compaction_style(DBCompactionStyle::Universal);
-    options.set_universal_compaction_options(&merging);
-    options.set_level_zero_file_num_compaction_trigger(MERGED);
+    options.set_universal_compaction_options(&compaction);
+    options.set_level_zero_file_num_compaction_trigger(MERGE_WIDTH);
     // Disable write stalls. Compaction only starts once enough files have a similar size, so a
     // write that waits for the file count to drop could wait forever.
     options.set_level_zero_slowdown_writes_trigger(i32::MAX);
     options.set_level_zero_stop_writes_trigger(i32::MAX);
-    options.set_write_buffer_size(BUFFER);
+    options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_memtable_prefix_bloom_ratio(0.02);
-    options.set_max_open_files(OPEN_FILES);
+    options.set_max_open_files(MAX_OPEN_FILES);
     // With the default sharding each shard fits one file, so lookups would keep reopening files.
     options.set_table_cache_num_shard_bits(0);
-    options.set_ratelimiter(RATE, 100_000, 10);
+    options.set_ratelimiter(MAX_WRITE_RATE, 100_000, 10);
     options.set_bytes_per_sync(1 << 20);
     // Minimize RocksDB's own logging.
     options.set_log_level(LogLevel::Error);
@@ -280,8 +289,9 @@ fn options(live: Arc<Live>) -> Result<Options, rocksdb::Error> {
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options.set_compaction_filter("ended", move |_, key, value| {
-        let has_ended = |lsn| members(lsn, value).all(|place| !live.has(place.ten_minutes));
-        if lsn_of(key).is_some_and(has_ended) { Decision::Remove } else { Decision::Keep }
+        let is_obsolete =
+            |lsn| decode_locations(lsn, value).all(|location| !live.contains(location.ten_minutes));
+        if lsn_of(key).is_some_and(is_obsolete) { Decision::Remove } else { Decision::Keep }
     });
     // Background work must not take CPU time from message traffic.
     let mut env = Env::new()?;
@@ -294,25 +304,25 @@ fn options(live: Arc<Live>) -> Result<Options, rocksdb::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::far::Entry;
+    use crate::store::far::SlotEntry;
     use crate::store::level::{Level, Slot};
-    use crate::store::query::key_index::entries::STRETCH_BITS;
+    use crate::store::query::key_index::entries::GROUP_BITS;
 
     const HOUR: i64 = 3_600_000;
 
     fn file(number: u32, level: Level, start_ms: i64) -> FileState {
         let slot = Slot { level, start_ms };
-        FileState { number, slot, len: 64, messages: 1, split: 0, closed: false }
+        FileState { number, slot, len: 64, messages: 1, split: 0, sealed: false }
     }
 
-    fn entry(due_ms: i64, lsn: u64) -> Entry {
-        Entry { due_ms, lsn: Lsn(lsn), at: 8, len: 0, lane: 0, names: 0 }
+    fn entry(due_ms: i64, lsn: u64) -> SlotEntry {
+        SlotEntry { due_ms, lsn: Lsn(lsn), offset_units: 8, len: 0, lane: 0, hash_count: 0 }
     }
 
     #[test]
-    fn what_no_file_is_for_has_ended() {
-        let live = Live::default();
-        assert!(live.has(5), "everything is live until the files are known");
+    fn times_without_a_slot_file_are_not_live() {
+        let live = LiveRanges::default();
+        assert!(live.contains(5), "everything is live until the files are known");
         live.set(&[
             file(1, Level::Day, 48 * HOUR),
             file(2, Level::Hour, 50 * HOUR),
@@ -322,78 +332,85 @@ mod tests {
         for (ten_minutes, has) in
             [(-7, false), (-6, true), (-5, false), (day - 1, false), (day, true)]
         {
-            assert_eq!(live.has(ten_minutes), has, "{ten_minutes}");
+            assert_eq!(live.contains(ten_minutes), has, "{ten_minutes}");
         }
-        assert!(live.has(day + 143) && !live.has(day + 144));
+        assert!(live.contains(day + 143) && !live.contains(day + 144));
         live.set(&[]);
-        assert!(!live.has(day));
+        assert!(!live.contains(day));
     }
 
     #[test]
-    fn names_are_told_apart_and_from_other_keys() {
+    fn distinguishes_hashes_ids_and_metadata_keys() {
         let dir = tempfile::tempdir().unwrap();
-        let table = KeyTable::open(dir.path(), &Arc::default()).unwrap();
+        let table = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
         let before = u64::from_be_bytes(*b"applied-") - 1;
-        let mut batch = Batch::default();
+        let mut batch = IndexBatch::default();
         batch.add(&entry(HOUR, 7), &[before - 1]);
         batch.add(&entry(2 * HOUR, 9), &[before - 1, 7]);
-        batch.add(&entry(2 * HOUR, 9 + (1 << STRETCH_BITS)), &[]);
-        batch.set_applied(&Applied::default());
+        batch.add(&entry(2 * HOUR, 9 + (1 << GROUP_BITS)), &[]);
+        batch.set_applied(&AppliedState::default());
         for checkpoint in 0..3 {
             table.write(&mut batch).unwrap();
-            let mut lookup = table.lookup();
-            for (name, wanted) in [(before - 1, vec![7, 9]), (before, vec![]), (7, vec![9])] {
-                let mut places = Vec::new();
-                lookup.places(name, None, 10, &mut places).unwrap();
-                let found: Vec<_> = places.iter().map(|place| place.lsn.0).collect();
-                assert_eq!(found, wanted, "{name}");
-                assert!(places.iter().all(|place| place.at == Some(8)));
+            let mut cursor = table.cursor();
+            for (hash, expected) in [(before - 1, vec![7, 9]), (before, vec![]), (7, vec![9])] {
+                let mut locations = Vec::new();
+                cursor.locate(hash, None, 10, &mut locations).unwrap();
+                let found: Vec<_> = locations.iter().map(|location| location.lsn.0).collect();
+                assert_eq!(found, expected, "{hash}");
+                assert!(locations.iter().all(|location| location.scaled_offset == Some(8)));
             }
-            let far = 9 + (1 << STRETCH_BITS);
+            let far = 9 + (1 << GROUP_BITS);
             for (lsn, due) in [(7, Some(6)), (8, None), (9, Some(12)), (far, Some(12))] {
-                let mut places = Vec::new();
-                lookup.place_of(Lsn(lsn), &mut places).unwrap();
-                let found = due.map(|due| Place { lsn: Lsn(lsn), ten_minutes: due, at: Some(8) });
-                assert_eq!(places, Vec::from_iter(found), "{lsn}");
+                let mut locations = Vec::new();
+                cursor.locate_id(Lsn(lsn), &mut locations).unwrap();
+                let found = due.map(|due| SlotLocation {
+                    lsn: Lsn(lsn),
+                    ten_minutes: due,
+                    scaled_offset: Some(8),
+                });
+                assert_eq!(locations, Vec::from_iter(found), "{lsn}");
             }
             // Repeat after a flush, and after reindexing a message for the same or a later
             // checkpoint.
             table.db.flush().unwrap();
             if checkpoint > 0 {
-                batch = Batch::new(checkpoint);
+                batch = IndexBatch::new(checkpoint);
             }
             batch.add(&entry(HOUR, 7), &[]);
         }
-        assert_eq!(table.applied().unwrap(), Some(Applied::default()));
+        assert_eq!(table.applied().unwrap(), Some(AppliedState::default()));
     }
 
     #[test]
-    fn a_table_of_the_first_releases_is_read_on_and_no_more_by_them() {
+    fn reads_legacy_database_and_renames_its_progress_key() {
         let dir = tempfile::tempdir().unwrap();
-        let of_id = 7_u64.to_be_bytes();
-        let former = KeyTable::open(dir.path(), &Arc::default()).unwrap();
-        former.db.put(of_id, [6_i32.to_le_bytes(), 8_i32.to_le_bytes()].concat()).unwrap();
-        former.db.put(FORMER_APPLIED, Applied::default().encode()).unwrap();
-        former.close().unwrap();
-        drop(former);
+        let id_key = 7_u64.to_be_bytes();
+        let legacy = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
+        legacy.db.put(id_key, [6_i32.to_le_bytes(), 8_i32.to_le_bytes()].concat()).unwrap();
+        legacy.db.put(LEGACY_APPLIED_KEY, AppliedState::default().encode()).unwrap();
+        legacy.close().unwrap();
+        drop(legacy);
 
-        let table = KeyTable::open(dir.path(), &Arc::default()).unwrap();
-        let mut places = Vec::new();
-        table.lookup().places(7, None, 10, &mut places).unwrap();
-        assert_eq!(places, [Place { lsn: Lsn(7), ten_minutes: 6, at: Some(8) }]);
-        assert_eq!(table.applied().unwrap(), Some(Applied::default()));
-        assert_eq!(table.db.get(FORMER_APPLIED).unwrap(), None);
+        let table = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
+        let mut locations = Vec::new();
+        table.cursor().locate(7, None, 10, &mut locations).unwrap();
+        assert_eq!(
+            locations,
+            [SlotLocation { lsn: Lsn(7), ten_minutes: 6, scaled_offset: Some(8) }]
+        );
+        assert_eq!(table.applied().unwrap(), Some(AppliedState::default()));
+        assert_eq!(table.db.get(LEGACY_APPLIED_KEY).unwrap(), None);
     }
 
     /// Simulates the SST file sizes that tens of millions of keys produce.
     #[test]
-    fn many_tables_of_different_sizes_hold_up_no_write() {
+    fn many_sst_files_of_different_sizes_do_not_stall_writes() {
         let dir = tempfile::tempdir().unwrap();
-        let table = KeyTable::open(dir.path(), &Arc::default()).unwrap();
+        let table = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
         let (done, finished) = std::sync::mpsc::channel();
         let writer = std::thread::spawn(move || {
             let sizes = [128, 64, 32, 16, 8].map(|size| size * 1_000).into_iter().chain([500; 15]);
-            let mut batch = Batch::default();
+            let mut batch = IndexBatch::default();
             for (lsn, size) in (1_u64..).zip(sizes) {
                 (0..size).for_each(|name| batch.add(&entry(HOUR, lsn << 20 | name), &[]));
                 table.write(&mut batch).unwrap();

@@ -20,41 +20,41 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::clock::EpochMs;
-use crate::store::encoding::{Put, u16_at, u32_at, u64_at};
-use crate::store::far::Entry;
+use crate::store::encoding::{PutFields, u16_at, u32_at, u64_at};
+use crate::store::far::SlotEntry;
 use crate::store::level::{Slot, TEN_MINUTES};
 use crate::store::log::record::ALIGN;
 use crate::store::message::Lsn;
 
 /// Maximum entries per write, at 24 bytes each. Enough for a full checkpoint of 1 KiB messages.
-const BATCH: usize = 600_000;
+const MAX_BATCH_ENTRIES: usize = 600_000;
 
-pub(super) const APPLIED: &[u8] = b"applied-2";
-pub(super) const FORMER_APPLIED: &[u8] = b"applied";
-pub(super) const TOPICS: &[u8] = b"topics";
+pub(super) const APPLIED_KEY: &[u8] = b"applied-2";
+pub(super) const LEGACY_APPLIED_KEY: &[u8] = b"applied";
+pub(super) const TOPICS_KEY: &[u8] = b"topics";
 
 /// Messages whose LSNs differ only in this many low bits share an id group entry.
-pub(super) const STRETCH_BITS: u32 = 16;
+pub(super) const GROUP_BITS: u32 = 16;
 /// Bytes per message in an id group. No other entry's value length is a multiple of this.
-const MEMBER: usize = 10;
+const MEMBER_BYTES: usize = 10;
 /// Low bits of the write sequence number, which count the writes within one checkpoint.
 const WRITE_BITS: u32 = 24;
 
 /// Locates a message in the slot files: its due time selects the file, its LSN the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct SlotLocation {
     pub(crate) lsn: Lsn,
     /// The due time, in units of ten minutes since the epoch.
     pub(crate) ten_minutes: i32,
     /// The record's file offset when it was indexed, in units of [`ALIGN`]. `None` in entries from
     /// early releases.
-    pub(crate) at: Option<u32>,
+    pub(crate) scaled_offset: Option<u32>,
 }
 
-impl Place {
+impl SlotLocation {
     /// Returns the file offset in bytes.
     pub(crate) fn offset(&self) -> Option<u64> {
-        self.at.map(|at| u64::from(at) * ALIGN as u64)
+        self.scaled_offset.map(|at| u64::from(at) * ALIGN as u64)
     }
 
     /// Returns the due time, rounded down to ten minutes.
@@ -64,10 +64,10 @@ impl Place {
 
     /// Returns the `locations` that fall into `slot`. They must be sorted by time. Uses binary
     /// search, because each lookup calls this for hundreds of files.
-    pub(crate) fn all_in<'a>(places: &'a [Self], slot: &Slot) -> &'a [Self] {
-        let first = places.partition_point(|place| place.start_ms() < slot.start_ms);
-        let behind = &places[first..];
-        &behind[..behind.partition_point(|place| place.start_ms() < slot.end_ms())]
+    pub(crate) fn in_slot<'a>(locations: &'a [Self], slot: &Slot) -> &'a [Self] {
+        let first = locations.partition_point(|location| location.start_ms() < slot.start_ms);
+        let tail = &locations[first..];
+        &tail[..tail.partition_point(|location| location.start_ms() < slot.end_ms())]
     }
 }
 
@@ -82,22 +82,22 @@ fn ten_minutes_of(due_ms: EpochMs) -> i32 {
 
 /// Indexing progress, stored in the database with the entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Applied {
+pub(super) struct AppliedState {
     pub(super) store_id: u64,
     /// The generation of the last indexed checkpoint.
     pub(super) generation: u64,
     /// Far messages before this LSN are indexed.
     pub(super) position: Lsn,
     /// The number of messages in slot files removed since the last sweep.
-    pub(super) gone: u64,
+    pub(super) obsolete: u64,
     /// For each slot file: its number, indexed bytes and message count.
     pub(super) files: Vec<(u32, u64, u64)>,
 }
 
-impl Applied {
+impl AppliedState {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        out.put_u64s([self.store_id, self.generation, self.position.0, self.gone]);
+        out.put_u64s([self.store_id, self.generation, self.position.0, self.obsolete]);
         for (number, len, messages) in &self.files {
             out.put_u32s([*number]);
             out.put_u64s([*len, *messages]);
@@ -112,7 +112,7 @@ impl Applied {
             store_id: u64_at(bytes, 0)?,
             generation: u64_at(bytes, 8)?,
             position: Lsn(u64_at(bytes, 16)?),
-            gone: u64_at(bytes, 24)?,
+            obsolete: u64_at(bytes, 24)?,
             files: files.map(file).collect::<Option<_>>()?,
         })
     }
@@ -129,56 +129,60 @@ pub(super) fn lsn_of(key: &[u8]) -> Option<Lsn> {
 }
 
 /// Returns the key prefix of an id group. Inverted, so that it cannot equal a 62-bit id.
-pub(super) fn stretch_of(lsn: Lsn) -> u64 {
-    !(lsn.0 >> STRETCH_BITS)
+pub(super) fn group_prefix(lsn: Lsn) -> u64 {
+    !(lsn.0 >> GROUP_BITS)
 }
 
 /// Decodes the locations in an entry's value. `lsn` comes from the entry's key.
-pub(super) fn members(lsn: Lsn, value: &[u8]) -> impl Iterator<Item = Place> {
-    let (many, one) = match value.len() % MEMBER {
+pub(super) fn decode_locations(lsn: Lsn, value: &[u8]) -> impl Iterator<Item = SlotLocation> {
+    let (many, one) = match value.len() % MEMBER_BYTES {
         0 => (value, None),
         _ => (&value[..0], u32_at(value, 0).map(|due| (lsn, due, u32_at(value, 4)))),
     };
     let member = move |it| {
         let last = u64::from(u16_at(it, 0)?);
-        Some((Lsn(lsn.0 >> STRETCH_BITS << STRETCH_BITS | last), u32_at(it, 2)?, u32_at(it, 6)))
+        Some((Lsn(lsn.0 >> GROUP_BITS << GROUP_BITS | last), u32_at(it, 2)?, u32_at(it, 6)))
     };
-    let all = many.chunks(MEMBER).filter_map(member).chain(one);
-    all.map(|(lsn, due, at)| Place { lsn, ten_minutes: due.cast_signed(), at })
+    let all = many.chunks(MEMBER_BYTES).filter_map(member).chain(one);
+    all.map(|(lsn, due, at)| SlotLocation {
+        lsn,
+        ten_minutes: due.cast_signed(),
+        scaled_offset: at,
+    })
 }
 
 /// Entries that are written together.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct IndexBatch {
     /// The sequence number of the next write. Part of an id group can be indexed again from another
     /// file or checkpoint, and must not overwrite the earlier entry.
-    number: u64,
+    sequence: u64,
     /// Hash, LSN, due time in ten minutes, and scaled offset.
-    names: Vec<(u64, Lsn, i32, u32)>,
+    hashes: Vec<(u64, Lsn, i32, u32)>,
     ids: Vec<(Lsn, i32, u32)>,
     others: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Batch {
+impl IndexBatch {
     /// Creates a batch for indexing checkpoint `generation`.
     pub(super) fn new(generation: u64) -> Self {
-        Self { number: generation << WRITE_BITS, ..Self::default() }
+        Self { sequence: generation << WRITE_BITS, ..Self::default() }
     }
 
     /// Indexes a message by its LSN and by each of `hashes`.
-    pub(super) fn add(&mut self, entry: &Entry, names: &[u64]) {
-        let Entry { due_ms, lsn, at, .. } = *entry;
+    pub(super) fn add(&mut self, entry: &SlotEntry, hashes: &[u64]) {
+        let SlotEntry { due_ms, lsn, offset_units: at, .. } = *entry;
         let due = ten_minutes_of(due_ms);
         self.ids.push((lsn, due, at));
-        self.names.extend(names.iter().map(|name| (*name, lsn, due, at)));
+        self.hashes.extend(hashes.iter().map(|hash| (*hash, lsn, due, at)));
     }
 
     pub(super) fn len(&self) -> usize {
-        self.names.len() + self.ids.len()
+        self.hashes.len() + self.ids.len()
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.len() >= BATCH
+        self.len() >= MAX_BATCH_ENTRIES
     }
 
     pub(super) fn set_topics<'a>(&mut self, topics: impl Iterator<Item = &'a [u8]>) {
@@ -188,21 +192,21 @@ impl Batch {
             out.extend(len.to_le_bytes());
             out.extend(topic);
         }
-        self.others.insert(TOPICS.into(), out);
+        self.others.insert(TOPICS_KEY.into(), out);
     }
 
-    pub(super) fn set_applied(&mut self, applied: &Applied) {
-        self.others.insert(APPLIED.into(), applied.encode());
+    pub(super) fn set_applied(&mut self, applied: &AppliedState) {
+        self.others.insert(APPLIED_KEY.into(), applied.encode());
     }
 
-    fn put_ids_together(&mut self) {
+    fn group_ids(&mut self) {
         self.ids.sort_unstable();
         self.ids.dedup_by_key(|(lsn, ..)| *lsn);
-        for stretch in self.ids.chunk_by(|(a, ..), (b, ..)| stretch_of(*a) == stretch_of(*b)) {
-            let Some((first, ..)) = stretch.first() else { continue };
-            let key = [stretch_of(*first), first.0, self.number].map(u64::to_be_bytes);
-            let mut all = Vec::with_capacity(stretch.len() * MEMBER);
-            for (lsn, due, at) in stretch {
+        for group in self.ids.chunk_by(|(a, ..), (b, ..)| group_prefix(*a) == group_prefix(*b)) {
+            let Some((first, ..)) = group.first() else { continue };
+            let key = [group_prefix(*first), first.0, self.sequence].map(u64::to_be_bytes);
+            let mut all = Vec::with_capacity(group.len() * MEMBER_BYTES);
+            for (lsn, due, at) in group {
                 all.extend((lsn.0 as u16).to_le_bytes());
                 all.extend(due.to_le_bytes());
                 all.extend(at.to_le_bytes());
@@ -210,7 +214,7 @@ impl Batch {
             self.others.insert(key.concat(), all);
         }
         self.ids.clear();
-        self.number += 1;
+        self.sequence += 1;
     }
 
     /// Passes all entries to `put` in key order and clears the batch, keeping its capacity.
@@ -218,21 +222,21 @@ impl Batch {
         &mut self,
         mut put: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.put_ids_together();
-        self.names.sort_unstable();
+        self.group_ids();
+        self.hashes.sort_unstable();
         // Two keys of one message may have the same hash.
-        self.names.dedup_by_key(|(name, lsn, ..)| (*name, *lsn));
+        self.hashes.dedup_by_key(|(hash, lsn, ..)| (*hash, *lsn));
         let mut others = std::mem::take(&mut self.others).into_iter().peekable();
-        for (name, lsn, due, at) in self.names.drain(..) {
-            let key = [name, lsn.0].map(u64::to_be_bytes);
+        for (hash, lsn, due, at) in self.hashes.drain(..) {
+            let key = [hash, lsn.0].map(u64::to_be_bytes);
             let key = key.as_flattened();
             while let Some((other, value)) = others.next_if(|(other, _)| other.as_slice() < key) {
                 put(&other, &value)?;
             }
-            let mut place = [0; 8];
-            place[..4].copy_from_slice(&due.to_le_bytes());
-            place[4..].copy_from_slice(&at.to_le_bytes());
-            put(key, &place)?;
+            let mut location = [0; 8];
+            location[..4].copy_from_slice(&due.to_le_bytes());
+            location[4..].copy_from_slice(&at.to_le_bytes());
+            put(key, &location)?;
         }
         others.try_for_each(|(other, value)| put(&other, &value))
     }
@@ -243,15 +247,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_it_has_reads_back() {
-        let applied = Applied {
+    fn applied_state_round_trips() {
+        let applied = AppliedState {
             store_id: 5,
             generation: 6,
             position: Lsn(7),
-            gone: 8,
+            obsolete: 8,
             files: vec![(1, 64, 2), (9, 1 << 40, 3)],
         };
-        assert_eq!(Applied::decode(&applied.encode()), Some(applied.clone()));
-        assert_eq!(Applied::decode(&applied.encode()[..50]), None);
+        assert_eq!(AppliedState::decode(&applied.encode()), Some(applied.clone()));
+        assert_eq!(AppliedState::decode(&applied.encode()[..50]), None);
     }
 }

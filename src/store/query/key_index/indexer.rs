@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::database::{KeyTable, Live};
-use super::entries::{Applied, Batch};
-use super::{Keys, directory};
+use super::database::{KeyDatabase, LiveRanges};
+use super::entries::{AppliedState, IndexBatch};
+use super::{KeyIndex, directory};
 use crate::clock::{Clock, SystemClock};
 use crate::metrics::Metrics;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Level;
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::Codec;
+use crate::store::log::record::RecordCodec;
 use crate::store::message::Lsn;
 use crate::store::thread::spawn;
-use crate::util::background::step_back;
+use crate::util::background::lower_thread_priority;
 use crate::util::backoff::Backoff;
 
 /// A sweep starts when obsolete messages outnumber live ones and reach this count.
-const SWEEP: u64 = 100_000;
+const MIN_SWEEP_MESSAGES: u64 = 100_000;
 /// After this many starts without a graceful shutdown, the index is suspected and rebuilt.
-const STARTS: u64 = 3;
+const MAX_UNCLEAN_STARTS: u64 = 3;
 const REBUILD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// A failure after this long without one starts the backoff over.
 const BACKOFF_RESET: Duration = Duration::from_secs(600);
@@ -33,30 +33,30 @@ const BACKOFF_RESET: Duration = Duration::from_secs(600);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the key index up to date with the checkpoints.
-pub(crate) struct Follower {
+pub(crate) struct KeyIndexer {
     /// The database directory.
     pub(crate) dir: PathBuf,
     pub(crate) far_dir: PathBuf,
     pub(crate) format: Format,
-    pub(crate) keys: Arc<Keys>,
+    pub(crate) key_index: Arc<KeyIndex>,
     pub(crate) metrics: Metrics,
 }
 
-impl Follower {
+impl KeyIndexer {
     /// The thread's loop. After a failure it rebuilds the index; only lookups are affected.
     pub(crate) fn run(self) {
-        step_back();
+        lower_thread_priority();
         let (clock, mut backoff) = (SystemClock::new(), REBUILD_BACKOFF);
         let mut next_log = Duration::ZERO;
         let mut log_recovery = false;
-        let mut next = self.keys.begin();
+        let mut next = self.key_index.wait_for_start();
         while let Some(first) = next {
             let started = clock.monotonic();
-            let outcome = self.follow(first, &mut log_recovery);
+            let outcome = self.open_and_index(first, &mut log_recovery);
             self.metrics.store_keys_ready.set(0);
             let Err(err) = outcome else { break };
-            self.keys.withdraw(true);
-            spoil(&self.dir);
+            self.key_index.mark_unavailable(true);
+            invalidate(&self.dir);
             let failures = self.metrics.store_keys_failed.inc() + 1;
             let now = clock.monotonic();
             if now >= started + BACKOFF_RESET {
@@ -74,22 +74,23 @@ impl Follower {
                      free space, permissions and disk, and the open file limit"
                 );
             }
-            next = self.keys.wait_to_rebuild(backoff.next());
+            next = self.key_index.wait_to_rebuild(backoff.next());
         }
-        self.keys.rest();
+        self.key_index.mark_closed();
     }
 
-    fn follow(&self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
-        let live = Arc::new(Live::default());
+    fn open_and_index(&self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
+        let live = Arc::new(LiveRanges::default());
         live.set(&first.files);
         let (table, applied) = self.open(&live, &first)?;
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
-        let mut reading = Reading { follower: self, live, table, applied, topics, sweep: None };
+        let mut reading = IndexerRun { indexer: self, live, table, applied, topics, sweep: None };
         let outcome = reading.run(first, log_recovery);
         // Wait for running lookups before closing the database.
-        self.keys.withdraw(outcome.is_err());
-        let closed = reading.table.close().and_then(|()| std::fs::remove_file(starts(&self.dir)));
+        self.key_index.mark_unavailable(outcome.is_err());
+        let closed =
+            reading.table.close().and_then(|()| std::fs::remove_file(starts_path(&self.dir)));
         if let Some((sweep, _)) = reading.sweep {
             // The result can be ignored: a panic in that thread ends the process.
             drop(sweep.join());
@@ -98,19 +99,23 @@ impl Follower {
     }
 
     /// Opens the existing database if it matches `checkpoint`, or else creates an empty one.
-    fn open(&self, live: &Arc<Live>, files: &Checkpoint) -> io::Result<(KeyTable, Applied)> {
+    fn open(
+        &self,
+        live: &Arc<LiveRanges>,
+        checkpoint: &Checkpoint,
+    ) -> io::Result<(KeyDatabase, AppliedState)> {
         let open = || {
-            note_start(&self.dir)?;
-            KeyTable::open(&self.dir, live)
+            record_start(&self.dir)?;
+            KeyDatabase::open(&self.dir, live)
         };
-        let is_rebuild = self.keys.has_failed();
-        let found = if is_rebuild || is_spoilt(&self.dir) {
+        let is_rebuild = self.key_index.has_failed();
+        let found = if is_rebuild || is_invalid(&self.dir) {
             Ok(None)
         } else {
             open().and_then(|table| Ok(table.applied()?.zip(Some(table))))
         };
         let why = match found {
-            Ok(Some((applied, table))) if self.is_of(&applied, files) => {
+            Ok(Some((applied, table))) if self.matches_checkpoint(&applied, checkpoint) => {
                 return Ok((table, applied));
             }
             Ok(Some((_, table))) => {
@@ -121,85 +126,86 @@ impl Follower {
             Ok(None) => "no usable index exists".to_owned(),
             Err(err) => err.to_string(),
         };
-        if !files.files.is_empty() && !is_rebuild {
+        if !checkpoint.files.is_empty() && !is_rebuild {
             tracing::info!(
                 reason = %why,
                 "building the key index; far messages cannot be looked up until it is ready"
             );
         }
-        spoil(&self.dir);
+        invalidate(&self.dir);
         directory::reset(&self.dir)?;
-        Ok((open()?, Applied { store_id: self.format.store_id, ..Applied::default() }))
+        Ok((open()?, AppliedState { store_id: self.format.store_id, ..AppliedState::default() }))
     }
 
-    fn is_of(&self, applied: &Applied, files: &Checkpoint) -> bool {
-        let lens: HashMap<_, _> = files.files.iter().map(|it| (it.number, it.len)).collect();
-        let grew = |(number, len, _): &(u32, u64, u64)| lens.get(number).is_none_or(|l| l >= len);
+    fn matches_checkpoint(&self, applied: &AppliedState, checkpoint: &Checkpoint) -> bool {
+        let lens: HashMap<_, _> = checkpoint.files.iter().map(|it| (it.number, it.len)).collect();
+        let is_not_shorter =
+            |(number, len, _): &(u32, u64, u64)| lens.get(number).is_none_or(|l| l >= len);
         applied.store_id == self.format.store_id
-            && applied.generation <= files.generation
-            && applied.position <= files.position
-            && applied.files.iter().all(grew)
+            && applied.generation <= checkpoint.generation
+            && applied.position <= checkpoint.position
+            && applied.files.iter().all(is_not_shorter)
     }
 }
 
 /// Returns the file by which RocksDB recognizes an existing database.
-fn mark(dir: &Path) -> PathBuf {
+fn marker_path(dir: &Path) -> PathBuf {
     dir.join("CURRENT")
 }
 
 /// Returns the file that has one byte per start since the database was last closed cleanly.
-fn starts(dir: &Path) -> PathBuf {
+fn starts_path(dir: &Path) -> PathBuf {
     dir.join("starts")
 }
 
-fn note_start(dir: &Path) -> io::Result<()> {
-    std::fs::OpenOptions::new().create(true).append(true).open(starts(dir))?.write_all(b".")
+fn record_start(dir: &Path) -> io::Result<()> {
+    std::fs::OpenOptions::new().create(true).append(true).open(starts_path(dir))?.write_all(b".")
 }
 
 /// Prevents a failed database from being reused, even if it could still be opened.
-fn spoil(dir: &Path) {
+fn invalidate(dir: &Path) {
     // If this fails, the next startup runs into the same error and rebuilds then.
-    drop(std::fs::remove_file(mark(dir)));
+    drop(std::fs::remove_file(marker_path(dir)));
 }
 
 /// Debian's RocksDB build aborts on some corruption instead of returning an error. Counting unclean
 /// starts breaks the resulting crash loop.
-fn is_spoilt(dir: &Path) -> bool {
-    let unended = std::fs::metadata(starts(dir)).map_or(0, |file| file.len());
-    unended >= STARTS || !mark(dir).exists()
+fn is_invalid(dir: &Path) -> bool {
+    let unclean_starts = std::fs::metadata(starts_path(dir)).map_or(0, |file| file.len());
+    unclean_starts >= MAX_UNCLEAN_STARTS || !marker_path(dir).exists()
 }
 
 /// The result of indexing one checkpoint.
-enum Read {
-    All,
+enum IndexOutcome {
+    Complete,
     /// A day file was split and removed. Lookups wait for the checkpoint with its hour files.
-    AllButDays,
+    DayFileSplit,
     Stopped,
 }
 
 /// The indexer's state while a database is open.
-struct Reading<'a> {
-    follower: &'a Follower,
-    live: Arc<Live>,
-    table: Arc<KeyTable>,
-    applied: Applied,
+struct IndexerRun<'a> {
+    indexer: &'a KeyIndexer,
+    live: Arc<LiveRanges>,
+    table: Arc<KeyDatabase>,
+    applied: AppliedState,
     topics: BTreeSet<Vec<u8>>,
     /// The running sweep, and the number of obsolete messages when it started.
     sweep: Option<(JoinHandle<()>, u64)>,
 }
 
-impl Reading<'_> {
+impl IndexerRun<'_> {
     fn run(&mut self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
-        let keys = &self.follower.keys;
+        let keys = &self.indexer.key_index;
         // If the start of a build was logged, log its end too.
         let mut is_new =
             self.applied.generation == 0 && !first.files.is_empty() && !keys.has_failed();
         let mut next = Some(first);
         while let Some(checkpoint) = next {
-            match self.read(&checkpoint)? {
-                Read::All => {
-                    keys.caught_up_with(checkpoint.generation, &self.table);
-                    self.follower.metrics.store_keys_ready.set(1);
+            match self.index_checkpoint(&checkpoint)? {
+                IndexOutcome::Complete => {
+                    keys.mark_ready(checkpoint.generation, &self.table);
+                    self.indexer.metrics.store_keys_ready.set(1);
                     if std::mem::take(&mut is_new) | std::mem::take(log_recovery) {
                         let messages = checkpoint.messages();
                         tracing::info!(
@@ -209,39 +215,39 @@ impl Reading<'_> {
                     }
                     self.sweep(&checkpoint);
                 }
-                Read::AllButDays => {}
-                Read::Stopped => return Ok(()),
+                IndexOutcome::DayFileSplit => {}
+                IndexOutcome::Stopped => return Ok(()),
             }
-            next = keys.next(checkpoint.generation, checkpoint.messages())?;
+            next = keys.next_checkpoint(checkpoint.generation, checkpoint.messages())?;
         }
         Ok(())
     }
 
     /// Indexes the data appended to slot files since the last indexed checkpoint.
-    fn read(&mut self, checkpoint: &Checkpoint) -> io::Result<Read> {
+    fn index_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<IndexOutcome> {
         // Update the ranges first, or a concurrent sweep could drop the new entries.
         self.live.set(&checkpoint.files);
-        let known: HashMap<_, _> =
+        let indexed: HashMap<_, _> =
             self.applied.files.iter().map(|(number, len, _)| (*number, *len)).collect();
         let topics = self.topics.len();
-        let mut batch = Batch::new(checkpoint.generation);
-        let (mut position, mut read) = (checkpoint.position, Read::All);
+        let mut batch = IndexBatch::new(checkpoint.generation);
+        let (mut position, mut outcome) = (checkpoint.position, IndexOutcome::Complete);
         for state in &checkpoint.files {
-            let from = known.get(&state.number).copied().unwrap_or_default();
-            match SlotFile::open_to_read(&self.follower.far_dir, state.number) {
+            let from = indexed.get(&state.number).copied().unwrap_or_default();
+            match SlotFile::open_to_read(&self.indexer.far_dir, state.number) {
                 _ if from >= state.len => {}
-                Ok(file) if !self.read_file(&file, state, from, &mut batch)? => {
-                    return Ok(Read::Stopped);
+                Ok(file) if !self.index_file(&file, state, from, &mut batch)? => {
+                    return Ok(IndexOutcome::Stopped);
                 }
                 Ok(_) => {}
                 Err(err) if err.kind() != io::ErrorKind::NotFound => {
-                    let (number, dir) = (state.number, self.follower.far_dir.display());
+                    let (number, dir) = (state.number, self.indexer.far_dir.display());
                     let why = format!("cannot open slot file {number} in {dir}: {err}");
                     return Err(io::Error::new(err.kind(), why));
                 }
                 // The day file was split; a later checkpoint references its hour files.
                 Err(_) if state.slot.level == Level::Day => {
-                    (position, read) = (self.applied.position, Read::AllButDays);
+                    (position, outcome) = (self.applied.position, IndexOutcome::DayFileSplit);
                 }
                 // The file was removed because all its messages completed.
                 Err(_) => {}
@@ -250,16 +256,16 @@ impl Reading<'_> {
         if self.topics.len() > topics {
             batch.set_topics(self.topics.iter().map(Vec::as_slice));
         }
-        self.note_applied(checkpoint, position);
+        self.record_progress(checkpoint, position);
         batch.set_applied(&self.applied);
         self.table.write(&mut batch)?;
-        Ok(read)
+        Ok(outcome)
     }
 
-    fn note_applied(&mut self, checkpoint: &Checkpoint, position: Lsn) {
-        let there: BTreeSet<_> = checkpoint.files.iter().map(|state| state.number).collect();
-        let gone = self.applied.files.iter().filter(|(number, ..)| !there.contains(number));
-        self.applied.gone += gone.map(|(_, _, messages)| messages).sum::<u64>();
+    fn record_progress(&mut self, checkpoint: &Checkpoint, position: Lsn) {
+        let present: BTreeSet<_> = checkpoint.files.iter().map(|state| state.number).collect();
+        let removed = self.applied.files.iter().filter(|(number, ..)| !present.contains(number));
+        self.applied.obsolete += removed.map(|(_, _, messages)| messages).sum::<u64>();
         self.applied.generation = checkpoint.generation;
         self.applied.position = position.max(self.applied.position);
         let files = checkpoint.files.iter();
@@ -267,31 +273,32 @@ impl Reading<'_> {
     }
 
     /// Indexes a file starting with the block at `from`. Returns `false` if stopped.
-    fn read_file(
+    fn index_file(
         &mut self,
         file: &SlotFile,
         state: &FileState,
         from: u64,
-        batch: &mut Batch,
+        batch: &mut IndexBatch,
     ) -> io::Result<bool> {
-        let codec = Codec::new(self.follower.format.store_id);
+        let codec = RecordCodec::new(self.indexer.format.store_id);
         // Old LSNs are already indexed if they come from a split, but not if from compaction.
-        let moved = state.slot.level == Level::Day && state.closed;
+        let is_compacted = state.slot.level == Level::Day && state.sealed;
         let position = self.applied.position;
-        let wanted = |lsn: Lsn| moved || lsn >= position;
+        let is_new = |lsn: Lsn| is_compacted || lsn >= position;
         let mut offset = from;
         while offset < state.len {
-            if self.follower.keys.is_stopped() {
+            if self.indexer.key_index.is_stopped() {
                 return Ok(false);
             }
-            let head = file.read_head(offset, state.len, &codec)?;
+            let head = file.read_block_header(offset, state.len, &codec)?;
             for lane in head.lanes.lanes() {
                 if !self.topics.contains(&*lane.topic) {
                     self.topics.insert(lane.topic.to_vec());
                 }
             }
-            for (entry, names) in head.named().filter(|(entry, _)| wanted(entry.lsn)) {
-                batch.add(entry, names);
+            for (entry, hashes) in head.entries_with_hashes().filter(|(entry, _)| is_new(entry.lsn))
+            {
+                batch.add(entry, hashes);
                 if batch.is_full() {
                     self.table.write(batch)?;
                 }
@@ -304,16 +311,16 @@ impl Reading<'_> {
     /// Starts removing obsolete entries in the background once they outnumber the live ones.
     fn sweep(&mut self, checkpoint: &Checkpoint) {
         if let Some((_, swept)) = self.sweep.take_if(|(sweep, _)| sweep.is_finished()) {
-            self.applied.gone -= swept;
+            self.applied.obsolete -= swept;
         }
-        let there = checkpoint.messages();
-        let enough = if there == 0 { 1 } else { there.max(SWEEP) };
-        if self.applied.gone < enough || self.sweep.is_some() {
+        let live = checkpoint.messages();
+        let threshold = if live == 0 { 1 } else { live.max(MIN_SWEEP_MESSAGES) };
+        if self.applied.obsolete < threshold || self.sweep.is_some() {
             return;
         }
         let table = Arc::clone(&self.table);
         match spawn("store-sweep", move || table.sweep()) {
-            Ok(sweep) => self.sweep = Some((sweep, self.applied.gone)),
+            Ok(sweep) => self.sweep = Some((sweep, self.applied.obsolete)),
             Err(err) => tracing::warn!(%err, "cannot start the key index compaction thread"),
         }
     }

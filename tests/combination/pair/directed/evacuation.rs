@@ -8,7 +8,7 @@ use crate::process::Settings;
 use crate::scenario::{HOUR, Kind};
 
 #[test]
-fn cancel_is_true_after_the_source_dies_in_a_handoff() {
+fn cancel_outcome_is_correct_after_the_source_dies_in_a_handoff() {
     for peers in [Peers::None, Peers::Other] {
         check(peers, |pair| {
             let [first, second, _] = pair.hold(A);

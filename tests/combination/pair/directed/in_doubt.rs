@@ -38,7 +38,9 @@ fn doubt_is_visible_until_it_resolves() {
         assert_ne!(pair.recall(A, id).unwrap().code, 0);
         for count in [2, 0] {
             let metric = format!("\nrocketmq_timer_proxy_handoff_in_doubt {count}\n");
-            pair.wait_for(&metric, |pair| pair.nodes[A].process.page("/metrics").contains(&metric));
+            pair.wait_for(&metric, |pair| {
+                pair.nodes[A].process.admin_get("/metrics").contains(&metric)
+            });
             assert_eq!(pair.get(A, "handoff")["inDoubt"], count);
             assert_eq!(pair.get(A, "status")["inDoubt"].as_u64().unwrap_or(0), count);
             pair.heal();
@@ -123,7 +125,7 @@ fn evacuating_back_to_a_source_in_doubt_loses_nothing() {
 }
 
 #[test]
-fn an_evacuation_ends_although_the_target_refuses_every_page() {
+fn an_evacuation_ends_although_the_target_rejects_every_page() {
     check(Peers::None, |pair| {
         let same_due_time = [Message::Delayed(Property::StartDeliverTime, HOUR); 5];
         pair.send(A, &Send::new(Kind::Batch, &same_due_time));
@@ -154,11 +156,11 @@ fn a_retry_keeps_its_outcome_although_its_line_has_become_invalid() {
 }
 
 #[test]
-fn an_operator_cannot_give_away_messages_that_the_target_refused() {
+fn operator_cannot_assign_rejected_messages_to_the_target() {
     check(Peers::None, |pair| {
         let [id] = pair.hold(A);
         pair.interrupt_handoff(Fault::DropResponse);
-        // A refuses the message, which is in doubt there, and B cannot record that.
+        // A rejects the message, which is in doubt there, and B cannot record that.
         let file = pair.nodes[B].process.settings.data_dir.join("handoffs/outgoing.json");
         pair.evacuate_while(Evacuation::of(B).with(Fault::HoldResponse, Mode::DropAll), |_| {
             std::fs::remove_file(&file).unwrap();

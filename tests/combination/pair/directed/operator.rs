@@ -75,7 +75,7 @@ fn has_valid_labels(rest: &str) -> bool {
 }
 
 #[test]
-fn topic_names_stay_text_in_metrics_and_tables() {
+fn topic_names_are_escaped_in_metrics_and_tables() {
     check(Peers::None, |pair| {
         pair.connect(A);
         // Rejecting these names is as good as escaping them.
@@ -86,7 +86,7 @@ fn topic_names_stay_text_in_metrics_and_tables() {
         pair.pause(A);
         let mut metrics = String::new();
         pair.wait_for("the pauses to reach the metrics", |pair| {
-            metrics = pair.nodes[A].process.page("/metrics");
+            metrics = pair.nodes[A].process.admin_get("/metrics");
             metrics.contains(r#"topic="Orders""#)
         });
         for line in metrics.lines().filter(|line| !line.starts_with('#')) {

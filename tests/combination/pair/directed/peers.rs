@@ -182,12 +182,12 @@ fn a_peer_that_was_last_seen_empty_is_remembered_after_a_crash() {
 }
 
 #[test]
-fn another_store_at_a_peers_address_does_not_answer_for_it() {
+fn another_store_at_a_peers_address_does_not_respond_for_it() {
     check(Peers::Other, |pair| {
         let [id] = pair.hold(B);
         await_peer(pair, 1);
         pair.nodes[B].replace_store();
-        pair.ledger.entries[id].excuse = Some("its disk was lost");
+        pair.ledger.entries[id].may_be_missing = Some("its disk was lost");
         assert_unanswered(pair);
         let path = format!("peers?address={}", pair.address(B));
         assert_eq!(pair.api(A, "DELETE", &path, "").status, 200);
@@ -196,7 +196,7 @@ fn another_store_at_a_peers_address_does_not_answer_for_it() {
 }
 
 #[test]
-fn a_cancel_by_key_is_plainly_partial_while_a_peer_is_down() {
+fn cancel_by_key_is_reported_as_partial_while_a_peer_is_down() {
     check(Peers::Other, |pair| {
         let ([local], [remote]) = (pair.hold(A), pair.hold(B));
         pair.kill(B);

@@ -49,8 +49,8 @@ impl<'a> Traffic<'a> {
     ) -> Self {
         let ms = client_interval_ms();
         let options = json!({"transactions": true, "heartbeatMs": ms, "routePollMs": ms});
-        let consumer = Consumer::filtered(driver, namesrv, topic, &options);
-        let producer = Producer::with(driver, namesrv, &options);
+        let consumer = Consumer::start_with(driver, namesrv, topic, &options);
+        let producer = Producer::start_with(driver, namesrv, &options);
         Self { topic, consumer, driver, producer, kinds, acknowledged: Mutex::default() }
     }
 

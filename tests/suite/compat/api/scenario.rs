@@ -85,33 +85,37 @@ impl Proxy {
     }
 }
 
-pub(super) async fn run(binary: &Path, has_peers: bool, to: &mut Checker) -> Result<(), TimedOut> {
+pub(super) async fn run(
+    binary: &Path,
+    has_peers: bool,
+    checker: &mut Checker,
+) -> Result<(), TimedOut> {
     let cluster = Cluster::start(false, SystemClock::new()).await;
     let mut proxies = Proxy::group(binary, &cluster, has_peers, &["--park-after", "1s"]);
     let admin = &Admin::at(&proxies[0].process.admin);
-    populate(&cluster, &proxies, to).await?;
+    populate(&cluster, &proxies, checker).await?;
     for (step, request) in READS {
-        to.read(step, admin, request).await;
+        checker.read(step, admin, request).await;
     }
     for (step, request) in WRITES {
-        to.write(step, admin, request).await?;
+        checker.write(step, admin, request).await?;
     }
     let bulk = "DELETE /api/v1/timers?topic=Bulk&to=3h";
-    let preview = to.read("cancel by filter, preview", admin, bulk).await.json();
+    let preview = checker.read("cancel by filter, preview", admin, bulk).await.json();
     let confirmed = format!("{bulk}&confirm={}", preview["confirm"].as_str().unwrap());
-    to.write("cancel by filter", admin, &confirmed).await?;
-    to.read("list cancelled", admin, "GET /api/v1/timers?state=cancelled").await;
-    to.read("changes", admin, "GET /api/v1/changes").await;
+    checker.write("cancel by filter", admin, &confirmed).await?;
+    checker.read("list cancelled", admin, "GET /api/v1/timers?state=cancelled").await;
+    checker.read("changes", admin, "GET /api/v1/changes").await;
     if has_peers {
         proxies.truncate(1);
         admin.wait_for("GET /api/v1/status", r#""overdue":0,"#).await;
-        to.read("peer down, status", admin, "GET /api/v1/status").await;
-        to.read("peer down, find", admin, "GET /api/v1/timers/D").await;
-        to.read("peer down, find unknown", admin, "GET /api/v1/timers/UNKNOWN").await;
+        checker.read("peer down, status", admin, "GET /api/v1/status").await;
+        checker.read("peer down, find", admin, "GET /api/v1/timers/D").await;
+        checker.read("peer down, find unknown", admin, "GET /api/v1/timers/UNKNOWN").await;
     } else {
-        to.read("openapi", admin, "GET /api/v1/openapi.json").await;
-        between_proxies(admin, &Proxy::start(binary, &cluster, &[]), to).await?;
-        tokens(binary, &cluster, to).await;
+        checker.read("openapi", admin, "GET /api/v1/openapi.json").await;
+        check_transfers(admin, &Proxy::start(binary, &cluster, &[]), checker).await?;
+        check_tokens(binary, &cluster, checker).await;
     }
     let observers = Proxy::group(binary, &cluster, has_peers, &["--mode", "observe"]);
     for proxy in &observers {
@@ -120,8 +124,8 @@ pub(super) async fn run(binary: &Path, has_peers: bool, to: &mut Checker) -> Res
         producer.call(message("Orders", "A", "60000")).await;
         producer.call(message("Orders", "B", "soon")).await;
     }
-    to.read("observed", &observers[0].admin, "GET /api/v1/observed").await;
-    to.read("ready with warnings", &observers[0].admin, "GET /ready").await;
+    checker.read("observed", &observers[0].admin, "GET /api/v1/observed").await;
+    checker.read("ready with warnings", &observers[0].admin, "GET /ready").await;
     Ok(())
 }
 
@@ -134,7 +138,11 @@ fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
 }
 
 /// Gives every proxy the same messages, and waits until each is in its final state.
-async fn populate(cluster: &Cluster, proxies: &[Proxy], to: &mut Checker) -> Result<(), TimedOut> {
+async fn populate(
+    cluster: &Cluster,
+    proxies: &[Proxy],
+    checker: &mut Checker,
+) -> Result<(), TimedOut> {
     const HOUR: &str = "3600000";
     let admin = &proxies[0].admin;
     for proxy in proxies {
@@ -142,10 +150,10 @@ async fn populate(cluster: &Cluster, proxies: &[Proxy], to: &mut Checker) -> Res
             proxy.admin.poll(&format!("GET {path}"), |response| !response.is_transient()).await;
         }
     }
-    to.read("status when empty", admin, "GET /api/v1/status").await;
+    checker.read("status when empty", admin, "GET /api/v1/status").await;
     let pause = r#"PUT /api/v1/pauses?topic=Paused {"for": "2h", "reason": "test"}"#;
-    to.write("pause", admin, pause).await?;
-    to.write("set rate", admin, r#"PUT /api/v1/rates?topic=Paused {"perSecond": 5}"#).await?;
+    checker.write("pause", admin, pause).await?;
+    checker.write("set rate", admin, r#"PUT /api/v1/rates?topic=Paused {"perSecond": 5}"#).await?;
     let due = [("Orders", "DELIVERED"), ("Paused", "OVERDUE"), ("Rejected", "PARKED")];
     let mut last = None;
     for proxy in proxies {
@@ -171,34 +179,40 @@ async fn populate(cluster: &Cluster, proxies: &[Proxy], to: &mut Checker) -> Res
         let id = last.as_ref().and_then(|response| response.header.ext.get(field));
         let id = id.ok_or_else(|| TimedOut(format!("no {field} in {last:?}")))?;
         let request = format!("GET /api/v1/timers/{}", String::from_utf8_lossy(id));
-        to.read(&format!("find by {field}"), admin, &request).await;
+        checker.read(&format!("find by {field}"), admin, &request).await;
     }
     Ok(())
 }
 
 /// What proxies of different releases exchange during an upgrade.
-async fn between_proxies(admin: &Admin, other: &Proxy, to: &mut Checker) -> Result<(), TimedOut> {
-    let page = to.read("export", admin, "GET /api/v1/export?topic=Orders&limit=1").await;
+async fn check_transfers(
+    admin: &Admin,
+    other: &Proxy,
+    checker: &mut Checker,
+) -> Result<(), TimedOut> {
+    let page = checker.read("export", admin, "GET /api/v1/export?topic=Orders&limit=1").await;
     other.admin.ok("GET /ready").await;
     other.admin.poll("GET /api/v1/timers/D", |response| response.status == 404).await;
     let import = format!("POST /api/v1/import {}", page.body);
-    to.write("import", &other.admin, &import).await?;
-    to.write("import again", &other.admin, &import).await?;
-    to.write("import a bad line", &other.admin, "POST /api/v1/import {}\n").await?;
+    checker.write("import", &other.admin, &import).await?;
+    checker.write("import again", &other.admin, &import).await?;
+    checker.write("import a bad line", &other.admin, "POST /api/v1/import {}\n").await?;
     let peer = admin.with_header("x-timer-proxy-peer: 1");
     for key in ["D", "DELIVERED", "UNKNOWN"] {
         let recall = format!(r#"POST /api/v1/recall {{"topic": "Orders", "key": "{key}"}}"#);
-        to.write(&format!("recall {key}"), &peer, &recall).await?;
+        checker.write(&format!("recall {key}"), &peer, &recall).await?;
     }
-    to.write("evacuate", admin, &format!("POST /api/v1/evacuate?to={}", other.process.admin)).await
+    checker
+        .write("evacuate", admin, &format!("POST /api/v1/evacuate?to={}", other.process.admin))
+        .await
 }
 
-async fn tokens(binary: &Path, cluster: &Cluster, to: &mut Checker) {
+async fn check_tokens(binary: &Path, cluster: &Cluster, checker: &mut Checker) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "viewer read 0123456789abcdef\n").unwrap();
     let flags = ["--admin-token-file", file.path().to_str().unwrap()];
     let proxy = Proxy::start(binary, cluster, &flags);
-    to.read("no token", &proxy.admin, "GET /api/v1/status").await;
+    checker.read("no token", &proxy.admin, "GET /api/v1/status").await;
     let viewer = proxy.admin.with_header("Authorization: Bearer 0123456789abcdef");
-    to.read("read-only token", &viewer, "DELETE /api/v1/timers/A").await;
+    checker.read("read-only token", &viewer, "DELETE /api/v1/timers/A").await;
 }

@@ -9,7 +9,7 @@ use super::{FLAG, Manifest, Message, Setup, body_of, write_acl_files};
 use crate::compat::Release;
 use crate::compat::cluster::{Cluster, PROXY, QUEUE, TOPIC};
 use crate::compat::http::Admin;
-use crate::support::PATIENCE;
+use crate::support::TEST_TIMEOUT;
 use crate::support::client::send_v2;
 use crate::support::process::{ProxyProcess, Settings};
 
@@ -95,7 +95,7 @@ impl Recorder {
             }
             let mut send = send_v2(TOPIC, QUEUE, &properties, body_of(name));
             send.header.ext.set("h".into(), FLAG.to_string().into());
-            let half = is_transaction.then(|| self.cluster.state().halves.len());
+            let half = is_transaction.then(|| self.cluster.state().half_messages.len());
             producer.call(send).await;
             match half {
                 Some(half) if name.ends_with("checked-back") => {
@@ -123,7 +123,7 @@ impl Recorder {
         Manifest {
             killed_ms: SystemClock::new().wall_ms(),
             broker_address: self.cluster.broker.address(),
-            halves: self.cluster.state().halves.clone(),
+            halves: self.cluster.state().half_messages.clone(),
             messages,
         }
     }
@@ -149,7 +149,7 @@ async fn record_setup(release: &Release, binary: &Path, setup: Setup) {
         admin.ok(request).await;
     }
     proxy.terminate();
-    assert!(proxy.exit_within(PATIENCE).success());
+    assert!(proxy.exit_within(TEST_TIMEOUT).success());
     proxy.spawn();
     proxy.await_ready();
     recorder.send(&proxy, LATE).await;

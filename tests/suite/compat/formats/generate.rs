@@ -26,7 +26,7 @@ use crate::e2e::harness::{Proxy, START, TestClock, cluster_body, until};
 use crate::e2e::outage::route_body;
 use crate::support::bytes;
 use crate::support::client::{RawClient, send_v2};
-use crate::support::peer::{Act, Reply, ScriptedPeer, stores};
+use crate::support::peer::{Act, Reply, ScriptedPeer, ack_sends};
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -34,7 +34,7 @@ const DAY: i64 = 24 * HOUR;
 
 /// The contents of `messages.json`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Contents {
+pub(super) struct FixtureManifest {
     /// Wall time at which the directory was archived.
     pub(super) made_ms: i64,
     pub(super) messages: Vec<Message>,
@@ -50,55 +50,57 @@ pub(super) struct Message {
     pub(super) unique_key: String,
     pub(super) keys: String,
     pub(super) body: String,
-    pub(super) fate: Fate,
+    pub(super) fate: FinalState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(super) enum Fate {
+pub(super) enum FinalState {
     Pending,
     Delivered,
     Cancelled,
 }
 
-pub(super) fn folder() -> PathBuf {
+pub(super) fn fixtures_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat/formats")
 }
 
 /// Name, delay in minutes, final state and, for a rescheduled message, its initial delay in ms.
-type Plan = (&'static str, i64, Fate, Option<i64>);
+type MessagePlan = (&'static str, i64, FinalState, Option<i64>);
 
-const HELD_FIRST: [Plan; 17] = [
-    ("near, delivered", 1, Fate::Delivered, None),
-    ("near, delivered, too", 2, Fate::Delivered, None),
-    ("back from a file, delivered", 21, Fate::Delivered, None),
-    ("back from a file, cancelled", 28, Fate::Cancelled, None),
-    ("back from a file", 29, Fate::Pending, None),
-    ("of ten minutes", 51, Fate::Pending, None),
-    ("of ten minutes, cancelled", 52, Fate::Cancelled, None),
-    ("sooner than before", 53, Fate::Pending, Some(20 * DAY)),
-    ("ordered 1", 58, Fate::Pending, None),
-    ("ordered 2", 58, Fate::Pending, None),
-    ("ordered 3", 58, Fate::Pending, None),
-    ("of an hour", 30 * 60, Fate::Pending, None),
-    ("of an hour, cancelled", 31 * 60, Fate::Cancelled, None),
-    ("later than before", 50 * 60, Fate::Pending, Some(55 * MINUTE)),
-    ("of a day", 20 * 24 * 60, Fate::Pending, None),
-    ("of a day, cancelled", 21 * 24 * 60, Fate::Cancelled, None),
-    ("of next year", 300 * 24 * 60, Fate::Pending, None),
+const HELD_FIRST: [MessagePlan; 17] = [
+    ("near, delivered", 1, FinalState::Delivered, None),
+    ("near, delivered, too", 2, FinalState::Delivered, None),
+    ("back from a file, delivered", 21, FinalState::Delivered, None),
+    ("back from a file, cancelled", 28, FinalState::Cancelled, None),
+    ("back from a file", 29, FinalState::Pending, None),
+    ("of ten minutes", 51, FinalState::Pending, None),
+    ("of ten minutes, cancelled", 52, FinalState::Cancelled, None),
+    ("sooner than before", 53, FinalState::Pending, Some(20 * DAY)),
+    ("ordered 1", 58, FinalState::Pending, None),
+    ("ordered 2", 58, FinalState::Pending, None),
+    ("ordered 3", 58, FinalState::Pending, None),
+    ("of an hour", 30 * 60, FinalState::Pending, None),
+    ("of an hour, cancelled", 31 * 60, FinalState::Cancelled, None),
+    ("later than before", 50 * 60, FinalState::Pending, Some(55 * MINUTE)),
+    ("of a day", 20 * 24 * 60, FinalState::Pending, None),
+    ("of a day, cancelled", 21 * 24 * 60, FinalState::Cancelled, None),
+    ("of next year", 300 * 24 * 60, FinalState::Pending, None),
 ];
 
 /// These are only in the timerlog when the directory is archived.
-const HELD_LAST: [Plan; 2] =
-    [("near, at the end", 32, Fate::Pending, None), ("far, at the end", 180, Fate::Pending, None)];
+const HELD_LAST: [MessagePlan; 2] = [
+    ("near, at the end", 32, FinalState::Pending, None),
+    ("far, at the end", 180, FinalState::Pending, None),
+];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree: see the top of this file"]
-async fn make() {
+async fn generate_fixture() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let data = dir.path().join("data");
-    let broker = ScriptedPeer::start(stores).await;
-    let names = name_server(&broker.address()).await;
-    let servers = vec![names.address()];
+    let broker = ScriptedPeer::start(ack_sends).await;
+    let namesrv = name_server(&broker.address()).await;
+    let servers = vec![namesrv.address()];
     let clock = TestClock::new();
     open(&data, START, &Metrics::new()).await.0.close().await;
 
@@ -114,22 +116,24 @@ async fn make() {
     proxy.pending(14).await;
     // The next boundary triggers a checkpoint, which writes the completed sets.
     clock.advance(4 * MINUTE);
-    let has_ended = |path: PathBuf| path.extension().is_some_and(|ext| ext == "done");
+    let is_completed_set = |path: PathBuf| path.extension().is_some_and(|ext| ext == "done");
     let far = || std::fs::read_dir(data.join("far")).unwrap().map(|entry| entry.unwrap().path());
-    until("a completed set", || far().any(has_ended)).await;
+    until("a completed set", || far().any(is_completed_set)).await;
     until("the key index", || proxy.metrics.store_keys_ready.get() == 1).await;
-    let kept = ["brokers", "cluster", "endpoints", "order-topics", "routes"];
+    let state_files = ["brokers", "cluster", "endpoints", "order-topics", "routes"];
     let route = Command::request(105, &[("topic", "Orders")], bytes(""));
-    assert_eq!(proxy.names_client().await.call(route, 1).await.header.code, 0);
-    until("the state files", || kept.iter().all(|name| data.join(format!("{name}.json")).exists()))
-        .await;
+    assert_eq!(proxy.namesrv_client().await.call(route, 1).await.header.code, 0);
+    until("the state files", || {
+        state_files.iter().all(|name| data.join(format!("{name}.json")).exists())
+    })
+    .await;
     proxy.stop().await;
 
     let (store, _due) = open(&data, clock.now(), &Metrics::new()).await;
-    for (message, (_, _, fate, first)) in messages.iter().zip(HELD_FIRST) {
+    for (message, (_, _, fate, initial_delay)) in messages.iter().zip(HELD_FIRST) {
         let id = TimerId(message.id);
-        let changed = match (fate, first) {
-            (Fate::Cancelled, _) => store.cancel(id).await.unwrap(),
+        let changed = match (fate, initial_delay) {
+            (FinalState::Cancelled, _) => store.cancel(id).await.unwrap(),
             (_, Some(_)) => store.reschedule(id, message.due_ms).await.unwrap(),
             _ => continue,
         };
@@ -143,8 +147,8 @@ async fn make() {
     // Nothing is written while the clock is stopped, so the archive is consistent.
     let format = std::fs::read(data.join("FORMAT")).unwrap();
     let format: serde_json::Value = serde_json::from_slice(&format).unwrap();
-    let place = folder().join(format["format"].to_string());
-    std::fs::create_dir(&place).expect("the fixture for this format must not exist yet");
+    let fixture_dir = fixtures_dir().join(format["format"].to_string());
+    std::fs::create_dir(&fixture_dir).expect("the fixture for this format must not exist yet");
     let mut tar = Program::new("tar");
     tar.args([
         "--sort=name",
@@ -153,11 +157,11 @@ async fn make() {
         "--mtime=@0",
         "--use-compress-program=gzip -9n",
     ]);
-    tar.arg("-cf").arg(place.join("data.tar.gz")).arg("-C").arg(&data).arg(".");
+    tar.arg("-cf").arg(fixture_dir.join("data.tar.gz")).arg("-C").arg(&data).arg(".");
     assert!(tar.status().unwrap().success());
-    let contents = Contents { made_ms: clock.now(), messages };
+    let contents = FixtureManifest { made_ms: clock.now(), messages };
     let contents = serde_json::to_string_pretty(&contents).unwrap();
-    std::fs::write(place.join("messages.json"), contents + "\n").unwrap();
+    std::fs::write(fixture_dir.join("messages.json"), contents + "\n").unwrap();
     proxy.stop().await;
 }
 
@@ -193,10 +197,10 @@ async fn name_server(broker: &str) -> ScriptedPeer {
 }
 
 /// Sends the planned messages through the proxy and returns their manifest entries.
-async fn hold(proxy: &Proxy, held: &[Plan]) -> Vec<Message> {
+async fn hold(proxy: &Proxy, held: &[MessagePlan]) -> Vec<Message> {
     let mut client: RawClient = proxy.client().await;
     let mut messages = Vec::new();
-    for (opaque, (name, minutes, fate, first)) in (0..).zip(held) {
+    for (opaque, (name, minutes, fate, initial_delay)) in (0..).zip(held) {
         let ordered = name.starts_with("ordered");
         let due_ms = START + minutes * MINUTE;
         let message = Message {
@@ -210,19 +214,19 @@ async fn hold(proxy: &Proxy, held: &[Plan]) -> Vec<Message> {
             body: format!("{due_ms}:{name} {}", "-".repeat(400)),
             fate: *fate,
         };
-        let at_first = first.map_or(due_ms, |delay| START + delay);
+        let initial_due_ms = initial_delay.map_or(due_ms, |delay| START + delay);
         let mut properties = format!(
-            "UNIQ_KEY\u{1}{}\u{2}KEYS\u{1}{}\u{2}TIMER_DELIVER_MS\u{1}{at_first}",
+            "UNIQ_KEY\u{1}{}\u{2}KEYS\u{1}{}\u{2}TIMER_DELIVER_MS\u{1}{initial_due_ms}",
             message.unique_key, message.keys
         );
         if ordered {
             properties.push_str("\u{2}__SHARDINGKEY\u{1}42");
         }
         let send = send_v2(&message.topic, message.queue, &properties, message.body.clone());
-        let answer = client.call(send, opaque).await;
-        assert_eq!(answer.header.code, 0, "{:?}", answer.header.remark);
+        let response = client.call(send, opaque).await;
+        assert_eq!(response.header.code, 0, "{:?}", response.header.remark);
         // Bit 62 marks a message held by the proxy; the lower bits are the timer id.
-        let id = answer.header.ext.get("msgId").unwrap();
+        let id = response.header.ext.get("msgId").unwrap();
         let id = u64::from_str_radix(std::str::from_utf8(&id[16..]).unwrap(), 16).unwrap();
         assert_eq!(id >> 62, 1, "the message was relayed, not held");
         messages.push(Message { id: id ^ 1 << 62, ..message });

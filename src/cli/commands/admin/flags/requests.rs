@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use super::{Ask, Reach, Which};
+use super::{AdminSubcommand, CommonArgs, SelectorArgs};
 use crate::api::changes::{CancelRangeQuery, ChangeByKeyQuery, Changed, Reschedule, Time};
 use crate::api::client::Request;
 use crate::api::messages::{KeyQuery, ListQuery, Messages};
@@ -14,72 +14,77 @@ use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, Owner, ResolveQuery};
-use crate::cli::commands::admin::{AdminCommand, Proxy, Render, message_path};
+use crate::cli::commands::admin::{AdminCommand, AdminOptions, Render, message_path};
 use crate::cli::value_parsers::Rate;
 
-type Prepared = (Proxy, AdminCommand);
+type Prepared = (AdminOptions, AdminCommand);
 
-impl Ask {
+impl AdminSubcommand {
     pub(crate) fn into_command(self) -> Prepared {
         match self {
-            Self::Find { which, reach } => reach.find(which),
-            Self::List { topic, from, to, state, limit, after, reach } => {
+            Self::Find { selector: which, common: reach } => reach.find(which),
+            Self::List { topic, from, to, state, limit, after, common: reach } => {
                 let query = ListQuery { topic, from, to, state, limit, after };
                 reach.send::<Messages>(Request::get(path::TIMERS).query(&query))
             }
-            Self::Cancel { name: Some(name), topic, tag, expect, reach, .. } => {
-                reach.send::<Changed>(Which { name, topic, tag }.change(Method::DELETE, expect))
-            }
-            Self::Cancel { topic, from, to, confirm, reach, .. } => {
+            Self::Cancel { name: Some(name), topic, tag, expect, common: reach, .. } => reach
+                .send::<Changed>(
+                SelectorArgs { name, topic, tag }.change(Method::DELETE, expect),
+            ),
+            Self::Cancel { topic, from, to, confirm, common: reach, .. } => {
                 let query =
                     CancelRangeQuery { topic: topic.unwrap_or_default(), from, to, confirm };
                 reach.send::<Changed>(delete(path::TIMERS).query(&query))
             }
-            Self::Reschedule { which, due, expect, reach } => {
+            Self::Reschedule { selector: which, due, expect, common: reach } => {
                 let body = Reschedule { due: Time::Text(due) };
                 reach.send::<Changed>(which.change(Method::PATCH, expect).json(&body))
             }
-            Self::Health { reach } => reach.send::<Live>(Request::get(path::LIVE)),
-            Self::Status { reach } => reach.send::<Status>(Request::get(path::STATUS)),
-            Self::Topics { reach } => reach.send::<Topics>(Request::get(path::TOPICS)),
-            Self::Brokers { reach } => reach.send::<Brokers>(Request::get(path::BROKERS)),
-            Self::Parked { reach } => reach.send::<Messages>(Request::get(path::PARKED)),
-            Self::Observed { reach } => reach.send::<Observations>(Request::get(path::OBSERVED)),
-            Self::Forecast { topic, step, reach } => {
+            Self::Health { common: reach } => reach.send::<Live>(Request::get(path::LIVE)),
+            Self::Status { common: reach } => reach.send::<Status>(Request::get(path::STATUS)),
+            Self::Topics { common: reach } => reach.send::<Topics>(Request::get(path::TOPICS)),
+            Self::Brokers { common: reach } => reach.send::<Brokers>(Request::get(path::BROKERS)),
+            Self::Parked { common: reach } => reach.send::<Messages>(Request::get(path::PARKED)),
+            Self::Observed { common: reach } => {
+                reach.send::<Observations>(Request::get(path::OBSERVED))
+            }
+            Self::Forecast { topic, step, common: reach } => {
                 let query = ForecastQuery { topic, step, ..ForecastQuery::default() };
                 reach.send::<Forecast>(Request::get(path::FORECAST).query(&query))
             }
-            Self::Pause { topic, lasts, reason, reach } => {
+            Self::Pause { topic, lasts, reason, common: reach } => {
                 let body = PauseRequest { until: Some(lasts), reason };
                 reach.send::<PauseSet>(put(path::PAUSES).query(&TopicQuery { topic }).json(&body))
             }
-            Self::Resume { topic, reach } => {
+            Self::Resume { topic, common: reach } => {
                 reach.send::<Resumed>(delete(path::PAUSES).query(&TopicQuery { topic }))
             }
-            Self::Rate { topic, per_second: Rate(rate), reach } => {
+            Self::Rate { topic, per_second: Rate(rate), common: reach } => {
                 let set = |per_second| put(path::RATES).json(&RateRequest { per_second });
                 let request = rate.map_or_else(|| delete(path::RATES), set);
                 reach.send::<RateSet>(request.query(&TopicQuery { topic }))
             }
-            Self::Redirect { from, to, reach } => reach.send::<RedirectSet>(match to.as_str() {
-                "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from }),
-                _ => put(path::REDIRECTS).query(&RedirectQuery { from, to }),
-            }),
-            Self::Redrive { topic, reach } => {
+            Self::Redirect { from, to, common: reach } => {
+                reach.send::<RedirectSet>(match to.as_str() {
+                    "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from }),
+                    _ => put(path::REDIRECTS).query(&RedirectQuery { from, to }),
+                })
+            }
+            Self::Redrive { topic, common: reach } => {
                 reach.send::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
             }
-            Self::Peers { remove, reach } => reach.peers(remove),
-            Self::Handoff { owner, reach } => reach.handoff(owner),
+            Self::Peers { remove, common: reach } => reach.peers(remove),
+            Self::Handoff { owner, common: reach } => reach.handoff(owner),
         }
     }
 }
 
-impl Reach {
+impl CommonArgs {
     fn send<T: Render>(self, request: Request) -> Prepared {
-        (self.door.into_proxy(self.json), AdminCommand::new::<T>(request))
+        (self.connection.into_options(self.json), AdminCommand::new::<T>(request))
     }
 
-    fn find(self, Which { name, topic, tag }: Which) -> Prepared {
+    fn find(self, SelectorArgs { name, topic, tag }: SelectorArgs) -> Prepared {
         let by_id = topic.is_none().then(|| Request::get(&message_path(&name)));
         let by_key =
             Request::get(path::TIMERS).query(&KeyQuery { topic, key: name, tag, body: None });
@@ -104,7 +109,7 @@ impl Reach {
     }
 }
 
-impl Which {
+impl SelectorArgs {
     fn change(self, method: Method, expect: Option<usize>) -> Request {
         let Some(topic) = self.topic else {
             return Request::new(method, &message_path(&self.name));
