@@ -41,7 +41,7 @@
 //! - [`remoting`]: the RocketMQ wire protocol, without I/O.
 //! - `acl`: signatures, accounts and broker ACL rules.
 //! - `net`: accepting connections, TCP and TLS streams, and connection resets.
-//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`] and `util`: basic services.
+//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `sync` and `util`: basic services.
 //!
 //! [`offline`], [`budget`] and [`log_limiter`] are re-exports for backward compatibility.
 
@@ -83,6 +83,7 @@ pub mod remoting;
 pub mod session;
 pub mod shutdown;
 pub mod store;
+mod sync;
 mod timers;
 mod transfer;
 pub mod upstream;

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use crate::api::status::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
+use crate::sync::{Mutex, MutexGuard};
 
 /// The size at which the log is rotated. One rotated file is kept.
 const MAX_FILE_BYTES: u64 = 8 << 20;

@@ -7,8 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::cleanup::BenchResources;
 use super::cluster::{self, TempTopic};
 use super::ledger::TimingLedger;
@@ -18,6 +16,7 @@ use super::process::{ProxyProcess, cpu_us, memory_mib};
 use super::report::Sample;
 use super::stub_broker::StubBroker;
 use crate::clock::{Clock, SystemClock};
+use crate::sync::Mutex;
 
 /// The proxy's name in reports.
 pub(super) const PROXY: &str = "proxy";

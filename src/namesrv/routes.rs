@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -20,6 +19,7 @@ use crate::clock::Clock;
 use crate::disk;
 use crate::metrics::Metrics;
 use crate::remoting::route::{RouteError, ids_are_quoted, with_ids_quoted};
+use crate::sync::{Mutex, MutexGuard};
 
 /// How the route cache is persisted.
 #[derive(Debug, Clone)]

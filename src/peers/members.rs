@@ -8,11 +8,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::disk::json_file;
+use crate::sync::{Mutex, MutexGuard};
 
 const MAX_MEMBERS: usize = 1_000;
 

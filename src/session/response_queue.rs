@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::intercept::hold::PendingResponse;
 use crate::store::{HoldCallback, HoldError, Outcome};
+use crate::sync::Mutex;
 use crate::util::budget::BudgetPermit;
 
 /// The limit per connection. When it is reached, reading stops until responses are written.

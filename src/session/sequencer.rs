@@ -4,9 +4,10 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
+
+use crate::sync::{Mutex, MutexGuard};
 
 /// For each topic, a channel that closes when its last waiting request is done.
 #[derive(Default)]

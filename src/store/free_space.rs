@@ -4,13 +4,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::error::HoldError;
 use super::options::Options;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
+use crate::sync::{Mutex, MutexGuard};
 
 /// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
 /// this time.

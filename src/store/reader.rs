@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::oneshot;
@@ -26,6 +25,7 @@ use super::message::{Due, Held};
 use super::near::relocated::Relocations;
 use super::thread::spawn;
 use crate::disk::prefetch;
+use crate::sync::{Condvar, Mutex};
 
 /// Up to this many cached records are read on the calling thread, which is cheaper than waking a
 /// reader. Larger requests are offloaded, because the caller is busy then.

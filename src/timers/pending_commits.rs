@@ -6,8 +6,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
+
+use crate::sync::{Mutex, MutexGuard};
 
 /// The capacity, in keys, of each of the two generations of half messages.
 const GENERATION_KEYS: usize = 100_000;

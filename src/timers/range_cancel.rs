@@ -5,7 +5,6 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
@@ -20,6 +19,7 @@ use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
 use crate::store::{Filter, Held, HistoryQuery, LookupError, TimerId};
+use crate::sync::{Mutex, MutexGuard};
 use crate::timers::export_format;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;

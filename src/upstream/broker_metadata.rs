@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -22,6 +21,7 @@ use super::signature_probe::SignatureProbe;
 use super::topic_probe::TopicCache;
 use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
+use crate::sync::Mutex;
 
 /// The state of all brokers.
 pub(crate) struct BrokerRegistry {

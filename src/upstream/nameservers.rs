@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,6 +18,7 @@ use super::pool::{Pool, PoolSettings};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
 use crate::remoting::command::Command;
+use crate::sync::{Mutex, MutexGuard};
 
 /// Timeouts for name server requests.
 #[derive(Debug, Clone)]

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -21,6 +20,7 @@ use crate::metrics::Metrics;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
+use crate::sync::Mutex;
 use crate::util::backoff::Backoff;
 
 /// Timeouts and intervals of a pool.
@@ -197,7 +197,7 @@ impl Pool {
         (state, connect_now)
     }
 
-    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<String, PoolEntry>> {
+    fn lock(&self) -> crate::sync::MutexGuard<'_, HashMap<String, PoolEntry>> {
         self.shared.entries.lock()
     }
 }

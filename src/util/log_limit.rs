@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+
+use crate::sync::Mutex;
 
 /// The minimum time between lines of the same kind.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Invalid;
+use crate::sync::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// No loader accepts a larger file.

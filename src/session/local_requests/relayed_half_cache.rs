@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::mem;
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
+use crate::sync::{Mutex, MutexGuard};
 
 /// Entries in each of the two generations. Most commits follow within milliseconds.
 const GENERATION_SIZE: usize = 100_000;

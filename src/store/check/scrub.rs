@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
 
 use crate::clock::Clock;
 use crate::metrics::Metrics;
@@ -24,6 +23,7 @@ use crate::store::log::scan::scan;
 use crate::store::log::segment::{HEADER_LEN, Segment};
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
+use crate::sync::{Condvar, Mutex};
 
 /// Size of each read, unless a record is larger.
 const READ_BLOCK_BYTES: usize = 256 << 10;

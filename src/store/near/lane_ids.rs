@@ -6,9 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
 use crate::store::message::{LaneId, LaneKey};
+use crate::sync::RwLock;
 
 /// The lane ids in use.
 #[derive(Debug, Default)]

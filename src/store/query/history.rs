@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::bloom::BloomFilter;
 pub use self::record::{End, Ending};
@@ -37,6 +36,7 @@ use crate::clock::{Clock, EpochMs};
 use crate::store::encoding::{FileKind, i64_at, u32_at, u64_at};
 use crate::store::log::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
+use crate::sync::{Condvar, Mutex, MutexGuard};
 
 const KIND: FileKind = FileKind { magic: b"RMQTHIST", version: 2, header_len: HEADER_LEN };
 /// The previous format, which is still readable.

@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use tokio::sync::watch;
 
 use super::key_index::database::KeyDatabase;
@@ -27,6 +26,7 @@ pub(crate) use super::key_index::indexer::KeyIndexer;
 use crate::disk::run_parallel;
 use crate::store::far::Checkpoint;
 use crate::store::message::{Lsn, TimerId};
+use crate::sync::{Condvar, Mutex, MutexGuard, RwLock};
 
 /// A bulk lookup is split across threads only if it has enough keys.
 const MAX_LOOKUP_THREADS: usize = 4;

@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
+use crate::sync::Mutex;
 
 /// Messages of the active segment indexed per lock acquisition, which blocks the writer.
 const MESSAGES_PER_LOCK: usize = 4_096;

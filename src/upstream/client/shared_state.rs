@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -14,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::Silence;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
+use crate::sync::{Mutex, MutexGuard};
 use crate::upstream::UpstreamError;
 
 /// How long a retired connection may be silent. A replaced master that still responds gets to

@@ -4,13 +4,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{TransactionKey, is_check_back};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
+use crate::sync::{Mutex, MutexGuard};
 use crate::timers::PendingCommit;
 
 const MAX_OPEN_COMMITS: usize = 100_000;

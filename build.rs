@@ -1,0 +1,30 @@
+//! Passes the commit that is being built to the compiler, for `--version`.
+
+use std::process::Command;
+
+/// Overrides the commit, for builds outside a Git checkout.
+const VARIABLE: &str = "SOURCE_COMMIT";
+
+fn main() {
+    println!("cargo::rerun-if-env-changed={VARIABLE}");
+    let commit = std::env::var(VARIABLE).ok().or_else(checked_out_commit);
+    println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+}
+
+fn checked_out_commit() -> Option<String> {
+    // Fails if the sources were only unpacked inside another project's checkout.
+    git(&["ls-files", "--error-unmatch", "build.rs"])?;
+    // The reflog changes with every commit and checkout.
+    for file in ["HEAD", "logs/HEAD"] {
+        let path = git(&["rev-parse", "--git-path", file])?;
+        if std::path::Path::new(&path).exists() {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    git(&["rev-parse", "--short=8", "HEAD"])
+}
+
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
