@@ -14,6 +14,7 @@ mod batch_support;
 mod batching;
 mod body_budget;
 mod broker_state;
+mod broker_table;
 mod broker_worker;
 pub mod classify;
 pub mod dispatcher;

@@ -18,6 +18,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::batch_support::{BatchSupport, BatchTarget};
 use super::body_budget::BudgetShare;
+use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
 use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
 use super::master_watch::MasterWatch;
@@ -41,7 +42,7 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct BrokerWorker<S> {
     pub(super) broker: String,
-    pub(super) index: usize,
+    pub(super) index: BrokerIndex,
     pub(super) source: S,
     pub(super) cluster: Cluster,
     pub(super) pool: Pool,

@@ -4,11 +4,13 @@
 //! Runs as one task, started by [`crate::app`]. It never waits for I/O, so no lane blocks another.
 
 mod admin_commands;
+mod in_flight;
 mod lane_state;
 mod missing_topics;
 mod results;
 mod route_lookup;
 mod routing;
+mod wake_queue;
 mod wakeup;
 mod withdrawals;
 
@@ -24,13 +26,16 @@ use tokio::task::{JoinError, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::admin_commands::DeliveryCounts;
+use self::in_flight::InFlight;
 use self::lane_state::{LaneState, QueueChoice};
 use self::route_lookup::RouteCache;
+use self::wake_queue::WakeQueue;
 pub use super::admin_handle::{Controls, ParkedMessage};
 use super::admin_handle::{DispatchCommand, admin_channel};
 use super::batch_support::BatchSupport;
 use super::body_budget::BodyBudget;
 use super::broker_state::DispatchBroker;
+use super::broker_table::{BrokerIndex, BrokerTable};
 use super::broker_worker::BrokerWorker;
 pub use super::event::DispatchError;
 use super::event::DispatchEvent;
@@ -44,7 +49,7 @@ use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
-use crate::store::{Due, LaneId, Lsn, Notice, OrderGate, Withdrawal};
+use crate::store::{Due, LaneId, Notice, OrderGate};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
@@ -106,36 +111,29 @@ pub struct Dispatcher<S> {
     parts: Parts<S>,
     commands: mpsc::Receiver<DispatchCommand>,
     lanes: HashMap<LaneId, LaneState>,
-    brokers: Vec<DispatchBroker>,
-    by_name: HashMap<String, usize>,
-    /// Scheduled lane wakeups, in monotonic time.
-    wakeups: BTreeSet<(Duration, LaneId)>,
+    brokers: BrokerTable,
+    wakeups: WakeQueue,
     events: UnboundedReceiver<DispatchEvent>,
     events_tx: UnboundedSender<DispatchEvent>,
     tasks: JoinSet<Result<(), DispatchError>>,
     body_budget: BodyBudget,
     suspects: PoisonSuspects,
     unconfirmed: UnconfirmedSends,
-    /// Messages owned by broker workers.
-    in_flight: HashMap<Lsn, Due>,
-    /// Withdrawals that wait for an in-flight attempt to finish.
-    deferred_withdrawals: HashMap<Lsn, Withdrawal>,
+    in_flight: InFlight,
     routes: RouteCache,
     /// Brokers to dispatch to because their lanes changed without a worker event.
-    changed_brokers: BTreeSet<usize>,
+    changed_brokers: BTreeSet<BrokerIndex>,
     /// Brokers that failed to respond while lanes were waiting for capacity.
-    unresponsive: BTreeSet<usize>,
-    stops: OrderGate,
+    unresponsive: BTreeSet<BrokerIndex>,
+    order_gate: OrderGate,
     /// Lanes that wait for the store to load earlier messages from disk.
     blocked_lanes: BTreeSet<LaneId>,
     gates: DeliveryGates,
     delivered: DeliveryCounts,
     /// Topic and broker pairs with messages parked after a topic-level rejection.
-    rejected_topics: HashSet<(Bytes, usize)>,
+    rejected_topics: HashSet<(Bytes, BrokerIndex)>,
     /// When the fast polling of name servers for new masters ends.
     fast_poll_until: Duration,
-    /// Round-robin offset for `dispatch_all`.
-    first_broker: usize,
     /// The next automatic retry of parked messages, in monotonic time.
     redrive_at: Option<Duration>,
     log: LogLimiter,
@@ -153,26 +151,23 @@ impl<S: Source> Dispatcher<S> {
             parts,
             commands,
             lanes: HashMap::new(),
-            brokers: Vec::new(),
-            by_name: HashMap::new(),
-            wakeups: BTreeSet::new(),
+            brokers: BrokerTable::default(),
+            wakeups: WakeQueue::default(),
             events,
             events_tx,
             tasks: JoinSet::new(),
             body_budget: BodyBudget::new(BODY_BUDGET_BYTES),
             suspects: PoisonSuspects::default(),
             unconfirmed: UnconfirmedSends::default(),
-            in_flight: HashMap::new(),
-            deferred_withdrawals: HashMap::new(),
+            in_flight: InFlight::default(),
             changed_brokers: BTreeSet::new(),
             unresponsive: BTreeSet::new(),
-            stops: OrderGate::default(),
+            order_gate: OrderGate::default(),
             blocked_lanes: BTreeSet::new(),
             gates: DeliveryGates::default(),
             delivered: DeliveryCounts::default(),
             rejected_topics: HashSet::new(),
             fast_poll_until: Duration::ZERO,
-            first_broker: 0,
             redrive_at: None,
             log: LogLimiter::default(),
             rng: StdRng::from_os_rng(),
@@ -195,9 +190,9 @@ impl<S: Source> Dispatcher<S> {
         let mut cluster = self.parts.cluster.watch();
         let mut cluster_open = true;
         loop {
-            let next = self.wakeups.first().map(|(at, _)| *at);
-            let next = next.into_iter().chain(self.redrive_at).min();
+            let next = self.wakeups.earliest().into_iter().chain(self.redrive_at).min();
             let remaining = next.map(|at| at.saturating_sub(self.parts.clock.monotonic()));
+            let sleep = tokio::time::sleep(remaining.unwrap_or_default());
             tokio::select! {
                 notice = self.parts.due.recv() => match notice {
                     Some(notice) => self.on_notice(notice),
@@ -205,7 +200,7 @@ impl<S: Source> Dispatcher<S> {
                     None => return Err(DispatchError::StoreGone),
                 },
                 Some(event) = self.events.recv() => self.on_event(event),
-                () = tokio::time::sleep(remaining.unwrap_or_default()), if remaining.is_some() => self.on_wakeup(),
+                () = sleep, if remaining.is_some() => self.on_wakeup(),
                 Some(ended) = self.tasks.join_next() => ended.map_err(panic_error)??,
                 Some(command) = self.commands.recv() => self.on_command(command),
                 changed = cluster.changed(), if cluster_open => {
@@ -221,15 +216,12 @@ impl<S: Source> Dispatcher<S> {
     /// Stops starting deliveries and handles the outstanding responses.
     async fn drain(mut self) -> Result<(), DispatchError> {
         self.draining = true;
-        let in_flight =
-            |brokers: &[DispatchBroker]| brokers.iter().map(|b| b.in_flight).sum::<usize>();
         let deadline = self.parts.clock.monotonic() + DRAIN_TIMEOUT;
-        while in_flight(&self.brokers) > 0 {
+        while self.in_flight.len() > 0 {
             let remaining = deadline.saturating_sub(self.parts.clock.monotonic());
             let Ok(event) = tokio::time::timeout(remaining, self.events.recv()).await else {
-                let unanswered = in_flight(&self.brokers);
                 tracing::warn!(
-                    unanswered,
+                    messages = self.in_flight.len(),
                     "stopped with unconfirmed sends; a restart retries them"
                 );
                 break;
@@ -246,8 +238,8 @@ impl<S: Source> Dispatcher<S> {
     fn on_notice(&mut self, notice: Notice) {
         match notice {
             Notice::Due(batch) => return self.on_due(batch),
-            Notice::Horizon(horizon) => self.stops.set_horizon(horizon),
-            Notice::Stop(lane, from) => self.stops.set(lane, from),
+            Notice::Horizon(horizon) => self.order_gate.set_horizon(horizon),
+            Notice::Stop(lane, from) => self.order_gate.set(lane, from),
             Notice::Shed(shed) => return self.shed(shed),
             Notice::Withdraw(withdrawal) => return self.withdraw(withdrawal),
         }
@@ -291,7 +283,6 @@ impl<S: Source> Dispatcher<S> {
             key,
             broker,
             is_ready: false,
-            wake: None,
             queue: QueueChoice::Original,
             routing,
             rejections: None,
@@ -301,29 +292,32 @@ impl<S: Source> Dispatcher<S> {
         true
     }
 
-    /// Spawns a broker's worker. Workers are never removed; the cluster size bounds their number.
-    fn add_broker(&mut self, name: &str) -> usize {
-        let index = self.brokers.len();
-        let (jobs, incoming) = mpsc::unbounded_channel();
-        let worker = BrokerWorker {
-            broker: name.to_owned(),
-            index,
-            source: self.parts.source.clone(),
-            cluster: self.parts.cluster.clone(),
-            pool: self.parts.pool.clone(),
-            clock: Arc::clone(&self.parts.clock),
-            retries: self.parts.metrics.dispatch_retries.clone(),
-            budget: self.body_budget.share(),
-            batch_support: BatchSupport::new(self.parts.pace.batches_after.is_some()),
-            stopping: self.parts.stopping.clone(),
-            events: self.events_tx.clone(),
-        };
-        self.tasks.spawn(worker.run(incoming));
-        let mut broker = DispatchBroker::new(name.to_owned(), jobs);
-        broker.master = self.parts.cluster.master(name);
-        self.brokers.push(broker);
-        self.by_name.insert(name.to_owned(), index);
-        index
+    /// Returns a broker's index, spawning its worker on first use. Workers are never removed; the
+    /// cluster size bounds their number.
+    fn index_of(&mut self, name: &str) -> BrokerIndex {
+        if let Some(index) = self.brokers.find(name) {
+            return index;
+        }
+        self.brokers.add(|index| {
+            let (jobs, incoming) = mpsc::unbounded_channel();
+            let worker = BrokerWorker {
+                broker: name.to_owned(),
+                index,
+                source: self.parts.source.clone(),
+                cluster: self.parts.cluster.clone(),
+                pool: self.parts.pool.clone(),
+                clock: Arc::clone(&self.parts.clock),
+                retries: self.parts.metrics.dispatch_retries.clone(),
+                budget: self.body_budget.share(),
+                batch_support: BatchSupport::new(self.parts.pace.batches_after.is_some()),
+                stopping: self.parts.stopping.clone(),
+                events: self.events_tx.clone(),
+            };
+            self.tasks.spawn(worker.run(incoming));
+            let mut broker = DispatchBroker::new(name.to_owned(), jobs);
+            broker.master = self.parts.cluster.master(name);
+            broker
+        })
     }
 
     // === Scheduling ===
@@ -331,35 +325,27 @@ impl<S: Source> Dispatcher<S> {
     /// Adds a lane to its broker's ready queue.
     fn mark_ready(&mut self, id: LaneId) {
         let Some(state) = self.lanes.get_mut(&id) else { return };
-        if state.wake.is_none() {
-            // Routing must be rechecked even while the lane waits for capacity.
-            state.wake_at(&mut self.wakeups, id, state.routing.recheck_at);
-        }
-        if !state.is_ready
-            && let Some(broker) = self.brokers.get_mut(state.broker)
-        {
+        // Routing must be rechecked even while the lane waits for capacity.
+        self.wakeups.set_if_absent(id, state.routing.recheck_at);
+        if !state.is_ready {
             state.is_ready = true;
-            broker.ready.push_back(id);
+            self.brokers[state.broker].ready.push_back(id);
         }
     }
 
     fn dispatch_all(&mut self) {
         // Rotate, or the first broker would use up a topic's whole rate limit.
-        self.first_broker = self.first_broker.wrapping_add(1);
-        let count = self.brokers.len();
-        for broker in 0..count {
-            self.dispatch(self.first_broker.wrapping_add(broker) % count);
+        for broker in self.brokers.round_robin() {
+            self.dispatch(broker);
         }
     }
 
     /// Starts as many deliveries as the broker's lanes and window allow.
-    fn dispatch(&mut self, index: usize) {
+    fn dispatch(&mut self, index: BrokerIndex) {
         if self.draining {
             return;
         }
-        let Some(broker) = self.brokers.get_mut(index) else {
-            return;
-        };
+        let broker = &mut self.brokers[index];
         let clock = &self.parts.clock;
         let (now, wall) = (clock.monotonic(), clock.wall_ms());
         let before = broker.in_flight;
@@ -376,7 +362,7 @@ impl<S: Source> Dispatcher<S> {
             }
             state.is_ready = false;
             let Ok(queue) = state.queue() else {
-                state.wake_at(&mut self.wakeups, id, state.routing.recheck_at);
+                self.wakeups.set(id, state.routing.recheck_at);
                 continue;
             };
             let limit = match self.gates.check(&state.key.topic, now, wall) {
@@ -385,16 +371,16 @@ impl<S: Source> Dispatcher<S> {
                 Gate::Closed(wait) => {
                     // Jitter gives each lane a fair chance to go first.
                     let jitter = Duration::from_nanos(self.rng.random_range(0..10_000));
-                    state.wake_at(&mut self.wakeups, id, Some(now + wait + jitter));
+                    self.wakeups.set(id, Some(now + wait + jitter));
                     continue;
                 }
             };
-            if state.lane.stop_at(self.stops.of(&state.key)) {
+            if state.lane.stop_at(self.order_gate.of(&state.key)) {
                 self.blocked_lanes.insert(id);
             }
             if state.lane.has_in_flight() && broker.flow.is_congested() {
                 // The next result marks the lane ready again.
-                state.wake_at(&mut self.wakeups, id, state.routing.recheck_at);
+                self.wakeups.set(id, state.routing.recheck_at);
                 continue;
             }
             let slots = MAX_SINGLES_PER_TURN
@@ -405,7 +391,7 @@ impl<S: Source> Dispatcher<S> {
             let last = attempts.last().map(|attempt| attempt.due.lsn);
             let jobs = attempts.into_iter().map(|attempt| {
                 let isolated = self.suspects.contains(attempt.due.lsn);
-                self.in_flight.insert(attempt.due.lsn, attempt.due);
+                self.in_flight.start(attempt.due);
                 // A round counts as one request until its last message finishes. Suspects do not
                 // count, because they use a separate connection.
                 let is_counted = !isolated && (!attempt.together || last == Some(attempt.due.lsn));
@@ -419,7 +405,7 @@ impl<S: Source> Dispatcher<S> {
             }
             let wake = state.lane.wake(now, wall);
             let wake = wake.into_iter().chain(state.routing.recheck_at).min();
-            state.wake_at(&mut self.wakeups, id, wake);
+            self.wakeups.set(id, wake);
         }
         if broker.ready.is_empty() {
             broker.flow.on_idle();
@@ -434,15 +420,8 @@ impl<S: Source> Dispatcher<S> {
             let messages = self.redrive(None);
             tracing::info!(messages, "hourly retry of parked messages started");
         }
-        while let Some((at, id)) = self.wakeups.first().copied()
-            && at <= now
-        {
-            self.wakeups.pop_first();
-            let mut recheck_at = None;
-            if let Some(state) = self.lanes.get_mut(&id) {
-                state.wake = None;
-                recheck_at = state.routing.recheck_at;
-            }
+        while let Some(id) = self.wakeups.pop_due(now) {
+            let recheck_at = self.lanes.get(&id).and_then(|state| state.routing.recheck_at);
             if recheck_at.is_some_and(|at| at <= now) {
                 self.reroute(id);
             }
@@ -466,8 +445,8 @@ impl<S: Source> Dispatcher<S> {
     }
 
     fn close_lane(&mut self, id: LaneId) {
-        if let Some(mut state) = self.lanes.remove(&id) {
-            state.wake_at(&mut self.wakeups, id, None);
+        if let Some(state) = self.lanes.remove(&id) {
+            self.wakeups.set(id, None);
             self.on_lane_closed(id, &state);
         }
     }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::broker_table::BrokerIndex;
 use super::failover::Route;
 use super::send_attempt::{SendJob, SendOutcome};
 
@@ -21,9 +22,9 @@ pub enum DispatchError {
 #[expect(clippy::large_enum_variant, reason = "nearly all events use the large variant")]
 pub(super) enum DispatchEvent {
     /// A delivery attempt finished.
-    AttemptDone { broker: usize, job: SendJob, outcome: SendOutcome },
+    AttemptDone { broker: BrokerIndex, job: SendJob, outcome: SendOutcome },
     /// A route lookup finished.
     Route { topic: Bytes, route: Result<Route, String> },
     /// A health probe finished.
-    Probed { broker: usize, up: bool },
+    Probed { broker: BrokerIndex, up: bool },
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::Dispatcher;
 use super::results::TOPIC_REJECTIONS;
 use crate::dispatch::admin_handle::{BrokerRejection, DispatchCommand, Overview, ParkedMessage};
+use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::DeliveryStatus;
 use crate::dispatch::overrides::{DeliveryGates, Overrides};
 use crate::dispatch::source::Source;
@@ -46,15 +47,13 @@ impl<S: Source> Dispatcher<S> {
                 drop(reply.send(parked.collect()));
             }
             DispatchCommand::Redrive(topic, reply) => {
-                drop(reply.send(self.redrive(topic.as_ref())))
+                _ = reply.send(self.redrive(topic.as_ref()));
             }
             DispatchCommand::Overview(reply) => drop(reply.send(self.overview())),
             DispatchCommand::DeliveryStatuses(messages, reply) => {
                 drop(reply.send(self.delivery_statuses(&messages)))
             }
-            DispatchCommand::InFlight(reply) => {
-                drop(reply.send(self.in_flight.values().copied().collect()))
-            }
+            DispatchCommand::InFlight(reply) => drop(reply.send(self.in_flight.messages())),
             DispatchCommand::SetOverrides(overrides, reply) => {
                 self.set_overrides(overrides);
                 let _ignored = reply.send(());
@@ -89,7 +88,7 @@ impl<S: Source> Dispatcher<S> {
 
     /// Called when a broker accepts a message. Retries the topic's messages that this broker
     /// rejected with a topic-level error.
-    pub(super) fn retry_rejected_topic(&mut self, id: LaneId, broker: usize) {
+    pub(super) fn retry_rejected_topic(&mut self, id: LaneId, broker: BrokerIndex) {
         let topic = self.lanes.get(&id).map(|state| state.key.topic.clone());
         let Some(topic) = topic.filter(|_| !self.rejected_topics.is_empty()) else { return };
         if !self.rejected_topics.remove(&(topic.clone(), broker)) {
@@ -118,8 +117,8 @@ impl<S: Source> Dispatcher<S> {
             backlog.oldest_ms = backlog.oldest_ms.into_iter().chain(state.lane.oldest_ms()).min();
             backlog.refused += (state.lane.refused_now() + parked) as u64;
             if let Some(streak) = &state.rejections {
-                let by = self.brokers.get(streak.broker).filter(|by| by.name != state.key.broker);
-                let by = by.map(|by| by.name.clone());
+                let by = Some(self.brokers[streak.broker].name.clone())
+                    .filter(|by| *by != state.key.broker);
                 backlog.last_rejection =
                     Some(BrokerRejection { remark: streak.remark.clone(), rejected_by: by });
             }
@@ -145,7 +144,7 @@ impl<S: Source> Dispatcher<S> {
                 }
             });
         }
-        for lsn in wanted.into_iter().filter(|lsn| self.in_flight.contains_key(lsn)) {
+        for lsn in wanted.into_iter().filter(|lsn| self.in_flight.contains(*lsn)) {
             found.insert(lsn, DeliveryStatus { in_flight: true, ..DeliveryStatus::default() });
         }
         found

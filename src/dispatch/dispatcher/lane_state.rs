@@ -1,22 +1,21 @@
 //! The dispatcher's scheduling and routing state for one lane.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::EpochMs;
+use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::{Attempt, Lane};
 use crate::dispatch::poison_suspects::PoisonSuspects;
-use crate::store::{LaneId, LaneKey};
+use crate::store::LaneKey;
 
 pub(super) struct LaneState {
     pub(super) key: Arc<LaneKey>,
     /// Index of the broker that currently receives the lane's messages.
-    pub(super) broker: usize,
+    pub(super) broker: BrokerIndex,
     pub(super) lane: Lane,
     /// Whether the lane is in its broker's ready queue.
     pub(super) is_ready: bool,
-    pub(super) wake: Option<Duration>,
     pub(super) queue: QueueChoice,
     pub(super) routing: LaneRouting,
     pub(super) rejections: Option<RejectionStreak>,
@@ -43,11 +42,11 @@ pub(super) struct RejectionStreak {
     /// The most recent remark.
     pub(super) remark: String,
     /// Index of the broker that sent the remark.
-    pub(super) broker: usize,
+    pub(super) broker: BrokerIndex,
 }
 
 impl RejectionStreak {
-    pub(super) fn starting_at(since: Duration, broker: usize) -> Self {
+    pub(super) fn starting_at(since: Duration, broker: BrokerIndex) -> Self {
         Self { since, count: 0, parked: false, remark: String::new(), broker }
     }
 }
@@ -56,7 +55,7 @@ impl RejectionStreak {
 #[derive(Debug)]
 pub(super) struct LaneRouting {
     /// The broker that the producer chose.
-    pub(super) home: usize,
+    pub(super) home: BrokerIndex,
     /// `--failover-after` for the lane; `None` disables failover.
     pub(super) after: Option<Duration>,
     /// When the home broker began to fail.
@@ -111,24 +110,6 @@ impl LaneState {
         (attempts, may_have_more)
     }
 
-    /// Replaces the lane's scheduled wakeup.
-    pub(super) fn wake_at(
-        &mut self,
-        wakeups: &mut BTreeSet<(Duration, LaneId)>,
-        id: LaneId,
-        wake: Option<Duration>,
-    ) {
-        if self.wake != wake {
-            if let Some(old) = self.wake {
-                wakeups.remove(&(old, id));
-            }
-            if let Some(at) = wake {
-                wakeups.insert((at, id));
-            }
-            self.wake = wake;
-        }
-    }
-
     /// Returns the queue that replaces the producer's choice, if any, or `Err` while blocked.
     pub(super) fn queue(&self) -> Result<Option<i32>, LaneBlocked> {
         if self.routing.unwritable {
@@ -148,7 +129,7 @@ pub(super) struct LaneBlocked;
 
 impl LaneRouting {
     pub(super) fn new(
-        home: usize,
+        home: BrokerIndex,
         after: Option<Duration>,
         failing_since: Option<Duration>,
     ) -> Self {
@@ -173,7 +154,7 @@ impl LaneRouting {
     }
 
     /// Records a failed attempt at `broker`. `current` is the lane's current broker.
-    pub(super) fn on_failure(&mut self, broker: usize, current: usize, now: Duration) {
+    pub(super) fn on_failure(&mut self, broker: BrokerIndex, current: BrokerIndex, now: Duration) {
         if broker == self.home {
             self.failing_since.get_or_insert(now);
             self.on_trial = false;
@@ -186,7 +167,7 @@ impl LaneRouting {
     }
 
     /// Records a response from `broker`. Returns true if the home broker just recovered.
-    pub(super) fn on_response(&mut self, broker: usize) -> bool {
+    pub(super) fn on_response(&mut self, broker: BrokerIndex) -> bool {
         let recovered = broker == self.home && self.failing_since.take().is_some();
         if recovered {
             self.on_trial = false;
@@ -201,7 +182,9 @@ mod tests {
     use super::*;
 
     const S: Duration = Duration::from_secs(1);
-    const HOME: usize = 3;
+    const HOME: BrokerIndex = BrokerIndex::for_test(3);
+    const B: BrokerIndex = BrokerIndex::for_test(7);
+    const C: BrokerIndex = BrokerIndex::for_test(8);
 
     fn target(broker: &str) -> Option<FailoverTarget> {
         Some(FailoverTarget { broker: broker.to_owned(), queue: None, failed: false })
@@ -215,7 +198,7 @@ mod tests {
         routing.on_failure(HOME, HOME, 5 * S);
         assert_eq!(routing.failing_for(9 * S), Some(8 * S));
         // A response from another broker does not count.
-        assert!(!routing.on_response(7));
+        assert!(!routing.on_response(B));
         assert_eq!(routing.failing_for(9 * S), Some(8 * S));
         assert!(routing.on_response(HOME));
         assert_eq!(routing.failing_for(9 * S), None);
@@ -239,12 +222,12 @@ mod tests {
     fn late_failures_of_previous_target_are_ignored() {
         let mut routing = LaneRouting::new(HOME, Some(60 * S), Some(S));
         routing.target = target("b");
-        routing.on_failure(7, 7, 2 * S);
+        routing.on_failure(B, B, 2 * S);
         assert!(routing.target.as_ref().is_some_and(|target| target.failed));
         assert_eq!(routing.round, 1);
         // The lane has switched targets, so late failures from the old one do not count.
         routing.target = target("c");
-        routing.on_failure(7, 8, 2 * S);
+        routing.on_failure(B, C, 2 * S);
         assert!(routing.target.as_ref().is_some_and(|target| !target.failed));
         assert_eq!((routing.round, routing.failing_for(2 * S)), (1, Some(S)));
     }

@@ -8,6 +8,7 @@ use rand::Rng;
 
 use super::lane_state::{LaneState, QueueChoice, RejectionStreak};
 use super::{DispatchEvent, Dispatcher, REDRIVE_AFTER};
+use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::classify::Judgement;
 use crate::dispatch::lane::{Attempt, Parked};
 use crate::dispatch::send_attempt::{SendJob, SendOutcome, since_epoch};
@@ -53,18 +54,17 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    fn on_attempt_done(&mut self, broker: usize, job: SendJob, outcome: SendOutcome) {
+    fn on_attempt_done(&mut self, broker: BrokerIndex, job: SendJob, outcome: SendOutcome) {
         let (id, lsn) = (job.attempt.due.lane, job.attempt.due.lsn);
         let now = self.parts.clock.monotonic();
         self.parts.metrics.dispatch_in_flight.dec();
-        if let Some(broker) = self.brokers.get_mut(broker) {
-            broker.in_flight = broker.in_flight.saturating_sub(1);
-            if job.is_counted {
-                broker.flow.on_finish(match outcome {
-                    SendOutcome::Judged { latency, .. } => Some(latency),
-                    _ => None,
-                });
-            }
+        let state = &mut self.brokers[broker];
+        state.in_flight = state.in_flight.saturating_sub(1);
+        if job.is_counted {
+            state.flow.on_finish(match outcome {
+                SendOutcome::Judged { latency, .. } => Some(latency),
+                _ => None,
+            });
         }
         if let Some(can_share) = job.can_share {
             self.with_lane(id, |state| state.lane.set_batchable(can_share));
@@ -113,7 +113,7 @@ impl<S: Source> Dispatcher<S> {
 
     fn on_judgement(
         &mut self,
-        broker: usize,
+        broker: BrokerIndex,
         job: SendJob,
         judgement: Judgement,
         lateness: Duration,
@@ -169,7 +169,7 @@ impl<S: Source> Dispatcher<S> {
 
     fn on_stored(
         &mut self,
-        broker: usize,
+        broker: BrokerIndex,
         job: SendJob,
         lesser: Option<&'static str>,
         lateness: Duration,
@@ -192,8 +192,8 @@ impl<S: Source> Dispatcher<S> {
         if self.unconfirmed.on_stored(due.lsn) {
             metrics.dispatch_possible_duplicates.inc();
         }
-        if let Some((identity, broker)) = identity.as_mut().zip(self.brokers.get(broker)) {
-            identity.set_delivered(&broker.name, stored_at, attempt.rejections());
+        if let Some(identity) = &mut identity {
+            identity.set_delivered(&self.brokers[broker].name, stored_at, attempt.rejections());
         }
         self.parts.source.complete(due, identity.as_ref());
         self.retry_rejected_topic(due.lane, broker);
@@ -202,9 +202,7 @@ impl<S: Source> Dispatcher<S> {
         };
         self.delivered.add(&state.key.topic);
         state.lane.stored(attempt, &self.parts.pace);
-        if let Some(by) = self.brokers.get(broker) {
-            self.routes.on_stored(&state.key.topic, &by.name);
-        }
+        self.routes.on_stored(&state.key.topic, &self.brokers[broker].name);
         if state.lane.refused_now() == 0
             && let Some(streak) = state.rejections.take_if(|streak| !streak.parked)
         {
@@ -221,7 +219,7 @@ impl<S: Source> Dispatcher<S> {
 
     fn on_failure(
         &mut self,
-        index: usize,
+        index: BrokerIndex,
         attempt: Attempt,
         (why, busy): (&'static str, bool),
         error: &str,
@@ -229,12 +227,11 @@ impl<S: Source> Dispatcher<S> {
     ) {
         let id = attempt.due.lane;
         self.count_retry(why);
-        if let Some(broker) = self.brokers.get_mut(index) {
-            let unreachable = matches!(why, "connect" | "closed" | "timeout" | "no_master");
-            broker.on_failure(unreachable, error, now);
-            if unreachable && broker.flow.is_saturated() {
-                self.unresponsive.insert(index);
-            }
+        let broker = &mut self.brokers[index];
+        let unreachable = matches!(why, "connect" | "closed" | "timeout" | "no_master");
+        broker.on_failure(unreachable, error, now);
+        if unreachable && broker.flow.is_saturated() {
+            self.unresponsive.insert(index);
         }
         if matches!(why, "connect" | "no_master" | "unavailable") {
             self.poll_for_masters(now);
@@ -245,16 +242,14 @@ impl<S: Source> Dispatcher<S> {
             let busy = busy || why == "timeout";
             state.lane.failed(attempt, busy, now, &self.parts.pace, jitter);
             state.routing.on_failure(index, state.broker, now);
-            if let Some(broker) = self.brokers.get_mut(state.broker) {
-                broker.backing_off.push(id);
-            }
+            self.brokers[state.broker].backing_off.push(id);
         }
         self.reroute(id);
     }
 
     fn on_rejection(
         &mut self,
-        by: usize,
+        by: BrokerIndex,
         attempt: Attempt,
         cause: Parked,
         remark: &str,
@@ -274,12 +269,12 @@ impl<S: Source> Dispatcher<S> {
         let parked = state.lane.refused(attempt, cause, now, &self.parts.pace);
         if streak.count == 1 || (parked && !streak.parked) {
             tracing::warn!(
-                broker = self.brokers.get(by).map_or("", |by| by.name.as_str()),
+                broker = self.brokers[by].name,
                 topic = %state.key.topic.escape_ascii(),
                 queue = state.key.queue,
                 lsn = lsn.0,
                 ?cause,
-                remark = remark,
+                remark,
                 park_after = ?self.parts.pace.park_after,
                 "broker is rejecting messages; {}",
                 if parked { "they are parked" } else { "retrying with backoff" }
@@ -298,16 +293,16 @@ impl<S: Source> Dispatcher<S> {
     }
 
     /// Handles a broker's report that the topic does not exist. Other brokers may have it.
-    fn on_topic_missing(&mut self, id: LaneId, broker: usize) {
-        if let Some((state, by)) = self.lanes.get(&id).zip(self.brokers.get(broker)) {
-            self.routes.on_topic_missing(&state.key.topic, &by.name);
+    fn on_topic_missing(&mut self, id: LaneId, broker: BrokerIndex) {
+        if let Some(state) = self.lanes.get(&id) {
+            self.routes.on_topic_missing(&state.key.topic, &self.brokers[broker].name);
         }
         self.reroute(id);
     }
 
     /// Handles a queue that no longer exists. The first such response triggers a route lookup. If
     /// the remapped queue is also invalid, the message counts as rejected.
-    fn on_invalid_queue(&mut self, broker: usize, job: SendJob, now: Duration) {
+    fn on_invalid_queue(&mut self, broker: BrokerIndex, job: SendJob, now: Duration) {
         let id = job.attempt.due.lane;
         let Some(state) = self.lanes.get_mut(&id) else {
             return;
@@ -336,9 +331,8 @@ impl<S: Source> Dispatcher<S> {
         self.count_retry("queue");
     }
 
-    fn on_broker_response(&mut self, index: usize, now: Duration) {
-        let was_unreachable =
-            self.brokers.get_mut(index).is_some_and(|broker| broker.on_response(now));
+    fn on_broker_response(&mut self, index: BrokerIndex, now: Duration) {
+        let was_unreachable = self.brokers[index].on_response(now);
         if was_unreachable {
             self.end_backoffs(Some(index));
         } else {

@@ -10,6 +10,7 @@ use rand::Rng;
 
 use super::lane_state::{FailoverTarget, LaneRouting, LaneState, QueueChoice};
 use super::{DispatchEvent, Dispatcher, route_lookup};
+use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::failover::{Case, Choice, Route, choose, choose_after_move, redirect};
 use crate::dispatch::isolated_send::connect_and_ping;
 use crate::dispatch::lane::Parked;
@@ -24,9 +25,9 @@ const MASTER_POLL_COUNT: u32 = 30;
 impl<S: Source> Dispatcher<S> {
     /// Creates the routing state of a new lane. Restores the failure time saved when the lane last
     /// closed, unless the broker has recovered since.
-    pub(super) fn initial_routing(&mut self, key: &LaneKey, home: usize) -> LaneRouting {
+    pub(super) fn initial_routing(&mut self, key: &LaneKey, home: BrokerIndex) -> LaneRouting {
         let after = self.parts.failover.after.of(&key.topic).filter(|_| !key.ordered);
-        let failing = self.brokers.get_mut(home).and_then(|broker| broker.failing.remove(key));
+        let failing = self.brokers[home].failing.remove(key);
         LaneRouting::new(home, after, failing.filter(|_| after.is_some()))
     }
 
@@ -179,23 +180,20 @@ impl<S: Source> Dispatcher<S> {
         }
         if state.routing.target.is_some()
             && let Some(since) = state.routing.failing_since
-            && let Some(home) = self.brokers.get_mut(state.routing.home)
         {
-            home.remember_failure(&state.key, since);
+            self.brokers[state.routing.home].remember_failure(&state.key, since);
         }
     }
 
     // === Delivery results ===
 
     /// Records that `broker` responded to one of the lane's messages.
-    pub(super) fn on_lane_response(&mut self, id: LaneId, broker: usize) {
+    pub(super) fn on_lane_response(&mut self, id: LaneId, broker: BrokerIndex) {
         let Some(state) = self.lanes.get_mut(&id) else {
             return;
         };
         if state.routing.on_response(broker) {
-            if let Some(home) = self.brokers.get_mut(broker) {
-                home.probe_delay = None;
-            }
+            self.brokers[broker].probe_delay = None;
             self.reroute(id);
         }
     }
@@ -250,13 +248,11 @@ impl<S: Source> Dispatcher<S> {
     // === Probes ===
 
     /// Schedules a health probe of a failed broker, with exponential backoff.
-    fn probe(&mut self, index: usize) {
+    fn probe(&mut self, index: BrokerIndex) {
         let jitter: f64 = self.rng.random();
         let (first, max) = self.parts.pace.pause;
-        let Some(broker) = self.brokers.get_mut(index).filter(|broker| !broker.probing) else {
-            return;
-        };
-        if self.draining {
+        let broker = &mut self.brokers[index];
+        if broker.probing || self.draining {
             return;
         }
         let wait = broker.probe_delay.map_or(first, |wait| wait.saturating_mul(2).min(max));
@@ -287,10 +283,8 @@ impl<S: Source> Dispatcher<S> {
 
     /// Handles the result of [`Dispatcher::probe`]. Lanes return home only on trial, because a
     /// broker that responds to probes may still fail sends.
-    pub(super) fn on_probe_result(&mut self, index: usize, up: bool) {
-        let Some(broker) = self.brokers.get_mut(index) else {
-            return;
-        };
+    pub(super) fn on_probe_result(&mut self, index: BrokerIndex, up: bool) {
+        let broker = &mut self.brokers[index];
         broker.probing = false;
         if up {
             broker.failing.clear();
@@ -306,22 +300,12 @@ impl<S: Source> Dispatcher<S> {
             }
         }
         if up {
-            if lanes.is_empty()
-                && let Some(broker) = self.brokers.get_mut(index)
-            {
+            if lanes.is_empty() {
                 broker.probe_delay = None;
             }
             lanes.into_iter().for_each(|id| self.reroute(id));
         } else if remembered || !lanes.is_empty() {
             self.probe(index);
-        }
-    }
-
-    /// Returns a broker's index, spawning its worker on first use.
-    pub(super) fn index_of(&mut self, name: &str) -> usize {
-        match self.by_name.get(name) {
-            Some(broker) => *broker,
-            None => self.add_broker(name),
         }
     }
 
@@ -379,7 +363,11 @@ mod tests {
         const S: Duration = Duration::from_secs(1);
         let routing = |after: u32, since: u32| LaneRouting {
             fresh_until: 40 * S,
-            ..LaneRouting::new(0, (after > 0).then(|| after * S), (since > 0).then(|| since * S))
+            ..LaneRouting::new(
+                BrokerIndex::for_test(0),
+                (after > 0).then(|| after * S),
+                (since > 0).then(|| since * S),
+            )
         };
         for (routing, expected) in [
             (routing(0, 0), None),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rand::Rng;
 
 use super::Dispatcher;
+use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::source::Source;
 
 /// More than one, so that recovery spreads exponentially.
@@ -14,7 +15,7 @@ impl<S: Source> Dispatcher<S> {
     /// Retries all lanes in backoff. Those with a new master may also send batches again: without
     /// batches, the backlog from the election would be delivered out of order.
     pub(super) fn on_cluster_change(&mut self) {
-        for (index, broker) in self.brokers.iter_mut().enumerate() {
+        for (index, broker) in self.brokers.iter_mut() {
             let master = self.parts.cluster.master(&broker.name);
             if broker.master != master {
                 broker.master = master;
@@ -26,7 +27,7 @@ impl<S: Source> Dispatcher<S> {
     }
 
     /// Immediately retries the lanes in backoff, for one broker or for all.
-    pub(super) fn end_backoffs(&mut self, broker: Option<usize>) {
+    pub(super) fn end_backoffs(&mut self, broker: Option<BrokerIndex>) {
         let now = self.parts.clock.monotonic();
         let mut paused = Vec::new();
         for (id, state) in &mut self.lanes {
@@ -44,11 +45,10 @@ impl<S: Source> Dispatcher<S> {
     /// Lets a few lanes in backoff retry early after each response from the broker. If it has
     /// recovered, their responses wake more lanes until none is left. If it is still busy, the
     /// extra load stays proportional to what it handles.
-    pub(super) fn wake_some_lanes(&mut self, index: usize, now: Duration) {
+    pub(super) fn wake_some_lanes(&mut self, index: BrokerIndex, now: Duration) {
         let mut woken = 0;
         while woken < WAKEUPS_PER_RESPONSE
-            && let Some(id) =
-                self.brokers.get_mut(index).and_then(|broker| broker.backing_off.pop())
+            && let Some(id) = self.brokers[index].backing_off.pop()
         {
             let wall = self.parts.clock.wall_ms();
             if let Some(state) = self.lanes.get_mut(&id)
@@ -64,10 +64,9 @@ impl<S: Source> Dispatcher<S> {
 
     /// Fails the lanes that wait for capacity at an unresponsive broker, so that they need not time
     /// out one after another.
-    pub(super) fn fail_waiting(&mut self, index: usize) {
+    pub(super) fn fail_waiting(&mut self, index: BrokerIndex) {
         let now = self.parts.clock.monotonic();
-        let ready = self.brokers.get(index).map(|broker| broker.ready.clone());
-        for id in ready.into_iter().flatten() {
+        for id in self.brokers[index].ready.clone() {
             let jitter = self.rng.random();
             if let Some(state) = self.lanes.get_mut(&id)
                 && state.broker == index
@@ -75,9 +74,7 @@ impl<S: Source> Dispatcher<S> {
             {
                 state.lane.stall(now, &self.parts.pace, jitter);
                 state.routing.on_failure(index, index, now);
-                if let Some(broker) = self.brokers.get_mut(index) {
-                    broker.backing_off.push(id);
-                }
+                self.brokers[index].backing_off.push(id);
                 self.reroute(id);
                 self.mark_ready(id);
             }

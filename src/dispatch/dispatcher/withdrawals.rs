@@ -11,7 +11,7 @@ impl<S: Source> Dispatcher<S> {
         for state in self.lanes.values_mut() {
             let excess = state.lane.shed(shed.keep, &|due| shed.takes(due));
             if let Some(first) = excess.first() {
-                self.stops.lower(&state.key, (first.due_ms, first.lsn));
+                self.order_gate.lower(&state.key, (first.due_ms, first.lsn));
             }
             spilled.extend(excess);
         }
@@ -25,14 +25,11 @@ impl<S: Source> Dispatcher<S> {
     pub(super) fn withdraw(&mut self, withdrawal: Withdrawal) {
         let lsn = withdrawal.place.1;
         if withdrawal.is_probe() {
-            let is_pending = self.in_flight.contains_key(&lsn)
+            let is_pending = self.in_flight.contains(lsn)
                 || self.lanes.values().any(|state| state.lane.contains(withdrawal.place));
             return withdrawal.reply_to_probe(is_pending);
         }
-        if self.in_flight.contains_key(&lsn) {
-            self.deferred_withdrawals.insert(lsn, withdrawal);
-            return;
-        }
+        let Some(withdrawal) = self.in_flight.defer(withdrawal) else { return };
         let mut lanes = self.lanes.iter_mut();
         let found =
             lanes.find_map(|(id, state)| Some((*id, state.lane.withdraw(withdrawal.place)?)));
@@ -54,10 +51,7 @@ impl<S: Source> Dispatcher<S> {
 
     /// Marks an attempt as finished and runs any deferred withdrawal.
     pub(super) fn finish_attempt(&mut self, lsn: Lsn) {
-        self.in_flight.remove(&lsn);
-        if !self.deferred_withdrawals.is_empty()
-            && let Some(withdrawal) = self.deferred_withdrawals.remove(&lsn)
-        {
+        if let Some(withdrawal) = self.in_flight.finish(lsn) {
             self.withdraw(withdrawal);
         }
     }
