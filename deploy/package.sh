@@ -74,6 +74,9 @@ build() {
     for dir in docs/{guide,reference,design} deploy/{container,kubernetes,monitoring}; do
         install -D -m 0644 -t "$tree/usr/share/doc/$NAME/$dir" "$ROOT/$dir"/*
     done
+    "$1" man | gzip -9n | install -D -m 0644 /dev/stdin "$tree/usr/share/man/man1/$NAME.1.gz"
+    "$1" completions bash | install -D -m 0644 /dev/stdin "$tree/usr/share/bash-completion/completions/$NAME"
+    "$1" completions zsh | install -D -m 0644 /dev/stdin "$tree/usr/share/zsh/vendor-completions/_$NAME"
     install -D -m 0644 "$ROOT/LICENSE" "$tree/usr/share/doc/$NAME/copyright"
     install -D -m 0755 -t "$tree/DEBIAN" "$ROOT"/deploy/debian/{postinst,prerm,postrm}
     # It wants to see the sources of a package.

@@ -3,6 +3,8 @@
 //! Every usage error is a [`clap::Error`], so that all have the same format and exit code.
 
 pub(crate) mod commands;
+mod compat;
+mod help;
 mod run;
 mod value_parsers;
 
@@ -12,22 +14,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap_complete::Shell;
 
 use crate::bench::Options;
-use crate::bench::child::Role;
+
 use crate::cli::commands::admin::{AdminCommand, AdminOptions};
 use crate::cli::commands::audit::AuditOptions;
 use crate::cli::commands::send::SendOptions;
 use crate::cli::commands::transfer::TransferCommand;
 use crate::config::tls::Identity;
-use crate::config::{Config, Invalid, Settings};
+use crate::config::{Invalid, Settings};
 
 use self::commands::admin::flags::{AdminSubcommand, SendArgs};
 use self::commands::audit::flags::AuditArgs;
 use self::commands::bench::{BenchArgs, BenchChild};
 use self::commands::serve::ServeArgs;
 use self::commands::transfer::flags::TransferSubcommand;
+pub use self::compat::{Task, parse};
 pub use self::run::main;
 
 /// The exit code for a usage error (`EX_USAGE`).
@@ -35,6 +39,9 @@ pub const EXIT_USAGE: u8 = 64;
 
 /// A flag's environment variable is this prefix plus the flag name in upper snake case.
 pub const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
+
+/// The version and the commit that it was built from.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
 /// A parsed command.
 #[derive(Debug)]
@@ -57,26 +64,14 @@ pub(crate) enum Action {
     Audit(AuditOptions),
     /// Benchmark the proxy on this machine.
     Bench(Box<Options>),
+    /// Print a completion script.
+    Completions(Shell),
+    /// Print the man page.
+    Man,
     /// Run the proxy as a child of `bench`, with its clock set ahead by this duration.
     BenchProxy(Box<Settings>, Duration),
     /// Run the copy-only relay as a child of `bench`, with TLS if a certificate is given.
     BenchCopy(SocketAddr, Option<Identity>),
-}
-
-/// A command returned by [`parse`]. Callers match it exhaustively, so adding a variant would be a
-/// breaking change.
-#[derive(Debug)]
-pub enum Task {
-    /// Run the proxy.
-    Serve(Box<Config>),
-    /// Summarize a data directory.
-    Inspect(PathBuf),
-    /// Check every record of a data directory.
-    Verify(PathBuf),
-    /// Benchmark the proxy on this machine.
-    Bench(Box<Options>),
-    /// Run as a child process of `bench`.
-    BenchChild(Role),
 }
 
 /// Parses the arguments and the environment. `--help` and `--version` also return `Err`; see
@@ -85,7 +80,8 @@ fn parse_action<I>(args: I) -> Result<Action, clap::Error>
 where
     I: IntoIterator<Item = OsString>,
 {
-    let action = match Cli::try_parse_from(join_negative(args))?.command {
+    let matches = command().try_get_matches_from(join_negative(args))?;
+    let action = match Cli::from_arg_matches(&matches)?.command {
         Command::Serve(serve) => serve.into_settings().map(Box::new).map(Action::Serve),
         Command::Inspect(DataDirArgs { dir }) => Ok(Action::Inspect(dir)),
         Command::Verify(DataDirArgs { dir }) => Ok(Action::Verify(dir)),
@@ -101,40 +97,16 @@ where
         Command::Audit(audit) => Ok(Action::Audit(audit.into_options())),
         Command::Check(serve) => serve.into_settings().map(Box::new).map(Action::Check),
         Command::Bench(bench) => Ok(Action::Bench(Box::new(bench.into_options()))),
+        Command::Completions { shell } => Ok(Action::Completions(shell)),
+        Command::Man => Ok(Action::Man),
         Command::BenchChild(child) => child.into_action(),
     };
     action.map_err(serve_error)
 }
 
-/// Parses the arguments and the environment for programs that run the command themselves instead of
-/// calling [`main`]. Rejects commands and flags that a [`Task`] cannot represent. `--help` and
-/// `--version` also return `Err`; see [`exit_code`].
-pub fn parse<I>(args: I) -> Result<Task, clap::Error>
-where
-    I: IntoIterator<Item = OsString>,
-{
-    let to_config = |settings: Box<Settings>| Config::try_from(*settings).map(Box::new);
-    let task = match parse_action(args)? {
-        Action::Serve(settings) => to_config(settings).map(Task::Serve),
-        Action::Inspect(dir) => Ok(Task::Inspect(dir)),
-        Action::Verify(dir) => Ok(Task::Verify(dir)),
-        Action::Bench(options) => Ok(Task::Bench(options)),
-        Action::Admin(..)
-        | Action::Transfer(..)
-        | Action::Send(_)
-        | Action::Check(_)
-        | Action::Audit(_) => Err(Invalid("this program does not support that command".to_owned())),
-        Action::BenchProxy(settings, ahead) => {
-            to_config(settings).map(|config| Task::BenchChild(Role::Proxy(config, ahead)))
-        }
-        Action::BenchCopy(to, _) => Ok(Task::BenchChild(Role::Copy(to))),
-    };
-    task.map_err(serve_error)
-}
-
 /// The clap definition of the command line, for shell completions and man pages.
 pub fn command() -> clap::Command {
-    Cli::command()
+    help::group_commands(Cli::command())
 }
 
 /// Rewrites `--flag -1s` to `--flag=-1s`. Clap would parse `-1s` as short flags, and its error
@@ -204,7 +176,7 @@ pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
 #[derive(Debug, Parser)]
 #[command(
     name = "rocketmq-timer-proxy",
-    version,
+    version = VERSION,
     max_term_width = 100,
     after_help = "Example: rocketmq-timer-proxy serve --namesrv '10.0.0.1:9876;10.0.0.2:9876'\n\
                   Then set the clients' name server address to 127.0.0.1:9877.\n\
@@ -250,6 +222,17 @@ enum Command {
     Check(Box<ServeArgs>),
     Audit(AuditArgs),
     Bench(Box<BenchArgs>),
+    /// Print a shell completion script.
+    ///
+    /// Example: `rocketmq-timer-proxy completions bash > /etc/bash_completion.d/rocketmq-timer-proxy`.
+    Completions {
+        /// Shell to print the script for.
+        shell: Shell,
+    },
+    /// Print the man page.
+    ///
+    /// Example: `rocketmq-timer-proxy man | man -l -`.
+    Man,
     #[command(subcommand, hide = true)]
     BenchChild(BenchChild),
 }

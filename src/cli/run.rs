@@ -9,9 +9,9 @@ use anyhow::Context;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
-use super::{Action, EXIT_USAGE, exit_code, parse_action, stray_variables};
+use super::{Action, EXIT_USAGE, VERSION, command, exit_code, parse_action, stray_variables};
 use crate::bench::child;
-use crate::cli::commands::{admin, audit, check, inspect, send, transfer};
+use crate::cli::commands::{admin, audit, check, generate, inspect, send, transfer};
 use crate::clock::SystemClock;
 use crate::config::Settings;
 use crate::{app, bench};
@@ -46,6 +46,8 @@ pub fn main() -> ExitCode {
         Action::Audit(audit_options) => run_to_code(audit::audit(&audit_options)),
         Action::Check(settings) => run_to_code(check::check(*settings)),
         Action::Bench(options) => bench::run(*options),
+        Action::Completions(shell) => generate::completions(command(), shell),
+        Action::Man => generate::man(command()),
         Action::BenchProxy(settings, ahead) => run(child::run_proxy(*settings, ahead)),
         Action::BenchCopy(to, identity) => run(child::run_copy_relay(to, identity)),
     };
@@ -90,8 +92,7 @@ fn init_logging(level: LevelFilter) -> anyhow::Result<()> {
 fn log_effective_config(settings: &Settings) {
     let flags: Vec<_> =
         settings.flags().into_iter().map(|(flag, value)| format!("--{flag}={value:?}")).collect();
-    let version = env!("CARGO_PKG_VERSION");
-    tracing::info!(version, flags = %flags.join(" "), "effective configuration");
+    tracing::info!(version = VERSION, flags = %flags.join(" "), "effective configuration");
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for name in stray_variables(names) {
         tracing::warn!(name, "ignoring an environment variable that matches no flag");

@@ -1,5 +1,6 @@
 use super::*;
 use crate::bench::Part;
+use crate::bench::child::Role;
 
 /// Parses `serve` with a fixed `--namesrv` and these arguments.
 fn serve(args: &[&str]) -> Result<Settings, clap::Error> {

@@ -81,7 +81,13 @@ fn help_goes_to_stdout_and_exits_with_0() {
 fn version_matches_the_package() {
     let version = run(&["--version"]);
     assert_eq!(version.status.code(), Some(0));
-    let expected = concat!("rocketmq-timer-proxy ", env!("CARGO_PKG_VERSION"), "\n");
+    let expected = concat!(
+        "rocketmq-timer-proxy ",
+        env!("CARGO_PKG_VERSION"),
+        " (",
+        env!("BUILD_COMMIT"),
+        ")\n"
+    );
     assert_eq!(text(&version.stdout), expected);
 }
 
@@ -159,4 +165,21 @@ fn flags_override_environment_variables() {
     let mut command = proxy(&["serve", "--namesrv", "10.0.0.1:9876"]);
     command.env("ROCKETMQ_TIMER_PROXY_FLUSH", "never");
     assert!(usage_error_of(command).contains("'never' for '--flush <MODE>'"));
+}
+
+#[test]
+fn help_groups_the_commands() {
+    let help = text(&run(&["--help"]).stdout);
+    assert!(help.contains("\nDelivery control:\n  pause "), "{help}");
+    assert!(help.lines().all(|line| line.len() <= 100), "{help}");
+}
+
+#[test]
+fn completions_and_man_page_cover_subcommand_flags() {
+    for args in [&["completions", "bash"][..], &["completions", "zsh"], &["man"]] {
+        let output = run(args);
+        assert_eq!((output.status.code(), text(&output.stderr)), (Some(0), String::new()));
+        let output = text(&output.stdout).replace("\\-", "-");
+        assert!(output.contains("--tls-cert") && output.contains("--confirm"), "{args:?}");
+    }
 }

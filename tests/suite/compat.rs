@@ -12,7 +12,7 @@
 
 mod api;
 mod cluster;
-mod contract;
+pub(crate) mod contract;
 mod data;
 mod formats;
 mod http;

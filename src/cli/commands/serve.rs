@@ -267,8 +267,7 @@ pub(crate) struct ServeArgs {
 
     /// How long to keep the history of delivered and cancelled messages, up to 3660d. It uses up to
     /// 12GiB of --data-dir (about 300 million messages), or less if space is low; the oldest
-    /// entries are dropped first. 0s disables it, and `find` may then show a completed message as
-    /// pending.
+    /// entries are dropped first. 0s disables it; `find` then cannot tell how a message completed.
     #[arg(
         long,
         value_name = "DURATION",

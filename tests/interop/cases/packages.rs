@@ -34,6 +34,12 @@ fn debian_package_and_systemd_unit_are_valid() {
     let program = root.join("usr/bin/rocketmq-timer-proxy");
     assert!(run(Command::new(&program).arg("--version")).contains(env!("CARGO_PKG_VERSION")));
 
+    for file in
+        ["man/man1/rocketmq-timer-proxy.1.gz", "bash-completion/completions/rocketmq-timer-proxy"]
+    {
+        assert!(root.join("usr/share").join(file).metadata().unwrap().len() > 1_000, "{file}");
+    }
+
     // Verify the packaged unit with only the binary's path changed.
     let unit = root.join("lib/systemd/system/rocketmq-timer-proxy.service");
     let text = std::fs::read_to_string(&unit).unwrap();

@@ -145,7 +145,7 @@ fn collect_process_behavior(contract: &mut Vec<String>) {
 
 // === Metrics ===
 
-fn collect_metrics(contract: &mut Vec<String>) {
+pub(crate) fn metrics_with_all_families() -> Metrics {
     let metrics = Metrics::new();
     // A labeled family is only exported once it has a series.
     for family in
@@ -156,6 +156,11 @@ fn collect_metrics(contract: &mut Vec<String>) {
     for family in metrics.topics.all() {
         drop(family.get_or_create(&OfTopic { topic: "...".to_owned() }));
     }
+    metrics
+}
+
+fn collect_metrics(contract: &mut Vec<String>) {
+    let metrics = metrics_with_all_families();
     let mut text = String::new();
     encode(&mut text, metrics.registry()).unwrap();
     let families = format!("{:?}", metrics.registry()).matches("Descriptor {").count();

@@ -1,95 +1,112 @@
-//! What the documents name is there, and what is there they name.
+//! The manual's links, paths, flags, test names and figures refer to things that exist.
 
 use std::path::Path;
 
-use rocketmq_timer_proxy::cli;
-
 use crate::lint::sources::{assert_none, documents, read, sources};
 
+/// A script rewrites the benchmark page, but not the READMEs.
 #[test]
-fn the_documents_name_every_flag_and_every_metric() {
-    let operating = read("docs/OPERATING.md");
-    let command = cli::command();
-    let arguments = command.find_subcommand("serve").unwrap().get_arguments();
-    let flags: Vec<_> = arguments
-        .filter(|argument| !argument.is_hide_set())
-        .filter_map(|argument| Some(format!("`--{}", argument.get_long()?)))
-        .collect();
-    assert!(flags.iter().any(|flag| flag == "`--tls-cert"), "{flags:?}");
-    let metrics = read("src/metrics.rs");
-    // A field of the handles is named like its family.
-    let kinds = ["Counter,", "Gauge,", "ByWhy,", "Histogram,"];
-    let families: Vec<_> = metrics
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("pub ")?.split_once(": "))
-        .filter(|(_, kind)| kinds.contains(kind))
-        .map(|(name, _)| name)
-        .collect();
-    assert!(families.len() >= 20, "{families:?}");
-    let unnamed = flags
-        .iter()
-        .filter(|flag| {
-            !['`', ' ', '='].iter().any(|end| operating.contains(&format!("{flag}{end}")))
-        })
-        .map(|flag| format!("docs/OPERATING.md does not name {flag}`"));
-    let unknown = families
-        .iter()
-        .filter(|family| !operating.contains(&format!("`{family}`")))
-        .map(|family| format!("docs/OPERATING.md does not name `{family}`"));
-    assert_none(&unnamed.chain(unknown).collect::<Vec<_>>());
-}
-
-/// The page is written anew by a script, and the README is not.
-#[test]
-fn the_figures_that_the_readme_repeats_are_those_of_the_benchmarks() {
-    let (readme, benchmarks) = (read("README.md"), read("docs/BENCHMARKS.md"));
-    let (_, repeated) = readme.split_once("On two cores it accepted ").unwrap();
-    let (repeated, _) = repeated.split_once("\n\n").unwrap();
-    let figures = repeated.split_whitespace().filter(|word| word.contains('.'));
-    let figures: Vec<_> = figures.filter(|word| word.parse::<f64>().is_ok()).collect();
-    assert_eq!(figures.len(), 4, "{figures:?}");
-    let unseen = figures.iter().filter(|figure| !benchmarks.contains(&format!("| {figure}")));
-    let unseen = unseen.map(|figure| format!("docs/BENCHMARKS.md has no {figure} in its table"));
-    assert_none(&unseen.collect::<Vec<_>>());
-}
-
-/// A rule is held by tests, and they have the names that stand beside it.
-#[test]
-fn every_policy_names_tests_that_exist() {
-    let policies = read("docs/POLICIES.md");
-    let tests: Vec<_> = sources("src").into_iter().chain(sources("tests")).collect();
-    let (_, held) = policies.split_once("held by").unwrap();
-    let mut named = 0;
-    let mut complaints = Vec::new();
-    for test in held.split('`').skip(1).step_by(2) {
-        named += 1;
-        let function = format!("fn {}()", test.rsplit("::").next().unwrap());
-        if !tests.iter().any(|source| source.text.contains(&function)) {
-            complaints.push(format!("docs/POLICIES.md: there is no test {test}"));
+fn readme_figures_match_the_benchmarks() {
+    let benchmarks = read("docs/reference/benchmarks.md");
+    for readme in ["README.md", "README.zh-CN.md"] {
+        let text = read(readme);
+        let (_, section) = text.split_once("(docs/reference/benchmarks.md)").unwrap();
+        let (section, _) = section.split_once("\n## ").unwrap();
+        let numbers = section.split(|c: char| !c.is_ascii_digit() && c != '.');
+        let figures: Vec<_> =
+            numbers.filter(|word| word.contains('.') && word.parse::<f64>().is_ok()).collect();
+        assert_eq!(figures.len(), 3, "{readme}: {figures:?}");
+        for figure in figures {
+            assert!(benchmarks.contains(&format!("| {figure}")), "{readme}: {figure} is outdated");
         }
     }
-    assert!(named >= 25, "{named}");
-    assert_none(&complaints);
 }
 
-/// Files that stand in a text, `src/store/writer.rs` or `docs/STORE.md`, and pages that it leads to.
 #[test]
-fn every_file_that_a_document_names_exists() {
+fn both_readmes_have_the_same_links_and_commands() {
+    let outline = |name: &str| {
+        let text = read(name);
+        let mut items: Vec<_> = links(&text).filter(|it| !it.starts_with("README")).collect();
+        let commands = text.lines().filter(|line| line.starts_with("    "));
+        items.extend(commands.filter_map(|line| line.split(" #").next()).map(str::trim));
+        items.into_iter().map(str::to_owned).collect::<Vec<_>>()
+    };
+    assert_eq!(outline("README.zh-CN.md"), outline("README.md"));
+}
+
+#[test]
+fn delivery_rules_name_existing_tests() {
+    let page = read("docs/design/rule-tests.md");
+    let tests: Vec<_> = sources("src").into_iter().chain(sources("tests")).collect();
+    let (_, table) = page.split_once("| Rule |").unwrap();
+    let names: Vec<_> = table.split('`').skip(1).step_by(2).collect();
+    assert!(names.len() >= 25, "{names:?}");
+    let exists = |name: &str| tests.iter().any(|it| it.text.contains(&format!("fn {name}()")));
+    let missing = names.into_iter().filter(|name| !exists(name));
+    assert_none(&missing.map(|name| format!("there is no test {name}")).collect::<Vec<_>>());
+}
+
+fn links(text: &str) -> impl Iterator<Item = &str> {
+    let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    targets.filter(|link| !link.contains("://"))
+}
+
+/// The anchors that GitHub derives from the headings of a page.
+fn anchors(text: &str) -> impl Iterator<Item = String> {
+    text.lines().filter(|line| line.starts_with('#')).map(|heading| {
+        let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    })
+}
+
+#[test]
+fn links_and_paths_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut complaints = Vec::new();
+    let mut broken = Vec::new();
     for (name, text) in documents() {
-        let dir = root.join(&name).parent().unwrap().to_owned();
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-        let links = links.filter(|link| !link.is_empty() && !link.contains("://"));
-        let missing = links.filter(|link| !dir.join(link).exists());
-        complaints.extend(missing.map(|link| format!("{name}: {link}")));
+        let page = root.join(&name);
+        for link in links(&text) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            let has_anchor = |text: String| anchors(&text).any(|it| it == anchor);
+            let is_valid = match anchor {
+                "" => target.exists(),
+                _ => std::fs::read_to_string(target).is_ok_and(has_anchor),
+            };
+            if !is_valid {
+                broken.push(format!("{name}: {link}"));
+            }
+        }
         let words = text.split(['`', ' ', '\n', ',', ')', '(', ':', ';', '#']);
-        let paths = words.filter(|word| {
-            let tops = ["src/", "tests/", "docs/", "deploy/", "benches/"];
-            tops.iter().any(|top| word.starts_with(top)) && word.contains('.')
+        let tops = ["src/", "tests/", "docs/", "deploy/", "benches/"];
+        let paths = words.filter(|word| tops.iter().any(|top| word.starts_with(top)));
+        // The design pages give source paths relative to `src/`.
+        let modules = text.split([' ', '`', '\n']).filter(|word| {
+            name.starts_with("docs/design/") && word.contains('/') && word.ends_with(".rs")
         });
-        let missing = paths.filter(|path| !root.join(path.trim_end_matches('.')).exists());
-        complaints.extend(missing.map(|path| format!("{name}: {path}")));
+        let exists = |path: &str| root.join(path).exists() || root.join("src").join(path).exists();
+        let missing = paths.chain(modules).filter(|path| !exists(path.trim_end_matches('.')));
+        broken.extend(missing.map(|path| format!("{name}: {path}")));
     }
-    assert_none(&complaints);
+    assert_none(&broken);
+}
+
+#[test]
+fn guides_name_only_existing_flags() {
+    // Flags of the project's scripts and of other programs.
+    let others = ["--image", "--now", "--locked", "--path"];
+    let reference = read("docs/reference/cli.md");
+    let flags = |text: &str| -> Vec<String> {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+        let is_flag = |word: &&str| word.starts_with("--") && !word.trim_matches('-').is_empty();
+        words.filter(is_flag).map(str::to_owned).collect()
+    };
+    let known = flags(&reference);
+    let mut unknown = Vec::new();
+    for (name, text) in documents().iter().filter(|(name, _)| name.starts_with("docs/guide/")) {
+        let named = flags(text).into_iter();
+        let named = named.filter(|flag| !known.contains(flag) && !others.contains(&flag.as_str()));
+        unknown.extend(named.map(|flag| format!("{name}: {flag}")));
+    }
+    assert_none(&unknown);
 }

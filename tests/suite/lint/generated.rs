@@ -68,7 +68,8 @@ fn cli_reference_is_current() {
         let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
         let usage = command.clone().render_usage().to_string();
         let usage = usage.trim_start_matches("Usage: ");
-        page += &format!("\n## {name}\n\n    {usage}\n\n{}.\n", escape(about.trim_end_matches('.')));
+        page +=
+            &format!("\n## {name}\n\n    {usage}\n\n{}.\n", escape(about.trim_end_matches('.')));
         if name != "serve" && own == serve_flags {
             own = vec!["- All flags of [`serve`](#serve).\n".to_owned()];
         } else if admin_flags.iter().all(|flag| own.contains(flag)) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 27] = [
+const STORE: [&str; 28] = [
     "error",
     "message",
     "key_marks",
@@ -33,6 +33,7 @@ const STORE: [&str; 27] = [
     "handle",
     "cancel_reschedule",
     "transfer",
+    "compat",
     "open",
 ];
 
@@ -113,7 +114,7 @@ fn graph() -> BTreeMap<Path, BTreeSet<Path>> {
 }
 
 /// Extends `chain` until it leads back to its first module. Returns whether there is such a cycle.
-fn circle(
+fn find_cycle(
     graph: &BTreeMap<Path, BTreeSet<Path>>,
     way: &mut Vec<Path>,
     seen: &mut BTreeSet<Path>,
@@ -124,7 +125,7 @@ fn circle(
         }
         if seen.insert(next.clone()) {
             way.push(next.clone());
-            if circle(graph, way, seen) {
+            if find_cycle(graph, way, seen) {
                 return true;
             }
             way.pop();
@@ -134,19 +135,19 @@ fn circle(
 }
 
 #[test]
-fn no_imports_go_in_circles() {
+fn imports_have_no_cycles() {
     let graph = graph();
     assert!(graph.len() > 100 && graph.values().flatten().count() > 400, "too few imports parsed");
     let circles = graph.keys().filter_map(|from| {
         let mut way = vec![from.clone()];
-        circle(&graph, &mut way, &mut BTreeSet::new())
+        find_cycle(&graph, &mut way, &mut BTreeSet::new())
             .then(|| way.iter().map(|part| part.join("::")).collect::<Vec<_>>().join(" -> "))
     });
     assert_none(&circles.collect::<Vec<_>>());
 }
 
 #[test]
-fn each_room_of_the_store_knows_those_below_it() {
+fn store_modules_import_only_lower_layers() {
     let room = |module: &Path| {
         let inner = module.strip_prefix(&["store".to_owned()]).and_then(|rest| rest.first());
         inner.map(|room| (STORE.iter().position(|known| known == room), room.clone()))

@@ -8,9 +8,10 @@ const FILE_LINES: usize = 500;
 
 /// Modules and what they may import. Each row may name only modules of the rows above it.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("clock disk metrics shutdown", &[]),
+    ("sync", &[]),
+    ("clock disk metrics shutdown", &["sync"]),
     ("config", &["clock"]),
-    ("util", &["config"]),
+    ("util", &["config", "sync"]),
     ("net", &["clock", "config", "metrics", "util"]),
     ("api", &["config", "net"]),
     ("remoting", &[]),
@@ -53,7 +54,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.
-const SHARED: &str = "acl api clock config disk metrics net shutdown util";
+const SHARED: &str = "acl api clock config disk metrics net shutdown sync util";
 
 /// Exceptions to `SHARED`. The protocol codec must not read a clock; callers pass the time in.
 const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];
@@ -115,19 +116,20 @@ pub(crate) fn sources(dir: &str) -> Vec<Source> {
     found
 }
 
-/// Names and contents of the documentation pages, except the benchmark results.
+/// Names and contents of the documentation pages.
 pub(crate) fn documents() -> Vec<(String, String)> {
-    let docs = fs::read_dir(root().join("docs")).unwrap();
-    let docs = docs.map(|entry| format!("docs/{}", entry.unwrap().file_name().display()));
-    let is_text = |name: &String| name.ends_with(".md") && !name.ends_with("BENCHMARKS.md");
-    let mut names: Vec<_> = docs.filter(is_text).collect();
-    names.extend(["README.md", "CHANGELOG.md"].map(str::to_owned));
+    let mut names = Vec::new();
+    for dir in ["", "docs/guide/", "docs/reference/", "docs/design/"] {
+        let files = fs::read_dir(root().join(dir)).unwrap();
+        names.extend(files.map(|entry| format!("{dir}{}", entry.unwrap().file_name().display())));
+    }
+    names.retain(|name| name.ends_with(".md"));
     names.into_iter().map(|name| (name.clone(), read(&name))).collect()
 }
 
 /// Fails if there are violations, and lists all of them.
-pub(crate) fn assert_none(complaints: &[String]) {
-    assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
+pub(crate) fn assert_none(violations: &[String]) {
+    assert!(violations.is_empty(), "\n{}", violations.join("\n"));
 }
 
 /// The module names after `crate::` in a line, including those in braces.
@@ -152,15 +154,15 @@ fn rank(module: &str) -> Option<usize> {
 }
 
 #[test]
-fn imports_point_down() {
-    let mut complaints = Vec::new();
+fn modules_import_only_lower_layers() {
+    let mut violations = Vec::new();
     for source in sources("src") {
         let module = source.module();
         if source.is_test() || module == "lib" || module == "main" {
             continue;
         }
         let Some(own_rank) = rank(module) else {
-            complaints.push(format!("{}: module is missing from MAY_IMPORT", source.name));
+            violations.push(format!("{}: module is missing from MAY_IMPORT", source.name));
             continue;
         };
         let shared = |name: &str| SHARED.split(' ').any(|n| n == name);
@@ -169,38 +171,38 @@ fn imports_point_down() {
             let is_allowed = is_implied || MAY_IMPORT[own_rank].1.contains(&name);
             let is_lower = rank(name).is_some_and(|rank| rank < own_rank);
             if name != module && !(is_allowed && is_lower) {
-                complaints.push(format!("{}: {module} may not import {name}", source.name));
+                violations.push(format!("{}: {module} may not import {name}", source.name));
             }
         }
         if module == "remoting" && source.code().contains("tokio::net") {
-            complaints.push(format!("{}: remoting must not do network I/O", source.name));
+            violations.push(format!("{}: remoting must not do network I/O", source.name));
         }
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
-fn files_are_introduced_and_short() {
-    let mut complaints = Vec::new();
+fn files_have_a_header_and_are_short() {
+    let mut violations = Vec::new();
     for dir in ["src", "tests"] {
         for source in sources(dir) {
             let name = &source.name;
             let unit_tests = dir == "src" && source.is_test();
             if !unit_tests && !source.text.starts_with("//! ") {
-                complaints.push(format!("{dir}/{name}: the file must start with `//!`"));
+                violations.push(format!("{dir}/{name}: the file must start with `//!`"));
             }
             let lines = source.code().lines().count();
             if dir == "src" && !source.is_test() && lines > FILE_LINES {
-                complaints.push(format!("{dir}/{name}: {lines} lines, limit {FILE_LINES}"));
+                violations.push(format!("{dir}/{name}: {lines} lines, limit {FILE_LINES}"));
             }
         }
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
 fn every_file_is_a_module_of_its_parent() {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for source in sources("src") {
         let module = source.name.trim_end_matches(".rs").trim_end_matches("/mod");
         let (dir, module) = module.rsplit_once('/').unwrap_or(("", module));
@@ -210,28 +212,28 @@ fn every_file_is_a_module_of_its_parent() {
             text.is_ok_and(|text| text.contains(&format!("mod {module};")))
         });
         if !declared && module != "lib" && module != "main" {
-            complaints.push(format!("{}: no parent declares it", source.name));
+            violations.push(format!("{}: no parent declares it", source.name));
         }
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
-fn nothing_is_left_to_do() {
+fn no_placeholders_remain() {
     let left = "dbg|!(, to|do!(, unimpl|emented!(, (to be |written)".replace('|', "");
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for source in sources("src").iter().chain(&sources("tests")) {
         for word in left.split(", ") {
             if source.text.contains(word) {
-                complaints.push(format!("{}: {word}", source.name));
+                violations.push(format!("{}: {word}", source.name));
             }
         }
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
-fn texts_stand_on_their_own() {
+fn no_text_refers_to_the_development_process() {
     // References to the development process, which mean nothing to readers. The `|` in each keeps
     // this file from matching itself.
     let words = " as dis|cussed, as req|uested, this ses|sion, no longer nee|ded,cla|ude,chat|gpt,\
@@ -243,17 +245,17 @@ fn texts_stand_on_their_own() {
         .map(|source| (source.name, source.text))
         .collect();
     texts.extend(documents());
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for (name, text) in &texts {
         let lower = text.to_lowercase();
         for word in words.split(',').filter(|word| lower.contains(word)) {
-            complaints.push(format!("{name}: {word:?}"));
+            violations.push(format!("{name}: {word:?}"));
         }
         let ticket = text.lines().find(|line| {
             line.match_indices(" #")
                 .any(|(at, mark)| line[at + mark.len()..].starts_with(|c: char| c.is_ascii_digit()))
         });
-        complaints.extend(ticket.map(|line| format!("{name}: a ticket number: {line}")));
+        violations.extend(ticket.map(|line| format!("{name}: a ticket number: {line}")));
     }
-    assert_none(&complaints);
+    assert_none(&violations);
 }

@@ -1,0 +1,53 @@
+//! The released parsing API, which covers only the commands of the first release.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use super::{Action, parse_action, serve_error};
+use crate::bench::Options;
+use crate::bench::child::Role;
+use crate::config::{Config, Invalid, Settings};
+
+/// A command returned by [`parse`]. Callers match it exhaustively, so adding a variant would be a
+/// breaking change.
+#[derive(Debug)]
+pub enum Task {
+    /// Run the proxy.
+    Serve(Box<Config>),
+    /// Summarize a data directory.
+    Inspect(PathBuf),
+    /// Check every record of a data directory.
+    Verify(PathBuf),
+    /// Benchmark the proxy on this machine.
+    Bench(Box<Options>),
+    /// Run as a child process of `bench`.
+    BenchChild(Role),
+}
+
+/// Parses the arguments and the environment for programs that run the command themselves instead of
+/// calling [`super::main`]. Rejects commands and flags that a [`Task`] cannot represent. `--help` and
+/// `--version` also return `Err`; see [`super::exit_code`].
+pub fn parse<I>(args: I) -> Result<Task, clap::Error>
+where
+    I: IntoIterator<Item = OsString>,
+{
+    let to_config = |settings: Box<Settings>| Config::try_from(*settings).map(Box::new);
+    let task = match parse_action(args)? {
+        Action::Serve(settings) => to_config(settings).map(Task::Serve),
+        Action::Inspect(dir) => Ok(Task::Inspect(dir)),
+        Action::Verify(dir) => Ok(Task::Verify(dir)),
+        Action::Bench(options) => Ok(Task::Bench(options)),
+        Action::Admin(..)
+        | Action::Transfer(..)
+        | Action::Send(_)
+        | Action::Check(_)
+        | Action::Audit(_)
+        | Action::Completions(_)
+        | Action::Man => Err(Invalid("this program does not support that command".to_owned())),
+        Action::BenchProxy(settings, ahead) => {
+            to_config(settings).map(|config| Task::BenchChild(Role::Proxy(config, ahead)))
+        }
+        Action::BenchCopy(to, _) => Ok(Task::BenchChild(Role::Copy(to))),
+    };
+    task.map_err(serve_error)
+}
