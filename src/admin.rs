@@ -5,6 +5,7 @@
 
 pub(crate) mod audit_log;
 pub(crate) mod auth;
+mod compat;
 mod console;
 pub(crate) mod handlers;
 pub mod readiness;
@@ -21,7 +22,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{FromRef, State as Shared};
+use axum::extract::{FromRef, State as Extract};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::map_response;
@@ -32,6 +33,7 @@ use prometheus_client::encoding::text::encode;
 use tokio::net::TcpListener;
 
 use self::auth::AuthState;
+pub use self::compat::Pages;
 use self::handlers::AdminServices;
 use self::readiness::Readiness;
 use self::stats::Stats;
@@ -96,15 +98,6 @@ pub struct ServerOptions {
     pub(crate) api: Option<(Arc<AdminServices>, AuthState)>,
     /// `None` if the server only speaks plain HTTP.
     pub(crate) tls_acceptor: Option<Arc<ClientAcceptor>>,
-}
-
-/// The name in release 0.1.0.
-pub use ServerOptions as Pages;
-
-impl From<State> for ServerOptions {
-    fn from(state: State) -> Self {
-        Self { flags: state.config.flags(), state, api: None, tls_acceptor: None }
-    }
 }
 
 impl FromRef<ServerOptions> for State {
@@ -175,14 +168,14 @@ fn router(options: ServerOptions) -> Router {
     router.merge(routes::router(services, &auth)).layer(map_response(identify))
 }
 
-async fn live(Shared(state): Shared<State>) -> Response {
+async fn live(Extract(state): Extract<State>) -> Response {
     let stuck = (state.wheel_stuck_for)();
     let live = stuck < WHEEL_STUCK_AFTER;
     let body = Live { live, wheel_stuck_ms: stuck.as_millis() as u64 };
     (health_status(live), Json(body)).into_response()
 }
 
-async fn ready(Shared(ServerOptions { state, api, .. }): Shared<ServerOptions>) -> Response {
+async fn ready(Extract(ServerOptions { state, api, .. }): Extract<ServerOptions>) -> Response {
     let mut missing = state.readiness.missing();
     if state.stopping.stage() != Stage::Running {
         missing.push("running");
@@ -194,7 +187,7 @@ async fn ready(Shared(ServerOptions { state, api, .. }): Shared<ServerOptions>) 
     (health_status(ready), Json(body)).into_response()
 }
 
-async fn metrics(Shared(state): Shared<State>) -> Response {
+async fn metrics(Extract(state): Extract<State>) -> Response {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     let mut page = String::new();
     match encode(&mut page, state.metrics.registry()) {
@@ -203,7 +196,7 @@ async fn metrics(Shared(state): Shared<State>) -> Response {
     }
 }
 
-async fn stats(Shared(options): Shared<ServerOptions>) -> Response {
+async fn stats(Extract(options): Extract<ServerOptions>) -> Response {
     match Stats::with_flags(&options.state.metrics, options.flags) {
         Ok(stats) => Json(stats).into_response(),
         Err(err) => encoding_error(err),

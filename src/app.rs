@@ -162,28 +162,15 @@ impl App {
                 .map_err(|err| data_dir::explain_open_error(err, &config.data_dir))?;
         data_dir::log_location(&config.data_dir, is_new);
         let (stop, stopping) = crate::shutdown::stop();
-        let (namesrv_settings, connect_options) =
-            (NameServerSettings::default(), credentials.namesrv_options());
-        let nameservers = NameServers::with_options(
-            &config.namesrv,
-            namesrv_settings,
-            metrics.clone(),
-            connect_options,
-        );
-        let cluster_settings = ClusterSettings {
-            adopt: config.adopt_store,
-            ..ClusterSettings::in_dir(&config.data_dir)
-        };
         let readiness = Readiness::new();
-        let (pending, latches) = (store.clone(), readiness.clone());
-        let has_pending =
-            Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
+        let (nameservers, cluster) =
+            discover_cluster(config, &credentials, &store, &readiness, &metrics);
         let (services, evacuator) =
             SharedServices::open(&settings, &store, &credentials, &clock, &metrics)?;
         let context = AppContext {
             clock,
             metrics: metrics.clone(),
-            cluster: Cluster::start_with_store(nameservers.clone(), cluster_settings, has_pending),
+            cluster,
             nameservers,
             broker_pool: Pool::with_options(
                 PoolSettings::brokers(),
@@ -336,7 +323,7 @@ impl App {
         };
         let acceptor = context.credentials.tls.clients.clone();
         self.drain_tasks.spawn(async move {
-            facade::serve_with(namesrv, parts, acceptor).await;
+            facade::run(namesrv, parts, acceptor).await;
             Ok(())
         });
     }
@@ -447,13 +434,33 @@ impl AppContext {
             timers: Arc::clone(&self.services.timers),
             peers: Arc::clone(&self.services.peers),
         });
-        session::SessionShared::with_extras(
-            parts,
-            Some(brokers),
-            Some(requests),
-            self.session_extras(),
-        )
+        session::SessionShared::with_extras(parts, self.session_extras(brokers, requests))
     }
+}
+
+/// Connects to the name servers and starts tracking their brokers.
+fn discover_cluster(
+    config: &Config,
+    credentials: &AppCredentials,
+    store: &Store,
+    readiness: &Readiness,
+    metrics: &Metrics,
+) -> (NameServers, Cluster) {
+    let (namesrv_settings, connect_options) =
+        (NameServerSettings::default(), credentials.namesrv_options());
+    let nameservers = NameServers::with_options(
+        &config.namesrv,
+        namesrv_settings,
+        metrics.clone(),
+        connect_options,
+    );
+    let cluster_settings =
+        ClusterSettings { adopt: config.adopt_store, ..ClusterSettings::in_dir(&config.data_dir) };
+    let (pending, latches) = (store.clone(), readiness.clone());
+    let has_pending =
+        Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
+    let cluster = Cluster::start_with_store(nameservers.clone(), cluster_settings, has_pending);
+    (nameservers, cluster)
 }
 
 fn store_options(config: &Config) -> store::Options {

@@ -6,6 +6,7 @@
 pub mod acl;
 pub mod adoption;
 pub mod broker_map;
+mod compat;
 pub mod failover;
 mod settings;
 pub mod times;

@@ -14,6 +14,7 @@
 mod broker_port;
 mod buffer_pool;
 mod classify;
+mod compat;
 mod connection;
 mod context;
 mod frame_tracker;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 
+pub use self::compat::{Door, Parts, Shared};
 use crate::acl::Acl;
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
@@ -129,12 +131,11 @@ pub struct SessionShared {
     observed: ObservationRecorder,
 }
 
-/// The name in release 0.1.0.
-pub use SessionShared as Shared;
-
 /// Further dependencies. Adding fields to the public [`SessionParts`] would break its users.
 #[derive(Default)]
 pub(crate) struct SessionExtras {
+    pub(crate) brokers: Option<Arc<BrokerRegistry>>,
+    pub(crate) requests: Option<LocalRequests>,
     pub(crate) tls: Tls,
     pub(crate) acl: Acl,
     pub(crate) adoption: Adoption,
@@ -163,21 +164,10 @@ pub struct SessionParts {
     pub max_connections: usize,
 }
 
-/// The name in release 0.1.0.
-pub use SessionParts as Parts;
-
 impl SessionShared {
-    /// Creates the state, without TLS, ACL or broker checks.
-    pub fn new(parts: SessionParts) -> Arc<Self> {
-        Self::with_extras(parts, None, None, Default::default())
-    }
-
-    /// Like [`Self::new`], with optional TLS, ACL, broker checks and local request handling.
     pub(crate) fn with_extras(
         parts: SessionParts,
-        brokers: Option<Arc<BrokerRegistry>>,
-        requests: Option<LocalRequests>,
-        SessionExtras { tls, acl, adoption, observed }: SessionExtras,
+        SessionExtras { brokers, requests, tls, acl, adoption, observed }: SessionExtras,
     ) -> Arc<Self> {
         Arc::new(Self {
             brokers,
@@ -272,9 +262,6 @@ pub struct BrokerEndpoint {
     /// The broker's current `host:port`; `None` while it is unknown.
     pub target: watch::Receiver<Option<String>>,
 }
-
-/// The name in release 0.1.0.
-pub use BrokerEndpoint as Door;
 
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@
 
 mod cancel_reschedule;
 mod check;
+mod compat;
 mod completion_waiters;
 mod corruption;
 mod counts;

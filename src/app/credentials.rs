@@ -10,6 +10,7 @@ use crate::admin::tokens::Tokens;
 use crate::config::Settings;
 use crate::net::tls::Tls;
 use crate::session;
+use crate::session::local_requests::LocalRequests;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::config_poller::PollSettings;
 use crate::upstream::connect_options::ConnectOptions;
@@ -49,8 +50,14 @@ impl AppContext {
         Arc::new(BrokerRegistry::new(nameservers, cluster, self.broker_pool.clone(), data_dir))
     }
 
-    pub(super) fn session_extras(&self) -> session::SessionExtras {
+    pub(super) fn session_extras(
+        &self,
+        brokers: Arc<BrokerRegistry>,
+        requests: LocalRequests,
+    ) -> session::SessionExtras {
         session::SessionExtras {
+            brokers: Some(brokers),
+            requests: Some(requests),
             tls: self.credentials.tls.clone(),
             acl: self.credentials.acl.clone(),
             adoption: self.settings.adoption.clone(),

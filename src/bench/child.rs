@@ -3,6 +3,8 @@
 //!
 //! The proxy's clock can be set ahead, so that far messages become due during the benchmark.
 
+mod compat;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,31 +14,15 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
+pub use self::compat::{Role, run};
 use crate::app;
 use crate::clock::{Alarm, Clock, EpochMs, SystemClock};
+use crate::config::Settings;
 use crate::config::tls::Identity;
-use crate::config::{Config, Settings};
 use crate::net::stream::Stream;
 use crate::net::tls::ClientAcceptor;
 
-/// What the child process runs.
-#[derive(Debug)]
-pub enum Role {
-    /// The proxy, with its clock set ahead by this duration.
-    Proxy(Box<Config>, Duration),
-    /// A relay that only copies bytes to and from this address.
-    Copy(SocketAddr),
-}
-
-/// Runs until the process is killed or its parent exits.
-pub async fn run(role: Role) -> anyhow::Result<()> {
-    match role {
-        Role::Proxy(config, clock_offset) => run_proxy(*config, clock_offset).await,
-        Role::Copy(to) => run_copy_relay(to, None).await,
-    }
-}
-
-/// Runs [`Role::Proxy`].
+/// Runs the proxy with its clock set ahead.
 pub(crate) async fn run_proxy(
     settings: impl Into<Settings>,
     clock_offset: Duration,
@@ -45,7 +31,7 @@ pub(crate) async fn run_proxy(
     app::run(settings, Arc::new(OffsetClock::new(clock_offset))).await
 }
 
-/// Runs [`Role::Copy`]. Terminates TLS if `identity` is given.
+/// Runs the copy-only relay. Terminates TLS if `identity` is given.
 pub(crate) async fn run_copy_relay(
     to: SocketAddr,
     identity: Option<Identity>,

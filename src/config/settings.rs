@@ -51,19 +51,6 @@ impl From<Config> for Settings {
     }
 }
 
-impl TryFrom<Settings> for Config {
-    type Error = Invalid;
-
-    /// Fails if the conversion would lose a setting that differs from its default.
-    fn try_from(settings: Settings) -> Result<Self, Invalid> {
-        let preserved = Settings::from(settings.config.clone()).flags();
-        match settings.flags().into_iter().find(|flag| !preserved.contains(flag)) {
-            Some((flag, _)) => Err(Invalid(format!("this program does not support --{flag}"))),
-            None => Ok(settings.config),
-        }
-    }
-}
-
 impl Settings {
     /// The default settings for these name servers, in the syntax of [`parse_name_servers`].
     pub fn new(namesrv: &str) -> Result<Self, Invalid> {

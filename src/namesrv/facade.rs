@@ -5,6 +5,7 @@
 //! bytes received, not for a declared length, and a slow connection does not block the others.
 
 mod acting_master;
+mod compat;
 mod replicas;
 mod response;
 
@@ -20,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 
+pub use self::compat::serve;
 use self::response::{FacadeResponse, Responder};
 use super::endpoints::Endpoints;
 use super::routes::LastRoutes;
@@ -80,12 +82,7 @@ pub struct Parts {
 /// Serves until shutdown reaches [`Stage::LameDuck`], then closes the listener and waits for all
 /// connections to close. A connection closes when its client goes idle, at [`Stage::Draining`] once
 /// its in-flight requests have completed, or at [`Stage::Cut`] at the latest.
-pub async fn serve(listener: TcpListener, parts: Parts) {
-    serve_with(listener, parts, None).await;
-}
-
-/// Like [`serve`], with optional TLS for clients.
-pub(crate) async fn serve_with(
+pub(crate) async fn run(
     listener: TcpListener,
     parts: Parts,
     tls_acceptor: Option<Arc<ClientAcceptor>>,

@@ -12,9 +12,9 @@ use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::counts::PendingCounts;
 use super::error::{HoldError, OpenError, ReadError};
 use super::free_space::FreeSpace;
-use super::hold_outcome::{self, HoldCallback, Outcome};
+use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
-use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId};
+use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::query::history::{End, Ending, History, HistoryQuery, HistoryRecord, Identity};
@@ -71,13 +71,7 @@ impl Drop for Inner {
 }
 
 impl Store {
-    /// Queues a message for the next commit. Calls `receipt` with the result after the sync.
-    pub fn hold(&self, hold: Hold, receipt: Receipt) {
-        self.submit(hold, hold_outcome::from_receipt(receipt));
-    }
-
-    /// Like [`Store::hold`], but distinguishes a rejected message from an unconfirmed one that may
-    /// have been stored.
+    /// Queues a message for the next commit. Calls `callback` with the outcome after the sync.
     pub fn submit(&self, hold: Hold, callback: HoldCallback) {
         let limit = self.shared.max_record_bytes;
         match record::hold_len(&hold) {

@@ -1,8 +1,7 @@
-//! The outcome of a hold. Unlike a [`Receipt`], it distinguishes a rejected message from an
-//! unconfirmed one that may have been stored.
+//! The outcome of a hold: held, rejected, or unconfirmed and possibly stored.
 
 use super::error::HoldError;
-use super::message::{Receipt, TimerId};
+use super::message::TimerId;
 
 /// The outcome of [`super::Store::submit`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,23 +23,3 @@ pub enum Outcome {
 
 /// Receives the outcome of a hold. Called once, possibly on a store thread; must not block.
 pub type HoldCallback = Box<dyn FnOnce(Outcome) + Send>;
-
-impl From<Outcome> for Result<TimerId, HoldError> {
-    fn from(outcome: Outcome) -> Self {
-        match outcome {
-            Outcome::Held(id) => Ok(id),
-            Outcome::Unconfirmed { why, .. } | Outcome::Refused(why) => Err(why),
-        }
-    }
-}
-
-impl From<Result<TimerId, HoldError>> for Outcome {
-    fn from(outcome: Result<TimerId, HoldError>) -> Self {
-        outcome.map_or_else(Self::Refused, Self::Held)
-    }
-}
-
-/// Adapts a [`Receipt`], which treats an unconfirmed hold as an error.
-pub(super) fn from_receipt(receipt: Receipt) -> HoldCallback {
-    Box::new(move |outcome| receipt(outcome.into()))
-}

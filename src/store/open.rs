@@ -93,11 +93,10 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
     let history = Arc::new(History::new(&options.dir, format.store_id, Arc::clone(&clock)));
     let start = || {
         let queue = CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts));
-        let (due, due_receiver) = unbounded_channel();
-        let (recovered, recovered_receiver) = oneshot::channel();
-        let (ended, ended_receiver) = watch::channel(false);
-        let (segments, relocations, keys) =
-            <(Arc<Segments>, Arc<Relocations>, Arc<KeyIndex>)>::default();
+        let (due, due_rx) = unbounded_channel();
+        let (recovered, recovered_rx) = oneshot::channel();
+        let (ended, ended_rx) = watch::channel(false);
+        let (segments, relocations, keys) = Default::default();
         let source = RecordFiles {
             log_dir,
             far_dir,
@@ -118,7 +117,7 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
             history: Arc::clone(&history),
             max_record_bytes: format.largest_record(),
             space: Arc::new(FreeSpace::from_options(&options, disk.clone(), metrics)),
-            closed: ended_receiver,
+            closed: ended_rx,
             delivery_waiters: Arc::default(),
             withdrawn: Arc::default(),
         };
@@ -148,7 +147,7 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
             ended.send_replace(true);
         })?;
         let store = Store { shared: Arc::new(shared) };
-        Ok(Opening { store, due: due_receiver, recovered: recovered_receiver })
+        Ok(Opening { store, due: due_rx, recovered: recovered_rx })
     };
     start().map_err(cannot_start)
 }

@@ -1,0 +1,11 @@
+//! The released entry point of the facade, which has no TLS.
+
+use tokio::net::TcpListener;
+
+use super::Parts;
+
+/// Serves plain TCP until shutdown reaches [`crate::shutdown::Stage::LameDuck`], then waits for all
+/// connections to close.
+pub async fn serve(listener: TcpListener, parts: Parts) {
+    super::run(listener, parts, None).await;
+}
