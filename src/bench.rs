@@ -11,6 +11,7 @@
 //! run alternately, and ratios are computed per run. The proxy runs as a [`child`] process, so that
 //! it can be killed and its CPU time and memory exclude the load generator's.
 
+mod admin_client;
 mod blocking_client;
 pub mod child;
 mod cleanup;
@@ -78,7 +79,7 @@ fn measure(options: Options, scratch: Arc<BenchResources>) -> anyhow::Result<Exi
         scratch,
         stub: StubBroker::start()?,
         binary: std::env::current_exe()?,
-        topics: parking_lot::Mutex::default(),
+        topics: crate::sync::Mutex::default(),
     };
     let outcome = run_scenarios(&bench, &machine, &notes);
     bench.delete_topics();

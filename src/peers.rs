@@ -145,9 +145,9 @@ impl Peers {
             }
             Err(err) => {
                 if self.suspects.insert(address)
-                    && let Some(suppressed) = self.log.may_log("peer", self.clock.monotonic())
+                    && let Some(unlogged) = self.log.may_log("peer", self.clock.monotonic())
                 {
-                    tracing::warn!(%address, cause = format!("{err:#}"), suppressed, "peer is unreachable");
+                    tracing::warn!(%address, cause = format!("{err:#}"), unlogged, "peer is unreachable");
                 }
                 None
             }

@@ -1,13 +1,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::readiness::Latch;
 use serde_json::json;
 
 use super::*;
+use crate::api::client::{AdminClient, Request};
 use crate::config::Settings;
 use crate::metrics::Why;
 use crate::shutdown::{Stop, stop};
@@ -48,13 +47,9 @@ async fn admin() -> AdminFixture {
 impl AdminFixture {
     /// Status and body.
     async fn get(&self, path: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(self.address).await.unwrap();
-        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
-        let (head, body) = response.split_once("\r\n\r\n").unwrap();
-        (head[9..12].parse().unwrap(), body.to_owned())
+        let client = AdminClient { address: self.address, name: String::new(), tls: None };
+        let response = client.send(&Request::get(path), Duration::from_secs(20)).await.unwrap().0;
+        (response.status().as_u16(), String::from_utf8(response.body().to_vec()).unwrap())
     }
 
     async fn json(&self, path: &str) -> (u16, Value) {
@@ -165,7 +160,7 @@ async fn server_stops_at_last_shutdown_stage() {
     let admin = admin().await;
     admin.stop.enter(Stage::Draining);
     assert_eq!(admin.get("/metrics").await.0, 200, "metrics stay available while draining");
-    let idle = TcpStream::connect(admin.address).await.unwrap();
+    let idle = tokio::net::TcpStream::connect(admin.address).await.unwrap();
     admin.stop.enter(Stage::Cut);
     admin.server.await.unwrap();
     drop(idle);

@@ -47,8 +47,8 @@ impl AdminTlsListener {
     fn record_rejection(&self, peer: SocketAddr, reason: &AcceptError) {
         let Some(kind) = reason.kind() else { return };
         self.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
-        if let Some(suppressed) = self.log.may_log(kind, self.clock.monotonic()) {
-            tracing::warn!(%peer, %reason, suppressed, "rejected a connection to the admin address");
+        if let Some(unlogged) = self.log.may_log(kind, self.clock.monotonic()) {
+            tracing::warn!(%peer, %reason, unlogged, "rejected a connection to the admin address");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Starts child processes, and reads the resource usage of children and of external brokers.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use super::admin_client::AdminConn;
 use super::blocking_client;
 use super::cleanup::BenchResources;
 use crate::clock::{Clock, SystemClock};
@@ -133,10 +134,8 @@ impl ProxyProcess {
 
     /// Reads one value from `/metrics`.
     pub(super) fn metric(&self, name: &str) -> anyhow::Result<f64> {
-        let mut socket = TcpStream::connect(self.admin)?;
-        socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
-        let mut response = String::new();
-        socket.read_to_string(&mut response)?;
+        let response = AdminConn::open(self.admin)?.request_ok("GET", "/metrics", "")?;
+        let response = String::from_utf8(response)?;
         let value = response.lines().find_map(|line| {
             line.strip_prefix("rocketmq_timer_proxy_")?.strip_prefix(name)?.strip_prefix(' ')
         });

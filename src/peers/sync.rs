@@ -57,10 +57,10 @@ impl Peers {
 
     fn log_sync_error(&self, cause: &str) {
         // Log at most once per minute.
-        if let Some(suppressed) = self.log.may_log("sync", self.clock.monotonic() / 60) {
+        if let Some(unlogged) = self.log.may_log("sync", self.clock.monotonic() / 60) {
             tracing::warn!(
                 cause,
-                suppressed,
+                unlogged,
                 "cannot synchronize pauses, rate limits and redirects with the peers"
             );
         }

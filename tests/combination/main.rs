@@ -39,6 +39,7 @@ mod client;
 mod contract;
 mod directed;
 mod generator;
+#[path = "../support/http.rs"]
 mod http;
 #[path = "../interop"]
 #[allow(dead_code, reason = "shared with the interop tests")]
@@ -54,6 +55,7 @@ mod process;
 mod producer;
 mod proxy;
 mod random;
+mod raw_http;
 mod report;
 mod runner;
 mod scenario;

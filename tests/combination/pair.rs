@@ -29,9 +29,9 @@ use self::relay::{Mode, Relay};
 use self::sends::Receipt;
 use self::step::Step;
 use crate::child_guard::now_ms;
-use crate::http::{self, Response};
 use crate::ledger::Ledger;
 use crate::process::Settings;
+use crate::raw_http::{self, Response};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
 
@@ -148,7 +148,7 @@ impl Pair {
     fn api(&mut self, at: Side, method: &str, path: &str, body: &str) -> Response {
         self.nodes[at].start();
         let admin = &self.nodes[at].process.admin;
-        let response = http::request(admin, method, &format!("/api/v1/{path}"), body);
+        let response = raw_http::request(admin, method, &format!("/api/v1/{path}"), body);
         let response = response.unwrap_or_default();
         let Response { status, body: text } = &response;
         self.trace(format!("  {at}: {method} {path} {body:.80} -> {status} {text:.600}"));

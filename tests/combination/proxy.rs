@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::accounts::{Account, acl_file};
-use crate::http;
 use crate::process::{ProxyProcess, Settings};
+use crate::raw_http;
 use crate::scenario::{AclMode, Setup};
 
 /// Creates an empty data directory. Different numbers give different store and message ids.
@@ -127,7 +127,7 @@ impl Proxy {
     }
 
     fn http(&self, method: &str, path: &str, body: &str) -> Option<(u16, Value)> {
-        let response = http::request(&self.process.admin, method, path, body)?;
+        let response = raw_http::request(&self.process.admin, method, path, body)?;
         Some((response.status, serde_json::from_str(&response.body).ok()?))
     }
 }

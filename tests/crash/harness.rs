@@ -13,17 +13,16 @@ use rand::{Rng, SeedableRng};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+
 use tokio::sync::watch;
 use tokio::time::{Instant, interval};
 
 use crate::ledger::Ledger;
 use crate::load::{Endpoint, Load};
+use crate::support::TEST_TIMEOUT;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::{TEST_TIMEOUT, with_timeout};
 
 /// Environment variables for soak runs.
 const KILLS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_KILLS";
@@ -244,17 +243,8 @@ pub(crate) async fn query_cluster_info(namesrv: &str) -> Command {
 
 /// Sends an HTTP GET and returns the status and JSON body.
 pub(crate) async fn get(address: &str, path: &str) -> (u16, serde_json::Value) {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    let mut response = String::new();
-    with_timeout("the admin response", async {
-        let mut socket = TcpStream::connect(address).await.unwrap();
-        socket.write_all(request.as_bytes()).await.unwrap();
-        socket.read_to_string(&mut response).await.unwrap();
-    })
-    .await;
-    let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
-    let status = head.split(' ').nth(1).expect("a status").parse().unwrap();
-    (status, serde_json::from_str(body).unwrap_or_else(|err| panic!("{err}: {response}")))
+    let response = crate::support::http::request(address, "GET", path, &[], "").await;
+    (response.status, response.json())
 }
 
 /// A name server that knows one broker.

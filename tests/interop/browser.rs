@@ -1,13 +1,13 @@
 //! A headless Chromium, controlled through the WebDriver protocol.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::child_guard::poll_until;
+use crate::http::blocking_request;
 
 /// Long enough for a page to render on a busy machine.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,33 +52,10 @@ impl Browser {
     }
 
     fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
-        let mut stream =
-            TcpStream::connect(("127.0.0.1", self.port)).expect("chromedriver listens");
-        stream.set_read_timeout(Some(BROWSER_TIMEOUT)).expect("the read timeout is set");
         let body = if method == "POST" { body.to_string() } else { String::new() };
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
-        stream.write_all([head, body].concat().as_bytes()).expect("the request is sent");
-        let mut reader = BufReader::new(stream);
-        let (mut status, mut len, mut line) = (String::new(), 0, String::new());
-        // The connection stays open, so Content-Length marks the end of the response.
-        while line != "\r\n" {
-            line.clear();
-            assert!(reader.read_line(&mut line).expect("a header line") > 0, "truncated response");
-            if status.is_empty() {
-                line.clone_into(&mut status);
-            } else if let Some((name, value)) = line.split_once(':')
-                && name.eq_ignore_ascii_case("content-length")
-            {
-                len = value.trim().parse().expect("a numeric Content-Length");
-            }
-        }
-        let mut body = vec![0; len];
-        reader.read_exact(&mut body).expect("a response body");
-        let value = serde_json::from_slice::<Value>(&body).expect("JSON")["value"].clone();
-        if status.contains(" 200 ") { Ok(value) } else { Err(value) }
+        let response = blocking_request(&format!("127.0.0.1:{}", self.port), method, path, &body);
+        let value = response.json()["value"].clone();
+        if response.status == 200 { Ok(value) } else { Err(value) }
     }
 
     fn post(&self, path: &str, body: &Value) -> Value {

@@ -28,6 +28,8 @@ mod cluster;
 mod driver;
 mod frame_recorder;
 mod harness;
+#[path = "../support/http.rs"]
+mod http;
 #[path = "../support/process.rs"]
 mod process;
 mod proxy;

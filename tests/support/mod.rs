@@ -13,6 +13,7 @@
 
 pub mod client;
 pub mod fault;
+pub mod http;
 pub mod peer;
 pub mod process;
 pub mod tls;

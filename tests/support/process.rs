@@ -11,8 +11,8 @@
 )]
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
+
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -145,15 +145,11 @@ impl ProxyProcess {
         self.child.id()
     }
 
-    /// Sends a GET to the admin server, asserts status 200, and returns the headers and body.
+    /// Sends a GET to the admin server, asserts status 200, and returns the body.
     pub fn admin_get(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(&self.admin).expect("connect to the admin port");
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).expect("write the request");
-        let response = std::io::read_to_string(stream).expect("read the response as UTF-8");
-        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-        response
+        let response = super::http::blocking_request(&self.admin, "GET", path, "");
+        assert_eq!(response.status, 200, "{response:?}");
+        response.body
     }
 
     /// Requests a graceful shutdown with SIGTERM.

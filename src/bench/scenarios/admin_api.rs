@@ -1,13 +1,12 @@
 //! Admin API latency and throughput with many pending messages and concurrent delayed sends.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
+use crate::bench::admin_client::AdminConn;
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
@@ -22,76 +21,14 @@ const LOOKUP_REQUESTS: usize = 1_000;
 const BULK_SIZE: usize = 50_000;
 /// The number of requests to each of the topics and forecast endpoints.
 const SUMMARY_REQUESTS: usize = 20;
-/// Maximum lookups, of up to a second each, while waiting for the key index.
-const MAX_INDEX_POLLS: usize = 60;
+/// Retries, of up to a second each, while the key index or the disk is busy.
+const MAX_RETRIES: usize = 60;
 const MAX_BACKGROUND_SENDS: usize = 500_000;
 const SHAPE: Shape = Shape { connections: 1, window: 1 };
 /// Idle and listing periods of this length alternate, so that noise affects both equally.
 const LIST_PERIOD: Duration = Duration::from_millis(400);
 const ROUNDS: usize = 10;
 const SEND_INTERVAL: Duration = Duration::from_millis(1);
-
-/// A keep-alive HTTP connection to the admin server.
-pub(super) struct AdminConn {
-    socket: BufReader<TcpStream>,
-    /// The pagination cursor of the last response.
-    pub(super) next_cursor: Option<String>,
-}
-
-impl AdminConn {
-    pub(super) fn open(admin: SocketAddr) -> anyhow::Result<Self> {
-        let socket = TcpStream::connect(admin)?;
-        socket.set_nodelay(true)?;
-        Ok(Self { socket: BufReader::new(socket), next_cursor: None })
-    }
-
-    /// Sends a request and returns the response status and body.
-    pub(super) fn request(
-        &mut self,
-        method: &str,
-        path: &str,
-        body: &str,
-    ) -> anyhow::Result<(u16, Vec<u8>)> {
-        let len = body.len();
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {len}\r\n\r\n{body}"
-        );
-        self.socket.get_mut().write_all(request.as_bytes())?;
-        let mut line = String::new();
-        self.socket.read_line(&mut line)?;
-        let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
-        let mut len = 0;
-        self.next_cursor = None;
-        while line != "\r\n" {
-            line.clear();
-            ensure!(
-                self.socket.read_line(&mut line)? > 0,
-                "the admin server closed the connection"
-            );
-            let Some((name, value)) = line.split_once(':') else { continue };
-            match name.to_ascii_lowercase().as_str() {
-                "content-length" => len = value.trim().parse()?,
-                "x-timer-proxy-next" => self.next_cursor = Some(value.trim().to_owned()),
-                _ => {}
-            }
-        }
-        let mut body = vec![0; len];
-        self.socket.read_exact(&mut body)?;
-        Ok((status.context("the response has no HTTP status")?, body))
-    }
-
-    /// Like [`Self::request`], but any status other than 200 is an error.
-    pub(super) fn request_ok(
-        &mut self,
-        method: &str,
-        path: &str,
-        body: &str,
-    ) -> anyhow::Result<Vec<u8>> {
-        let (status, body) = self.request(method, path, body)?;
-        ensure!(status == 200, "{method} {path}: {status} {}", String::from_utf8_lossy(&body));
-        Ok(body)
-    }
-}
 
 /// The unique key that the load generator gives to message `id`.
 fn unique_key(id: usize) -> String {
@@ -111,11 +48,7 @@ pub(super) fn add_figures(
     }
     // Wait for the key index to catch up.
     let first = format!("/api/v1/timers/{}", unique_key(0));
-    for _ in 0..MAX_INDEX_POLLS {
-        if http.request("GET", &first, "")?.0 != 503 {
-            break;
-        }
-    }
+    http.retry_unavailable("GET", &first, "", MAX_RETRIES)?;
     let ledger = TimingLedger::new(MAX_BACKGROUND_SENDS);
     let load = Workload {
         broker: proxy.broker,
@@ -193,7 +126,7 @@ fn measure_endpoints(
         for i in 0..CANCELS_PER_CONNECTION {
             let path = format!("/api/v1/timers/{}", unique_key(first * CANCELS_PER_CONNECTION + i));
             // A busy disk causes 503, and a cancel is safe to retry.
-            while http.request("DELETE", &path, "")?.0 == 503 {}
+            http.retry_unavailable("DELETE", &path, "", MAX_RETRIES)?;
         }
         Ok(())
     };

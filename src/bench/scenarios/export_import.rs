@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 
-use super::admin_api::AdminConn;
+use crate::bench::admin_client::AdminConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;

@@ -12,10 +12,10 @@ use super::relay::Relay;
 use crate::backend::Backend;
 use crate::child_guard::now_ms;
 use crate::client::{Client, Transactions};
-use crate::http::{self, Response};
 use crate::model::Model;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::{Timer, create_store};
+use crate::raw_http::{self, Response};
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
 use crate::wire::Record;
@@ -107,7 +107,7 @@ impl Node {
     /// Reads `/api/v1/{path}` as a peer does, so that the response covers this proxy alone.
     pub(super) fn local(&self, path: &str) -> Option<Value> {
         let request =
-            http::encode("GET", &format!("/api/v1/{path}"), "x-timer-proxy-peer: 1\r\n", "");
+            raw_http::encode("GET", &format!("/api/v1/{path}"), "x-timer-proxy-peer: 1\r\n", "");
         let response = Response::parse(&self.relay.forward(&request)?)?;
         (response.status == 200).then(|| response.json())
     }
@@ -122,7 +122,7 @@ impl Node {
 
     /// Zero for a release without handoffs.
     pub(super) fn in_doubt(&self) -> Option<u64> {
-        let response = http::request(&self.process.admin, "GET", "/api/v1/handoff", "")?;
+        let response = raw_http::request(&self.process.admin, "GET", "/api/v1/handoff", "")?;
         if response.status == 404 { Some(0) } else { response.json()["inDoubt"].as_u64() }
     }
 

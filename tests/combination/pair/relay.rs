@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::spawn;
 
-use crate::http;
+use crate::raw_http;
 use crate::runner::TIMEOUT;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -146,5 +146,5 @@ fn serve(shared: &Mutex<State>, exchange: Exchange) {
 
 fn forward(state: &Mutex<State>, request: &str) -> Option<String> {
     let backend = state.lock().unwrap().backend.clone()?;
-    http::exchange(&backend, request, TIMEOUT)
+    raw_http::exchange(&backend, request, TIMEOUT)
 }

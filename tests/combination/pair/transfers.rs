@@ -5,7 +5,7 @@ use std::thread::spawn;
 use super::relay::Exchange;
 use super::step::{Evacuation, Fault};
 use super::{A, B, Pair, Side, other};
-use crate::http::{self, Response};
+use crate::raw_http::{self, Response};
 use crate::report::Violation;
 
 /// More than the messages of any scenario fill.
@@ -125,7 +125,7 @@ impl Pair {
 }
 
 fn request_pages(admin: &str, path: &str) -> Vec<Response> {
-    let request = |path: &str| http::request(admin, "POST", path, "").unwrap_or_default();
+    let request = |path: &str| raw_http::request(admin, "POST", path, "").unwrap_or_default();
     let next = |page: &Response| {
         let json = (page.status == 200).then(|| page.json())?;
         Some(request(&format!("{path}&after={}", json["next"].as_str()?)))

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use self::shape::Facts;
 use super::Release;
-use super::http::{Admin, Response};
+use super::http::{Admin, Response, is_transient};
 
 /// A request that changes state timed out, so later responses are not comparable.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Checker {
     /// A request that changes state.
     async fn write(&mut self, step: &str, admin: &Admin, request: &str) -> Result<(), TimedOut> {
         let response = admin.call(request).await;
-        if response.is_transient() {
+        if is_transient(&response) {
             return Err(TimedOut(format!("{request}: {response:?}")));
         }
         self.check(step, request, &response);

@@ -8,70 +8,34 @@ use crate::e2e::harness::{Proxy, TestClock, hold_all, until};
 use crate::e2e::timer_api::order;
 use crate::support::peer::ScriptedPeer;
 
-/// Returns the first schema violation. Supports only the JSON Schema subset that the document uses.
-fn find_violation(value: &Value, schema: &Value, document: &Value, at: &str) -> Option<String> {
-    if let Some(name) = schema["$ref"].as_str() {
-        let schema = &document["components"]["schemas"][name.rsplit('/').next().unwrap()];
-        assert!(schema.is_object(), "undefined schema {name}");
-        return find_violation(value, schema, document, at);
-    }
-    if let Some(any) = schema["oneOf"].as_array() {
-        let violations: Vec<_> =
-            any.iter().map(|one| find_violation(value, one, document, at)).collect();
-        return violations.iter().all(Option::is_some).then(|| violations[0].clone()).flatten();
-    }
-    if let Some(parts) = schema["allOf"].as_array() {
-        return find_violation(value, &merge_schemas(parts, document), document, at);
-    }
-    let kind = match value {
-        Value::Null => "null",
-        Value::Bool(_) => "boolean",
-        Value::Number(number) if number.is_f64() => "number",
-        Value::Number(_) => "integer",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
-    };
-    let is_type = |wanted: &Value| wanted == kind || (wanted == "number" && kind == "integer");
-    let type_matches = match &schema["type"] {
-        Value::Array(kinds) => kinds.iter().any(is_type),
-        one => is_type(one),
-    };
-    if !type_matches || schema["enum"].as_array().is_some_and(|allowed| !allowed.contains(value)) {
-        return Some(format!("{at}: {value} does not match {schema}"));
-    }
-    if let Value::Array(items) = value {
-        return items.iter().find_map(|item| find_violation(item, &schema["items"], document, at));
-    }
-    let object = value.as_object()?;
-    let missing = schema["required"].as_array().into_iter().flatten();
-    let mut missing = missing.filter(|name| !object.contains_key(name.as_str().unwrap()));
-    missing.next().map(|name| format!("{at}: {name} is missing")).or_else(|| {
-        object.iter().find_map(|(name, value)| {
-            let at = format!("{at}.{name}");
-            match schema["properties"].get(name) {
-                Some(schema) => find_violation(value, schema, document, &at),
-                None if schema["additionalProperties"].is_object() => {
-                    find_violation(value, &schema["additionalProperties"], document, &at)
-                }
-                None => Some(format!("{at} is not in the schema")),
+/// Forbids undocumented fields in every object below `schema`.
+fn close_objects(schema: &mut Value) {
+    for (key, child) in schema.as_object_mut().into_iter().flatten() {
+        let nested: Vec<_> = match (key.as_str(), child) {
+            ("properties", Value::Object(fields)) => fields.values_mut().collect(),
+            ("items" | "additionalProperties", child @ Value::Object(_)) => vec![child],
+            ("oneOf" | "allOf", Value::Array(parts)) => {
+                parts.iter_mut().for_each(close_objects);
+                continue;
             }
-        })
-    })
+            _ => continue,
+        };
+        for child in nested {
+            close_objects(child);
+            child["unevaluatedProperties"] = json!(false);
+        }
+    }
 }
 
-/// One object schema with the properties of all parts.
-fn merge_schemas(parts: &[Value], document: &Value) -> Value {
-    let (mut properties, mut required) = (serde_json::Map::new(), Vec::new());
-    for part in parts {
-        let part =
-            part["$ref"].as_str().map_or(part, |name| document.pointer(&name[1..]).expect(name));
-        let part =
-            part["allOf"].as_array().map_or(part.clone(), |parts| merge_schemas(parts, document));
-        properties.extend(part["properties"].as_object().unwrap().clone());
-        required.extend(part["required"].as_array().cloned().unwrap_or_default());
-    }
-    json!({"type": "object", "properties": properties, "required": required})
+/// Returns the first violation of `schema`, which may refer to the components of `document`.
+fn find_violation(value: &Value, schema: &Value, document: &Value) -> Option<String> {
+    let mut components = document["components"].clone();
+    components["schemas"].as_object_mut().unwrap().values_mut().for_each(close_objects);
+    let mut root = json!({"properties": {"response": schema}, "components": components});
+    close_objects(&mut root);
+    let validator = jsonschema::draft202012::new(&root).unwrap();
+    let instance = json!({"response": value});
+    validator.validate(&instance).err().map(|err| format!("{}: {err}", err.instance_path()))
 }
 
 /// Method, path, query and body.
@@ -153,19 +117,18 @@ async fn responses_match_the_openapi_document() {
         let schema = &responses[status_key]["content"][kind]["schema"];
         assert!(schema.is_object(), "{method} {path}: {status} is not described: {response}");
         assert_eq!(
-            find_violation(&response, schema, &document, "response"),
+            find_violation(&response, schema, &document),
             None,
             "{method} {path}{query}: {response}"
         );
     }
-    assert!(
-        find_violation(
-            &json!({"id": 5, "state": "pending"}),
-            &json!({"$ref": "/Message"}),
-            &document,
-            "x"
-        )
-        .is_some()
-    );
+    let message = json!({"$ref": "#/components/schemas/Message"});
+    let (_, listing) = proxy.json("/api/v1/timers?topic=Orders").await;
+    assert_eq!(find_violation(&listing["messages"][0], &message, &document), None);
+    for field in ["id", "undocumented"] {
+        let mut invalid = listing["messages"][0].clone();
+        invalid[field] = json!(5);
+        assert!(find_violation(&invalid, &message, &document).is_some(), "{field}");
+    }
     proxy.stop().await;
 }

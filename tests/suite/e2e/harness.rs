@@ -15,8 +15,6 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
@@ -203,17 +201,9 @@ impl Proxy {
 
     /// Sends a request to the admin API. Returns the status and body.
     pub(crate) async fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let (host, len) = (self.app.admin, body.len());
-        let mut stream = TcpStream::connect(host).await.unwrap();
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {len}\r\n\
-             Connection: close\r\n\r\n{body}"
-        );
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut response = String::new();
-        with_timeout(path, stream.read_to_string(&mut response)).await.unwrap();
-        let (head, body) = response.split_once("\r\n\r\n").unwrap();
-        (head[9..12].parse().unwrap(), body.to_owned())
+        let address = self.app.admin.to_string();
+        let response = crate::support::http::request(&address, method, path, &[], body).await;
+        (response.status, response.body)
     }
 
     pub(crate) async fn json(&self, path: &str) -> (u16, Value) {

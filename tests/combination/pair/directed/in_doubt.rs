@@ -1,10 +1,10 @@
 //! Handoffs whose result the source does not know.
 
 use super::check;
-use crate::http::{self, Response};
 use crate::pair::relay::Mode;
 use crate::pair::step::{By, Evacuation, Fault};
 use crate::pair::{A, B, Pair, Peers};
+use crate::raw_http::{self, Response};
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 
 /// Leaves a message in doubt at A that is due or about to be.
@@ -143,7 +143,7 @@ fn a_retry_keeps_its_outcome_although_its_line_has_become_invalid() {
         let import = |pair: &Pair, sequence: u32, body: &str| {
             let headers =
                 format!("x-timer-proxy-store: abc\r\nx-timer-proxy-handoff: {sequence}\r\n");
-            let request = http::encode("POST", "/api/v1/import", &headers, body);
+            let request = raw_http::encode("POST", "/api/v1/import", &headers, body);
             Response::parse(&pair.nodes[B].relay.forward(&request).unwrap()).unwrap().body
         };
         let invalid = line.replace("\"fields\"", "\"unknown\"");

@@ -6,10 +6,10 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::check;
-use crate::http::{self, Response};
 use crate::pair::relay::Mode;
 use crate::pair::step::By;
 use crate::pair::{A, B, GROUP, Pair, Peers, TOPIC};
+use crate::raw_http::{self, Response};
 use crate::scenario::Kind;
 use crate::wire::response::BUSY;
 
@@ -92,8 +92,9 @@ fn responses_name_a_frozen_peer() {
         let requests =
             [("GET", "status"), ("GET", "topics"), ("GET", "timers"), ("DELETE", &by_key)];
         for (method, path) in requests {
-            let request = http::encode(method, &format!("/api/v1/{path}"), "", "");
-            let response = http::exchange(&pair.nodes[A].process.admin, &request, CLIENT_TIMEOUT);
+            let request = raw_http::encode(method, &format!("/api/v1/{path}"), "", "");
+            let response =
+                raw_http::exchange(&pair.nodes[A].process.admin, &request, CLIENT_TIMEOUT);
             let response = Response::parse(&response.expect("a response")).unwrap();
             assert_eq!(response.json()["unanswered"], json!([pair.address(B)]), "{response:?}");
         }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::{Checker, TimedOut};
 use crate::compat::cluster::Cluster;
-use crate::compat::http::Admin;
+use crate::compat::http::{Admin, is_transient};
 use crate::support::client::send_v2;
 use crate::support::process::{ProxyProcess, Settings};
 
@@ -147,7 +147,7 @@ async fn populate(
     let admin = &proxies[0].admin;
     for proxy in proxies {
         for path in ["/ready", "/api/v1/topics", "/api/v1/timers?key=x"] {
-            proxy.admin.poll(&format!("GET {path}"), |response| !response.is_transient()).await;
+            proxy.admin.poll(&format!("GET {path}"), |response| !is_transient(response)).await;
         }
     }
     checker.read("status when empty", admin, "GET /api/v1/status").await;

@@ -1,4 +1,5 @@
-//! A blocking HTTP client for the admin API. Each request has its own connection.
+//! HTTP requests as text, so that the relay between two proxies can delay, drop and replay them.
+//! Unlike the shared client, it reports a failure instead of panicking, because proxies get killed.
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,0 +1,82 @@
+//! A blocking keep-alive connection to the admin server. It has no thread of its own, so a request
+//! costs the benchmark no extra wakeups.
+
+use std::net::SocketAddr;
+
+use anyhow::ensure;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::header::HOST;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Runtime};
+
+use crate::api::header;
+
+pub(super) struct AdminConn {
+    runtime: Runtime,
+    sender: SendRequest<Full<Bytes>>,
+    /// The pagination cursor of the last response.
+    pub(super) next_cursor: Option<String>,
+}
+
+impl AdminConn {
+    pub(super) fn open(admin: SocketAddr) -> anyhow::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_io().build()?;
+        let socket = runtime.block_on(TcpStream::connect(admin))?;
+        socket.set_nodelay(true)?;
+        let (sender, connection) = runtime.block_on(handshake(TokioIo::new(socket)))?;
+        // If the connection fails, so does the next request.
+        runtime.spawn(connection);
+        Ok(Self { runtime, sender, next_cursor: None })
+    }
+
+    /// Sends a request and returns the response status and body.
+    pub(super) fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> anyhow::Result<(u16, Vec<u8>)> {
+        let request = hyper::Request::builder().method(method).uri(path).header(HOST, "127.0.0.1");
+        let request = request.body(Full::from(body.to_owned()))?;
+        self.runtime.block_on(async {
+            self.sender.ready().await?;
+            let (head, body) = self.sender.send_request(request).await?.into_parts();
+            let cursor = head.headers.get(header::NEXT).map(|cursor| cursor.to_str());
+            self.next_cursor = cursor.transpose()?.map(str::to_owned);
+            Ok((head.status.as_u16(), body.collect().await?.to_bytes().into()))
+        })
+    }
+
+    /// Like [`Self::request`], but any status other than 200 is an error.
+    pub(super) fn request_ok(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> anyhow::Result<Vec<u8>> {
+        self.retry_unavailable(method, path, body, 0)
+    }
+
+    /// Like [`Self::request_ok`], but repeats a request that gets 503, up to `retries` times.
+    pub(super) fn retry_unavailable(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &str,
+        retries: usize,
+    ) -> anyhow::Result<Vec<u8>> {
+        let mut response = self.request(method, path, body)?;
+        for _ in 0..retries {
+            if response.0 != 503 {
+                break;
+            }
+            response = self.request(method, path, body)?;
+        }
+        let (status, body) = response;
+        ensure!(status == 200, "{method} {path}: {status} {}", String::from_utf8_lossy(&body));
+        Ok(body)
+    }
+}
