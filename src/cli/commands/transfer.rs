@@ -185,8 +185,7 @@ async fn import(
     let request = Request::new(Method::POST, path::IMPORT)
         .query(&ImportQuery { again: again.then_some(true) });
     let (mut counts, mut progress) = (ImportCounts::default(), TransferProgress::new());
-    let mut pages =
-        ImportPager { lines: LineReader::new(file), read: 0, trailer: None, is_backup: false };
+    let mut pages = ImportPager::new(file);
     {
         let responses = stream::iter(std::iter::from_fn(|| pages.next().transpose()));
         let responses = responses.map(|page| async {
@@ -212,58 +211,67 @@ async fn import(
              file. To restore cancelled messages, use send --from"
         );
     }
-    let ImportPager { read, trailer, is_backup, .. } = pages;
-    let missing =
-        trailer.map(|trailer| trailer.messages.saturating_sub(read)).or(is_backup.then_some(0));
-    let is_complete = missing == Some(0);
-    match missing {
-        Some(0) => {}
-        Some(missing) => note!(
-            "{name} is incomplete: it has {} fewer than its last line states. Imported messages \
-             remain held",
-            plural(missing, "message")
-        ),
-        None => note!(
-            "{name} is incomplete: the last line, with the message count, is missing. Imported \
-             messages remain held"
-        ),
+    let defect = pages.defect();
+    if let Some(defect) = &defect {
+        note!("{name} is incomplete: {defect}. Imported messages remain held");
     }
-    Ok(if rejected == 0 && is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if rejected == 0 && defect.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Splits a file into import pages.
 struct ImportPager<R: Read> {
     lines: LineReader<R>,
-    /// The number of messages read so far.
-    read: usize,
-    trailer: Option<ExportTrailer>,
-    /// A cancel backup has no trailer.
-    is_backup: bool,
+    /// Messages since the last trailer. A file may have several exports, one after the other.
+    count: usize,
+    needs_trailer: bool,
+    /// The first trailer that does not match its export.
+    defect: Option<String>,
 }
 
 impl<R: Read> ImportPager<R> {
+    fn new(file: R) -> Self {
+        Self { lines: LineReader::new(file), count: 0, needs_trailer: true, defect: None }
+    }
+
+    /// Why the file is incomplete. Call it after the last page.
+    fn defect(self) -> Option<String> {
+        let missing = "the last line, with the message count, is missing";
+        self.defect.or(self.needs_trailer.then(|| missing.to_owned()))
+    }
+
     /// Returns the line numbers and the bytes of the next page, or `None` at end of file.
     fn next(&mut self) -> io::Result<Option<(Vec<usize>, Vec<u8>)>> {
         let (mut numbers, mut page) = (Vec::new(), Vec::new());
         while numbers.len() < MAX_PAGE_LINES && page.len() < MAX_PAGE_BYTES {
             let Some((number, line)) = self.lines.next_line()? else { break };
             if line.len() < MAX_TRAILER_BYTES
-                && let Ok(trailer) = serde_json::from_slice(line)
+                && let Ok(ExportTrailer { messages, complete }) = serde_json::from_slice(line)
             {
-                self.trailer = Some(trailer);
+                let defect = match messages.saturating_sub(self.count) {
+                    0 if complete => None,
+                    0 => Some(format!("line {number} says so")),
+                    missing => Some(format!(
+                        "it has {} fewer than line {number} states",
+                        plural(missing, "message")
+                    )),
+                };
+                self.defect = self.defect.take().or(defect);
+                (self.count, self.needs_trailer) = (0, false);
             } else {
-                if self.read == 0 && numbers.is_empty() {
-                    self.is_backup = matches!(
+                if self.count == 0 {
+                    // A cancel backup has no trailer.
+                    self.needs_trailer = !matches!(
                         ExportEntry::parse(line, SystemClock::new().wall_ms()),
                         Ok(ExportEntry::Backup(_))
                     );
                 }
+                self.count += 1;
                 numbers.push(number);
                 page.extend_from_slice(line);
                 page.push(b'\n');
             }
         }
-        self.read += numbers.len();
+
         Ok((!numbers.is_empty()).then_some((numbers, page)))
     }
 }
@@ -343,5 +351,30 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
         if after.is_none() {
             moved = 0;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXPORT: &str = include_str!("../../../tests/suite/compat/89519ed/no-acl.export.jsonl");
+
+    #[test]
+    fn each_export_in_a_file_is_checked_against_its_own_trailer() {
+        let defect = |text: String| {
+            let mut pages = ImportPager::new(text.as_bytes());
+            while pages.next().unwrap().is_some() {}
+            pages.defect().unwrap_or_default()
+        };
+        let (first, others) = EXPORT.split_once('\n').unwrap();
+        assert_eq!(defect(EXPORT.repeat(2)), "");
+        assert_eq!(
+            defect(format!("{EXPORT}{others}")),
+            "it has 1 message fewer than line 31 states"
+        );
+        assert!(defect(format!("{EXPORT}{first}")).ends_with("is missing"));
+        let marked = EXPORT.replace(r#""complete":true"#, r#""complete":false"#);
+        assert_eq!(defect(marked), "line 16 says so");
     }
 }
