@@ -114,17 +114,21 @@ pub(super) async fn authorize(
     };
     let request = format!("{} {}", parts.method, parts.uri);
     let audited = String::from_utf8_lossy(&body[..body.len().min(audited)]).into_owned();
-    let response = next.run(Request::from_parts(parts, Body::from(body))).await;
-    let (principal, status) = (principal.to_string(), response.status().as_u16());
-    auth.audit.record(AuditEntry {
-        who: principal,
-        request,
-        body: audited,
-        status,
-        forwarded,
-        ..AuditEntry::default()
+    // In its own task, because a change that completes after its client disconnects must be logged.
+    let run_and_log = tokio::spawn(async move {
+        let response = next.run(Request::from_parts(parts, Body::from(body))).await;
+        let (who, status) = (principal.to_string(), response.status().as_u16());
+        auth.audit.record(AuditEntry {
+            who,
+            request,
+            body: audited,
+            status,
+            forwarded,
+            ..AuditEntry::default()
+        });
+        response
     });
-    response
+    run_and_log.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
 pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
