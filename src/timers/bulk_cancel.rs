@@ -56,6 +56,13 @@ impl TimerService {
             (matches.timers, matches.names) =
                 all.filter(|(_, names)| names.iter().any(|at| !too_many[*at])).unzip();
         }
+        // Repeated names repeat their results. Reject an oversized response before any change.
+        let mut repeats = vec![0; names.keys.len()];
+        positions.iter().for_each(|at| repeats[*at] += 1);
+        let size: usize = matches.names.iter().flatten().map(|at| repeats[*at]).sum();
+        if repeats.len() < lines.len() && size > 2 * MAX_BULK_RECORDS {
+            return Err(LookupError::TooMany.into());
+        }
         self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
         let mut results: Vec<_> =
             too_many.into_iter().map(|many| NameResult { many, ..NameResult::default() }).collect();
@@ -71,12 +78,7 @@ impl TimerService {
             results[at].results.messages.push(undecided);
         }
         if results.len() < lines.len() {
-            let repeated = positions.iter().map(|at| &results[*at]);
-            let size = |it: &NameResult| it.results.messages.len() + it.results.transferred.len();
-            if repeated.clone().map(size).sum::<usize>() > 2 * MAX_BULK_RECORDS {
-                return Err(LookupError::TooMany.into());
-            }
-            results = repeated.cloned().collect();
+            results = positions.iter().map(|at| results[*at].clone()).collect();
         }
         Ok(BulkResults(results))
     }
