@@ -298,7 +298,8 @@ impl Finder {
     /// Returns the latest timerlog record of a message. Its id is the LSN of its first record.
     fn find_in_log(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
         let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
-        let mut last = self.read_at_lsn(Lsn(id.0)).map(|held| (Lsn(id.0), held));
+        let first = self.read_at_lsn(Lsn(id.0))?.filter(|held| held.id == id);
+        let mut last = first.map(|held| (Lsn(id.0), held));
         self.for_each_match(&LookupQuery::Id(id), &is_rescheduled, &mut |lsn, held| {
             last = Some((lsn, held));
             true
@@ -306,23 +307,28 @@ impl Finder {
         Ok(last)
     }
 
-    /// Reads the message whose record starts at `lsn`.
-    fn read_at_lsn(&self, lsn: Lsn) -> Option<Held> {
+    /// Reads the message whose record starts at `lsn`, if there is one.
+    fn read_at_lsn(&self, lsn: Lsn) -> Result<Option<Held>, LookupError> {
         let (seq, offset) = self.files.format.locate(lsn);
-        let segment = self.files.segments.get(seq)?;
+        let Some(segment) = self.files.segments.get(seq) else { return Ok(None) };
         let mut start = [0; HEADER_LEN];
-        segment.read_at(&mut start, offset).ok()?;
-        let len = u32_at(&start, 0)?;
-        let fits = offset + u64::from(len) <= self.files.format.segment_bytes;
-        fits.then(|| self.read(&segment, lsn, len))?
+        let read = segment.read_at(&mut start, offset).and_then(|()| {
+            let fits = |len: &u32| offset + u64::from(*len) <= self.files.format.segment_bytes;
+            u32_at(&start, 0).filter(fits).map_or(Ok(None), |len| self.read(&segment, lsn, len))
+        });
+        match read {
+            Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+            read => read.map_err(|err| lookup_io_error(&err)),
+        }
     }
 
-    fn read(&self, segment: &Segment, lsn: Lsn, len: u32) -> Option<Held> {
+    /// Returns `None` unless the bytes are the intact record of a message.
+    fn read(&self, segment: &Segment, lsn: Lsn, len: u32) -> io::Result<Option<Held>> {
         let mut bytes = vec![0; len as usize];
-        segment.read_at(&mut bytes, self.files.format.locate(lsn).1).ok()?;
+        segment.read_at(&mut bytes, self.files.format.locate(lsn).1)?;
         let bytes = Bytes::from(bytes);
-        let record = RecordCodec::new(self.files.format.store_id).check(&bytes, lsn).ok()?;
-        record.is_message().then(|| record.decode_message(&bytes).ok())?
+        let record = RecordCodec::new(self.files.format.store_id).check(&bytes, lsn).ok();
+        Ok(record.filter(|it| it.is_message()).and_then(|it| it.decode_message(&bytes).ok()))
     }
 
     fn search_log(
@@ -365,7 +371,7 @@ impl Finder {
             };
             for offset in offsets {
                 let lsn = self.files.format.lsn(seq, offset.into());
-                let held = self.read_at_lsn(lsn).filter(|held| query.matches(held));
+                let held = self.read_at_lsn(lsn)?.filter(|held| query.matches(held));
                 if held.is_some_and(|held| !visit(lsn, held)) {
                     return Ok(());
                 }

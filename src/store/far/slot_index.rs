@@ -175,13 +175,21 @@ impl SlotIndex {
         Ok(entries.chunks_exact(ENTRY_LEN).map(SlotEntry::decode).collect())
     }
 
+    /// Like [`SlotIndex::chunk`], but a corrupt chunk is an `InvalidData` error.
+    fn intact_chunk(&self, chunk: u64) -> io::Result<Vec<SlotEntry>> {
+        if chunk >= self.chunks() {
+            return Ok(Vec::new());
+        }
+        Ok(self.chunk(chunk)?.ok_or(io::ErrorKind::InvalidData)?)
+    }
+
     /// Returns the number of chunks.
     pub(super) fn chunks(&self) -> u64 {
         self.entries.div_ceil(CHUNK_ENTRIES)
     }
 
     /// Calls `found` with the ordinal of each key in `wanted`, which must be sorted. Skips keys
-    /// that are not in the index.
+    /// that are not in the index. Fails with `InvalidData` if the index is corrupt.
     pub(super) fn ordinals(
         &self,
         wanted: &[(EpochMs, Lsn)],
@@ -190,11 +198,15 @@ impl SlotIndex {
         let mut rest = wanted;
         while let Some(next) = rest.first() {
             let chunk = self.chunk_of(*next)?;
-            let entries = self.chunk(chunk)?.unwrap_or_default();
+            let entries = self.intact_chunk(chunk)?;
             let Some(last) = entries.last().map(|last| (last.due_ms, last.lsn)) else {
                 rest = &rest[1..];
                 continue;
             };
+            if *next > last {
+                // The search read that chunk's first entry unverified, and may have been misdirected.
+                self.intact_chunk(chunk + 1)?;
+            }
             let here = rest.partition_point(|key| *key <= last).max(1);
             for key in &rest[..here] {
                 if let Ok(at) = entries.binary_search_by_key(key, |entry| (entry.due_ms, entry.lsn))
@@ -228,7 +240,7 @@ impl SlotIndex {
         let (mut low, mut high) = (0, self.chunks());
         while low + 1 < high {
             let middle = low.midpoint(high);
-            let entries = self.chunk(middle)?.ok_or(io::ErrorKind::InvalidData)?;
+            let entries = self.intact_chunk(middle)?;
             if entries.first().is_some_and(|first| first.key() < wanted) {
                 low = middle;
             } else {

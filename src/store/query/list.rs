@@ -407,7 +407,7 @@ impl Finder {
             } = *one;
             let held = if one.home.is_log() {
                 let segment = self.files.segments.get(self.files.format.locate(lsn).0);
-                self.read(&*segment.ok_or(io::ErrorKind::NotFound)?, lsn, len)
+                self.read(&*segment.ok_or(io::ErrorKind::NotFound)?, lsn, len).ok().flatten()
             } else {
                 // Reuse the open file: consecutive messages are usually in the same one.
                 let file = match open.take() {

@@ -159,6 +159,27 @@ fn corrupt_or_missing_index_or_completed_set_loses_nothing() {
 }
 
 #[test]
+fn a_cancel_is_kept_although_the_index_is_corrupt() {
+    let (dir, mut pending) = far_store();
+    let mut fixture = StoreFixture::start(options(dir.path()), ManualClock::new(CLOSED_MS));
+    let index = far_file(dir.path(), ".idx");
+    flip(&index, fs::metadata(&index).unwrap().len() as usize - 12);
+    // The last message of the sealed file.
+    let id = *pending.iter().nth(2).unwrap();
+    let outcome = withdraw::cancel(&mut fixture, &mut Vec::new(), TimerId(id));
+    assert!(matches!(outcome, Changed::Done { .. }), "{outcome:?}");
+    pending.remove(&id);
+    // After two checkpoints, recovery no longer reads the completion from the timerlog.
+    let checkpoints = fixture.metrics.store_checkpoints.get();
+    wait_until("two checkpoints", || {
+        fixture.clock.advance(ROUND_INTERVAL / 10);
+        fixture.metrics.store_checkpoints.get() > checkpoints + 1
+    });
+    fixture.close();
+    assert_eq!(delivered(dir.path()).0, pending);
+}
+
+#[test]
 fn unusable_slot_file_loses_only_its_own_messages() {
     let (dir, pending) = far_store();
     let first = far_file(dir.path(), ".slot");

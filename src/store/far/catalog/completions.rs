@@ -1,6 +1,7 @@
 //! Records completions and withdrawals of messages in slot files.
 
 use std::io;
+use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::path::PathBuf;
 
 use super::Catalog;
@@ -40,6 +41,7 @@ impl Catalog {
             self.files.values().filter(covers).map(|state| state.number).collect();
         let mut open = None;
         for number in numbers {
+            let ordinal = self.search_index(number, |sealed| sealed.ordinal(key))?;
             let Some(sealed) = self.sealed.get_mut(&number) else {
                 // Mark it in every candidate file; sealing reveals which one contains it.
                 let is_new = match is_probe {
@@ -53,7 +55,7 @@ impl Catalog {
                 });
                 continue;
             };
-            let Some(ordinal) = sealed.ordinal(key)? else { continue };
+            let Some(ordinal) = ordinal.flatten() else { continue };
             return Ok(
                 if sealed.completed.contains(ordinal) || self.completions.contains(number, key) {
                     SlotWithdrawal::Completed
@@ -125,13 +127,29 @@ impl Catalog {
 
     /// Applies the recorded completions to the completed sets of sealed files.
     pub(in super::super) fn apply_completions(&mut self) -> io::Result<()> {
-        for (number, sealed) in &mut self.sealed {
-            if self.completions.count(*number) > 0 {
-                sealed.mark_completed(&self.completions.for_file(*number).0)?;
-                self.completions.remove_file(*number);
+        for number in self.sealed_files() {
+            if self.completions.count(number) > 0 {
+                let (keys, _) = self.completions.for_file(number);
+                self.search_index(number, |sealed| sealed.mark_completed(&keys))?;
+                self.completions.remove_file(number);
             }
         }
         Ok(())
+    }
+
+    /// Runs `search` on a sealed file, and again after rebuilding its index if that is corrupt.
+    /// Returns `None` if the file is not sealed.
+    fn search_index<T>(
+        &mut self,
+        number: u32,
+        search: impl Fn(&mut SealedSlot) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let result = self.sealed.get_mut(&number).map(&search).transpose();
+        if result.as_ref().is_err_and(|err| matches!(err.kind(), InvalidData | UnexpectedEof)) {
+            self.rebuild_and_read(number, 0);
+            return self.sealed.get_mut(&number).map(search).transpose();
+        }
+        result
     }
 
     /// Persists the completions of sealed and unsealed files.
