@@ -106,7 +106,9 @@ impl DeliveryGates {
         if let Ok(remaining_ms @ 1..) = u64::try_from(remaining_ms) {
             return Gate::Closed(Duration::from_millis(remaining_ms).min(PAUSE_CHECK_INTERVAL));
         }
-        let Some(rate) = rates.get(name).map(|rate| f64::from(*rate)) else { return Gate::Open };
+        // Only a hand-edited file can have a rate of 0.
+        let rate = rates.get(name).map(|rate| f64::from(*rate).max(1.0));
+        let Some(rate) = rate else { return Gate::Open };
         let bucket =
             self.buckets.entry(topic.clone()).or_insert(TokenBucket { tokens: 1.0, updated: now });
         let capacity = (rate * BURST_SECS).max(1.0);

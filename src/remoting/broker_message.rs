@@ -47,7 +47,7 @@ impl BrokerMessage {
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
         let size = usize::try_from(bytes.as_ref().try_get_i32().ok()?).ok()?;
         let mut rest = (size <= bytes.len()).then(|| bytes.slice(..size))?;
-        rest.advance(size_of::<i32>());
+        let _size = rest.try_get_i32().ok()?;
         let is_message = rest.try_get_i32().ok()? == MAGIC;
         let _crc = rest.try_get_i32().ok()?;
         let queue = rest.try_get_i32().ok()?;
@@ -171,6 +171,8 @@ pub(crate) mod tests {
         assert_eq!(BrokerMessage::read(&bytes), Some(sample()));
         for cut in 0..len {
             assert_eq!(BrokerMessage::read(&bytes.slice(..cut)), None, "{cut}");
+            let short_size = [&(cut as u32).to_be_bytes(), &bytes[4..]].concat();
+            assert_eq!(BrokerMessage::read(&short_size.into()), None, "size {cut}");
         }
         let long = BrokerMessage { topic: vec![b't'; 256].into(), ..sample() };
         let mut out = Vec::new();

@@ -52,10 +52,14 @@ impl DueHistogram {
         };
         self.add_at((topic, due_ms), count);
         if self.counts.len() > MAX_BUCKETS && self.width + 1 < BUCKET_WIDTHS_MS.len() {
-            self.width += 1;
-            let fine = std::mem::take(&mut self.counts);
-            fine.into_iter().for_each(|(bucket, count)| self.add_at(bucket, count));
+            self.widen(self.width + 1);
         }
+    }
+
+    fn widen(&mut self, width: usize) {
+        self.width = width;
+        let fine = std::mem::take(&mut self.counts);
+        fine.into_iter().for_each(|(bucket, count)| self.add_at(bucket, count));
     }
 
     fn add_at(&mut self, (topic, due_ms): (u32, EpochMs), count: i64) {
@@ -73,7 +77,7 @@ impl DueHistogram {
     }
 
     fn merge(&mut self, other: &Self) {
-        self.width = self.width.max(other.width);
+        self.widen(self.width.max(other.width));
         let topics: HashMap<_, _> = other.topics.iter().map(|(topic, id)| (*id, topic)).collect();
         for ((id, due_ms), count) in &other.counts {
             if let Some(topic) = topics.get(id) {
@@ -208,6 +212,15 @@ mod tests {
             counter.read(|histogram| histogram.forecast(Some(b"c"), &times)),
             Some(vec![0, 0, 0])
         );
+    }
+
+    #[test]
+    fn a_wider_baseline_also_widens_the_earlier_counts() {
+        let mut histogram = DueHistogram::default();
+        histogram.add(&topic("a"), 15 * S, 1);
+        histogram.merge(&DueHistogram { width: 1, ..DueHistogram::default() });
+        histogram.add(&topic("a"), 15 * S, -1);
+        assert_eq!(histogram.counts, HashMap::new());
     }
 
     #[test]

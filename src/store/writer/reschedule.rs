@@ -97,6 +97,7 @@ impl Writer {
             self.timer.insert(vec![due]);
         } else {
             // It was withdrawn directly from a slot file.
+            self.counts.record_unloaded(1);
             self.lanes.release(due.lane, 1);
             self.far.undo_withdrawal((due.due_ms, due.lsn));
         }
