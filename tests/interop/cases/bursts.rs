@@ -86,6 +86,10 @@ fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
             (single, batched)
         })
         .collect();
+    // The store passes a message to the wheel after acknowledging it, so suspending the proxy now
+    // could split the last one from its batch. The next acknowledgment comes after that step.
+    let barrier = Send::new(&topic, "barrier").property("__STARTDELIVERTIME", due + 3_600_000);
+    assert_held(&proxied.must_send(&barrier), &proxy);
     proxy.signal(Signal::STOP);
     assert!(now_ms() < due, "the sends took too long for this test");
     let sleep_ms = u64::try_from(due + SUSPEND_PAST_DUE_MS - now_ms()).expect("ahead");
