@@ -330,7 +330,7 @@ mod tests {
             ("Orders", &"é".repeat(1_000), "é..."),
             ("\"body\":\"x\"", "\"body\":\"x\",\"bodyBase64\":\"eA==\"", "not both"),
             ("\"e\":\"3\"", "\"e\":3", "fields: e: invalid type"),
-            ("\"e\":\"3\"", "\"e\":\"\"", "whole number"),
+            ("\"e\":\"3\"", "\"e\":\"\"", "the field e is not a valid integer"),
             ("\"Orders\"", "\"bad topic!\"", "topic: "),
             ("\"Orders\"", &format!("\"{}\"", "t".repeat(200)), "200 characters"),
         ] {

@@ -98,8 +98,8 @@ async fn directory_of_newer_release_is_rejected_and_unchanged() {
     assert_eq!(
         error,
         format!(
-            "error: {} was written by a newer release (format 3, this one knows 2): start that \
-             release",
+            "error: {} was written by a newer release (format 3; this release supports 2): run \
+             the newer release",
             format.display()
         )
     );
@@ -131,7 +131,7 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     let log = harness.proxy.log();
     let errors: Vec<_> = log.lines().filter(|line| line.contains("ERROR")).collect();
     let [error] = errors[..] else { panic!("{errors:#?}") };
-    for part in ["for cluster DefaultCluster, and not for other", "--namesrv", "--adopt-store"] {
+    for part in ["belong to cluster DefaultCluster, not to other", "--namesrv", "--adopt-store"] {
         assert!(error.contains(part), "{error}");
     }
     harness.stop(Duration::from_secs(15));

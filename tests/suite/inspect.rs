@@ -98,8 +98,8 @@ async fn unreadable_directory_gives_one_error_line() {
     for command in ["inspect", "verify"] {
         for (dir, reason) in [
             (dir.path(), "is in use by a running proxy"),
-            (empty.path(), "is no data directory"),
-            (&no_such, "is no data directory"),
+            (empty.path(), "is not a data directory"),
+            (&no_such, "is not a data directory"),
         ] {
             let (code, stdout, stderr) = code_and_output(&run(command, dir));
             assert_eq!((code, stdout.as_str()), (Some(1), ""), "{stderr}");

@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rocketmq_timer_proxy::remoting::frame::Frame;
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::net::TcpSocket;
 
 /// How long a test waits for an expected event before failing. Not a performance target.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -66,6 +67,13 @@ pub async fn next_frame(
             Ok(_) => {}
         }
     }
+}
+
+/// An address that refuses connections, and the socket that reserves it until dropped.
+pub fn refusing_address() -> (String, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    (socket.local_addr().unwrap().to_string(), socket)
 }
 
 /// Shorthand for literals in tests.

@@ -28,7 +28,7 @@ fn operator_can_find_cancel_and_pause() {
     let page = Browser::open(&format!("http://{}/", proxy.admin));
     page.wait_for_text(
         "#says",
-        "2 messages wait, none is late; nothing that was accepted is lost.",
+        "2 messages are pending, none is late; no accepted message was lost.",
     );
     page.wait_for_text("#topics tbody", &topic);
     // Search by key with the keyboard only.
@@ -37,7 +37,7 @@ fn operator_can_find_cancel_and_pause() {
     page.click("#found article button");
     page.wait_for_text("#ask-title", "Cancel this message?");
     page.click("#ask button.main");
-    page.wait_for_text("#found article strong", "cancelled: it will never come");
+    page.wait_for_text("#found article strong", "cancelled: it will not be delivered");
     page.wait_for_text("#changes", "DELETE /api/v1/timers/");
     assert_eq!(proxy.metric("store_pending"), 1);
 

@@ -30,7 +30,10 @@ fn observe_mode_relays_all_and_reports_early_messages() {
     assert_relayed(&level, &harness.cluster);
     direct_consumer.messages(2, RECEIVE_TIMEOUT);
     let (output, code) = audit();
-    assert!(output.contains("none came before its time") && code == Some(0), "{code:?}: {output}");
+    assert!(
+        output.contains("no message was delivered early") && code == Some(0),
+        "{code:?}: {output}"
+    );
 
     let time = Send::new(&topic, "time").property("__STARTDELIVERTIME", now_ms() + 3_600_000);
     assert_relayed(&producer.must_send(&time), &harness.cluster);

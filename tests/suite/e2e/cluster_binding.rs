@@ -87,8 +87,8 @@ async fn neither_delivers_to_nor_holds_for_another_cluster() {
     assert_eq!(rejected.header.code, 2);
     assert_eq!(
         rejected.header.remark.unwrap(),
-        "the messages held here are for cluster old, and not for new: correct --namesrv or \
-         --data-dir, or start once with --adopt-store to give them to new"
+        "the messages held here belong to cluster old, not to new: correct --namesrv or \
+         --data-dir, or start once with --adopt-store to deliver them to new"
     );
     let plain = format!("{START}:plain");
     assert_eq!(client.call(send_v2("Orders", 0, "", plain.clone()), 2).await.header.code, 0);

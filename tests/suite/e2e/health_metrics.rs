@@ -233,7 +233,7 @@ async fn not_ready_until_a_name_server_responds() {
     assert_eq!(response.header.code, 1);
     let remark = response.header.remark.unwrap();
     let remark = std::str::from_utf8(&remark).unwrap();
-    assert!(remark.contains("no name server answered"), "{remark}");
+    assert!(remark.contains("no name server responded"), "{remark}");
     assert!(remark.contains(&address.to_string()), "{remark}");
 
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");

@@ -59,7 +59,7 @@ async fn pause_survives_a_restart_and_affects_only_its_topic() {
     until("the other topic", || proxy.metrics.dispatch_delivered.get() == 1).await;
     let status = status_when(&proxy, "two overdue messages", |s| s["overdue"] == 2).await;
     let summary = status["says"].as_str().unwrap();
-    assert!(summary.contains("none is late; 2 wait for paused topics"), "{summary}");
+    assert!(summary.contains("none is late; 2 are overdue in paused topics"), "{summary}");
     assert_eq!(status["causes"][0]["remedy"]["label"], "Resume");
     assert_eq!(proxy.json("/late?by=1s").await.0, 200, "paused messages are not late");
     proxy.stop().await;
@@ -123,7 +123,7 @@ async fn rate_limit_is_shared_fairly_between_queues() {
     let received = [&a, &b].map(|broker| broker.requests_of(310).len());
     assert!(received.iter().all(|count| *count > 20), "{received:?}");
     let status = proxy.json("/api/v1/status").await.1;
-    assert_eq!(status["causes"][0]["why"], "limited to 100 a second", "{status}");
+    assert_eq!(status["causes"][0]["why"], "rate limited to 100 per second", "{status}");
     proxy.stop().await;
 }
 
@@ -151,7 +151,7 @@ async fn redirect_delivers_the_backlog_of_a_dead_broker() {
         summary.starts_with("2 messages are late, the oldest by 9m59s; broker-a: "),
         "{summary}"
     );
-    assert!(summary.contains("; producers can send nothing to broker-a; "), "{summary}");
+    assert!(summary.contains("; producers cannot connect to broker-a; "), "{summary}");
     let (_, late) = proxy.json("/api/v1/timers?key=order-1").await;
     let why = late["messages"][0]["why"].as_str().unwrap();
     assert!(why.starts_with("broker-a: "), "{why}");
@@ -160,7 +160,7 @@ async fn redirect_delivers_the_backlog_of_a_dead_broker() {
         assert_eq!((actual, &body["oldestLateMs"]), (status, &json!(599_000)), "{by}");
     }
     let remedy = &status["causes"][0]["remedy"];
-    assert_eq!(remedy["label"], "Send them to broker-b");
+    assert_eq!(remedy["label"], "Redirect to broker-b");
     let (method, path) = (remedy["method"].as_str().unwrap(), remedy["path"].as_str().unwrap());
     let (status, done) = proxy.http_json(method, path, "").await;
     assert_eq!((status, &done["to"]), (200, &json!("broker-b")));
@@ -175,7 +175,10 @@ async fn redirect_delivers_the_backlog_of_a_dead_broker() {
     let (status, problem) =
         proxy.http_json("PUT", "/api/v1/redirects?from=broker-a&to=c", "").await;
     assert_eq!(status, 400);
-    assert!(problem["detail"].as_str().unwrap().ends_with("there are: broker-b"), "{problem}");
+    assert!(
+        problem["detail"].as_str().unwrap().ends_with("available brokers: broker-b"),
+        "{problem}"
+    );
     proxy.stop().await;
 }
 
@@ -216,7 +219,8 @@ async fn history_reports_delivery_rejection_and_cancellation() {
     let bad = &bad["messages"][0];
     assert_eq!(
         bad["why"],
-        "its broker refuses it with code 13; of the last message there: broker-a: refuses messages: the message is illegal"
+        "the broker rejects this message with code 13; latest status of this topic and broker: \
+         broker-a: rejects messages: the message is illegal"
     );
     assert!(bad["refusals"].as_u64().unwrap() > 0, "{bad}");
     for (state, count) in
@@ -263,7 +267,7 @@ async fn bulk_cancel_by_list_and_by_time_range() {
     let (status, problem) = proxy.http_json("POST", "/api/v1/timers/cancel", "a\n\nb c").await;
     assert_eq!(
         (status, &problem["detail"]),
-        (400, &json!("line 3: has a blank: give one id or key per line"))
+        (400, &json!("line 3: contains a space; give one id or key per line"))
     );
 
     let (_, forecast) = proxy.json("/api/v1/forecast?step=1m&count=9").await;

@@ -11,6 +11,7 @@ use super::harness::{Proxy, TestClock, hold_all, namesrv_for};
 use super::timer_api::{order, outcomes, states};
 use crate::support::client::send_v2;
 use crate::support::peer::ScriptedPeer;
+use crate::support::with_timeout;
 
 const BY_KEY: &str = "/api/v1/timers?topic=Orders&key=order-7";
 
@@ -37,13 +38,16 @@ pub(super) async fn until_peers_respond(
     path: &str,
     body: &str,
 ) -> Value {
-    loop {
-        let (status, response) = proxy.http_json(method, path, body).await;
-        if status != 503 && response["unanswered"].is_null() {
-            assert_eq!(status, 200, "{response}");
-            return response;
+    with_timeout(&format!("all peers to respond to {method} {path}"), async {
+        loop {
+            let (status, response) = proxy.http_json(method, path, body).await;
+            if status != 503 && response["unanswered"].is_null() {
+                assert_eq!(status, 200, "{response}");
+                return response;
+            }
         }
-    }
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,9 +85,12 @@ async fn finds_cancels_and_reschedules_messages_held_by_a_peer() {
     second.pending(0).await;
     let keys = "AC110008close\nnobody\n";
     let mut results = String::new();
-    while results.is_empty() || results.contains("undecided") {
-        results = second.http("POST", "/api/v1/timers/cancel", keys).await.1;
-    }
+    with_timeout("a decided cancel", async {
+        while results.is_empty() || results.contains("undecided") {
+            results = second.http("POST", "/api/v1/timers/cancel", keys).await.1;
+        }
+    })
+    .await;
     assert_eq!(results, "never AC110008close\nunknown nobody\n");
     // Reschedule by the message id from the send response.
     let response = first.client().await.call(order(9, "close", 60_000), 1).await;

@@ -39,7 +39,10 @@ async fn recall_cancels_pending_messages_and_explains_failures() {
         let altered = STANDARD.encode(text.replacen(original, other, 1));
         let rejected = recall(&mut client, "Orders", &altered).await;
         let remark = String::from_utf8(rejected.header.remark.clone().unwrap().to_vec()).unwrap();
-        assert!(remark.contains("has another time or broker"), "{original} {other}: {remark}");
+        assert!(
+            remark.contains("has a different due time or broker"),
+            "{original} {other}: {remark}"
+        );
     }
     proxy.pending(2).await;
     for _ in 0..2 {
@@ -50,9 +53,9 @@ async fn recall_cancels_pending_messages_and_explains_failures() {
     proxy.delivered(1).await;
     for (topic, handle, text) in [
         ("Orders", &*second, "too late: it was delivered at 2027-01-15T08:00:05.000Z"),
-        ("Orders", &second[..20], "a damaged one"),
-        ("Orders", "", "no handle"),
-        ("Others", &second, "a message for \"Orders\""),
+        ("Orders", &second[..20], "recallHandle: corrupt, or"),
+        ("Orders", "", "not the handle of a delayed message"),
+        ("Others", &second, "issued for topic \"Orders\""),
         ("Orders", "djEgT3JkZXJzIGIgMSBBMw==", "no such message"),
     ] {
         let rejected = recall(&mut client, topic, handle).await;

@@ -428,7 +428,7 @@ async fn rejects_invalid_batches_and_half_messages_with_a_reason() {
     for (send, expected) in [
         (as_batch(&unreadable), "message 2 of the batch"),
         (binary(as_batch(&unreadable)), "message 2 of the batch"),
-        (truncated(as_batch(&[("", "one"), (&future, "two")])), "malformed batch"),
+        (truncated(as_batch(&[("", "one"), (&future, "two")])), "the batch is malformed"),
         (half("TIMER_DEL_UNIQKEY\u{1}A1"), "cannot be used in a transaction"),
     ] {
         let encoding = send.serialize;

@@ -6,12 +6,11 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::SerializeType;
-use tokio::net::TcpStream;
 
 use super::harness::{Proxy, TestClock, cluster_body};
-use crate::support::bytes;
 use crate::support::client::{RawClient, send_v1, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
+use crate::support::{bytes, refusing_address};
 
 /// The first version for which the name server quotes broker ids.
 const VERSION_4_9_4: i32 = 401;
@@ -307,10 +306,11 @@ async fn frames_for_brokers_pass_byte_for_byte_in_both_directions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn name_server_frames_are_unchanged_except_for_the_opaque() {
+    let (closed, _reserved) = refusing_address();
     let namesrv = ScriptedPeer::start(move |seen| match seen.code() {
         // A 4.x name server does not respond to unknown request codes.
         9_999 => Act::Never,
-        106 => Act::Reply(Reply::body(cluster_body(&[("broker-a", 0, "127.0.0.1:1")], ""))),
+        106 => Act::Reply(Reply::body(cluster_body(&[("broker-a", 0, &closed)], ""))),
         code => {
             let opaque = seen.request.header.opaque;
             let header = format!(
@@ -360,7 +360,6 @@ async fn name_server_frames_are_unchanged_except_for_the_opaque() {
         assert_eq!(response.header.code, 3);
         assert!(namesrv.requests_of(code).is_empty());
     }
-    assert!(TcpStream::connect("127.0.0.1:1").await.is_err());
     drop(client);
     proxy.stop().await;
 }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::harness::{Proxy, START, TestClock, hold_all, until};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, ScriptedPeer, without_acl};
+use crate::support::refusing_address;
 
 pub(crate) fn order(number: u32, tag: &str, delay_ms: u32) -> Command {
     let properties = format!(
@@ -203,7 +204,13 @@ async fn invalid_requests_change_nothing() {
         ("DELETE", format!("{timers}?topic=Orders&key="), "", 400, "key: is empty"),
         ("DELETE", format!("{timers}?topic=&key=order-7"), "", 400, "topic: is empty"),
         ("DELETE", format!("{timers}?topic=Orders"), "", 400, "missing field `key`"),
-        ("DELETE", format!("{timers}?topic=Orders&key=order-7%20shop-1"), "", 400, "has a blank"),
+        (
+            "DELETE",
+            format!("{timers}?topic=Orders&key=order-7%20shop-1"),
+            "",
+            400,
+            "contains a space",
+        ),
         ("DELETE", format!("{BY_KEY}&tga=1"), "", 400, "tga: unknown field"),
         ("DELETE", BY_KEY.to_owned(), "", 409, "repeat it with expect=101"),
         ("DELETE", format!("{BY_KEY}&expect=7"), "", 409, "expect=101"),
@@ -212,11 +219,17 @@ async fn invalid_requests_change_nothing() {
         ("PATCH", one_timer.to_owned(), r#"{"dueMs": 5}"#, 400, "unknown field `dueMs`"),
         ("PATCH", one_timer.to_owned(), r#"{"due": true}"#, 400, "due must be a string"),
         ("PATCH", one_timer.to_owned(), r#"{"due": 1800000060}"#, 400, "seems to be in seconds"),
-        ("PATCH", one_timer.to_owned(), r#"{"due": "2027-01-15T07:59:59Z"}"#, 400, "has passed"),
-        ("PATCH", one_timer.to_owned(), r#"{"due": "400d"}"#, 400, "--max-delay allows 366d"),
+        (
+            "PATCH",
+            one_timer.to_owned(),
+            r#"{"due": "2027-01-15T07:59:59Z"}"#,
+            400,
+            "is in the past",
+        ),
+        ("PATCH", one_timer.to_owned(), r#"{"due": "400d"}"#, 400, "--max-delay allows only 366d"),
         ("GET", format!("{timers}?after=1800000060000"), "", 400, "after: "),
         ("GET", format!("{timers}?state=late"), "", 400, "`pending`, `overdue`, `in-flight`"),
-        ("GET", format!("{timers}?from=yesterday"), "", 400, "from: a time is a date"),
+        ("GET", format!("{timers}?from=yesterday"), "", 400, "from: expected a date"),
         ("GET", format!("{timers}?limit=0"), "", 400, "limit: must be from 1 to 10000"),
     ] {
         let (actual, problem) = proxy.http_json(method, &path, body).await;
@@ -258,11 +271,11 @@ async fn cli_finds_cancels_and_reschedules() {
         (&["topics"], 0, "Orders  pending 2  overdue 0  next about 2027-01-15T08:01:00.000Z\n"),
         (&["reschedule", "AC110007close", "--due", "1h"], 0, "  moved\n"),
         (&["cancel", by_key[0], by_key[1], by_key[2]], 0, "  never\n"),
-        (&["cancel", "order 7", "--topic", "Orders"], 64, "error: key: has a blank"),
+        (&["cancel", "order 7", "--topic", "Orders"], 64, "error: key: contains a space"),
         (&["find", "order-7", "--json"], 0, "\"state\": \"cancelled\""),
-        (&["rate", "Orders", "fast"], 64, "a number of messages a second"),
+        (&["rate", "Orders", "fast"], 64, "expected messages per second"),
         (&["forecast"], 0, "  due 1\n"),
-        (&["cancel", "order-8"], 64, "error: \"order-8\" is a key of messages"),
+        (&["cancel", "order-8"], 64, "error: \"order-8\" is a message key"),
         (&["find", "order-9", "--json"], 4, "\"status\": 404"),
         (&["parked"], 0, "none\ncount: 0\n"),
         (&["redrive"], 0, "redriven: 0\n"),
@@ -287,12 +300,13 @@ async fn cli_finds_cancels_and_reschedules() {
     proxy.pending(1).await;
     drop(client);
     proxy.stop().await;
-    let unused = ["topics", "--admin", "127.0.0.1:1"];
+    let (closed, _reserved) = refusing_address();
+    let unused = ["topics", "--admin", &closed];
     let command = std::process::Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
         .args(unused)
         .output();
     let output = command.unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.starts_with("error: no response from 127.0.0.1:1"), "{text}");
+    assert!(text.starts_with(&format!("error: no response from {closed}")), "{text}");
 }

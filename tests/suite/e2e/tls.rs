@@ -145,7 +145,7 @@ async fn admin_port_can_require_tls_from_operators_and_peers() {
     };
     let status = spawn_blocking(move || status(ca)).await.unwrap().unwrap();
     let stdout = String::from_utf8_lossy(&status.stdout).into_owned();
-    assert!(stdout.starts_with("1 message waits"), "{status:?}");
+    assert!(stdout.starts_with("1 message is pending"), "{status:?}");
 
     let as_peer = |authority: Option<PathBuf>| {
         let peers = vec![admin.clone()];

@@ -277,7 +277,7 @@ async fn rejects_an_unknown_queue_until_it_exists() {
     assert!(is_from_proxy(&client.call(to(3), 1).await));
     let rejected = client.call(to(4), 2).await;
     let remark = String::from_utf8(rejected.header.remark.clone().unwrap().to_vec()).unwrap();
-    let expected = "queueId[4] is illegal: broker broker-a has 4 queues of the topic T";
+    let expected = "queueId[4] is illegal: broker broker-a has 4 queues for topic T";
     assert_eq!((rejected.header.code, remark.as_str()), (1, expected));
     fake.state.lock().unwrap().grown = true;
     // Retry, because the route is cached briefly.

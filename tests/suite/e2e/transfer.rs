@@ -13,7 +13,7 @@ use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
 use super::timer_api::order;
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::ScriptedPeer;
-use crate::support::with_timeout;
+use crate::support::{refusing_address, with_timeout};
 
 /// Runs a CLI command. Returns its stdout, stderr and exit code.
 async fn run_cli(proxy: &Proxy, args: &[&str]) -> (String, String, Option<i32>) {
@@ -49,10 +49,7 @@ async fn repeated_import_holds_each_exported_message_once() {
     let path = dir.path().join("timers.jsonl");
     std::fs::write(&path, &file).unwrap();
     let (_, output, _) = run_cli(&source, &["import", path.to_str().unwrap()]).await;
-    assert!(
-        output.contains("0 messages are held, 7 were before"),
-        "import at the source: {output}"
-    );
+    assert!(output.contains("0 imported, 7 already held"), "import at the source: {output}");
     assert!(file.ends_with("{\"messages\":7,\"complete\":true}\n"), "{file}");
     // Add a byte order mark and CRLF, as a Windows editor does, and duplicate one line.
     let first = file.lines().next().unwrap().to_owned();
@@ -62,21 +59,21 @@ async fn repeated_import_holds_each_exported_message_once() {
         run_cli(&target, &["import", path.to_str().unwrap()]).await
     };
     let (ids, output, code) = import(&file.replace("\"messages\":7", "\"messages\":8")).await;
-    let expected = ["7 messages are held, 0 were before", "1 stay as they are"];
+    let expected = ["7 imported, 0 already held", "1 skipped"];
     assert!(expected.iter().all(|part| output.contains(part)) && code == Some(0), "{output}");
     assert_eq!(ids.lines().count(), 7);
     target.pending(7).await;
 
     let truncated = &file[..file.len() - 200];
     let (_, output, code) = import(truncated).await;
-    let expected = ["0 messages are held, 6 were before, 1 are refused", "is not whole"];
+    let expected = ["0 imported, 6 already held, 1 rejected", "is incomplete"];
     assert!(expected.iter().all(|part| output.contains(part)) && code == Some(1), "{output}");
 
     // Messages that have already been delivered are not held again.
     clock.set(START + 2 * 60_000);
     target.delivered(2).await;
     let (_, output, _) = import(&file).await;
-    let expected = ["0 messages are held, 5 were before", "3 stay as they are"];
+    let expected = ["0 imported, 5 already held", "3 skipped"];
     assert!(expected.iter().all(|part| output.contains(part)), "{output}");
     target.pending(5).await;
     source.stop().await;
@@ -96,16 +93,20 @@ async fn evacuation_transfers_every_message_exactly_once() {
     let own = source.app.admin.to_string();
     let (_, output, code) = run_cli(&source, &["evacuate", "--to", &own]).await;
     assert!(output.contains("is the source itself") && code == Some(1), "{output}");
-    let (_, output, _) = run_cli(&source, &["evacuate", "--to", "127.0.0.1:1"]).await;
+    let (closed, _reserved) = refusing_address();
+    let (_, output, _) = run_cli(&source, &["evacuate", "--to", &closed]).await;
     assert!(output.contains("the messages stay here"), "{output}");
     source.pending(9).await;
 
     let namesrv = format!("127.0.0.1:{}", source.app.namesrv.port());
     let (_, output, code) = run_cli(&source, &["evacuate", "--to", &namesrv]).await;
-    assert!(output.contains("as the --admin of a timer proxy") && code == Some(1), "{output}");
+    assert!(
+        output.contains("no timer proxy responds at this address") && code == Some(1),
+        "{output}"
+    );
     let (file, _, _) = run_cli(&source, &["export"]).await;
     let (ids, output, code) = run_cli(&source, &["evacuate", "--ids", "--to", &to]).await;
-    assert!(output.contains("9 messages are at") && code == Some(0), "{output}");
+    assert!(output.contains("transferred 9 messages to") && code == Some(0), "{output}");
     assert_eq!(ids.lines().count(), 9);
     source.pending(0).await;
     target.pending(9).await;
@@ -120,22 +121,19 @@ async fn evacuation_transfers_every_message_exactly_once() {
     let path = path.to_str().unwrap();
     let (_, output, code) = run_cli(&source, &["import", path]).await;
     assert!(
-        output.contains("9 are refused") && output.contains("--again") && code == Some(1),
+        output.contains("9 rejected") && output.contains("--again") && code == Some(1),
         "{output}"
     );
     let (_, output, code) = run_cli(&target, &["evacuate", "--to", &own]).await;
-    assert!(output.contains("9 messages are at") && code == Some(0), "{output}");
+    assert!(output.contains("transferred 9 messages to") && code == Some(0), "{output}");
     let (_, output, _) = run_cli(&source, &["import", path, "--again"]).await;
-    assert!(
-        output.contains("0 messages are held, 9 were before"),
-        "already transferred back: {output}"
-    );
+    assert!(output.contains("0 imported, 9 already held"), "already transferred back: {output}");
     let (_, output, code) = run_cli(&source, &["evacuate", "--to", &to]).await;
-    assert!(output.contains("9 messages are at") && code == Some(0), "{output}");
+    assert!(output.contains("transferred 9 messages to") && code == Some(0), "{output}");
     let (_, output, code) = run_cli(&source, &["import", path, "--again"]).await;
-    assert!(output.contains("9 messages are held, 0 were before") && code == Some(0), "{output}");
+    assert!(output.contains("9 imported, 0 already held") && code == Some(0), "{output}");
     let (_, output, code) = run_cli(&source, &["evacuate", "--to", &to]).await;
-    assert!(output.contains("9 messages are at") && code == Some(0), "{output}");
+    assert!(output.contains("transferred 9 messages to") && code == Some(0), "{output}");
     target.pending(9).await;
     clock.set(START + 10 * 3_600_000);
     target.delivered(9).await;
@@ -162,7 +160,8 @@ async fn messages_held_after_an_evacuation_are_transferred_at_exit() {
     let stopped = tokio::spawn(source.stop());
     let to = target.app.admin.to_string();
     with_timeout("an evacuation during shutdown", async {
-        while !run_cli_at(admin, &["evacuate", "--to", &to]).await.1.contains("it is being stopped")
+        let evacuate = ["evacuate", "--to", &to];
+        while !run_cli_at(admin, &evacuate).await.1.contains("the proxy is shutting down and will")
         {
         }
     })

@@ -29,10 +29,10 @@ async fn rejects_messages_that_any_broker_would_reject() {
     let mut client = proxy.client().await;
     let long = format!("{DELAY}\u{2}k\u{1}{}", "v".repeat(32_766));
     let invalid = [
-        (send_with_field("queueId", "0.0"), "queueId is no whole number"),
-        (send_with_field("bornTimestamp", "now"), "bornTimestamp is no whole number"),
-        (send_v2("Orders", 0, &long, "x"), "at most 32767 fit"),
-        (send_v2(&"t".repeat(128), 0, DELAY, "x"), "at most 127 fit"),
+        (send_with_field("queueId", "0.0"), "queueId is not a valid integer"),
+        (send_with_field("bornTimestamp", "now"), "bornTimestamp is not a valid integer"),
+        (send_v2("Orders", 0, &long, "x"), "the limit is 32767"),
+        (send_v2(&"t".repeat(128), 0, DELAY, "x"), "the limit is 127"),
     ];
     for (opaque, (send, expected)) in (0..).zip(invalid.clone()) {
         let response = client.call(send, opaque).await;

@@ -144,7 +144,7 @@ async fn closed_connection_fails_all_in_flight_requests() {
         (Act::HalfThenReset(Reply::body("half")), "reset by peer"),
         (
             Act::Raw(Bytes::from_static(b"HTTP/1.1 400 Bad Request\r\n\r\n")),
-            "frame length 1213486160 is over 16777212",
+            "frame length 1213486160 exceeds the limit of 16777212",
         ),
     ];
     for (act, expected) in acts {
