@@ -4,6 +4,7 @@
 //! components are connected only here.
 
 mod admin_server;
+mod connection_limit;
 mod credentials;
 mod data_dir;
 mod disk_monitor;
@@ -22,6 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use self::connection_limit::connection_limit;
 use self::credentials::AppCredentials;
 use self::disk_monitor::DiskMonitor;
 use self::services::SharedServices;
@@ -53,16 +55,10 @@ use crate::util::budget::Budget;
 const FRAME_BUDGET_BYTES: usize = 64 << 20;
 /// A separate budget for the name server port, so that a stall there cannot block sends.
 const NAMESRV_FRAME_BUDGET_BYTES: usize = 32 << 20;
-/// Maximum concurrent client connections, if the open file limit allows that many.
-const MAX_CONNECTIONS: u64 = 10_000;
-/// A connection limit below this is logged as a warning: a busy producer group may reach it.
-const LOW_CONNECTION_LIMIT: u64 = 1_000;
 /// How long the first delivery waits for the name servers to identify their cluster.
 const FIRST_REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between attempts to count the pending messages.
 const COUNT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// File descriptors reserved for everything except client connections.
-const RESERVED_FILES: u64 = 512;
 
 /// Runs the proxy until SIGTERM, SIGINT or the failure of an essential task. Also accepts a
 /// [`Config`](crate::config::Config).
@@ -476,28 +472,4 @@ async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}; free the port or change --{flag}"))
-}
-
-/// Returns how many client connections the open file limit allows; each also needs an upstream
-/// connection. First raises the soft limit, which is often only 1,024, to the hard limit.
-fn connection_limit() -> usize {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
-    let files = if raised { maximum } else { current };
-    let files = files.unwrap_or(u64::MAX).saturating_sub(RESERVED_FILES);
-    let limit = (files / 2).clamp(16, MAX_CONNECTIONS);
-    if limit < MAX_CONNECTIONS {
-        let required = MAX_CONNECTIONS * 2 + RESERVED_FILES;
-        let message = format!(
-            "the open file limit allows {limit} client connections; raise ulimit -n to {required} to \
-             allow {MAX_CONNECTIONS}"
-        );
-        if limit < LOW_CONNECTION_LIMIT {
-            tracing::warn!("{message}");
-        } else {
-            tracing::info!("{message}");
-        }
-    }
-    usize::try_from(limit).unwrap_or(usize::MAX)
 }

@@ -10,12 +10,14 @@
 //! ones wait even while it is being rejected. Driven by [`super::dispatcher`].
 
 mod backoff;
+mod config;
 mod withdraw;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use self::backoff::LaneBackoff;
+pub use self::config::LaneConfig;
 use crate::clock::EpochMs;
 use crate::store::{Due, Lsn, Place};
 
@@ -30,37 +32,6 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// may let small ones pass.
 const BATCH_SUSPENSION: Duration = Duration::from_secs(10);
 
-/// Window, backoff and batching settings of a lane.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LaneConfig {
-    /// Initial and maximum number of messages in flight.
-    pub window: (usize, usize),
-    /// Initial and maximum backoff after a lane failure. Doubles with each failure.
-    pub pause: (Duration, Duration),
-    /// Initial and maximum retry delay of a rejected message. Doubles with each rejection.
-    pub slow: (Duration, Duration),
-    /// How long a rejected message is retried before it is parked.
-    pub park_after: Duration,
-    /// How late a lane must be to send batches; `None` disables batching.
-    pub batches_after: Option<Duration>,
-}
-
-/// The name in release 0.1.0.
-pub use LaneConfig as Pace;
-
-impl LaneConfig {
-    /// Returns the default settings with the given `park_after`.
-    pub fn new(park_after: Duration) -> Self {
-        Self {
-            window: (64, 256),
-            pause: (Duration::from_millis(10), Duration::from_secs(30)),
-            slow: (Duration::from_secs(1), Duration::from_secs(60)),
-            park_after,
-            batches_after: Some(Duration::ZERO),
-        }
-    }
-}
-
 /// An in-flight message. Not `Clone`: exactly one [`Lane`] method must consume it, so that the
 /// message is neither lost nor sent twice concurrently.
 #[derive(Debug)]
@@ -74,8 +45,8 @@ pub struct Attempt {
     rejections: Option<RejectionHistory>,
 }
 
-/// The name in release 0.1.0.
-pub use Attempt as Try;
+// The names in release 0.1.0.
+pub use self::{Attempt as Try, LaneConfig as Pace};
 
 impl Attempt {
     /// Number of times the message was rejected.

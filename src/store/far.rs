@@ -26,6 +26,7 @@ mod job_scheduler;
 mod merge_iterator;
 mod pending_reader;
 mod sealed_slot;
+mod slot_block;
 mod slot_file;
 mod slot_index;
 mod slot_writer;

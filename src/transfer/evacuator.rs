@@ -1,5 +1,7 @@
 //! The source's side of a handoff. One task owns it, and has at most one handoff open.
 
+mod handle;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use futures_util::future::join_all;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use self::handle::EvacuatorCommand;
+pub(crate) use self::handle::EvacuatorHandle;
 use super::TransferError;
 use super::export::encode;
 use super::handoff_files::{HandoffFiles, Intent, Outgoing};
@@ -28,57 +32,6 @@ use crate::util::background::run_in_background;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
-
-type Reply<T> = oneshot::Sender<Result<T, TransferError>>;
-
-enum EvacuatorCommand {
-    Page {
-        to: EvacuationTarget,
-        page: (Option<Place>, usize),
-        is_stopping: bool,
-        reply: Reply<Evacuated>,
-    },
-    Resolve(Owner, Reply<HandoffResolved>),
-    Finish(Duration, Reply<()>),
-}
-
-/// The handle of the [`Evacuator`]. A started command completes even if the caller gives up.
-#[derive(Clone)]
-pub(crate) struct EvacuatorHandle(mpsc::Sender<EvacuatorCommand>);
-
-impl EvacuatorHandle {
-    /// Hands off one page. If the proxy `is_stopping`, [`EvacuatorHandle::finish`] uses the same target.
-    pub(crate) async fn page(
-        &self,
-        to: EvacuationTarget,
-        page: (Option<Place>, usize),
-        is_stopping: bool,
-    ) -> Result<Evacuated, TransferError> {
-        self.call(|reply| EvacuatorCommand::Page { to, page, is_stopping, reply }).await
-    }
-
-    /// Applies the operator's decision on a handoff in doubt.
-    pub(crate) async fn resolve(&self, owner: Owner) -> Result<HandoffResolved, TransferError> {
-        self.call(|reply| EvacuatorCommand::Resolve(owner, reply)).await
-    }
-
-    /// At shutdown, hands off what was accepted since an evacuation. Starts no page after `limit`.
-    pub(crate) async fn finish(&self, limit: Duration) {
-        if let Err(err) = self.call(|reply| EvacuatorCommand::Finish(limit, reply)).await {
-            tracing::warn!(%err, "evacuation is incomplete; restart this proxy on the same data directory and \
-                 evacuate it again");
-        }
-    }
-
-    async fn call<T>(
-        &self,
-        command: impl FnOnce(Reply<T>) -> EvacuatorCommand,
-    ) -> Result<T, TransferError> {
-        let (reply, result) = oneshot::channel();
-        self.0.send(command(reply)).await.map_err(|_| HoldError::Closed)?;
-        result.await.map_err(|_| HoldError::Closed)?
-    }
-}
 
 /// A handoff whose intent is on disk.
 struct Handoff {

@@ -24,8 +24,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
-use crate::clock::EpochMs;
+use super::index_entry::SlotEntry;
+use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header, offset_units};
+pub(super) use super::slot_block::{BlockBuilder, BlockHeader};
 use crate::disk::{Disk, prefetch};
 use crate::store::corruption::Corruption;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
@@ -37,9 +38,6 @@ use crate::store::message::{Held, LaneKey, Lsn};
 /// Bytes before the first block.
 pub(super) const HEADER_LEN: u64 = 64;
 const KIND: FileKind = FileKind { magic: b"RMQTSLOT", version: 1, header_len: HEADER_LEN as usize };
-const BLOCK_MAGIC: u32 = u32::from_le_bytes(*b"BLCK");
-/// Size of the fixed part of a block header.
-const BLOCK_FIXED_LEN: usize = 40;
 /// Maximum file size. Entries store offsets in 32 bits, in units of [`ALIGN`].
 pub(super) const MAX_LEN: u64 = 16 << 30;
 /// Maximum record bytes per combined read.
@@ -65,31 +63,6 @@ pub(in super::super) struct SlotFile {
     pub(super) number: u32,
     pub(in super::super) path: PathBuf,
     pub(super) file: File,
-}
-
-/// A decoded block header.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct BlockHeader {
-    pub(super) entries: Vec<SlotEntry>,
-    /// The key hashes of all entries, in entry order.
-    key_hashes: Vec<u64>,
-    pub(in super::super) lanes: LaneTable,
-    /// The file offset at which the block ends.
-    pub(in super::super) end: u64,
-}
-
-impl BlockHeader {
-    /// Returns each entry with its key hashes.
-    pub(in super::super) fn entries_with_hashes(
-        &self,
-    ) -> impl Iterator<Item = (&SlotEntry, &[u64])> {
-        let mut hashes = self.key_hashes.as_slice();
-        self.entries.iter().map(move |entry| {
-            let (own, rest) = hashes.split_at(hashes.len().min(entry.hash_count as usize));
-            hashes = rest;
-            (entry, own)
-        })
-    }
 }
 
 // === impl SlotFile ===
@@ -408,38 +381,6 @@ impl SlotFile {
     }
 }
 
-/// Returns the length of the block header that starts with `fixed`, if it is plausible.
-fn block_header_len(fixed: &[u8], offset: u64, len: u64) -> Option<u64> {
-    let header_len = u64::from(u32_at(fixed, 24)?);
-    let fits = u32_at(fixed, 0)? == BLOCK_MAGIC
-        && u64_at(fixed, 8)? == offset
-        && header_len >= BLOCK_FIXED_LEN as u64 + u64::from(u32_at(fixed, 16)?) * ENTRY_LEN as u64
-        && offset.checked_add(header_len)?.checked_add(u64_at(fixed, 32)?)? <= len;
-    fits.then_some(header_len)
-}
-
-fn decode_block_header(
-    bytes: &[u8],
-    offset: u64,
-    len: u64,
-    codec: &RecordCodec,
-) -> Option<BlockHeader> {
-    let header_len = block_header_len(bytes, offset, len)?;
-    if u32_at(bytes, 4)? != codec.checksum(bytes.get(8..)?) {
-        return None;
-    }
-    let count = |at| u32_at(bytes, at).map(|count| count as usize);
-    let tables = bytes.get(BLOCK_FIXED_LEN..)?;
-    let (entries, tables) = tables.split_at_checked(count(16)? * ENTRY_LEN)?;
-    let (hashes, lanes) = tables.split_at_checked(count(28)? * 8)?;
-    Some(BlockHeader {
-        entries: entries.chunks_exact(ENTRY_LEN).map(SlotEntry::decode).collect::<Option<_>>()?,
-        key_hashes: hashes.chunks_exact(8).map(|hash| u64_at(hash, 0)).collect::<Option<_>>()?,
-        lanes: LaneTable::decode(lanes, count(20)?)?,
-        end: offset + header_len + u64_at(bytes, 32)?,
-    })
-}
-
 fn encode_file_header(number: u32, slot: Slot, format: &Format) -> Vec<u8> {
     let mut bytes = KIND.encode_header(format.store_id);
     bytes.put_u32s([number, slot.level as u32]);
@@ -447,75 +388,4 @@ fn encode_file_header(number: u32, slot: Slot, format: &Format) -> Vec<u8> {
     bytes.put_u32s([0; 5]);
     bytes.append_crc();
     bytes
-}
-
-fn offset_units(offset: u64) -> u32 {
-    u32_of(usize::try_from(offset / ALIGN as u64).unwrap_or(usize::MAX))
-}
-
-/// A block under construction.
-#[derive(Debug, Default)]
-pub(super) struct BlockBuilder {
-    lanes: LaneTable,
-    /// Offsets are relative to the first record until the block is encoded.
-    entries: Vec<SlotEntry>,
-    key_hashes: Vec<u64>,
-    records: Vec<u8>,
-}
-
-impl BlockBuilder {
-    /// Preallocates `bytes` for records, to avoid copying as the block grows.
-    pub(super) fn with_capacity(bytes: usize) -> Self {
-        Self { records: Vec::with_capacity(bytes), ..Self::default() }
-    }
-
-    /// Appends a timerlog record verbatim.
-    pub(super) fn add(&mut self, due_ms: EpochMs, lane: &LaneKey, record: Record<'_>) {
-        let (lane, at) = (self.lanes.position(lane), offset_units(self.records.len() as u64));
-        let before = self.key_hashes.len();
-        self.key_hashes.extend(record.lookup_hashes());
-        let (len, hashes) = (u32_of(record.len()), u32_of(self.key_hashes.len() - before));
-        self.entries.push(SlotEntry {
-            due_ms,
-            lsn: record.lsn,
-            offset_units: at,
-            len,
-            lane,
-            hash_count: hashes,
-        });
-        self.records.extend_from_slice(record.bytes());
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
-    pub(super) fn count(&self) -> u64 {
-        self.entries.len() as u64
-    }
-
-    /// Encodes the block for writing at `offset`. Returns its header and its records.
-    pub(super) fn encode(self, offset: u64, codec: &RecordCodec) -> [Vec<u8>; 2] {
-        let Self { lanes, entries, key_hashes: hashes, records } = self;
-        let mut lane_bytes = Vec::new();
-        lanes.encode(&mut lane_bytes);
-        let tables =
-            BLOCK_FIXED_LEN + entries.len() * ENTRY_LEN + hashes.len() * 8 + lane_bytes.len();
-        let header_len = tables.next_multiple_of(ALIGN);
-        let mut out = Vec::with_capacity(header_len);
-        out.put_u32s([BLOCK_MAGIC, 0]);
-        out.put_u64s([offset]);
-        out.put_u32s([entries.len(), lanes.lanes().len(), header_len, hashes.len()].map(u32_of));
-        out.put_u64s([records.len() as u64]);
-        let first = offset_units(offset + header_len as u64);
-        for entry in &entries {
-            SlotEntry { offset_units: entry.offset_units + first, ..*entry }.encode(&mut out);
-        }
-        out.extend(hashes.into_iter().flat_map(u64::to_le_bytes));
-        out.extend_from_slice(&lane_bytes);
-        out.resize(header_len, 0);
-        let crc = codec.checksum(&out[8..]);
-        out[4..8].copy_from_slice(&crc.to_le_bytes());
-        [out, records]
-    }
 }

@@ -232,7 +232,9 @@ fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
         fixture.flush_to_slots(0);
     }
     let keys = &fixture.store.shared.finder.key_index;
-    assert_eq!(retry_until_ready(|| keys.locate(original.0, None, 9))[0].lsn.0, id.0);
+    // The latest checkpoint is indexed in the background.
+    let indexed = retry_until_ready(|| keys.locate(original.0, None, 9)?.pop().ok_or(NotReady));
+    assert_eq!(indexed.lsn.0, id.0);
     cancel(&mut fixture, &mut Vec::new(), id);
     let history =
         block_on(fixture.store.query_history(HistoryQuery::default().or_id(original), 9)).unwrap();

@@ -79,8 +79,11 @@ fn imports(source: &Source, own: &Path) -> Vec<Path> {
     let mut found = Vec::new();
     for statement in code.join("\n").split(';') {
         let last = statement.rsplit("\n\n").next().unwrap_or_default().trim();
+        let is_visibility = |vis: &str| {
+            matches!(vis, "" | "pub ") || (vis.starts_with("pub(") && vis.ends_with(") "))
+        };
         let uses =
-            last.split_once("use ").filter(|(vis, _)| vis.is_empty() || vis.starts_with("pub"));
+            last.split_once("use ").filter(|(vis, _)| is_visibility(vis) && !vis.contains('\n'));
         if let Some((_, tree)) = uses {
             leaves(tree, &Path::new(), &mut found);
         }

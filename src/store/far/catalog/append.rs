@@ -1,0 +1,95 @@
+//! Appends blocks to slot files, creating the files as needed.
+
+use std::io;
+use std::rc::Rc;
+
+use super::{Catalog, accepts_appends};
+use crate::store::far::checkpoint::FileState;
+use crate::store::far::checkpoint_delta::CheckpointDelta;
+use crate::store::far::slot_file::{self, BlockBuilder, SlotFile};
+use crate::store::level::Slot;
+use crate::store::log::record::RecordCodec;
+
+/// Bytes written between syncs. Bounds how long a timerlog sync can be delayed by slot file writes.
+const SYNC_INTERVAL_BYTES: usize = 2 << 20;
+
+/// Maximum number of files kept open while appending.
+const MAX_OPEN_FILES: usize = 64;
+
+impl Catalog {
+    /// Appends each block to its slot's file, syncing every [`SYNC_INTERVAL_BYTES`] and at the end.
+    pub(in super::super) fn append(
+        &self,
+        delta: &mut CheckpointDelta,
+        blocks: impl IntoIterator<Item = (Slot, BlockBuilder)>,
+        throttle: &mut dyn FnMut(),
+    ) -> io::Result<()> {
+        let codec = RecordCodec::new(self.format.store_id);
+        let mut unsynced = UnsyncedFiles::default();
+        for (slot, block) in blocks {
+            if block.is_empty() {
+                continue;
+            }
+            let (file, mut state) = self.open_or_create(delta, slot)?;
+            let (begin, messages) = (state.len, block.count());
+            let parts = block.encode(begin, &codec);
+            let file = Rc::new(file);
+            for slice in parts.iter().flat_map(|part| part.chunks(SYNC_INTERVAL_BYTES)) {
+                self.disk.write_at(&file.file, &file.path, slice, state.len)?;
+                state.len += slice.len() as u64;
+                unsynced.bytes += slice.len();
+                unsynced.files.push(Rc::clone(&file));
+                if unsynced.needs_sync() {
+                    self.sync(&mut unsynced)?;
+                    throttle();
+                }
+            }
+            state.messages += messages;
+            delta.bytes += state.len - begin;
+            delta.states.insert(state.number, state);
+        }
+        self.sync(&mut unsynced)
+    }
+
+    fn sync(&self, unsynced: &mut UnsyncedFiles) -> io::Result<()> {
+        let UnsyncedFiles { files, .. } = std::mem::take(unsynced);
+        let files: Vec<_> = files.iter().map(|file| (&file.file, file.path.as_path())).collect();
+        self.disk.sync_all(&files)
+    }
+
+    fn open_or_create(
+        &self,
+        delta: &mut CheckpointDelta,
+        slot: Slot,
+    ) -> io::Result<(SlotFile, FileState)> {
+        let modified =
+            delta.states.values().find(|state| state.slot == slot && accepts_appends(state));
+        let committed = self.open.get(&slot).and_then(|number| self.state(delta, *number));
+        if let Some(state) = modified.copied().or(committed.filter(accepts_appends)) {
+            match self.file(state.number) {
+                // Start a new file. The missing one is reported when it is sealed.
+                Err(err) if err.kind() == io::ErrorKind::NotFound => {}
+                file => return Ok((file?, state)),
+            }
+        }
+        let number = delta.next_number;
+        delta.next_number += 1;
+        delta.created = true;
+        let file = SlotFile::create(&self.dir, number, slot, &self.format, &self.disk)?;
+        let len = slot_file::HEADER_LEN;
+        Ok((file, FileState { number, slot, len, messages: 0, split: 0, sealed: false }))
+    }
+}
+
+/// Files written since the last sync.
+#[derive(Default)]
+struct UnsyncedFiles {
+    files: Vec<Rc<SlotFile>>,
+    bytes: usize,
+}
+
+impl UnsyncedFiles {
+    fn needs_sync(&self) -> bool {
+        self.bytes >= SYNC_INTERVAL_BYTES || self.files.len() >= MAX_OPEN_FILES
+    }
+}

@@ -1,0 +1,61 @@
+//! The commands that other tasks send to the evacuator.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use crate::api::transfer::{Evacuated, HandoffResolved, Owner};
+use crate::store::{HoldError, Place};
+use crate::transfer::TransferError;
+use crate::transfer::target::EvacuationTarget;
+
+type Reply<T> = oneshot::Sender<Result<T, TransferError>>;
+
+pub(super) enum EvacuatorCommand {
+    Page {
+        to: EvacuationTarget,
+        page: (Option<Place>, usize),
+        is_stopping: bool,
+        reply: Reply<Evacuated>,
+    },
+    Resolve(Owner, Reply<HandoffResolved>),
+    Finish(Duration, Reply<()>),
+}
+
+/// The handle of the [`super::Evacuator`]. A started command completes even if the caller gives up.
+#[derive(Clone)]
+pub(crate) struct EvacuatorHandle(pub(super) mpsc::Sender<EvacuatorCommand>);
+
+impl EvacuatorHandle {
+    /// Hands off one page. If the proxy `is_stopping`, [`Self::finish`] uses the same target.
+    pub(crate) async fn page(
+        &self,
+        to: EvacuationTarget,
+        page: (Option<Place>, usize),
+        is_stopping: bool,
+    ) -> Result<Evacuated, TransferError> {
+        self.call(|reply| EvacuatorCommand::Page { to, page, is_stopping, reply }).await
+    }
+
+    /// Applies the operator's decision on a handoff in doubt.
+    pub(crate) async fn resolve(&self, owner: Owner) -> Result<HandoffResolved, TransferError> {
+        self.call(|reply| EvacuatorCommand::Resolve(owner, reply)).await
+    }
+
+    /// At shutdown, hands off what was accepted since an evacuation. Starts no page after `limit`.
+    pub(crate) async fn finish(&self, limit: Duration) {
+        if let Err(err) = self.call(|reply| EvacuatorCommand::Finish(limit, reply)).await {
+            tracing::warn!(%err, "evacuation is incomplete; restart this proxy on the same data directory and \
+                 evacuate it again");
+        }
+    }
+
+    async fn call<T>(
+        &self,
+        command: impl FnOnce(Reply<T>) -> EvacuatorCommand,
+    ) -> Result<T, TransferError> {
+        let (reply, result) = oneshot::channel();
+        self.0.send(command(reply)).await.map_err(|_| HoldError::Closed)?;
+        result.await.map_err(|_| HoldError::Closed)?
+    }
+}
