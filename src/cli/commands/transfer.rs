@@ -54,9 +54,22 @@ pub(crate) enum TransferCommand {
 /// The last line of an export. A file without it is incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ExportTrailer {
-    messages: usize,
-    complete: bool,
+pub(super) struct ExportTrailer {
+    pub(super) messages: usize,
+    pub(super) complete: bool,
+}
+
+impl ExportTrailer {
+    /// Checks the trailer on line `number` against the messages read since the previous one. More
+    /// messages mean that a truncated export came first, or a backup, which has no trailer.
+    pub(super) fn defect(self, number: usize, read: usize, has_backup: bool) -> Option<String> {
+        if !self.complete {
+            return Some(format!("line {number} marks the export as incomplete"));
+        }
+        let matches = read == self.messages || (has_backup && read > self.messages);
+        let stated = plural(self.messages, "message");
+        (!matches).then(|| format!("line {number} counts {stated}, but the export has {read}"))
+    }
 }
 
 /// Prints progress periodically.
@@ -197,7 +210,10 @@ async fn import(
         while let Some(result) = responses.next().await {
             let (numbers, results) = result.with_context(|| {
                 let done = counts.held + counts.known + counts.skipped;
-                format!("the import stopped after {} and is safe to retry", plural(done, "message"))
+                format!(
+                    "the import stopped after {}; repeating it creates no duplicates",
+                    plural(done, "message")
+                )
             })?;
             counts.record(&numbers, results);
             progress.add(numbers.len(), "processed");
@@ -245,16 +261,9 @@ impl<R: Read> ImportPager<R> {
         while numbers.len() < MAX_PAGE_LINES && page.len() < MAX_PAGE_BYTES {
             let Some((number, line)) = self.lines.next_line()? else { break };
             if line.len() < MAX_TRAILER_BYTES
-                && let Ok(ExportTrailer { messages, complete }) = serde_json::from_slice(line)
+                && let Ok(trailer) = serde_json::from_slice::<ExportTrailer>(line)
             {
-                let defect = match messages.saturating_sub(self.count) {
-                    0 if complete => None,
-                    0 => Some(format!("line {number} says so")),
-                    missing => Some(format!(
-                        "it has {} fewer than line {number} states",
-                        plural(missing, "message")
-                    )),
-                };
+                let defect = trailer.defect(number, self.count, !self.needs_trailer);
                 self.defect = self.defect.take().or(defect);
                 (self.count, self.needs_trailer) = (0, false);
             } else {
@@ -369,12 +378,12 @@ mod tests {
         };
         let (first, others) = EXPORT.split_once('\n').unwrap();
         assert_eq!(defect(EXPORT.repeat(2)), "");
-        assert_eq!(
-            defect(format!("{EXPORT}{others}")),
-            "it has 1 message fewer than line 31 states"
-        );
+        let mismatch =
+            |line, read| format!("line {line} counts 15 messages, but the export has {read}");
+        assert_eq!(defect(format!("{EXPORT}{others}")), mismatch(31, 14));
+        assert_eq!(defect(format!("{first}\n{EXPORT}")), mismatch(17, 16));
         assert!(defect(format!("{EXPORT}{first}")).ends_with("is missing"));
         let marked = EXPORT.replace(r#""complete":true"#, r#""complete":false"#);
-        assert_eq!(defect(marked), "line 16 says so");
+        assert_eq!(defect(marked), "line 16 marks the export as incomplete");
     }
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 
 use super::SendOutcome;
+use crate::cli::commands::transfer::ExportTrailer;
 use crate::clock::EpochMs;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
@@ -81,19 +82,20 @@ fn trailer(messages: usize) -> String {
 /// Checks every line, and that no export in the file is truncated.
 fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<()> {
     let mut lines = LineReader::new(file);
-    let (mut count, mut needs_trailer) = (0, false);
+    let (mut count, mut needs_trailer, mut has_backup) = (0, false, false);
     while let Some((number, line)) = lines.next_line()? {
         match parse(number, line, now_ms)? {
-            ExportEntry::Backup(_) => count += 1,
+            ExportEntry::Backup(_) => (count, has_backup) = (count + 1, true),
             ExportEntry::Export(_) => (count, needs_trailer) = (count + 1, true),
             ExportEntry::Trailer { messages, complete } => {
-                ensure!(
-                    complete && messages <= count,
-                    "line {number}: the export is incomplete; to send its {count} messages \
-                     anyway, change this line to {}",
-                    trailer(count)
-                );
-                (count, needs_trailer) = (0, false);
+                let stated = ExportTrailer { messages, complete };
+                if let Some(defect) = stated.defect(number, count, has_backup) {
+                    anyhow::bail!(
+                        "the file is incomplete: {defect}; to send it anyway, change that line to {}",
+                        trailer(count)
+                    );
+                }
+                (count, needs_trailer, has_backup) = (0, false, false);
             }
         }
     }
@@ -179,7 +181,7 @@ mod tests {
     #[test]
     fn a_truncated_export_is_rejected_with_the_remedy() {
         let (first, others) = EXPORT.split_once('\n').unwrap();
-        for (text, count) in [(first, 1), (others, 14)] {
+        for (text, count) in [(first, 1), (others, 14), (&format!("{first}\n{EXPORT}"), 16)] {
             let err = validate(text.as_bytes(), NOW).unwrap_err().to_string();
             assert!(err.ends_with(&trailer(count)), "{err}");
         }
