@@ -115,7 +115,9 @@ impl Evacuator {
             };
             self.mark_in_doubt(
                 handoff,
-                &anyhow!("all delivery waits until the messages in doubt can be read: {err}"),
+                &anyhow!(
+                    "this proxy delivers nothing until it has read the messages in doubt: {err}"
+                ),
             );
             sleep(RECOVERY_INTERVAL).await;
         }

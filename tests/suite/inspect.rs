@@ -67,7 +67,7 @@ async fn reports_intact_and_corrupt_directories() {
         assert_eq!(code, Some(0), "{stdout}{stderr}");
         let row = stdout.lines().find(|line| line.ends_with("Orders broker-a"));
         assert!(row.is_some_and(|row| row.trim_start().starts_with("3 ")), "{stdout}");
-        assert!(!stdout.contains("damaged"), "{stdout}");
+        assert!(!stdout.contains("corrupt:"), "{stdout}");
         assert_eq!(
             stderr.contains("ok: segments: 1, messages in them: 3"),
             command == "verify",
@@ -83,7 +83,7 @@ async fn reports_intact_and_corrupt_directories() {
     std::fs::write(&path, bytes).unwrap();
     let (code, stdout, stderr) = code_and_output(&run("verify", dir.path()));
     assert_eq!(code, Some(1), "{stdout}{stderr}");
-    let damage = stdout.lines().find(|line| line.starts_with("damaged: ")).unwrap_or_default();
+    let damage = stdout.lines().find(|line| line.starts_with("corrupt: ")).unwrap_or_default();
     assert!(damage.contains(&format!("{} offset ", path.display())), "{stdout}");
     assert!(damage.ends_with(": checksum mismatch"), "{stdout}");
     assert!(stderr.contains("error: corrupt regions: 1"), "{stderr}");

@@ -199,10 +199,8 @@ mod tests {
             &json!({"messages": [message], "next": "5.1", "unanswered": ["b"]}),
             &Method::GET,
         );
-        assert_eq!(
-            page,
-            ("40  in-doubt  -  \\u{1b}[2Jk\\u{a}\nnext: 5.1\nunanswered: b\n".into(), Exit::Done)
-        );
+        let table = "ID  STATE     KEYS\n40  in-doubt  \\u{1b}[2Jk\\u{a}\n";
+        assert_eq!(page, (format!("{table}next: 5.1\nunanswered: b\n"), Exit::Done));
     }
 
     #[test]

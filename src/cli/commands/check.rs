@@ -120,10 +120,10 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
             } else if sync > SLOW_SYNC {
                 report.warn(
                     &subject,
-                    format!("a sync takes {sync:?}, and every delayed send waits for one"),
+                    format!("a sync takes {sync:.1?}, and every delayed send waits for one"),
                 );
             } else {
-                report.pass(&subject, format!("{free_text} free, a sync takes {sync:?}"));
+                report.pass(&subject, format!("{free_text} free, a sync takes {sync:.1?}"));
             }
         }
         Err(err) => report.fail("disk", format!("{err:#}")),

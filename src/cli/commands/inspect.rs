@@ -25,7 +25,7 @@ pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
         write_slots(&report, out)?;
         write_levels(&report, out)?;
         write_pending(&report, out)?;
-        write_regions("damaged", &report.damaged, out)
+        write_regions("corrupt", &report.damaged, out)
     })?;
     Ok(verdict(&report))
 }
@@ -36,7 +36,7 @@ pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
     print(|out| {
         write_pending(&report, out)?;
         write_regions("note", &report.notes, out)?;
-        write_regions("damaged", &report.damaged, out)
+        write_regions("corrupt", &report.damaged, out)
     })?;
     let code = verdict(&report);
     if report.damaged.is_empty() {
@@ -220,7 +220,7 @@ mod tests {
         write_slots(&report, &mut out).unwrap();
         write_levels(&report, &mut out).unwrap();
         write_pending(&report, &mut out).unwrap();
-        write_regions("damaged", &report.damaged, &mut out).unwrap();
+        write_regions("corrupt", &report.damaged, &mut out).unwrap();
         insta::assert_snapshot!(String::from_utf8(out).unwrap(), @r"
         segment                     MiB       held    pending      ended
         000000000007.log            1.5          5          4          1
@@ -236,8 +236,8 @@ mod tests {
                  3        3.0  2020-09-13T12:26:40Z      2023-11-14T22:13:20.001Z  T a
                  1        1.0  1970-01-01T00:00:00Z      9223372036854775807 ms    odd\n b
                  4        4.0  1970-01-01T00:00:00Z      9223372036854775807 ms    all
-        damaged: /d/x.log offset 64, 8 bytes: bad
-        damaged: /d/y.log: missing
+        corrupt: /d/x.log offset 64, 8 bytes: bad
+        corrupt: /d/y.log: missing
         ");
     }
 }

@@ -70,7 +70,7 @@ pub(crate) struct CommonArgs {
 /// Selects messages by id or key.
 #[derive(Debug, Args)]
 pub(crate) struct SelectorArgs {
-    /// Message id, unique key, recall handle or message key. Rescheduling by key requires --topic.
+    /// Message id, unique key, recall handle or message key. To change a message by key, add --topic.
     name: String,
 
     /// Treat NAME as a message key, and select all messages of this topic that have it.

@@ -42,7 +42,32 @@ impl Text {
         value.into_iter().for_each(|value| self.field(name, value));
     }
 
-    /// One line per item; missing cells are left out.
+    /// An aligned table with headings. Columns without any value are left out.
+    fn table<T, const N: usize>(
+        &mut self,
+        headings: [&str; N],
+        items: &[T],
+        cells: impl Fn(&T) -> [Option<String>; N],
+    ) {
+        if items.is_empty() {
+            return self.line("none");
+        }
+        let printable =
+            |cell: Option<String>| cell.filter(|it| !it.is_empty()).map(|it| escaped(&it));
+        let mut rows: Vec<_> = items.iter().map(|item| cells(item).map(printable)).collect();
+        let used: Vec<_> = (0..N).filter(|at| rows.iter().any(|row| row[*at].is_some())).collect();
+        rows.insert(0, headings.map(cell));
+        let widths: [usize; N] = std::array::from_fn(|at| {
+            rows.iter().flat_map(|row| &row[at]).map(|it| it.chars().count()).max().unwrap_or(0)
+        });
+        for row in &rows {
+            let pad =
+                |at: &usize| format!("{:1$}  ", row[*at].as_deref().unwrap_or("-"), widths[*at]);
+            self.line(used.iter().map(pad).collect::<String>().trim_end());
+        }
+    }
+
+    /// One line per item, for cells that carry their own labels. Missing cells are left out.
     fn rows<T, const N: usize>(&mut self, items: &[T], cells: impl Fn(&T) -> [Option<String>; N]) {
         if items.is_empty() {
             self.line("none");
@@ -126,7 +151,9 @@ impl Render for Messages {
         if let (Some(_), [one]) = (self.by, &self.messages[..]) {
             return one.render(text);
         }
-        text.rows(&self.messages, |message| {
+        let headings =
+            ["ID", "STATE", "COMPLETED", "DUE", "TOPIC", "TAG", "KEYS", "REASON", "PROXY"];
+        text.table(headings, &self.messages, |message| {
             let it = message.clone();
             [
                 Some(it.id),
@@ -153,7 +180,7 @@ impl Render for Messages {
 
 impl Render for Changed {
     fn render(&self, text: &mut Text) {
-        text.rows(&self.results.messages, |it| {
+        text.table(["ID", "OUTCOME", "AT", "REASON", "PROXY"], &self.results.messages, |it| {
             [
                 cell(&it.id),
                 cell(it.outcome.as_str()),
@@ -200,7 +227,7 @@ impl Render for Status {
             text.field(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
         }
         if !self.causes.is_empty() {
-            text.rows(&self.causes, |it| {
+            text.table(["MESSAGES", "TOPIC", "BROKER", "CAUSE", "PROXY"], &self.causes, |it| {
                 [
                     cell(it.messages),
                     it.topic.clone(),
@@ -246,9 +273,9 @@ impl Render for Brokers {
                 named("overdue", Some(it.overdue)),
                 named("parked", nonzero(it.parked)),
                 named("oldest", it.oldest_ms.map(stamp)),
-                named("failingSince", it.failing_since.as_ref()),
+                named("failing since", it.failing_since.as_ref()),
                 named("reason", it.why.as_ref()),
-                named("redirectedTo", it.redirected_to.as_ref()),
+                named("redirected to", it.redirected_to.as_ref()),
             ]
         });
     }
@@ -297,7 +324,7 @@ impl Render for Live {
 impl Render for PauseSet {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
-        text.field("pausedUntil", &self.paused_until);
+        text.field("paused until", &self.paused_until);
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
     }
@@ -306,14 +333,14 @@ impl Render for PauseSet {
 impl Render for Resumed {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
-        text.field("wasPaused", self.was_paused);
+        text.field("was paused", self.was_paused);
     }
 }
 
 impl Render for RateSet {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
-        text.optional("limit", self.limit);
+        text.field("limit", self.limit.and_then(cell).unwrap_or_else(|| "off".into()));
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
     }
@@ -322,7 +349,7 @@ impl Render for RateSet {
 impl Render for RedirectSet {
     fn render(&self, text: &mut Text) {
         text.field("from", &self.from);
-        text.optional("to", self.to.as_ref());
+        text.field("to", self.to.as_deref().unwrap_or("off"));
         text.optional("overdue", self.overdue);
         text.optional("warning", self.warning.as_ref());
     }
