@@ -230,10 +230,8 @@ async fn commit_right_after_startup_waits_for_recovery() {
     // On a busy machine the key index opens late, and the commit completes in the background.
     assert!([0, 2].contains(&response.header.code), "{response:?}");
     broker.until_requests(37, 1).await;
-    assert_eq!(
-        (decisions(&broker), proxy.metrics.store_accepted.get()),
-        (vec![ROLLBACK.into()], 1)
-    );
+    assert_eq!(decisions(&broker), [ROLLBACK]);
+    proxy.pending(1).await;
     drop(client);
     proxy.stop().await;
 }

@@ -84,7 +84,10 @@ fn imports(source: &Source, own: &Path) -> Vec<Path> {
         };
         let uses =
             last.split_once("use ").filter(|(vis, _)| is_visibility(vis) && !vis.contains('\n'));
-        if let Some((_, tree)) = uses {
+        // In a string, "use" may also follow a semicolon.
+        let is_local =
+            |tree: &str| ["crate::", "super::", "self::"].iter().any(|it| tree.starts_with(it));
+        if let Some((_, tree)) = uses.filter(|(_, tree)| is_local(tree)) {
             leaves(tree, &Path::new(), &mut found);
         }
     }
