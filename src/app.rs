@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -126,6 +127,7 @@ struct AppContext {
     cluster: Cluster,
     /// The proxy's own connections to brokers.
     broker_pool: Pool,
+    brokers: Arc<BrokerRegistry>,
     credentials: AppCredentials,
     budget: Budget,
     max_connections: usize,
@@ -163,16 +165,21 @@ impl App {
             discover_cluster(config, &credentials, &store, &readiness, &metrics);
         let (services, evacuator) =
             SharedServices::open(&settings, &store, &credentials, &clock, &metrics)?;
+        let broker_pool = Pool::with_options(
+            PoolSettings::brokers(),
+            metrics.clone(),
+            credentials.broker_options(),
+        );
+        let dir = &config.data_dir;
+        let brokers =
+            BrokerRegistry::new(nameservers.clone(), cluster.clone(), broker_pool.clone(), dir);
         let context = AppContext {
             clock,
             metrics: metrics.clone(),
             cluster,
             nameservers,
-            broker_pool: Pool::with_options(
-                PoolSettings::brokers(),
-                metrics.clone(),
-                credentials.broker_options(),
-            ),
+            broker_pool,
+            brokers: Arc::new(brokers),
             credentials,
             budget: Budget::new(FRAME_BUDGET_BYTES.max(4 * settings.max_frame as usize)),
             max_connections: connection_limit(),
@@ -184,8 +191,7 @@ impl App {
         let config = &context.settings.config;
         let settings = OrderSettings::in_dir(&config.data_dir);
         let (ordered, order_refresh) = order::watch(context.nameservers.clone(), settings);
-        let brokers = context.broker_states();
-        let sessions = context.build_sessions(&store, ordered, Arc::clone(&brokers));
+        let sessions = context.build_sessions(&store, ordered);
         let mut app = Self {
             namesrv: namesrv.local_addr()?,
             admin: admin.local_addr()?,
@@ -205,11 +211,8 @@ impl App {
             tasks: JoinSet::new(),
         };
         let gate = app.spawn_admin(admin, &context, evacuator);
-        app.spawn_reloaders(&context, brokers);
-        app.tasks.spawn(async move {
-            order_refresh.await;
-            Ok(())
-        });
+        app.spawn_reloaders(&context);
+        app.tasks.spawn(order_refresh.map(Ok));
         app.spawn_network(namesrv, due, gate, &context).await;
         app.readiness.set(Latch::Ports);
         Ok(app)
@@ -388,7 +391,9 @@ impl App {
         });
         // Cannot fail: dispatch is started only once.
         drop(context.services.overrides.controls.set(controls));
-        let dispatcher = dispatcher.with_overrides(context.services.overrides.current(), gate);
+        let dispatcher = dispatcher
+            .with_overrides(context.services.overrides.current(), gate)
+            .with_brokers_without_acl(context.brokers.without_acl());
         self.drain_tasks.spawn(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.
@@ -403,7 +408,6 @@ impl AppContext {
         &self,
         store: &Store,
         ordered: watch::Receiver<Arc<OrderTopics>>,
-        brokers: Arc<BrokerRegistry>,
     ) -> Arc<session::SessionShared> {
         let parts = session::SessionParts {
             clock: Arc::clone(&self.clock),
@@ -430,7 +434,7 @@ impl AppContext {
             timers: Arc::clone(&self.services.timers),
             peers: Arc::clone(&self.services.peers),
         });
-        session::SessionShared::with_extras(parts, self.session_extras(brokers, requests))
+        session::SessionShared::with_extras(parts, self.session_extras(requests))
     }
 }
 

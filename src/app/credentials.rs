@@ -11,7 +11,7 @@ use crate::config::Settings;
 use crate::net::tls::Tls;
 use crate::session;
 use crate::session::local_requests::LocalRequests;
-use crate::upstream::broker_metadata::BrokerRegistry;
+
 use crate::upstream::config_poller::PollSettings;
 use crate::upstream::connect_options::ConnectOptions;
 
@@ -44,19 +44,9 @@ impl AppCredentials {
 }
 
 impl AppContext {
-    pub(super) fn broker_states(&self) -> Arc<BrokerRegistry> {
-        let (nameservers, cluster) = (self.nameservers.clone(), self.cluster.clone());
-        let data_dir = &self.settings.config.data_dir;
-        Arc::new(BrokerRegistry::new(nameservers, cluster, self.broker_pool.clone(), data_dir))
-    }
-
-    pub(super) fn session_extras(
-        &self,
-        brokers: Arc<BrokerRegistry>,
-        requests: LocalRequests,
-    ) -> session::SessionExtras {
+    pub(super) fn session_extras(&self, requests: LocalRequests) -> session::SessionExtras {
         session::SessionExtras {
-            brokers: Some(brokers),
+            brokers: Some(Arc::clone(&self.brokers)),
             requests: Some(requests),
             tls: self.credentials.tls.clone(),
             acl: self.credentials.acl.clone(),
@@ -68,7 +58,8 @@ impl AppContext {
 
 impl App {
     /// Keeps certificates, ACL files and the brokers' configurations up to date.
-    pub(super) fn spawn_reloaders(&mut self, context: &AppContext, brokers: Arc<BrokerRegistry>) {
+    pub(super) fn spawn_reloaders(&mut self, context: &AppContext) {
+        let brokers = Arc::clone(&context.brokers);
         let credentials = &context.credentials;
         self.tasks.spawn(credentials.tls.clone().watch_files(self.metrics.clone()));
         self.tasks.spawn(credentials.acl.clone().watch_files());

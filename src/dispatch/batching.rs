@@ -13,15 +13,16 @@ use std::ops::RangeFrom;
 use bytes::Bytes;
 
 use super::batch_support::BatchTarget;
-use super::forward;
+use super::forward::{self, Credentials};
 use super::send_attempt::SendJob;
 use crate::acl::Grant;
+use crate::acl::signature::remove_credentials;
 use crate::remoting::batch::put_entry;
 use crate::remoting::code::request::SEND_BATCH_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::header::{ExtFields, Header};
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
-use crate::remoting::send::{HELD_UNTIL_DUE, Send, SendField};
+use crate::remoting::send::{HELD_UNTIL_DUE, SIGNATURE, Send, SendField};
 
 /// Since 4.6.0, brokers add `CLUSTER` to single messages, but not always to batch entries.
 const VERSIONS_ADDING_CLUSTER: RangeFrom<i32> = 333..;
@@ -34,9 +35,9 @@ const MAX_PROPERTIES_BYTES: usize = 16 * 1024;
 const TRANSACTION_FLAGS: i32 = 4 | 8;
 /// Properties that brokers honor only in plain sends.
 const PLAIN_ONLY_PROPERTIES: [&str; 2] = [name::TRAN_MSG, name::INNER_MULTI_DISPATCH];
-/// Header fields that may differ between the messages of a batch.
-const PER_ENTRY_FIELDS: [SendField; 3] =
-    [SendField::BornTimestamp, SendField::Flag, SendField::Properties];
+/// Ext fields that some clients add to a send, and that 4.x brokers do not read.
+const IGNORED_FIELDS: [&str; 8] =
+    ["bname", "lo", "ns", "nsd", "oway", "ReqT", "__ZONE_MODE", "__ZONE_NAME"];
 
 /// The messages that share one request.
 #[derive(Debug)]
@@ -50,13 +51,22 @@ pub(super) struct SendGroup {
     pub(super) is_batch_fallback: bool,
 }
 
-/// The per-message fields of a batch entry.
+/// The header fields of a message that can be a batch entry.
 #[derive(Debug, Clone, Copy)]
 struct EntryFields {
     born_ms: i64,
     flag: i32,
-    /// Whether the batch may contain other messages.
-    can_share: bool,
+    shared: SharedFields,
+}
+
+/// What a broker stores with every message of a batch, besides the topic. It reads the producer
+/// group only for hooks, and the other fields only to create a topic or to retry a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct SharedFields {
+    queue: i32,
+    /// Includes whether and how the body is compressed.
+    sys_flag: i32,
+    reconsume_times: i64,
 }
 
 /// Groups adjacent compatible messages, preserving their order. `target` is `None` if the broker
@@ -70,17 +80,16 @@ pub(super) fn pack(
         let entry = target.and_then(|_| entry_fields(&send.header));
         let last = groups
             .back_mut()
-            .filter(|last| last.grant() == job.credentials.grant && last.can_add(&send, entry));
+            .filter(|last| last.grant() == job.credentials.grant && last.can_add(entry));
         if let Some(last) = last {
             last.jobs.push(job);
             last.sends.push(send);
             last.entries.extend(entry);
         } else {
-            let entry = entry.into_iter().collect();
             groups.push_back(SendGroup {
                 jobs: vec![job],
                 sends: vec![send],
-                entries: entry,
+                entries: entry.into_iter().collect(),
                 is_batch_fallback: false,
             });
         }
@@ -92,7 +101,10 @@ pub(super) fn pack(
 fn entry_fields(header: &Header) -> Option<EntryFields> {
     let send = Send::of(header)?;
     let number = |field| std::str::from_utf8(send.field(field)?).ok()?.parse::<i64>().ok();
-    let known_fields = SendField::ALL.iter().filter(|field| send.field(**field).is_some()).count();
+    let is_known = |key: &Bytes| {
+        let mut send_fields = SendField::ALL.iter().map(|field| field.key(header.code));
+        send_fields.any(|name| key == name) || IGNORED_FIELDS.iter().any(|name| key == name)
+    };
     let flags = i32::try_from(number(SendField::SysFlag)?).ok()?;
     let properties = send.field(SendField::Properties).map_or(&[][..], |text| text);
     let needs_plain = send.is_batch()
@@ -100,33 +112,41 @@ fn entry_fields(header: &Header) -> Option<EntryFields> {
         // %RETRY% and %DLQ% topics, in case such a message is ever held.
         || send.topic().starts_with(b"%")
         // An unknown field, such as a signature, which batching could invalidate.
-        || known_fields < send.ext().len()
+        || !send.ext().iter().all(|(key, _)| is_known(key))
         || properties.len() > MAX_PROPERTIES_BYTES
         || PLAIN_ONLY_PROPERTIES.iter().any(|name| Properties::new(properties).get(name).is_some());
     let entry = EntryFields {
         born_ms: number(SendField::BornTimestamp)?,
         flag: i32::try_from(number(SendField::Flag)?).ok()?,
-        // A message that was received from a batch and sent again keeps its existing timestamp.
-        can_share: Properties::new(properties).get(name::BORN_TIMESTAMP).is_none(),
+        shared: SharedFields {
+            queue: send.queue_id(),
+            sys_flag: flags,
+            reconsume_times: match send.field(SendField::ReconsumeTimes) {
+                Some(_) => number(SendField::ReconsumeTimes)?,
+                None => 0,
+            },
+        },
     };
     (!needs_plain).then_some(entry)
 }
 
-/// Whether two sends agree on all fields that a batch shares.
-fn shared_fields_match(a: &Header, b: &Header) -> bool {
-    let is_per_entry = |key: &Bytes| PER_ENTRY_FIELDS.iter().any(|field| key == field.key(a.code));
-    let same = |((key, value), (other_key, other_value)): ((&Bytes, &Bytes), (&Bytes, &Bytes))| {
-        key == other_key && (value == other_value || is_per_entry(key))
-    };
-    a.code == b.code && a.ext.len() == b.ext.len() && a.ext.iter().zip(b.ext.iter()).all(same)
+/// Removes a sender's signature, for a broker without ACL, if that makes the send batchable. Some
+/// clients sign every request. The signed request remains as the fallback.
+pub(super) fn unsign(send: &mut Command, credentials: &mut Credentials) {
+    if send.header.ext.get(SIGNATURE).is_none() {
+        return;
+    }
+    let mut unsigned = send.clone();
+    remove_credentials(&mut unsigned.header);
+    if entry_fields(&unsigned.header).is_some() {
+        let signed = std::mem::replace(send, unsigned);
+        credentials.fallback.get_or_insert_with(|| Box::new(signed));
+    }
 }
 
 impl SendGroup {
-    fn can_add(&self, send: &Command, entry: Option<EntryFields>) -> bool {
-        let both_share =
-            entry.into_iter().chain(self.entries.first().copied()).filter(|entry| entry.can_share);
-        let first = self.sends.first().filter(|_| both_share.count() == 2);
-        first.is_some_and(|first| shared_fields_match(&first.header, &send.header))
+    fn can_add(&self, entry: Option<EntryFields>) -> bool {
+        self.entries.first().zip(entry).is_some_and(|(first, entry)| first.shared == entry.shared)
     }
 
     /// Permission to sign the request. Either every message in it has one, or none does.
@@ -143,38 +163,29 @@ impl SendGroup {
         true
     }
 
-    /// Whether the request could contain more than one message.
-    pub(super) fn can_share(&self) -> bool {
-        self.entries.iter().any(|entry| entry.can_share)
-    }
-
     /// Whether this is a batch request, possibly with a single message.
     pub(super) fn is_batch(&self) -> bool {
         !self.entries.is_empty()
     }
 
-    /// Splits a rejected batch into single-message batches. A single-message batch becomes a plain
-    /// send.
-    pub(super) fn split_rejected(self) -> impl Iterator<Item = Self> {
-        let several = self.jobs.len() > 1;
-        self.split(several)
+    /// Halves a rejected batch. A single-message batch becomes a plain send.
+    pub(super) fn split_rejected(mut self) -> Vec<Self> {
+        let half = self.jobs.len() / 2;
+        if half == 0 {
+            return self.into_plain().collect();
+        }
+        let (jobs, sends) = (self.jobs.split_off(half), self.sends.split_off(half));
+        let rest = Self { jobs, sends, entries: self.entries.split_off(half), ..self };
+        vec![self, rest]
     }
 
     /// Splits the group into plain sends, for a broker without batch support.
     pub(super) fn into_plain(self) -> impl Iterator<Item = Self> {
-        self.split(false)
-    }
-
-    fn split(self, into_batches: bool) -> impl Iterator<Item = Self> {
-        let entries = self.entries.into_iter().map(move |entries| into_batches.then_some(entries));
-        let messages = self.jobs.into_iter().zip(self.sends);
-        messages.zip(entries.chain(std::iter::repeat(None))).map(move |((job, send), entries)| {
-            Self {
-                jobs: vec![job],
-                sends: vec![send],
-                entries: entries.into_iter().collect(),
-                is_batch_fallback: !into_batches,
-            }
+        self.jobs.into_iter().zip(self.sends).map(|(job, send)| Self {
+            jobs: vec![job],
+            sends: vec![send],
+            entries: Vec::new(),
+            is_batch_fallback: true,
         })
     }
 
@@ -235,7 +246,10 @@ fn properties(header: &Header, born_ms: Option<i64>, target: &BatchTarget) -> Ve
     let mut add = |name: &str, value: &str| {
         out.extend([name.as_bytes(), &[NAME_END], value.as_bytes(), &[PROPERTY_END]].concat());
     };
-    if let Some(born_ms) = born_ms {
+    // A message that was received from a batch and sent again keeps the property that it has.
+    if let Some(born_ms) = born_ms
+        && Properties::new(sent).get(name::BORN_TIMESTAMP).is_none()
+    {
         add(name::BORN_TIMESTAMP, &born_ms.to_string());
     }
     if VERSIONS_ADDING_CLUSTER.contains(&target.version) {

@@ -17,6 +17,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::batch_support::{BatchSupport, BatchTarget};
+use super::batching::unsign;
 use super::body_budget::BudgetShare;
 use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
@@ -30,6 +31,7 @@ use crate::metrics::ByWhy;
 use crate::remoting::command::Command;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, Held, ReadError};
+use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
@@ -50,6 +52,7 @@ pub(super) struct BrokerWorker<S> {
     pub(super) retries: ByWhy,
     pub(super) budget: BudgetShare,
     pub(super) batch_support: BatchSupport,
+    pub(super) without_acl: Option<BrokersWithoutAcl>,
     pub(super) stopping: Stopping,
     pub(super) events: UnboundedSender<DispatchEvent>,
 }
@@ -132,8 +135,8 @@ impl<S: Source> BrokerWorker<S> {
                 }
                 isolated_result = await_task(&mut isolated), if isolated.is_some() => {
                     isolated = None;
-                    let IsolatedResult { job, outcome, batch_rejected_by: rejected_by } = isolated_result?;
-                    self.record_batch_rejection(rejected_by);
+                    let IsolatedResult { job, outcome, batch_rejected_by } = isolated_result?;
+                    self.record_batch_rejection(batch_rejected_by);
                     if let SendOutcome::Unreachable { .. } = &outcome {
                         self.notify_all(&mut waiting.suspects, &outcome);
                     }
@@ -243,16 +246,21 @@ impl<S: Source> BrokerWorker<S> {
         if held.len() != jobs.len() {
             return Err(DispatchError::StoreGone);
         }
+        let target = self.batch_target(&client);
+        let lacks_acl = target.as_ref().is_some_and(|target| self.lacks_acl(target));
         let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
             debug_assert_eq!(job.attempt.due, due, "read results must be in request order");
-            let send = match prepare_send(&held, &mut job, client.release()) {
+            let mut send = match prepare_send(&held, &mut job, client.release()) {
                 Ok(send) => send,
                 Err(outcome) => {
                     self.report(job, outcome);
                     continue;
                 }
             };
+            if lacks_acl {
+                unsign(&mut send, &mut job.credentials);
+            }
             let last = rounds
                 .last_mut()
                 .filter(|round| round.last().is_some_and(|(last, _)| same_round((last, &job))));
@@ -261,7 +269,6 @@ impl<S: Source> BrokerWorker<S> {
                 None => rounds.push(vec![(job, send)]),
             }
         }
-        let target = self.batch_target(&client);
         let round = |messages| SendRound::new(messages, client.clone(), target.clone());
         Ok(rounds.into_iter().map(round).collect())
     }
@@ -271,6 +278,12 @@ impl<S: Source> BrokerWorker<S> {
         let (cluster, address) = (&self.cluster, self.cluster.master(&self.broker)?);
         let name = || Some(cluster.broker_at(&address)?.cluster);
         self.batch_support.update(client.release(), name, self.clock.monotonic())
+    }
+
+    fn lacks_acl(&self, target: &BatchTarget) -> bool {
+        let is_this =
+            |(cluster, name): &(String, String)| *cluster == target.cluster && *name == self.broker;
+        self.without_acl.as_ref().is_some_and(|brokers| brokers.borrow().iter().any(is_this))
     }
 
     fn record_batch_rejection(&mut self, rejected_by: Option<Arc<BatchTarget>>) {
@@ -286,9 +299,8 @@ impl<S: Source> BrokerWorker<S> {
 
     /// Reports the finished jobs. Returns the round if it has more to send.
     fn on_request_done(&mut self, result: RequestResult) -> Option<SendRound> {
-        let RequestResult { jobs, outcome, rest, batch_rejected_by: rejected_by, batch_accepted } =
-            result;
-        self.record_batch_rejection(rejected_by);
+        let RequestResult { jobs, outcome, rest, batch_rejected_by, batch_accepted } = result;
+        self.record_batch_rejection(batch_rejected_by);
         if batch_accepted {
             self.batch_support.on_batch_accepted();
         }

@@ -50,6 +50,7 @@ use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, LaneId, Notice, OrderGate};
+use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
@@ -117,6 +118,7 @@ pub struct Dispatcher<S> {
     events_tx: UnboundedSender<DispatchEvent>,
     tasks: JoinSet<Result<(), DispatchError>>,
     body_budget: BodyBudget,
+    without_acl: Option<BrokersWithoutAcl>,
     suspects: PoisonSuspects,
     unconfirmed: UnconfirmedSends,
     in_flight: InFlight,
@@ -157,6 +159,7 @@ impl<S: Source> Dispatcher<S> {
             events_tx,
             tasks: JoinSet::new(),
             body_budget: BodyBudget::new(BODY_BUDGET_BYTES),
+            without_acl: None,
             suspects: PoisonSuspects::default(),
             unconfirmed: UnconfirmedSends::default(),
             in_flight: InFlight::default(),
@@ -174,6 +177,11 @@ impl<S: Source> Dispatcher<S> {
             draining: false,
         };
         (dispatcher, controls)
+    }
+
+    /// Allows signed messages to be batched for these brokers.
+    pub(crate) fn with_brokers_without_acl(self, brokers: BrokersWithoutAcl) -> Self {
+        Self { without_acl: Some(brokers), ..self }
     }
 
     /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
@@ -310,6 +318,7 @@ impl<S: Source> Dispatcher<S> {
                 retries: self.parts.metrics.dispatch_retries.clone(),
                 budget: self.body_budget.share(),
                 batch_support: BatchSupport::new(self.parts.pace.batches_after.is_some()),
+                without_acl: self.without_acl.clone(),
                 stopping: self.parts.stopping.clone(),
                 events: self.events_tx.clone(),
             };

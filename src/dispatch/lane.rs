@@ -25,7 +25,7 @@ use crate::store::{Due, Lsn, Place};
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Without batching, a message this late no longer waits for the previous response.
 const PIPELINE_AFTER_MS: EpochMs = 1_000;
-const MAX_BATCH_MESSAGES: usize = 64;
+const MAX_BATCH_MESSAGES: usize = 256;
 /// A batch exceeds this only if its first message does.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// How long a lane stops batching after a batch got no response. A fault that blocks large frames

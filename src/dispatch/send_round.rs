@@ -46,7 +46,7 @@ impl SendRound {
         target: Option<Arc<BatchTarget>>,
     ) -> Self {
         let mut groups = pack(messages, target.as_deref());
-        let can_share = Some(groups.iter().any(SendGroup::can_share));
+        let can_share = Some(groups.iter().any(SendGroup::is_batch));
         for job in groups.iter_mut().flat_map(|group| &mut group.jobs) {
             job.can_share = can_share;
         }
@@ -87,7 +87,7 @@ impl SendRound {
                 let split_count = group.jobs.len() as u64;
                 retries.get_or_create(&Why { why: "batch" }).inc_by(split_count);
                 let later = std::mem::take(&mut self.groups);
-                self.groups = group.split_rejected().chain(later).collect();
+                self.groups = group.split_rejected().into_iter().chain(later).collect();
                 continue;
             }
             let stored =
@@ -117,16 +117,13 @@ impl SendRound {
         let request = group.request(self.target.as_deref());
         match request.map(|request| self.client.sign(request, group.grant())) {
             Some(request) => deliver(&self.client, &group.jobs, request, judge, clock).await,
-            None => {
-                let (left, took) = (Duration::ZERO, Duration::ZERO);
-                SendOutcome::Judged {
-                    judgement: Judgement::Apart,
-                    maybe_stored: false,
-                    sent_at: left,
-                    latency: took,
-                    position: None,
-                }
-            }
+            None => SendOutcome::Judged {
+                judgement: Judgement::Apart,
+                maybe_stored: false,
+                sent_at: Duration::ZERO,
+                latency: Duration::ZERO,
+                position: None,
+            },
         }
     }
 }

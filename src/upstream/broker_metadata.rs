@@ -23,6 +23,9 @@ use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
 
+/// The cluster and name of each broker that was last seen with ACL disabled.
+pub(crate) type BrokersWithoutAcl = watch::Receiver<BTreeSet<(String, String)>>;
+
 /// The state of all brokers.
 pub(crate) struct BrokerRegistry {
     nameservers: NameServers,
@@ -59,6 +62,10 @@ impl BrokerRegistry {
             json_file::read::<BrokerAclFile>(&file).unwrap_or_default().without_acl,
         );
         Self { nameservers, cluster, pool, by_master: Mutex::default(), without_acl, file }
+    }
+
+    pub(crate) fn without_acl(&self) -> BrokersWithoutAcl {
+        self.without_acl.subscribe()
     }
 
     pub(crate) fn get(&self, broker: &BrokerId) -> Arc<BrokerMetadata> {

@@ -116,27 +116,52 @@ fn plain_send_removes_delay_level() {
 }
 
 #[test]
-fn rejected_batch_splits_into_singles_then_plain_sends() {
+fn rejected_batch_is_halved_down_to_plain_sends() {
     let group = packed(vec![send(310, &[]); 3]).pop_front().unwrap();
-    let mut singles: VecDeque<_> = group.split_rejected().collect();
-    assert_eq!(grouped_lsns(&singles), [[0], [1], [2]]);
-    assert!(singles.iter().all(|group| group.is_batch() && !group.is_batch_fallback));
-    let plain: VecDeque<_> = singles.pop_front().unwrap().split_rejected().collect();
+    let mut halves = VecDeque::from(group.split_rejected());
+    assert_eq!(grouped_lsns(&halves), [vec![0], vec![1, 2]]);
+    assert!(halves.iter().all(|group| group.is_batch() && !group.is_batch_fallback));
+    let plain = VecDeque::from(halves.pop_front().unwrap().split_rejected());
     assert_eq!(grouped_lsns(&plain), [[0]]);
     assert!(!plain[0].is_batch() && plain[0].is_batch_fallback);
 }
 
 #[test]
-fn differing_shared_fields_split_batches_in_order() {
-    for letter in ["a", "b", "c", "d", "e", "f", "j", "k", "l", "n"] {
+fn fields_that_the_broker_stores_split_batches_in_order() {
+    for letter in ["e", "f", "j"] {
         let other = || send(310, &[(letter, "2")]);
         let default_send = || send(310, &[]);
         let groups = packed(vec![default_send(), other(), other(), default_send(), default_send()]);
         assert_eq!(grouped_lsns(&groups), [vec![0], vec![1, 2], vec![3, 4]], "{letter}");
         assert!(groups.iter().all(SendGroup::is_batch));
     }
-    let groups = packed(vec![send(310, &[]), send(10, &[]), send(310, &[])]);
-    assert_eq!(grouped_lsns(&groups), [[0], [1], [2]]);
+}
+
+#[test]
+fn other_differences_between_clients_share_one_request() {
+    let mut sends = vec![send(310, &[]), send(10, &[]), send(310, &[("j", ""), ("n", "")])];
+    sends.extend(
+        ["a", "c", "d", "k", "l", "n", "bname", "ReqT"].map(|key| send(310, &[(key, "2")])),
+    );
+    let reversed: Vec<_> = SHORT_FIELDS.into_iter().rev().collect();
+    let mut go = Command::request(310, &reversed, Bytes::from_static(b"body"));
+    (go.header.language, go.header.version) = ("GO".into(), 317);
+    sends.push(go);
+    assert_eq!(grouped_lsns(&packed(sends)), [Vec::from_iter(0..12)]);
+}
+
+#[test]
+fn a_signature_is_removed_only_if_that_allows_a_batch() {
+    let credentials = [("AccessKey", "a"), ("OnsChannel", "ALIYUN"), ("Signature", "s")];
+    let signed = send(10, &credentials);
+    let (mut unsigned, mut kept) = (signed.clone(), Credentials::default());
+    unsign(&mut unsigned, &mut kept);
+    assert_eq!((unsigned, kept.fallback), (send(10, &[]), Some(Box::new(signed))));
+
+    let plain = send(10, &[("Signature", "s"), ("unknown", "x")]);
+    let (mut unchanged, mut kept) = (plain.clone(), Credentials::default());
+    unsign(&mut unchanged, &mut kept);
+    assert_eq!((unchanged, kept.fallback), (plain, None));
 }
 
 #[test]
@@ -149,6 +174,7 @@ fn unbatchable_messages_use_plain_sends() {
         ("f", "9"),
         ("f", "x"),
         ("g", "x"),
+        ("j", "x"),
         ("g", ""),
         ("h", "2147483648"),
         ("b", "%RETRY%group"),
@@ -164,12 +190,9 @@ fn unbatchable_messages_use_plain_sends() {
 
 /// This happens when a consumer resends a message that was delivered in a batch.
 #[test]
-fn message_with_born_timestamp_gets_its_own_batch() {
-    let resent = || send(310, &[("i", "BORN_TIMESTAMP\u{1}5")]);
-    let groups = packed(vec![resent(), resent(), send(310, &[])]);
-    assert_eq!(grouped_lsns(&groups), [[0], [1], [2]]);
-    let batch = groups[0].request(Some(&batch_target(407))).unwrap();
-    assert_eq!(batch.body, entries(&[(7, "BORN_TIMESTAMP\u{1}5\u{2}CLUSTER\u{1}c\u{2}")]));
+fn a_resent_message_shares_a_batch_and_keeps_its_born_timestamp() {
+    let batch = request(vec![send(310, &[("i", "BORN_TIMESTAMP\u{1}5")]); 2], 407);
+    assert_eq!(batch.body, entries(&[(7, "BORN_TIMESTAMP\u{1}5\u{2}CLUSTER\u{1}c\u{2}"); 2]));
 }
 
 #[test]

@@ -91,12 +91,13 @@ async fn rejected_batch_is_split() {
     with_timeout("parking", until(|| harness.metrics.dispatch_parked.get() == 1)).await;
     let parked = harness.controls.parked().await;
     assert_eq!((parked[0].due, parked[0].why), (bad, Parked::Refused(13)));
-    // The others used single-message batches. Only the bad message needed a plain send.
+    // The others stayed in batches. Only the bad message needed a plain send.
     let plain = bodies(&broker.requests_of(310));
     assert!(plain.len() > 1 && plain.iter().all(|body| body == "bad"), "{plain:?}");
-    // The metric counts the original batch's messages, plus one for each attempt of the bad one.
+    // The metric counts the messages of each rejected half, plus one for each retry of the bad one.
     let batches = usize::try_from(harness.retries("batch")).unwrap() - plain.len();
-    assert!((2..=64).contains(&batches), "{batches}");
+    assert!((2..512).contains(&batches), "{batches}");
+    assert!(broker.requests_of(320).len() - plain.len() < 30, "halving needs few requests");
 }
 
 /// The fallback works however the batch fails.

@@ -88,6 +88,8 @@ async fn messages_of_several_producers_are_stored_in_order() {
             let mut send = send_v2("Orders", 0, "DELAY\u{1}3", body);
             let group = if number % 7 < 3 { "slow" } else { "fast" };
             send.header.ext.set("a".into(), group.into());
+            // The slow producer compresses its bodies.
+            send.header.ext.set("f".into(), u8::from(group == "slow").to_string().into());
             harness.store.hold(&send, "a", due_ms)
         })
         .collect();

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::harness::{Proxy, RecordingBroker, START, TestClock, cluster_body, hold_all, until};
-use crate::support::client::send_v2;
+use super::harness::{
+    Proxy, RecordingBroker, START, TestClock, cluster_body, hold_all, namesrv_for, until,
+};
+use crate::support::client::{send_v1, send_v2};
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
@@ -105,5 +107,40 @@ async fn delivers_outage_backlog_along_with_newly_due_messages() {
         assert_eq!(numbers.len(), PER_TOPIC, "topic {topic} has duplicates");
     }
     drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_from_mixed_clients_needs_few_requests_and_keeps_its_order() {
+    const MESSAGES: usize = 1_000;
+    let clock = TestClock::new();
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let (dir, servers) = (tempfile::tempdir().unwrap().into(), vec![namesrv.address()]);
+    let mut proxy =
+        Proxy::with_config(dir, servers, clock.clone(), |config| config.storm_batches = true).await;
+    proxy.ready().await;
+    let send = |number: usize| {
+        let resent = if number.is_multiple_of(3) { "BORN_TIMESTAMP\u{1}5\u{2}" } else { "" };
+        let properties = format!("{resent}TIMER_DELIVER_MS\u{1}{}", START + HOUR);
+        let (mut send, group) = match number % 2 {
+            0 => (send_v1("T", 0, &properties, number.to_string()), "producerGroup"),
+            _ => (send_v2("T", 0, &properties, number.to_string()), "a"),
+        };
+        send.header.ext.set(group.into(), format!("group-{}", number % 7).into());
+        if number.is_multiple_of(5) {
+            send.header.ext.set("AccessKey".into(), "unused".into());
+            send.header.ext.set("Signature".into(), "unused".into());
+        }
+        send
+    };
+    hold_all(&mut proxy.client().await, (0..MESSAGES).map(send).collect()).await;
+    broker.clear_requests();
+    clock.set(START + HOUR);
+    proxy.delivered(MESSAGES).await;
+    let batches = broker.requests_of(320);
+    let bodies: Vec<_> = batches.iter().flat_map(|batch| batch.bodies()).collect();
+    assert_eq!(bodies, (0..MESSAGES).map(|number| number.to_string()).collect::<Vec<_>>());
+    assert!(batches.len() <= 10, "{} requests", batches.len());
     proxy.stop().await;
 }
