@@ -190,6 +190,8 @@ pub struct Metrics {
     pub store_checkpoints: Counter,
     /// Overdue messages copied out of old segments.
     pub store_moved: Counter,
+    /// Bytes freed by compacting slot files.
+    pub(crate) store_reclaimed_bytes: Counter,
     /// Bytes scrubbed to detect corruption.
     pub store_scrubbed_bytes: Counter,
     /// When the last full scrub finished, in Unix seconds.
@@ -277,6 +279,7 @@ impl Metrics {
             store_checkpoints: f.add(help::STORE_CHECKPOINTS),
             store_far_bytes: f.add(help::STORE_FAR_BYTES),
             store_moved: f.add(help::STORE_MOVED),
+            store_reclaimed_bytes: f.add(help::STORE_RECLAIMED_BYTES),
             store_scrubbed_bytes: f.add(help::STORE_SCRUBBED_BYTES),
             store_scrubbed_at: f.add(help::STORE_SCRUBBED_AT),
             store_keys_ready: f.add(help::STORE_KEYS_READY),

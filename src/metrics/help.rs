@@ -132,6 +132,11 @@ pub(super) const STORE_FAR_BYTES: MetricInfo =
 pub(super) const STORE_MOVED: MetricInfo =
     ("store_moved", "Overdue messages copied out of old timerlog segments by compaction");
 
+pub(super) const STORE_RECLAIMED_BYTES: MetricInfo = (
+    "store_reclaimed_bytes",
+    "Bytes freed by rewriting slot files without their cancelled and rescheduled messages",
+);
+
 pub(super) const STORE_SCRUBBED_BYTES: MetricInfo = (
     "store_scrubbed_bytes",
     "Bytes of the data directory read in the background, at `--scrub-rate`, to detect corruption",

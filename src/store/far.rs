@@ -6,6 +6,7 @@
 //!                    split day files into hour files
 //! boundary advances ─► seal files (sorted index) ─► load entries into the wheel, in due order
 //! completions ─► inbox ─► completed sets, at the next checkpoint ─► remove finished files
+//!                                                                 └► compact mostly completed ones
 //! ```
 //!
 //! A single thread owns this state. Data is valid only once a checkpoint references it, so a crash
@@ -16,7 +17,8 @@ mod bitset;
 mod catalog;
 mod checkpoint;
 mod checkpoint_delta;
-mod compact;
+mod compact_log;
+mod compact_slots;
 mod completed_set;
 mod copy_from_log;
 mod disk_full;
@@ -25,6 +27,7 @@ mod index_entry;
 mod job_scheduler;
 mod merge_iterator;
 mod pending_reader;
+mod purged;
 mod sealed_slot;
 mod slot_block;
 mod slot_file;
@@ -48,7 +51,8 @@ use super::far::backlog::DiskBacklog;
 use super::far::catalog::Catalog;
 pub(super) use super::far::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use super::far::checkpoint_delta::CheckpointDelta;
-use super::far::compact::CompactionResult;
+use super::far::compact_log::CompactionResult;
+use super::far::compact_slots::SlotCompactor;
 use super::far::copy_from_log::{CopyStats, DISK_FULL_PASS_BYTES, MAX_PASS_BYTES, count_fitting};
 pub(super) use super::far::index_entry::SlotEntry;
 pub(super) use super::far::pending_reader::PendingReader;
@@ -144,6 +148,7 @@ pub(super) struct Far {
     needs_recount: bool,
     /// Compacted segments that the next checkpoint releases.
     compaction: Option<CompactionResult>,
+    compactor: SlotCompactor,
 }
 
 // === impl Far ===
@@ -180,6 +185,7 @@ impl Far {
             spill_in_flight: false,
             needs_recount: true,
             compaction: None,
+            compactor: SlotCompactor::default(),
             ctx,
         };
         far.update_disk_count();
@@ -227,6 +233,7 @@ impl Far {
                 round.filter(|_| !self.disk_full),
                 self.round_at,
                 self.loader.deadline(),
+                self.compactor.deadline(),
                 spill_at,
             ];
             let boundary_at = self.boundaries.next_advance_ms();
@@ -367,6 +374,7 @@ impl Far {
             tracing::error!(%err, "no disk space for slot files; messages stay in the timerlog");
         }
         self.disk_full = true;
+        self.abort_compaction();
         self.load_without_writing();
         match self.reclaim_space() {
             Err(err) if is_full(&err) => {}

@@ -3,7 +3,7 @@
 //! Sealed segments are read through their indexes, and the open segment is scanned. Runs before any
 //! store thread writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use super::level::{Level, UncopiedMessage};
 use super::log::completions::{CompletionTracker, SegmentMessages};
 use super::log::lock_and_format::Format;
 use super::log::record::RecordCodec;
-use super::log::scan::{SegmentScan, scan};
+use super::log::scan::{SegmentScan, contents_of, scan};
 use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use super::log::segment_index::{SegmentContents, SegmentEntry};
 use super::log::segments::Segments;
 use super::log::timerlog::{RecoveredLog, SegmentUsage};
-use super::message::{Due, Home, Lsn};
+use super::message::{Due, Home, Lsn, Place};
 use super::near::lane_ids::LaneIds;
 use crate::clock::Clock;
 use crate::disk::Disk;
@@ -99,10 +99,10 @@ impl Recoverer<'_> {
         self.report_gaps(&seqs, open.seq, &mut progress);
         let oldest = seqs.first().copied().unwrap_or(open.seq);
         let mut tracker = CompletionTracker::new(self.format, oldest);
-        self.add_pending(open.seq, &contents, &mut tracker, &mut progress);
+        self.add_pending(&open, &contents, &mut tracker, &mut progress)?;
         for (done, seq) in seqs.iter().rev().enumerate() {
             let (segment, contents) = self.open_sealed(*seq, &mut progress)?;
-            self.add_pending(*seq, &contents, &mut tracker, &mut progress);
+            self.add_pending(&segment, &contents, &mut tracker, &mut progress)?;
             segment.rescheduled.store(contents.rescheduled, Ordering::Release);
             progress.segments.insert(Arc::new(segment));
             if done % 64 == 63 {
@@ -335,11 +335,12 @@ impl Recoverer<'_> {
     /// Adds a segment's pending messages. Must be called from the newest segment to the oldest.
     fn add_pending(
         &self,
-        seq: SegmentSeq,
+        segment: &Segment,
         contents: &SegmentContents,
         tracker: &mut CompletionTracker,
         progress: &mut RecoveryProgress,
-    ) {
+    ) -> Result<(), OpenError> {
+        let seq = segment.seq;
         let SegmentMessages { mut pending, completed } = tracker.classify(seq, contents);
         let lsn_of = |offset: u32| self.format.lsn(seq, u64::from(offset));
         let checkpoint = &progress.far.checkpoint;
@@ -354,12 +355,8 @@ impl Recoverer<'_> {
         let completed_uncopied = others.into_iter().filter(|(hold, _)| hold.level != Level::Near);
         let completed_uncopied: Vec<_> =
             completed_uncopied.map(|(hold, _)| lsn_of(hold.offset)).collect();
-        if end > checkpoint.position {
-            // Completions before the checkpoint are already in the completed sets.
-            let reclaimed =
-                contents.completions.iter().filter(|(lsn, _)| tracker.is_reclaimed(*lsn));
-            progress.far.completions.extend(reclaimed.map(|(lsn, due_ms)| (*due_ms, *lsn)));
-        }
+        let reclaimed = self.completions_after(checkpoint.position, segment, contents, tracker)?;
+        progress.far.completions.extend(reclaimed);
         progress.far.completions.extend(completed);
         progress.far.completed_uncopied.extend(completed_uncopied);
         let mut counts = vec![0; contents.lanes.len()];
@@ -390,5 +387,30 @@ impl Recoverer<'_> {
             ..SegmentUsage::default()
         };
         progress.usage.insert(seq, usage);
+        Ok(())
+    }
+
+    /// Returns a segment's completions of reclaimed messages from `position` on. Earlier ones are
+    /// already in the slot files, and compaction may have removed their messages since.
+    fn completions_after(
+        &self,
+        position: Lsn,
+        segment: &Segment,
+        contents: &SegmentContents,
+        tracker: &CompletionTracker,
+    ) -> Result<Vec<Place>, OpenError> {
+        if self.format.lsn(segment.seq, contents.end) <= position {
+            return Ok(Vec::new());
+        }
+        let reclaimed = contents.completions.iter().filter(|(lsn, _)| tracker.is_reclaimed(*lsn));
+        let mut reclaimed: Vec<_> = reclaimed.map(|(lsn, due_ms)| (*due_ms, *lsn)).collect();
+        let (seq, offset) = self.format.locate(position);
+        if seq == segment.seq && !reclaimed.is_empty() {
+            let earlier = contents_of(self.log_dir, segment, Some(offset), &self.format)
+                .map_err(OpenError::io("cannot read", &segment.path))?;
+            let earlier: HashSet<_> = earlier.completions.into_iter().map(|(lsn, _)| lsn).collect();
+            reclaimed.retain(|(_, lsn)| !earlier.contains(lsn));
+        }
+        Ok(reclaimed)
     }
 }

@@ -15,6 +15,7 @@ mod list;
 mod repeated_crashes;
 mod restored_copies;
 mod segment_removal;
+mod slot_compaction;
 mod timeouts;
 mod withdraw;
 mod write_amplification;

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::resolve::Operation;
@@ -24,6 +25,8 @@ use crate::timers::export_format;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
 const MAX_PREVIEWS: usize = 64;
+/// The store recognizes a record that it has compacted away for only ten minutes.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Recent previews. They pin the message set, which changes for a range such as "the next hour".
 #[derive(Default)]
@@ -116,7 +119,11 @@ impl TimerService {
         let is_held =
             |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
         let (mut held, others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
-        let saved = if held.is_empty() { None } else { Some(self.save(&held, &token).await?) };
+        let mut saved = None;
+        if !held.is_empty() {
+            let save = timeout(BACKUP_TIMEOUT, self.save(&held, &token));
+            saved = Some(save.await.map_err(|_| LookupError::Busy)??);
+        }
         self.apply(&mut held, Operation::Cancel, Instant::now() + BULK_TIMEOUT).await;
         let changed = Changed::new(MatchedBy::Filter, self.results(others.iter().chain(&held)));
         Ok(Changed { saved, confirmed: vec![token], ..changed })

@@ -13,6 +13,7 @@ use super::checkpoint_delta::CheckpointDelta;
 use super::completed_set::{CompletedSet, completed_set_path};
 use super::early_completions::{EarlyCompletions, completion_list_path};
 use super::index_entry::{OrdinalEntries, SlotEntry};
+use super::purged::Purged;
 use super::sealed_slot::SealedSlot;
 use super::slot_file::{self, SlotFile, slot_path};
 use super::slot_index::{SlotIndex, index_path};
@@ -38,6 +39,7 @@ pub(super) struct Catalog {
     sealed: BTreeMap<u32, SealedSlot>,
     /// Completions not yet applied to a completed set.
     completions: EarlyCompletions,
+    purged: Purged,
     pub(super) checkpoint: Checkpoint,
     /// Files referenced by the previous checkpoint but not by the latest.
     obsolete: Vec<u32>,
@@ -68,6 +70,7 @@ impl Catalog {
             open,
             sealed: BTreeMap::new(),
             completions: EarlyCompletions::default(),
+            purged: Purged::default(),
             checkpoint,
             obsolete: Vec::new(),
             retained,
@@ -355,6 +358,7 @@ impl Catalog {
             sealed.is_some_and(|sealed| {
                 sealed.completed.is_full() && !self.may_be_restored(sealed, state)
             }) || (state.split >= state.len && state.split > 0)
+                || delta.replaced == Some(state.number)
         };
         let (dropped, files): (Vec<_>, Vec<_>) =
             self.all_states(delta).into_iter().partition(finished);
@@ -377,6 +381,7 @@ impl Catalog {
         self.files = self.checkpoint.files.iter().map(|state| (state.number, *state)).collect();
         self.retained = self.checkpoint.retained.iter().copied().collect();
         self.lost += delta.lost;
+        self.purged.expire(self.now_ms);
         for (number, sealed) in delta.sealed {
             self.completions.remove_file(number);
             self.insert_sealed(number, sealed);

@@ -13,6 +13,8 @@ pub(super) struct CheckpointDelta {
     pub(super) sealed: Vec<(u32, SealedSlot)>,
     pub(super) next_number: u32,
     pub(super) created: bool,
+    /// A compacted file to drop.
+    pub(super) replaced: Option<u32>,
     pub(super) retained: Vec<Lsn>,
     /// Messages before this LSN are in slot files, except the retained ones.
     pub(super) compacted_before: Lsn,

@@ -24,7 +24,7 @@ impl Far {
     }
 
     /// Removes files that neither checkpoint references, and truncates uncommitted appends.
-    fn discard_uncommitted(&self) -> io::Result<()> {
+    pub(super) fn discard_uncommitted(&self) -> io::Result<()> {
         self.catalog.truncate_uncommitted()?;
         let disk = &self.catalog.disk;
         for entry in std::fs::read_dir(&self.catalog.dir)? {

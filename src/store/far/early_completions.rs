@@ -100,9 +100,11 @@ impl EarlyCompletions {
     /// Returns the completions of these files, sorted and deduplicated.
     pub(super) fn distinct<'a>(&self, files: impl Iterator<Item = &'a u32>) -> Vec<Place> {
         let completions = files.filter_map(|number| self.files.get(number));
-        let distinct: BTreeSet<_> =
-            completions.flat_map(|completions| &completions.keys).copied().collect();
-        distinct.into_iter().collect()
+        let mut keys: Vec<_> = completions.flat_map(|file| &file.keys).copied().collect();
+        // The stable sort merges sorted runs.
+        keys.sort();
+        keys.dedup();
+        keys
     }
 
     /// Returns the confirmed and the unconfirmed completions of a file, both sorted.
@@ -110,6 +112,27 @@ impl EarlyCompletions {
         let completions =
             self.files.get(&number).into_iter().flat_map(|completions| &completions.keys);
         completions.copied().partition(|key| !self.unconfirmed.contains(key))
+    }
+
+    /// The confirmed completions of a file, sorted.
+    pub(super) fn confirmed(&self, number: u32) -> impl Iterator<Item = Place> {
+        let keys = self.files.get(&number).into_iter().flat_map(|file| &file.keys);
+        keys.filter(|key| !self.unconfirmed.contains(key)).copied()
+    }
+
+    /// Copies the completions of one file to another, except the sorted keys `except`.
+    pub(super) fn copy_file(&mut self, from: u32, to: u32, except: &[Place]) {
+        let keys = self.files.get(&from).into_iter().flat_map(|file| &file.keys);
+        let keys: Vec<_> = keys.filter(|key| except.binary_search(key).is_err()).copied().collect();
+        self.record(to, keys);
+    }
+
+    pub(super) fn forget(&mut self, number: u32, keys: &[Place]) {
+        if let Some(file) = self.files.get_mut(&number) {
+            for key in keys {
+                file.dirty |= file.keys.remove(key);
+            }
+        }
     }
 
     pub(super) fn remove_file(&mut self, number: u32) {

@@ -15,6 +15,8 @@ pub(super) enum FarJob {
     Spill,
     /// Copy new messages to slot files.
     Advance,
+    /// Run a step of slot file compaction.
+    CompactSlots,
     /// Only load messages into the wheel.
     Load,
 }
@@ -36,6 +38,8 @@ impl Far {
             || self.round_at.is_some_and(due)
         {
             FarJob::Advance
+        } else if self.compactor.is_due(now) {
+            FarJob::CompactSlots
         } else {
             FarJob::Load
         }
@@ -51,6 +55,7 @@ impl Far {
             }
             FarJob::Spill => self.spill(now),
             FarJob::Advance => self.advance(),
+            FarJob::CompactSlots => self.compact_slots(now),
             FarJob::Load => {
                 self.load_wheel();
                 Ok(())

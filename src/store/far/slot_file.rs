@@ -27,7 +27,7 @@ use bytes::Bytes;
 use super::index_entry::SlotEntry;
 use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header, offset_units};
 pub(super) use super::slot_block::{BlockBuilder, BlockHeader};
-use crate::disk::{Disk, prefetch};
+use crate::disk::{Disk, prefetch, temporary};
 use crate::store::corruption::Corruption;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::level::Slot;
@@ -76,7 +76,27 @@ impl SlotFile {
         format: &Format,
         disk: &Disk,
     ) -> io::Result<Self> {
-        let path = slot_path(far_dir, number);
+        Self::create_at(slot_path(far_dir, number), number, slot, format, disk)
+    }
+
+    /// Like [`SlotFile::create`], under a name that the next start deletes.
+    pub(super) fn create_temporary(
+        far_dir: &Path,
+        number: u32,
+        slot: Slot,
+        format: &Format,
+        disk: &Disk,
+    ) -> io::Result<Self> {
+        Self::create_at(temporary(&slot_path(far_dir, number)), number, slot, format, disk)
+    }
+
+    fn create_at(
+        path: PathBuf,
+        number: u32,
+        slot: Slot,
+        format: &Format,
+        disk: &Disk,
+    ) -> io::Result<Self> {
         let file = disk.create(&path)?;
         disk.write_at(&file, &path, &encode_file_header(number, slot, format), 0)?;
         Ok(Self { number, path, file })

@@ -4,7 +4,7 @@
 use std::io;
 
 use super::checkpoint_delta::CheckpointDelta;
-use super::compact::CompactionResult;
+use super::compact_log::CompactionResult;
 use super::{Far, MAX_ROUND_DELAY_MS, corruption_reporter};
 use crate::store::message::Lsn;
 
@@ -31,6 +31,7 @@ impl Far {
         self.catalog.now_ms = self.ctx.clock.wall_ms();
         let safe_position = self.catalog.commit(delta, position, self.oldest)?;
         self.needs_recount = true;
+        self.compactor.schedule(self.catalog.now_ms);
         (self.ctx.on_checkpoint)(&self.catalog.checkpoint);
         self.ctx.queue.report_checkpoint(safe_position);
         if let Some(CompactionResult { upto, unreadable: unread }) = self.compaction.take() {

@@ -20,12 +20,10 @@ pub(in super::super) fn find_uncovered_file(
     format: &Format,
     oldest: Lsn,
 ) -> io::Result<Option<PathBuf>> {
-    let newer_files = unreferenced_files(far_dir, checkpoint)?.into_iter().filter_map(|path| {
-        let number = path.file_name()?.to_str()?.strip_suffix(".slot")?.parse().ok()?;
-        // Files with lower numbers were dropped after all their messages completed.
-        (number >= checkpoint.next_number).then_some((number, slot_file::HEADER_LEN))
-    });
-    let newer_files: Vec<(u32, u64)> = newer_files.collect();
+    // Files with lower numbers are finished, or are copies made by compaction.
+    let newer =
+        unreferenced_numbers(far_dir, checkpoint)?.filter(|it| *it >= checkpoint.next_number);
+    let newer_files: Vec<_> = newer.map(|number| (number, slot_file::HEADER_LEN)).collect();
     let referenced = checkpoint.files.iter().map(|state| (state.number, state.len));
     let codec = RecordCodec::new(format.store_id);
     // After an interrupted split, the day file still contains the messages of its hour files.
@@ -39,7 +37,10 @@ pub(in super::super) fn find_uncovered_file(
             Err(err) if err.kind() == io::ErrorKind::NotFound => match newer_files.first() {
                 // A referenced file is gone and newer files exist, so the checkpoint is stale.
                 Some((newer, _)) => return Ok(Some(slot_path(far_dir, *newer))),
-                None => continue,
+                None => match find_compacted_copy(far_dir, checkpoint, format, number)? {
+                    Some(copy) => return Ok(Some(copy)),
+                    None => continue,
+                },
             },
             Err(err) => return Err(err),
         };
@@ -50,6 +51,33 @@ pub(in super::super) fn find_uncovered_file(
                 return Ok(Some(file.path));
             }
             offset = header.end;
+        }
+    }
+    Ok(None)
+}
+
+fn unreferenced_numbers(
+    far_dir: &Path,
+    checkpoint: &Checkpoint,
+) -> io::Result<impl Iterator<Item = u32>> {
+    let paths = unreferenced_files(far_dir, checkpoint)?.into_iter();
+    Ok(paths.filter_map(|path| path.file_name()?.to_str()?.strip_suffix(".slot")?.parse().ok()))
+}
+
+/// Returns an unreferenced file for the same slot as the missing file, which may have replaced it.
+fn find_compacted_copy(
+    far_dir: &Path,
+    checkpoint: &Checkpoint,
+    format: &Format,
+    missing: u32,
+) -> io::Result<Option<PathBuf>> {
+    let Some(state) = checkpoint.files.iter().find(|state| state.number == missing) else {
+        return Ok(None);
+    };
+    for number in unreferenced_numbers(far_dir, checkpoint)? {
+        let file = SlotFile::open_to_read(far_dir, number)?;
+        if file.check(state.slot, format)?.is_ok() {
+            return Ok(Some(file.path));
         }
     }
     Ok(None)

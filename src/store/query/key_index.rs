@@ -11,6 +11,7 @@ mod database;
 mod directory;
 mod entries;
 mod indexer;
+mod live_ranges;
 
 use std::collections::BTreeSet;
 use std::io;

@@ -103,6 +103,30 @@ fn compaction_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
     assert!(fixture.metrics.store_segments.get() < 5);
 }
 
+/// Cancels most messages of a day file, which is compacted while more are added to it.
+fn slot_compaction_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
+    hold_all(fixture, ledger, &[30 * DAY; 14], &[7; 7_000]);
+    fixture.flush_to_slots(0);
+    let ids = ledger.lock().unwrap().accepted.clone();
+    // Newer segments replace those of the first messages, whose records can then be dropped.
+    for _ in 0..3 {
+        hold_all(fixture, ledger, &[31 * DAY; 4], &[8; 7_000]);
+        fixture.flush_to_slots(0);
+    }
+    for id in ids.into_iter().skip(1) {
+        ledger.lock().unwrap().completed.insert(id);
+        withdraw::cancel(fixture, &mut Vec::new(), TimerId(id));
+        ledger.lock().unwrap().durable.insert(id);
+    }
+    let mut checkpoints_after = 0;
+    while checkpoints_after < 3 {
+        assert!(fixture.metrics.store_checkpoints.get() < 50, "the file was not compacted");
+        hold_all(fixture, ledger, &[30 * DAY], b"later");
+        fixture.flush_to_slots(0);
+        checkpoints_after += u32::from(fixture.metrics.store_reclaimed_bytes.get() > 0);
+    }
+}
+
 /// Holds messages on all levels while the disk is alternately writable and full.
 fn full_disk_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
     for hour in 0..4 {
@@ -146,7 +170,7 @@ fn assert_recovers(images: &[CrashImage], kind: &str) {
 
 #[test]
 fn no_crash_at_any_operation_loses_a_message() {
-    for workload in [all_levels_workload, compaction_workload] {
+    for workload in [all_levels_workload, compaction_workload, slot_compaction_workload] {
         let CrashImages { killed, power_loss } = record_crash_images(workload, |recorder| recorder);
         assert_recovers(&killed, "killed");
         assert_recovers(&power_loss, "power loss");

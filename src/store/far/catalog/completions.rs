@@ -39,20 +39,11 @@ impl Catalog {
             |state: &&FileState| (state.slot.start_ms..state.slot.end_ms()).contains(&key.0);
         let numbers: Vec<_> =
             self.files.values().filter(covers).map(|state| state.number).collect();
-        let mut open = None;
+        let mut unsealed = Vec::new();
         for number in numbers {
             let ordinal = self.search_index(number, |sealed| sealed.ordinal(key))?;
             let Some(sealed) = self.sealed.get_mut(&number) else {
-                // Mark it in every candidate file; sealing reveals which one contains it.
-                let is_new = match is_probe {
-                    true => !self.completions.contains(number, key),
-                    false => self.completions.withdraw(number, key),
-                };
-                open = Some(if is_new {
-                    SlotWithdrawal::File(number)
-                } else {
-                    SlotWithdrawal::Completed
-                });
+                unsealed.push(number);
                 continue;
             };
             let Some(ordinal) = ordinal.flatten() else { continue };
@@ -67,7 +58,19 @@ impl Catalog {
                 },
             );
         }
-        Ok(open.unwrap_or(SlotWithdrawal::Elsewhere))
+        let Some(last) = unsealed.last() else { return Ok(SlotWithdrawal::Elsewhere) };
+        // A file that was created after the completion does not list it.
+        let is_listed = unsealed.iter().any(|number| self.completions.contains(*number, key));
+        if is_listed || self.purged.contains(key) {
+            return Ok(SlotWithdrawal::Completed);
+        }
+        if !is_probe {
+            // Mark it in every candidate file; sealing reveals which one contains it.
+            for number in &unsealed {
+                self.completions.withdraw(*number, key);
+            }
+        }
+        Ok(SlotWithdrawal::File(*last))
     }
 
     /// Undoes a withdrawal. Returns `false` if the message is only delivered after a restart.
@@ -94,6 +97,48 @@ impl Catalog {
             });
         }
         total.saturating_sub(completed.len() as u64)
+    }
+
+    /// The length of an unsealed file's completion list.
+    pub(in super::super) fn completion_count(&self, number: u32) -> u64 {
+        self.completions.count(number)
+    }
+
+    /// The durable completions in an unsealed file's list whose messages precede `before`, sorted.
+    pub(in super::super) fn completed_before(
+        &self,
+        number: u32,
+        before: Lsn,
+    ) -> impl Iterator<Item = Place> {
+        self.completions.confirmed(number).filter(move |(_, lsn)| *lsn < before)
+    }
+
+    /// Gives `copy` the completions of `source` other than `completed`, and removes the `omitted`
+    /// ones from the lists of overlapping files. The source keeps its list, because it stays valid
+    /// until both checkpoints have dropped it.
+    pub(in super::super) fn prepare_replacement(
+        &mut self,
+        source: &FileState,
+        copy: Option<u32>,
+        completed: &[Place],
+        omitted: &[Place],
+    ) {
+        let overlaps = |other: &&FileState| {
+            other.number != source.number
+                && other.slot.start_ms < source.slot.end_ms()
+                && source.slot.start_ms < other.slot.end_ms()
+        };
+        for other in self.files.values().filter(overlaps) {
+            self.completions.forget(other.number, omitted);
+        }
+        if let Some(copy) = copy {
+            self.completions.copy_file(source.number, copy, completed);
+        }
+        self.purged.add(completed);
+    }
+
+    pub(in super::super) fn abandon_replacement(&mut self, copy: Option<u32>) {
+        copy.into_iter().for_each(|copy| self.completions.remove_file(copy));
     }
 
     /// Whether a message in an unsealed file has completed.

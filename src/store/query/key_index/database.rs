@@ -5,11 +5,10 @@
 use std::convert::Infallible;
 use std::fs::File;
 use std::io;
-use std::ops::Range;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, DB, DBCompactionStyle, DBCompressionType,
@@ -18,12 +17,13 @@ use rocksdb::{
 };
 
 use super::entries::{
-    APPLIED_KEY, AppliedState, IndexBatch, LEGACY_APPLIED_KEY, SlotLocation, TOPICS_KEY,
-    decode_locations, group_prefix, lsn_of, ten_minutes,
+    APPLIED_KEY, AppliedState, FIRST_GENERATIONS_KEY, IndexBatch, LEGACY_APPLIED_KEY, SlotLocation,
+    TOPICS_KEY, decode_locations, generation_of, group_prefix, lsn_of,
 };
+use super::live_ranges::{LiveRanges, LiveSnapshot};
 use crate::disk::prefetch;
 use crate::store::encoding::u16_at;
-use crate::store::far::FileState;
+
 use crate::store::message::Lsn;
 
 /// Batches with this many entries are ingested as an SST file. Smaller ones go through the
@@ -46,32 +46,6 @@ const FILTER_SIZE_DIVISOR: u64 = 8;
 
 /// The SST file being prepared for ingestion. One left by a crash is overwritten.
 const INGEST_FILE: &str = "next";
-
-/// The time ranges covered by slot files. Entries due at other times are obsolete.
-#[derive(Debug, Default)]
-pub(super) struct LiveRanges(ArcSwapOption<Vec<Range<i32>>>);
-
-impl LiveRanges {
-    pub(super) fn set(&self, files: &[FileState]) {
-        let mut ranges: Vec<_> = files.iter().map(|state| ten_minutes(&state.slot)).collect();
-        ranges.sort_unstable_by_key(|range| range.start);
-        // Slots of different levels may overlap.
-        ranges.dedup_by(|next, range| {
-            let overlaps = next.start <= range.end;
-            range.end = if overlaps { range.end.max(next.end) } else { range.end };
-            overlaps
-        });
-        self.0.store(Some(Arc::new(ranges)));
-    }
-
-    /// Always true until the slot files are known.
-    fn contains(&self, ten_minutes: i32) -> bool {
-        self.0.load().as_ref().is_none_or(|ranges| {
-            let index = ranges.partition_point(|range| range.end <= ten_minutes);
-            ranges.get(index).is_some_and(|range| range.contains(&ten_minutes))
-        })
-    }
-}
 
 /// An open key index database.
 pub(super) struct KeyDatabase {
@@ -124,7 +98,9 @@ impl KeyDatabase {
     /// Returns the recorded indexing progress, if any.
     pub(super) fn applied(&self) -> io::Result<Option<AppliedState>> {
         let bytes = self.db.get(APPLIED_KEY).map_err(io::Error::other)?;
-        Ok(bytes.and_then(|bytes| AppliedState::decode(&bytes)))
+        let first =
+            self.db.get(FIRST_GENERATIONS_KEY).map_err(io::Error::other)?.unwrap_or_default();
+        Ok(bytes.and_then(|bytes| AppliedState::decode(&bytes, &first)))
     }
 
     pub(super) fn topics(&self) -> io::Result<Vec<Vec<u8>>> {
@@ -166,7 +142,9 @@ impl KeyDatabase {
     pub(super) fn cursor(&self) -> KeyCursor<'_> {
         let mut options = ReadOptions::default();
         options.set_prefix_same_as_start(true);
-        KeyCursor { entries: self.db.raw_iterator_opt(options), live: &self.live }
+        // In this order, the cursor sees the replacement of each entry that it skips as obsolete.
+        let live = self.live.snapshot();
+        KeyCursor { entries: self.db.raw_iterator_opt(options), live }
     }
 
     /// Removes obsolete entries with a full compaction, which rewrites all remaining ones.
@@ -185,7 +163,7 @@ impl KeyDatabase {
 /// A reusable iterator for lookups.
 pub(super) struct KeyCursor<'a> {
     entries: DBRawIterator<'a>,
-    live: &'a LiveRanges,
+    live: LiveSnapshot,
 }
 
 impl KeyCursor<'_> {
@@ -235,7 +213,8 @@ impl KeyCursor<'_> {
                 return Ok(());
             }
             let locations = lsn_of(key).into_iter().flat_map(|lsn| decode_locations(lsn, value));
-            for location in locations.filter(|location| self.live.contains(location.ten_minutes)) {
+            let generation = generation_of(key, value);
+            for location in locations.filter(|it| self.live.contains(it.ten_minutes, generation)) {
                 if !visit(location) {
                     return Ok(());
                 }
@@ -289,8 +268,9 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options.set_compaction_filter("ended", move |_, key, value| {
+        let (live, generation) = (live.snapshot(), generation_of(key, value));
         let is_obsolete =
-            |lsn| decode_locations(lsn, value).all(|location| !live.contains(location.ten_minutes));
+            |lsn| decode_locations(lsn, value).all(|it| !live.contains(it.ten_minutes, generation));
         if lsn_of(key).is_some_and(is_obsolete) { Decision::Remove } else { Decision::Keep }
     });
     // Background work must not take CPU time from message traffic.
@@ -305,38 +285,13 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
 mod tests {
     use super::*;
     use crate::store::far::SlotEntry;
-    use crate::store::level::{Level, Slot};
+
     use crate::store::query::key_index::entries::GROUP_BITS;
 
     const HOUR: i64 = 3_600_000;
 
-    fn file(number: u32, level: Level, start_ms: i64) -> FileState {
-        let slot = Slot { level, start_ms };
-        FileState { number, slot, len: 64, messages: 1, split: 0, sealed: false }
-    }
-
     fn entry(due_ms: i64, lsn: u64) -> SlotEntry {
         SlotEntry { due_ms, lsn: Lsn(lsn), offset_units: 8, len: 0, lane: 0, hash_count: 0 }
-    }
-
-    #[test]
-    fn times_without_a_slot_file_are_not_live() {
-        let live = LiveRanges::default();
-        assert!(live.contains(5), "everything is live until the files are known");
-        live.set(&[
-            file(1, Level::Day, 48 * HOUR),
-            file(2, Level::Hour, 50 * HOUR),
-            file(3, Level::TenMinutes, -HOUR),
-        ]);
-        let day = 48 * 6;
-        for (ten_minutes, has) in
-            [(-7, false), (-6, true), (-5, false), (day - 1, false), (day, true)]
-        {
-            assert_eq!(live.contains(ten_minutes), has, "{ten_minutes}");
-        }
-        assert!(live.contains(day + 143) && !live.contains(day + 144));
-        live.set(&[]);
-        assert!(!live.contains(day));
     }
 
     #[test]

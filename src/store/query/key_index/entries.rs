@@ -3,16 +3,18 @@
 //! ```text
 //! key entry:   u64 hash │ u64 LSN
 //!              ─► i32 due time, in ten minutes since the epoch │ u32 slot file offset / 8
+//!                 │ u32 checkpoint generation, absent before release 0.2.0
 //! id group:    u64 prefix of the LSN range │ u64 first LSN │ u64 write sequence number
 //!              ─► per message: u16 low bits of the LSN │ i32 due time │ u32 offset / 8
 //! "applied-2": indexing progress, see [`AppliedState`]
+//! "first-generations": u64 generation │ per slot file: u32 number │ u32 first generation
 //! "topics":    per topic: u16 length │ topic
 //! ```
 //!
 //! Integers in keys are big-endian, so that they sort numerically. A hash is a key hash from
 //! [`crate::store::log::segment_index`], or the id of a rescheduled message. Hashes can collide, so
-//! lookups verify each hit by reading the message. Offsets are not updated when a day file is
-//! split.
+//! lookups verify each hit by reading the message. A message is indexed again when it moves to
+//! another file.
 //!
 //! Early releases wrote one entry per id, keyed by the id alone, and stored progress in "applied".
 
@@ -31,6 +33,7 @@ const MAX_BATCH_ENTRIES: usize = 600_000;
 
 pub(super) const APPLIED_KEY: &[u8] = b"applied-2";
 pub(super) const LEGACY_APPLIED_KEY: &[u8] = b"applied";
+pub(super) const FIRST_GENERATIONS_KEY: &[u8] = b"first-generations";
 pub(super) const TOPICS_KEY: &[u8] = b"topics";
 
 /// Messages whose LSNs differ only in this many low bits share an id group entry.
@@ -92,6 +95,8 @@ pub(super) struct AppliedState {
     pub(super) obsolete: u64,
     /// For each slot file: its number, indexed bytes and message count.
     pub(super) files: Vec<(u32, u64, u64)>,
+    /// For each slot file, the generation at which it was first indexed. 0 if that is unknown.
+    pub(super) first_generations: BTreeMap<u32, u32>,
 }
 
 impl AppliedState {
@@ -105,7 +110,17 @@ impl AppliedState {
         out
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    fn encode_first_generations(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_u64s([self.generation]);
+        self.first_generations.iter().for_each(|(number, first)| out.put_u32s([*number, *first]));
+        out
+    }
+
+    /// Ignores `first_generations` if an older release has indexed other checkpoints since.
+    pub(super) fn decode(bytes: &[u8], first_generations: &[u8]) -> Option<Self> {
+        let is_current = u64_at(first_generations, 0) == u64_at(bytes, 8);
+        let pairs = first_generations.get(8..).filter(|_| is_current).unwrap_or_default().chunks(8);
         let files = bytes.get(32..)?.chunks(20);
         let file = |it| Some((u32_at(it, 0)?, u64_at(it, 4)?, u64_at(it, 12)?));
         Some(Self {
@@ -114,6 +129,7 @@ impl AppliedState {
             position: Lsn(u64_at(bytes, 16)?),
             obsolete: u64_at(bytes, 24)?,
             files: files.map(file).collect::<Option<_>>()?,
+            first_generations: pairs.filter_map(|it| u32_at(it, 0).zip(u32_at(it, 4))).collect(),
         })
     }
 }
@@ -126,6 +142,19 @@ pub(super) fn lsn_of(key: &[u8]) -> Option<Lsn> {
         _ => None,
     };
     lsn.map(|lsn| Lsn(u64::from_be_bytes(*lsn)))
+}
+
+/// Returns the checkpoint generation at which an entry was written, or 0 if it does not say.
+pub(super) fn generation_of(key: &[u8], value: &[u8]) -> u32 {
+    match key.get(16..).and_then(<[u8]>::first_chunk) {
+        Some(sequence) => stored_generation(u64::from_be_bytes(*sequence) >> WRITE_BITS),
+        None => u32_at(value, 8).unwrap_or_default(),
+    }
+}
+
+/// Saturates, after which no entry becomes obsolete by its generation.
+pub(super) fn stored_generation(generation: u64) -> u32 {
+    u32::try_from(generation).unwrap_or(u32::MAX)
 }
 
 /// Returns the key prefix of an id group. Inverted, so that it cannot equal a 62-bit id.
@@ -197,6 +226,7 @@ impl IndexBatch {
 
     pub(super) fn set_applied(&mut self, applied: &AppliedState) {
         self.others.insert(APPLIED_KEY.into(), applied.encode());
+        self.others.insert(FIRST_GENERATIONS_KEY.into(), applied.encode_first_generations());
     }
 
     fn group_ids(&mut self) {
@@ -222,6 +252,7 @@ impl IndexBatch {
         &mut self,
         mut put: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
+        let generation = stored_generation(self.sequence >> WRITE_BITS);
         self.group_ids();
         self.hashes.sort_unstable();
         // Two keys of one message may have the same hash.
@@ -233,10 +264,7 @@ impl IndexBatch {
             while let Some((other, value)) = others.next_if(|(other, _)| other.as_slice() < key) {
                 put(&other, &value)?;
             }
-            let mut location = [0; 8];
-            location[..4].copy_from_slice(&due.to_le_bytes());
-            location[4..].copy_from_slice(&at.to_le_bytes());
-            put(key, &location)?;
+            put(key, [due.cast_unsigned(), at, generation].map(u32::to_le_bytes).as_flattened())?;
         }
         others.try_for_each(|(other, value)| put(&other, &value))
     }
@@ -249,13 +277,18 @@ mod tests {
     #[test]
     fn applied_state_round_trips() {
         let applied = AppliedState {
+            first_generations: [(1, 2)].into(),
             store_id: 5,
             generation: 6,
             position: Lsn(7),
             obsolete: 8,
             files: vec![(1, 64, 2), (9, 1 << 40, 3)],
         };
-        assert_eq!(AppliedState::decode(&applied.encode()), Some(applied.clone()));
-        assert_eq!(AppliedState::decode(&applied.encode()[..50]), None);
+        let (bytes, first) = (applied.encode(), applied.encode_first_generations());
+        assert_eq!(AppliedState::decode(&bytes, &first), Some(applied.clone()));
+        assert_eq!(AppliedState::decode(&bytes[..50], &first), None);
+        // An older release advances the generation without knowing the other key.
+        let advanced = AppliedState { generation: 7, ..applied }.encode();
+        assert!(AppliedState::decode(&advanced, &first).unwrap().first_generations.is_empty());
     }
 }

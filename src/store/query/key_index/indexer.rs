@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::database::{KeyDatabase, LiveRanges};
-use super::entries::{AppliedState, IndexBatch};
+use super::database::KeyDatabase;
+use super::entries::{AppliedState, IndexBatch, stored_generation};
+use super::live_ranges::LiveRanges;
 use super::{KeyIndex, directory};
 use crate::clock::{Clock, SystemClock};
 use crate::metrics::Metrics;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
-use crate::store::level::Level;
+use crate::store::level::Slot;
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::RecordCodec;
-use crate::store::message::Lsn;
+
 use crate::store::thread::spawn;
 use crate::util::background::lower_thread_priority;
 use crate::util::backoff::Backoff;
@@ -81,11 +82,13 @@ impl KeyIndexer {
 
     fn open_and_index(&self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
         let live = Arc::new(LiveRanges::default());
-        live.set(&first.files);
+        let slots: Vec<_> = first.files.iter().map(|state| (state.slot, 0)).collect();
+        live.set(slots.iter().copied());
         let (table, applied) = self.open(&live, &first)?;
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
-        let mut reading = IndexerRun { indexer: self, live, table, applied, topics, sweep: None };
+        let mut reading =
+            IndexerRun { indexer: self, live, slots, table, applied, topics, sweep: None };
         let outcome = reading.run(first, log_recovery);
         // Wait for running lookups before closing the database.
         self.key_index.mark_unavailable(outcome.is_err());
@@ -178,8 +181,8 @@ fn is_invalid(dir: &Path) -> bool {
 /// The result of indexing one checkpoint.
 enum IndexOutcome {
     Complete,
-    /// A day file was split and removed. Lookups wait for the checkpoint with its hour files.
-    DayFileSplit,
+    /// A file has been removed since. Lookups wait for a later checkpoint, which has its messages.
+    Superseded,
     Stopped,
 }
 
@@ -187,6 +190,8 @@ enum IndexOutcome {
 struct IndexerRun<'a> {
     indexer: &'a KeyIndexer,
     live: Arc<LiveRanges>,
+    /// The slot and first generation of each file, as last passed to `live`.
+    slots: Vec<(Slot, u32)>,
     table: Arc<KeyDatabase>,
     applied: AppliedState,
     topics: BTreeSet<Vec<u8>>,
@@ -215,7 +220,7 @@ impl IndexerRun<'_> {
                     }
                     self.sweep(&checkpoint);
                 }
-                IndexOutcome::DayFileSplit => {}
+                IndexOutcome::Superseded => {}
                 IndexOutcome::Stopped => return Ok(()),
             }
             next = keys.next_checkpoint(checkpoint.generation, checkpoint.messages())?;
@@ -225,13 +230,13 @@ impl IndexerRun<'_> {
 
     /// Indexes the data appended to slot files since the last indexed checkpoint.
     fn index_checkpoint(&mut self, checkpoint: &Checkpoint) -> io::Result<IndexOutcome> {
-        // Update the ranges first, or a concurrent sweep could drop the new entries.
-        self.live.set(&checkpoint.files);
+        // Until the new entries are written, lookups and sweeps must accept the old ones too.
+        self.live.set(self.slots.iter().copied().chain(self.slots_of(checkpoint)));
         let indexed: HashMap<_, _> =
             self.applied.files.iter().map(|(number, len, _)| (*number, *len)).collect();
         let topics = self.topics.len();
         let mut batch = IndexBatch::new(checkpoint.generation);
-        let (mut position, mut outcome) = (checkpoint.position, IndexOutcome::Complete);
+        let mut outcome = IndexOutcome::Complete;
         for state in &checkpoint.files {
             let from = indexed.get(&state.number).copied().unwrap_or_default();
             match SlotFile::open_to_read(&self.indexer.far_dir, state.number) {
@@ -245,29 +250,45 @@ impl IndexerRun<'_> {
                     let why = format!("cannot open slot file {number} in {dir}: {err}");
                     return Err(io::Error::new(err.kind(), why));
                 }
-                // The day file was split; a later checkpoint references its hour files.
-                Err(_) if state.slot.level == Level::Day => {
-                    (position, outcome) = (self.applied.position, IndexOutcome::DayFileSplit);
-                }
-                // The file was removed because all its messages completed.
+                Err(_) if self.is_superseded(checkpoint) => outcome = IndexOutcome::Superseded,
+                // The far thread reports the missing file.
                 Err(_) => {}
             }
         }
         if self.topics.len() > topics {
             batch.set_topics(self.topics.iter().map(Vec::as_slice));
         }
-        self.record_progress(checkpoint, position);
+        self.record_progress(checkpoint);
         batch.set_applied(&self.applied);
         self.table.write(&mut batch)?;
+        self.slots = self.slots_of(checkpoint).collect();
+        self.live.set(self.slots.iter().copied());
         Ok(outcome)
     }
 
-    fn record_progress(&mut self, checkpoint: &Checkpoint, position: Lsn) {
+    fn is_superseded(&self, checkpoint: &Checkpoint) -> bool {
+        self.indexer.key_index.latest().is_ok_and(|it| it.generation > checkpoint.generation)
+    }
+
+    /// Returns the slot and first generation of each file.
+    fn slots_of(&self, checkpoint: &Checkpoint) -> impl Iterator<Item = (Slot, u32)> {
+        let first =
+            |number| self.applied.first_generations.get(&number).copied().unwrap_or_default();
+        checkpoint.files.iter().map(move |state| (state.slot, first(state.number)))
+    }
+
+    fn record_progress(&mut self, checkpoint: &Checkpoint) {
         let present: BTreeSet<_> = checkpoint.files.iter().map(|state| state.number).collect();
+        let known: BTreeSet<_> = self.applied.files.iter().map(|(number, ..)| *number).collect();
+        let generation = stored_generation(checkpoint.generation);
+        self.applied.first_generations.retain(|number, _| present.contains(number));
+        self.applied
+            .first_generations
+            .extend(present.difference(&known).map(|it| (*it, generation)));
         let removed = self.applied.files.iter().filter(|(number, ..)| !present.contains(number));
         self.applied.obsolete += removed.map(|(_, _, messages)| messages).sum::<u64>();
         self.applied.generation = checkpoint.generation;
-        self.applied.position = position.max(self.applied.position);
+        self.applied.position = checkpoint.position;
         let files = checkpoint.files.iter();
         self.applied.files = files.map(|state| (state.number, state.len, state.messages)).collect();
     }
@@ -281,10 +302,7 @@ impl IndexerRun<'_> {
         batch: &mut IndexBatch,
     ) -> io::Result<bool> {
         let codec = RecordCodec::new(self.indexer.format.store_id);
-        // Old LSNs are already indexed if they come from a split, but not if from compaction.
-        let is_compacted = state.slot.level == Level::Day && state.sealed;
-        let position = self.applied.position;
-        let is_new = |lsn: Lsn| is_compacted || lsn >= position;
+
         let mut offset = from;
         while offset < state.len {
             if self.indexer.key_index.is_stopped() {
@@ -296,8 +314,7 @@ impl IndexerRun<'_> {
                     self.topics.insert(lane.topic.to_vec());
                 }
             }
-            for (entry, hashes) in head.entries_with_hashes().filter(|(entry, _)| is_new(entry.lsn))
-            {
+            for (entry, hashes) in head.entries_with_hashes() {
                 batch.add(entry, hashes);
                 if batch.is_full() {
                     self.table.write(batch)?;

@@ -1,0 +1,291 @@
+//! Slot file compaction. Rewrites an unsealed file without its cancelled and rescheduled messages.
+//!
+//! The copy is written in small steps under a temporary name, while the source still accepts
+//! appends. One checkpoint then replaces the source, so a crash leaves one of the two valid.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+
+use super::checkpoint::FileState;
+use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN, SlotFile, slot_path};
+use super::{Far, MAX_ROUND_DELAY_MS};
+use crate::clock::EpochMs;
+use crate::disk::is_full;
+use crate::store::level::Level;
+use crate::store::log::record::RecordCodec;
+use crate::store::log::segment;
+use crate::store::message::{Lsn, Place};
+
+/// Each step reads about this much of the source. With the interval, that is 80 MiB/s at most.
+const STEP_BYTES: u64 = 4 << 20;
+const STEP_INTERVAL_MS: i64 = 50;
+/// A smaller gain is not worth a checkpoint.
+const MIN_RECLAIMED_BYTES: u64 = 64 << 10;
+/// A file whose slot ends sooner is about to be deleted anyway.
+const MIN_REMAINING_MS: i64 = 3_600_000;
+/// File numbers reserved at a time.
+const RESERVED_NUMBERS: u32 = 1_024;
+
+#[derive(Default)]
+pub(super) struct SlotCompactor {
+    rewrite: Option<Rewrite>,
+    /// When to run the next step, or to search for a file to compact.
+    next_step_ms: Option<EpochMs>,
+    /// File numbers that both checkpoints count as used. Recovery would take a copy with a higher
+    /// number as proof that the checkpoint is stale.
+    numbers: Range<u32>,
+    /// Files with unreadable data. A copy would lose it for good.
+    skipped: BTreeSet<u32>,
+}
+
+/// A compaction in progress.
+struct Rewrite {
+    source: u32,
+    /// The next block of the source.
+    offset: u64,
+    copy: SlotFile,
+    state: FileState,
+    /// The completed messages to omit, sorted. Some may belong to other files.
+    completed: Vec<Place>,
+    /// Those of them that were found in the source.
+    omitted: Vec<Place>,
+}
+
+impl SlotCompactor {
+    pub(super) fn deadline(&self) -> Option<EpochMs> {
+        self.next_step_ms
+    }
+
+    pub(super) fn is_due(&self, now: EpochMs) -> bool {
+        // A step that is far ahead means that the clock was set back.
+        self.next_step_ms.is_some_and(|at| at <= now || at > now + MAX_ROUND_DELAY_MS)
+    }
+
+    /// Called after each checkpoint, which may have added completions.
+    pub(super) fn schedule(&mut self, now: EpochMs) {
+        if self.rewrite.is_none() {
+            self.next_step_ms = Some(now);
+        }
+    }
+}
+
+impl Far {
+    /// Runs one step.
+    pub(super) fn compact_slots(&mut self, now: EpochMs) -> io::Result<()> {
+        self.compactor.next_step_ms = None;
+        let round_at = self.round_at;
+        let outcome = self.compaction_step(now);
+        // A checkpoint reschedules the next round, but must not postpone it.
+        self.round_at = round_at.into_iter().chain(self.round_at).min();
+        let pause_ms = match outcome {
+            Ok(None) => return Ok(()),
+            Ok(Some(pause_ms)) => pause_ms,
+            Err(err) if is_full(&err) => {
+                tracing::warn!(%err, "not enough disk space to compact a slot file; retrying");
+                self.abort_compaction();
+                self.discard_uncommitted()?;
+                MAX_ROUND_DELAY_MS
+            }
+            Err(err) => return Err(err),
+        };
+        self.compactor.next_step_ms = Some(self.ctx.clock.wall_ms().saturating_add(pause_ms));
+        Ok(())
+    }
+
+    /// Deletes the unfinished copy. If that fails, the next start does.
+    pub(super) fn abort_compaction(&mut self) {
+        if let Some(rewrite) = self.compactor.rewrite.take() {
+            drop(self.ctx.disk.unlink(&rewrite.copy.path));
+        }
+    }
+
+    /// Returns the pause before the next step, or `None` to wait for a checkpoint.
+    fn compaction_step(&mut self, now: EpochMs) -> io::Result<Option<i64>> {
+        if self.compactor.rewrite.is_none() {
+            let candidates = self.candidates(now, Lsn(u64::MAX));
+            if candidates.is_empty() {
+                return Ok(None);
+            }
+            self.compactor.rewrite = self.begin_rewrite(now)?;
+        }
+        let source = self.compactor.rewrite.as_ref().map(|rewrite| rewrite.source);
+        let Some(source) = source else { return Ok(Some(MAX_ROUND_DELAY_MS)) };
+        match self.catalog.get(source).copied().filter(|state| self.can_compact(state, now)) {
+            Some(source) => self.continue_rewrite(&source)?,
+            None => self.abort_compaction(),
+        }
+        Ok(Some(STEP_INTERVAL_MS))
+    }
+
+    fn can_compact(&self, state: &FileState, now: EpochMs) -> bool {
+        let slot = state.slot;
+        let is_being_split =
+            slot.level == Level::Day && (state.split > 0 || slot.start_ms < self.boundaries.days);
+        !is_being_split
+            && !self.catalog.is_sealed(state.number)
+            && slot.end_ms() > now.saturating_add(MIN_REMAINING_MS)
+            && !self.compactor.skipped.contains(&state.number)
+    }
+
+    /// Returns the files in which at least half of the messages are completed and older than
+    /// `before`, each with the estimated size of its copy.
+    fn candidates(&self, now: EpochMs, before: Lsn) -> Vec<(u64, FileState)> {
+        let estimate = |state: &FileState| {
+            let is_worthwhile = |completed: u64| {
+                let completed = u128::from(completed.min(state.messages));
+                let bytes = u128::from(state.len) * completed / u128::from(state.messages.max(1));
+                let bytes = u64::try_from(bytes).unwrap_or(state.len);
+                (bytes >= MIN_RECLAIMED_BYTES.max(state.len / 2)).then_some(state.len - bytes)
+            };
+            // The total is known without a scan.
+            is_worthwhile(self.catalog.completion_count(state.number))?;
+            is_worthwhile(self.catalog.completed_before(state.number, before).count() as u64)
+        };
+        let files = self.catalog.files().filter(|state| self.can_compact(state, now));
+        files.filter_map(|state| Some((estimate(state)?, *state))).collect()
+    }
+
+    /// Starts with the smallest copy, which needs the least free space.
+    fn begin_rewrite(&mut self, now: EpochMs) -> io::Result<Option<Rewrite>> {
+        // Recovery reapplies the completions after the checkpoint's position, and would count
+        // omitted messages twice. A full disk may never reach that position without compaction.
+        if self.catalog.position() < self.position && !self.disk_full {
+            return Ok(None);
+        }
+        // A completion is needed for as long as a lookup can find its record in the timerlog.
+        let on_disk = segment::list(&self.ctx.log_dir)?.into_iter();
+        let Some(oldest) = on_disk.chain(self.ctx.segments.numbers()).min() else {
+            return Ok(None);
+        };
+        let log_start = self.ctx.format.lsn(oldest, 0);
+        let candidates = self.candidates(now, log_start).into_iter();
+        let Some((bytes, source)) = candidates.min_by_key(|(bytes, _)| *bytes) else {
+            return Ok(None);
+        };
+        if bytes > self.ctx.disk.free(&self.ctx.dir)? / 2 {
+            return Ok(None);
+        }
+        // A deleted segment must not reappear after a power failure.
+        self.ctx.disk.sync_dir(&self.ctx.log_dir)?;
+        let number = self.reserve_number()?;
+        let (dir, format, disk) = (&self.ctx.dir, &self.ctx.format, &self.ctx.disk);
+        Ok(Some(Rewrite {
+            source: source.number,
+            offset: HEADER_LEN,
+            copy: SlotFile::create_temporary(dir, number, source.slot, format, disk)?,
+            state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
+            completed: self.catalog.completed_before(source.number, log_start).collect(),
+            omitted: Vec::new(),
+        }))
+    }
+
+    fn reserve_number(&mut self) -> io::Result<u32> {
+        if self.compactor.numbers.is_empty() {
+            let first = self.catalog.begin().next_number;
+            let numbers = first..first + RESERVED_NUMBERS;
+            // Once for each of the two checkpoint files.
+            for _ in 0..2 {
+                self.write_and_commit(self.catalog.position(), |_, delta| {
+                    delta.next_number = numbers.end;
+                    Ok((Vec::new(), ()))
+                })?;
+            }
+            self.compactor.numbers = numbers;
+        }
+        self.compactor.numbers.start += 1;
+        Ok(self.compactor.numbers.start - 1)
+    }
+
+    fn continue_rewrite(&mut self, source: &FileState) -> io::Result<()> {
+        let Some(rewrite) = &mut self.compactor.rewrite else { return Ok(()) };
+        let codec = RecordCodec::new(self.ctx.format.store_id);
+        let file = SlotFile::open_to_read(&self.ctx.dir, source.number);
+        let block = match file.and_then(|file| rewrite.read_step(&file, source, &codec)) {
+            Ok(block) => block,
+            Err(err) => {
+                let file = slot_path(&self.ctx.dir, source.number);
+                tracing::error!(file = %file.display(), %err, "cannot compact a slot file");
+                self.compactor.skipped.insert(source.number);
+                self.abort_compaction();
+                return Ok(());
+            }
+        };
+        if !block.is_empty() {
+            let (Rewrite { copy, state, .. }, disk) = (&mut *rewrite, &self.ctx.disk);
+            state.messages += block.count();
+            for part in block.encode(state.len, &codec) {
+                disk.write_at(&copy.file, &copy.path, &part, state.len)?;
+                state.len += part.len() as u64;
+            }
+            disk.sync(&copy.file, &copy.path)?;
+        }
+        match self.compactor.rewrite.take_if(|rewrite| rewrite.offset >= source.len) {
+            Some(rewrite) => self.replace(source, rewrite),
+            None => Ok(()),
+        }
+    }
+
+    /// Commits the copy in place of its source. An empty copy is discarded.
+    fn replace(&mut self, source: &FileState, rewrite: Rewrite) -> io::Result<()> {
+        let Rewrite { copy, state, completed, omitted, .. } = rewrite;
+        let state = Some(state).filter(|state| state.messages > 0);
+        match state {
+            Some(state) => {
+                self.ctx.disk.publish(&copy.file, &slot_path(&self.ctx.dir, state.number))
+            }
+            None => self.ctx.disk.unlink(&copy.path),
+        }?;
+        let (number, len) = (state.map(|it| it.number), state.map_or(0, |it| it.len));
+        self.catalog.prepare_replacement(source, number, &completed, &omitted);
+        let committed = self.write_and_commit(self.catalog.position(), |_, delta| {
+            state.into_iter().for_each(|state| delta.set(state));
+            (delta.replaced, delta.bytes) = (Some(source.number), len);
+            Ok((Vec::new(), ()))
+        });
+        committed.inspect_err(|_| self.catalog.abandon_replacement(number))?;
+        let bytes = source.len.saturating_sub(len);
+        self.ctx.metrics.store_reclaimed_bytes.inc_by(bytes);
+        tracing::debug!(slot_ms = source.slot.start_ms, bytes, "compacted a slot file");
+        Ok(())
+    }
+}
+
+impl Rewrite {
+    /// Reads the next blocks of the source, and returns the messages to keep. Fails unless all of
+    /// them are readable.
+    fn read_step(
+        &mut self,
+        file: &SlotFile,
+        source: &FileState,
+        codec: &RecordCodec,
+    ) -> io::Result<BlockBuilder> {
+        let (mut block, mut is_intact, mut headers_intact) = (BlockBuilder::default(), true, true);
+        let mut on_block = |mut header: BlockHeader| {
+            let is_completed = |key| self.completed.binary_search(&key).is_ok();
+            let omitted = header.entries.extract_if(.., |entry| is_completed(entry.key()));
+            self.omitted.extend(omitted.map(|entry| entry.key()));
+            if !header.entries.is_empty() {
+                file.records(&header, codec, &mut |entry, record| match header
+                    .lanes
+                    .lanes()
+                    .get(entry.lane as usize)
+                    .zip(record)
+                {
+                    Some((lane, record)) => block.add(entry.due_ms, lane, record),
+                    None => is_intact = false,
+                });
+            }
+            Ok(())
+        };
+        let (from, len) = (self.offset, source.len);
+        let mut on_corruption = |_| headers_intact = false;
+        self.offset =
+            file.walk(from, from + STEP_BYTES, len, codec, &mut on_block, &mut on_corruption)?;
+        let seen = self.state.messages + block.count() + self.omitted.len() as u64;
+        if !is_intact || !headers_intact || (self.offset >= len && seen != source.messages) {
+            return Err(io::Error::other("some records are corrupt or unreadable"));
+        }
+        Ok(block)
+    }
+}

@@ -1,0 +1,71 @@
+//! The completed messages whose records a compaction has recently removed.
+//!
+//! An unsealed file is assumed to contain every message that is not listed as completed. A request
+//! that found a record just before its removal must therefore still see the completion, or it
+//! would cancel or reschedule the message a second time. Requests time out within minutes.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+use crate::clock::EpochMs;
+use crate::store::message::{Lsn, Place};
+
+/// Time is counted in ticks, so that a suspended process or a clock step counts only once.
+const TICK_MS: u64 = 15_000;
+/// At least ten minutes.
+const RETAINED_TICKS: u64 = 40;
+
+#[derive(Debug, Default)]
+pub(super) struct Purged {
+    /// Oldest first.
+    batches: VecDeque<PurgedBatch>,
+    tick: u64,
+    last_tick_ms: EpochMs,
+}
+
+#[derive(Debug)]
+struct PurgedBatch {
+    tick: u64,
+    due_ms: RangeInclusive<EpochMs>,
+    /// Sorted.
+    lsns: Vec<Lsn>,
+}
+
+impl Purged {
+    /// `keys` must be sorted.
+    pub(super) fn add(&mut self, keys: &[Place]) {
+        let Some((first, last)) = keys.first().zip(keys.last()) else { return };
+        let mut lsns: Vec<_> = keys.iter().map(|(_, lsn)| *lsn).collect();
+        lsns.sort_unstable();
+        self.batches.push_back(PurgedBatch { tick: self.tick, due_ms: first.0..=last.0, lsns });
+    }
+
+    pub(super) fn contains(&self, (due_ms, lsn): Place) -> bool {
+        let mut batches = self.batches.iter().filter(|batch| batch.due_ms.contains(&due_ms));
+        batches.any(|batch| batch.lsns.binary_search(&lsn).is_ok())
+    }
+
+    pub(super) fn expire(&mut self, now_ms: EpochMs) {
+        if now_ms.abs_diff(self.last_tick_ms) >= TICK_MS {
+            (self.tick, self.last_tick_ms) = (self.tick + 1, now_ms);
+            self.batches.retain(|batch| self.tick <= batch.tick + RETAINED_TICKS);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_outlast_a_suspension_and_expire_after_ten_minutes() {
+        let (mut purged, key) = (Purged::default(), (5, Lsn(64)));
+        purged.add(&[(4, Lsn(128)), key]);
+        assert!(!purged.contains((5, Lsn(8))));
+        let day_ms = 86_400_000;
+        (0..600).for_each(|second| purged.expire(day_ms + 1_000 * second));
+        assert!(purged.contains(key));
+        purged.expire(day_ms + 600_000);
+        assert!(!purged.contains(key));
+    }
+}
