@@ -15,6 +15,7 @@ readonly OLD=4.9.7
 readonly NEW=5.3.3
 # Names in the tables, which report.jq knows.
 readonly OLD_NAME="stock $OLD" NEW_NAME="stock $NEW" BOTH_NAME="proxy + $OLD"
+readonly SYNC_NAME="$NEW_NAME sync" UNBATCHED_NAME="$BOTH_NAME, batches off"
 
 # Percent of the machine's time: that others may use before, and other guests of its host meanwhile.
 readonly BUSY=5 STOLEN=3
@@ -23,12 +24,12 @@ usage() {
     cat <<-TEXT
 		Usage: benches/compare.sh [--quick] [--out FILE]
 
-		Starts a stock RocketMQ $NEW, a stock $OLD and the proxy in front of the latter, on loopback, gives all of them the same
-		loads, taking turns, and writes what was found, against what the proxy promises, to docs/reference/benchmarks.md. Takes
-		15 minutes on 2 cores once everything is built and fetched. Waits up to 10 minutes until nothing else uses the machine; if
+		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
+		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. Takes
+		25 minutes on 2 cores once everything is built and fetched. Waits up to 10 minutes until nothing else uses the machine; if
 		something always does, or other guests of its host do while it measures, it says so and leaves the report as it is.
 
-		  --quick     small sizes, 2 minutes, whatever else runs: to see that it works, not for its figures
+		  --quick     small sizes, 4 minutes, whatever else runs: to see that it works, not for its figures
 		  --out FILE  another file for the report
 		  --help      this text
 
@@ -51,38 +52,45 @@ main() {
     stolen=$(ticks 8) all=$(ticks)
     # Before anything else runs on this machine.
     measure disk disk pending "${PENDING[@]}"
+    measure orders orders reclaim "${ORDERS[@]}"
     start_all
     say "Warming the brokers up"
     bench hold storm "${WARM[@]}" --runs 1 --target "$NEW_NAME=$NEW_AT" --target "$OLD_NAME=$OLD_AT" >"$SCRATCH/warm.log" 2>&1
-    measure hold hold "${HOLD[@]}" --target "$NEW_NAME=$NEW_AT"
+    bench hold "${WARM[@]}" --runs 1 --target "$SYNC_NAME=$SYNC_AT" >>"$SCRATCH/warm.log" 2>&1
+    measure hold hold "${HOLD[@]}" --target "$NEW_NAME=$NEW_AT" --target "$SYNC_NAME=$SYNC_AT"
     measure steady steady "${STEADY[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure storm storm "${STORM[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
+    measure mixed mixed "${MIXED[@]}" --target "$BOTH_NAME=$BOTH_AT" --target "$UNBATCHED_NAME=$UNBATCHED_AT"
     measure relay relay "${RELAY[@]}" --target "$OLD_NAME=$OLD_AT" --target "$BOTH_NAME=$BOTH_AT"
     stolen=$((100 * ($(ticks 8) - stolen) / ($(ticks) - all)))
     ((stolen <= STOLEN)) || [[ -n $QUICK ]] || not_quiet "$stolen % of its time went to other guests of its host meanwhile"
-    jq --slurp --raw-output --slurpfile bars "$ROOT/src/bench/thresholds.json" --from-file "$ROOT/benches/report.jq" \
-        "$SCRATCH"/{disk,hold,steady,storm,relay}.json >"$OUT"
+    jq --slurp --raw-output --from-file "$ROOT/benches/report.jq" \
+        "$SCRATCH"/{disk,orders,hold,steady,storm,mixed,relay}.json >"$OUT"
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
 }
 
 parse_options() {
     OUT=$ROOT/docs/reference/benchmarks.md QUICK=''
-    PENDING=(--runs 5 --pending 1000000)
-    WARM=(--slice 5s --messages 20000)
-    HOLD=(--runs 5 --slice 4s)
-    STEADY=(--runs 5 --slice 5s)
+    PENDING=(--runs 3 --pending 1000000)
+    ORDERS=(--messages 100000 --pending 1000000)
+    WARM=(--slice 4s --messages 20000)
+    HOLD=(--runs 3 --slice 3s)
+    STEADY=(--runs 3 --slice 5s)
     # Enough that a proxy in front of a stock broker falls behind, and sends batches.
     STORM=(--runs 3 --messages 200000)
-    RELAY=(--runs 5 --slice 1s --shapes 1x1,4x16,4x64)
+    MIXED=(--runs 3 --messages 100000)
+    RELAY=(--runs 3 --slice 1s --shapes 1x1,4x16,4x64)
     while (($#)); do
         case $1 in
             --quick)
                 QUICK=yes
                 PENDING=(--quick)
+                ORDERS=(--quick)
                 WARM=(--quick)
                 HOLD=(--quick)
                 STEADY=(--quick)
                 STORM=(--quick)
+                MIXED=(--quick)
                 RELAY=(--quick --shapes 1x1,4x16,4x64)
                 ;;
             --out)
@@ -144,36 +152,43 @@ prepare() {
     fetch_jars "$NEW-broker"
     # On a disk, which the usual place for such folders may not be.
     TMPDIR=$CACHE scratch_dir SCRATCH
-    mkdir "$SCRATCH"/{old-namesrv,old-broker,new-namesrv,new-broker,proxy}
+    mkdir "$SCRATCH"/{old,new,sync}-{namesrv,broker} "$SCRATCH"/{proxy,unbatched}
     PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
     take_binary "$PROXY_BINARY"
     BEGAN_MS=$(now_ms)
 }
 
-# start_all: sets OLD_AT, NEW_AT and BOTH_AT, each an address and the process whose CPU time counts.
+# start_all: sets the *_AT variables, each an address and the process whose CPU time counts.
 start_all() {
-    local line
-    say "Starting a stock $NEW, a stock $OLD, and the proxy in front of the latter"
+    say "Starting the stock brokers and the proxies"
     start_stock "$NEW-broker" new NEW_AT
+    start_stock "$NEW-broker" sync SYNC_AT flushDiskType=SYNC_FLUSH
     start_stock "$OLD" old OLD_AT
-    exec {PROXY_STDOUT}< <(
-        exec "$PROXY_BINARY" serve --namesrv "${OLD_AT%@*}" --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 \
-            --data-dir "$SCRATCH/proxy/data" 2>"$SCRATCH/proxy/stderr.log" </dev/null
-    )
-    started "$!"
-    BOTH_AT=@$!
-    IFS= read -r -t 60 -u "$PROXY_STDOUT" line || fail "the proxy did not get ready"
-    [[ $line =~ ^ready\ namesrv=([0-9.:]+)\  ]] || fail "not the ready line expected: $line"
-    BOTH_AT=${BASH_REMATCH[1]}$BOTH_AT
+    start_proxy proxy BOTH_AT
+    start_proxy unbatched UNBATCHED_AT --storm-batches off
 }
 
-# start_stock VERSION NAME VARIABLE
+# start_proxy NAME VARIABLE [FLAG...]: in front of the stock 4.x broker.
+start_proxy() {
+    local line stdout pid
+    exec {stdout}< <(
+        exec "$PROXY_BINARY" serve --namesrv "${OLD_AT%@*}" --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 \
+            --data-dir "$SCRATCH/$1/data" "${@:3}" 2>"$SCRATCH/$1/stderr.log" </dev/null
+    )
+    pid=$!
+    started "$pid"
+    IFS= read -r -t 60 -u "$stdout" line || fail "the proxy did not get ready"
+    [[ $line =~ ^ready\ namesrv=([0-9.:]+)\  ]] || fail "not the ready line expected: $line"
+    printf -v "$2" '%s@%d' "${BASH_REMATCH[1]}" "$pid"
+}
+
+# start_stock VERSION NAME VARIABLE [SETTING...]
 start_stock() {
     local namesrv broker
     free_ports namesrv 1
     free_ports broker 4
     start_name_server "$1" "$SCRATCH/$2-namesrv" "$namesrv"
-    start_broker "$1" "$SCRATCH/$2-broker" "$((broker + 2))" "$namesrv" "$2-broker"
+    start_broker "$1" "$SCRATCH/$2-broker" "$((broker + 2))" "$namesrv" "$2-broker" "${@:4}"
     printf -v "$3" '127.0.0.1:%d@%d' "$namesrv" "${STARTED_PIDS[-1]}"
 }
 

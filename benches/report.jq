@@ -1,7 +1,5 @@
-# What `bench --json` found, several reports of one machine, as docs/reference/benchmarks.md. Called by compare.sh, with
-# src/bench/thresholds.json as $bars.
-
-# === numbers ===
+# Formats several `bench --json` reports of one machine as docs/reference/benchmarks.md. Called by compare.sh.
+# The verdicts come from the reports; src/bench/thresholds.rs is the only place that judges results.
 
 def commas: tostring | if length > 3 then (.[:-3] | commas) + "," + .[-3:] else . end;
 def places($n): . * pow(10; $n) | round / pow(10; $n);
@@ -13,82 +11,54 @@ def short:
     elif . >= 10 then places(1) | tostring
     elif . >= 1 then places(2) | tostring
     else places(3) | tostring end;
-def words: gsub("_"; " ");
+def distinct: reduce .[] as $item ([]; if index([$item]) then . else . + [$item] end);
 
-# === bars ===
-
-# A figure as `src/bench/thresholds.rs` finds it: by part, words of the case, subject and name.
-def found($of; $which):
-    [.parts | to_entries[] | select($of[0] == "" or .key == $of[0]) | .value[] | select(.case | contains($of[1]))] as $rows
-    | first($rows[] | select(.subject == $of[2]) | .figures[$of[3]] | objects[$which] | numbers)
-        // ([$rows[] | select(.subject | startswith($of[2])) | .figures[$of[3]] | numbers] | add);
-
-# Those of `src/bench/thresholds.json`, with what was seen.
-def judged:
-    . as $report | $bars[0][] | . as $bar
-    | ($report | found($bar.of; if $bar.ratio then "ratio" else "median" end)) as $figure
-    | (if .over then $report | found($bar.over; "median") else 1 end) as $over
-    | (if .beyond then $report | found($bar.beyond; "median") else 0 end) as $beyond
-    | select([$figure, $over, $beyond] | all(. != null))
-    | .seen = $figure / $over - $beyond
-    | .met = (if .most then .seen <= .most else .seen >= .least end)
-    | .bar = (if .most then "at most \(.most | short)" else "at least \(.least | short)" end);
-
-# === where others do better ===
-
-def behind:
-    .parts | to_entries[] | select(.key | IN("hold", "steady", "storm", "relay")) | .key as $part | .value[]
-    | select((.subject | startswith("proxy")) and (.case | endswith("stub") | not)) | . as $row
-    | .figures | to_entries[] | select((.value | type) == "object" and .value.ratio != null)
-    | select(.key | startswith("bare") | not)
-    | select(if .key | endswith("per_s") then .value.ratio < 0.98 else .value.ratio > 1.02 end)
-    | "- \($part), \($row.case), \($row.subject): \(.key | words) \(.value.median | short), \(.value.ratio | short) x";
-
-# === tables ===
-
-def cell:
-    if type == "number" then commas
-    elif . == null then "–"
-    else (.median | short)
-        + (if .low < .high then " (\(.low | short)–\(.high | short))" else "" end)
-        + (if .ratio != null then " = \(.ratio | short) x" else "" end) end;
-
-def table:
-    . as $rows | (map(.figures | to_entries[]) | group_by(.value | type) | reverse | add
-        | reduce .[].key as $name ([]; if index([$name]) then . else . + [$name] end)) as $names
-    | "| \($rows[0].case) | \(map(.subject) | join(" | ")) |",
-      "|---|\($rows | map("---|") | add)",
-      ($names[] as $name | "| \($name | words) | \($rows | map(.figures[$name] | cell) | join(" | ")) |"),
+# One figure of a scenario, with a row per case and a column per subject.
+def table($heading; $figure):
+    (map(.subject) | distinct) as $subjects | . as $rows
+    | "| \($heading) | \($subjects | join(" | ")) |",
+      "|---|\($subjects | map("---|") | add)",
+      (map(.case) | distinct | .[] as $case
+          | $subjects | map(. as $subject | [$rows[] | select(.case == $case and .subject == $subject)][0].figures[$figure].median | short)
+          | "| \($case) | \(join(" | ")) |"),
       "";
 
-def tables:
-    .parts | to_entries[] | "### \(.key)", "",
-        (.value | reduce .[] as $row ([]; if .[-1][0].case == $row.case then .[-1] += [$row] else . + [[$row]] end) | .[] | table);
+def verdicts($heading; $passed; $failed):
+    "| Measurement | \($heading) | Result | Status |", "|---|---|---|---|",
+    (.[] | "| \(.what) | \(.bar) | \(.seen | short) | \(if .met then $passed else "**\($failed)**" end) |"), "";
 
-# === the whole ===
+# Relayed send rates that are below those of a direct connection.
+def slower_relay:
+    .relay[] | select(.subject == "proxy + 4.9.7") | select(.figures.sends_per_s.ratio | . != null and . < 0.98)
+    | "- Plain sends, \(.case | split(",")[0]): \(.figures.sends_per_s.ratio | short) times the rate of a direct connection.";
 
-# Notes of the first only: the others find the machine busy with the ones before.
-{machine: .[0].machine, version: .[0].version, notes: .[0].notes, parts: (map(.parts) | add)}
-| [judged] as $judged
+(map(.parts) | add) as $parts
+# Every report counts early and lost messages; a run with any writes no page.
+| (map(.bars[]) | distinct) as $bars
+# Only the first report saw the machine idle.
+| .[0]
 | "# Benchmarks", "",
-  "`benches/compare.sh` writes this page in about 15 minutes. It measures the proxy, a stock 5.3.3, and a stock 4.9.7 behind the proxy in alternating runs, over loopback, with one load generator.",
-  "Figures are the median and range of five runs (bursts: three, pending: one). Ratios are computed per run, and carry over to other machines better than absolute figures.",
-  "An early or missing message fails a run. Lateness at a stock broker comes from its store time, in whole milliseconds. Far messages are delivered by a proxy whose clock is set ahead.", "",
-  "- machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel); load before the run: \(.machine.busy_before * 100 | round) %",
-  "- versions: this proxy \(.version), `--flush sync`; RocketMQ 4.9.7 and 5.3.3 with default settings, which acknowledge before the sync",
-  "- to measure your own machine: `rocketmq-timer-proxy bench`",
-  (.notes[] | "- note: \(.)"), "",
   "## Results", "",
-  "The thresholds detect regressions. They were fitted to measured results.", "",
-  "| Measurement | Threshold | Result | Status |", "|---|---|---|---|",
-  ($judged[] | "| \(.what) | \(.bar) | \(.seen | short) | \(if .met then "met" else "**missed**" end) |"), "",
-  "## Bottlenecks", "",
-  ($judged[] | select(.why) | "- \(.what): \(.why)"), "",
+  "Delayed sends accepted per second. \"1 x 32\" is one connection with 32 requests in flight, as in a Java application with 32 sending threads.", "",
+  ($parts.hold | map(select(.case | contains("due in")) | .case |= split(" in flight")[0]) | table("In flight"; "accepted_per_s")),
+  "Seconds until the last message of a burst is stored by the broker:", "",
+  ($parts.mixed | table("Burst"; "last_after_s")),
+  "Order timeouts accepted per second, with 32 senders on one connection and mixed sizes:", "",
+  ($parts.orders | table("Workload"; "accepted_per_s")),
+  "### Targets", "",
+  "Targets were set before the measurement.", "",
+  ($bars | map(select(.target)) | verdicts("Target"; "met"; "missed")),
+  "### Regression thresholds", "",
+  "Thresholds were fitted to earlier results. They detect regressions and promise nothing.", "",
+  ($bars | map(select(.target | not)) | verdicts("Threshold"; "ok"; "exceeded")),
   "## Where the proxy is behind", "",
-  "Compared with a direct connection to the stock broker:", "",
-  ([behind] | if length > 0 then .[] else "nowhere in this run" end), "",
-  "## All figures", "",
-  "- \"proxy\" uses a stub broker, \"proxy + 4.9.7\" the stock one. CPU time is that of the first process named",
-  "- \"4 x 64 in flight\": four connections with 64 outstanding sends each",
-  "- \"bare copy\": a relay that only copies bytes; \"straight\": no relay; \"bare sleep late\": the wakeup latency of a thread; \"answer\": response time; \"storm\": a burst", "",
-  tables
+  ($bars[] | select(.met | not) | "- \(.what): \(.seen | short).\(if .why then " \(.why)" else "" end)"),
+  ($parts | slower_relay), "",
+  "## Method", "",
+  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
+  "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
+  "- \"proxy\" is version \(.version) with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
+  "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
+  "- Subjects run alternately. Figures are medians of three runs; pending messages, orders and disk space are measured once. Bodies have 1 KiB unless stated.",
+  "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
+  (.notes[] | "- Note: \(.)")

@@ -27,6 +27,7 @@ mod scenarios;
 mod stub_broker;
 mod stub_transactions;
 mod thresholds;
+mod traffic;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -43,16 +44,25 @@ pub use options::{Options, Part, Shape, Target};
 use cleanup::BenchResources;
 use environment::{BenchContext, PROXY};
 use report::Case;
+pub(crate) use scenarios::Scenario;
 use stub_broker::StubBroker;
 
 /// Runs the benchmark and prints the results. The exit code is 1 if the proxy delivered a message
 /// early or lost one.
 pub fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let scratch = Arc::new(BenchResources::new(&options.data_dir, options.required_disk_bytes())?);
+    let scenarios = options.parts.iter().copied().map(Scenario::Part).collect();
+    run_all(options, scenarios)
+}
+
+/// Like [`run`], for `scenarios` instead of [`Options::parts`].
+pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Result<ExitCode> {
+    let messages = scenarios.iter().map(|it| it.peak_messages(&options)).max().unwrap_or(0);
+    let scratch =
+        Arc::new(BenchResources::new(&options.data_dir, options.required_disk_bytes(messages))?);
     let (done, outcome) = oneshot::channel();
     let thread_scratch = Arc::clone(&scratch);
     // Measure on another thread, so that this one can handle signals.
-    thread::spawn(move || done.send(measure(options, thread_scratch)));
+    thread::spawn(move || done.send(measure(options, &scenarios, thread_scratch)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime
         .block_on(async {
@@ -69,7 +79,11 @@ pub fn run(options: Options) -> anyhow::Result<ExitCode> {
         .inspect_err(|_| scratch.clean_up())
 }
 
-fn measure(options: Options, scratch: Arc<BenchResources>) -> anyhow::Result<ExitCode> {
+fn measure(
+    options: Options,
+    scenarios: &[Scenario],
+    scratch: Arc<BenchResources>,
+) -> anyhow::Result<ExitCode> {
     let machine = machine::describe(&options.data_dir);
     let mut notes = environment_warnings(&options, &scratch);
     notes.extend(machine::load_warning(&machine));
@@ -81,7 +95,7 @@ fn measure(options: Options, scratch: Arc<BenchResources>) -> anyhow::Result<Exi
         binary: std::env::current_exe()?,
         topics: crate::sync::Mutex::default(),
     };
-    let outcome = run_scenarios(&bench, &machine, &notes);
+    let outcome = run_scenarios(&bench, scenarios, &machine, &notes);
     bench.delete_topics();
     outcome
 }
@@ -89,6 +103,7 @@ fn measure(options: Options, scratch: Arc<BenchResources>) -> anyhow::Result<Exi
 /// Runs the selected scenarios, prints their results and returns the exit code.
 fn run_scenarios(
     bench: &BenchContext,
+    scenarios: &[Scenario],
     machine: &Value,
     notes: &[String],
 ) -> anyhow::Result<ExitCode> {
@@ -101,7 +116,7 @@ fn run_scenarios(
     };
     show(&format!("{}\n", machine::summary_line(machine)))?;
     let (mut parts, mut violations) = (Map::new(), 0);
-    for part in &bench.options.parts {
+    for part in scenarios {
         let cases = scenarios::measure(*part, bench)?;
         violations += cases.iter().map(count_violations).sum::<u64>();
         show(&format!("\n{}: {}\n", part.name(), part.about()))?;
@@ -109,7 +124,10 @@ fn run_scenarios(
         parts.insert(part.name().to_owned(), cases.iter().flat_map(Case::json).collect());
     }
     let verdicts = thresholds::evaluate(&parts);
-    show(&format!("\nthresholds (for two cores) and results\n\n{}", thresholds::table(&verdicts)))?;
+    show(&format!(
+        "\nregression thresholds and targets (for two cores)\n\n{}",
+        thresholds::table(&verdicts)
+    ))?;
     if json {
         let version = env!("CARGO_PKG_VERSION");
         let runs = bench.options.runs;

@@ -17,7 +17,7 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::bench::Options;
+use crate::bench::{Options, Scenario};
 
 use crate::cli::commands::admin::{AdminCommand, AdminOptions};
 use crate::cli::commands::audit::AuditOptions;
@@ -63,7 +63,7 @@ pub(crate) enum Action {
     /// Find clients that bypass the proxy.
     Audit(AuditOptions),
     /// Benchmark the proxy on this machine.
-    Bench(Box<Options>),
+    Bench(Box<Options>, Vec<Scenario>),
     /// Print a completion script.
     Completions(Shell),
     /// Print the man page.
@@ -96,7 +96,7 @@ where
         Command::Send(send) => Ok(Action::Send(send.into_options())),
         Command::Audit(audit) => Ok(Action::Audit(audit.into_options())),
         Command::Check(serve) => serve.into_settings().map(Box::new).map(Action::Check),
-        Command::Bench(bench) => Ok(Action::Bench(Box::new(bench.into_options()))),
+        Command::Bench(bench) => Ok(bench.into_action()),
         Command::Completions { shell } => Ok(Action::Completions(shell)),
         Command::Man => Ok(Action::Man),
         Command::BenchChild(child) => child.into_action(),

@@ -19,7 +19,7 @@ start_name_server() {
     await_port "name server" "$port" "$!" "$dir"
 }
 
-# start_broker VERSION DIR PORT NAME_SERVER_PORT NAME: takes PORT, PORT-2 and PORT+1; returns once it is registered.
+# start_broker VERSION DIR PORT NAME_SERVER_PORT NAME [SETTING...]: takes PORT, PORT-2 and PORT+1; returns once it is registered.
 start_broker() {
     local version=$1 dir=$2 port=$3 namesrv=$4 name=$5 pid
     write_log_config "$dir" broker
@@ -38,6 +38,7 @@ start_broker() {
 		enablePropertyFilter=true
 		diskMaxUsedSpaceRatio=95
 	CONF
+    printf '%s\n' "${@:6}" >>"$dir/broker.conf"
     run_stock "$version" "$dir" org.apache.rocketmq.broker.BrokerStartup -c "$dir/broker.conf"
     pid=$!
     await_port broker "$port" "$pid" "$dir"

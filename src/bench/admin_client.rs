@@ -14,6 +14,9 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::api::header;
 
+/// Retries, of up to a second each, while the key index or the disk is busy.
+pub(super) const MAX_RETRIES: usize = 60;
+
 pub(super) struct AdminConn {
     runtime: Runtime,
     sender: SendRequest<Full<Bytes>>,

@@ -11,8 +11,9 @@ use anyhow::{Context, bail};
 
 use super::blocking_client::{self, BlockingConn};
 use super::ledger::TimingLedger;
-use super::load_generator::{QUEUES, Workload, message_number};
+use super::load_generator::{QUEUES, Workload};
 use super::options::{Shape, Target};
+use super::traffic::message_number;
 use crate::clock::{Clock, SystemClock};
 use crate::remoting::code::{request, response};
 
@@ -127,16 +128,8 @@ impl TempTopic {
 pub(super) fn delete(topics: &[TempTopic], last: &TempTopic) -> anyhow::Result<()> {
     // Messages are indexed in store order across all topics, so one sent to `last` is a barrier.
     let ledger = TimingLedger::new(1);
-    let load = Workload {
-        broker: last.broker,
-        topic: &last.name,
-        body_size: 8,
-        delayed: false,
-        encrypted: false,
-        clock_offset: Duration::ZERO,
-        first_number: 0,
-        ledger: &ledger,
-    };
+    let load =
+        Workload { delayed: false, ..Workload::delayed(last.broker, &last.name, 8, &ledger) };
     load.run_closed_loop(Shape { connections: 1, window: 1 }, |_| Some(0))?;
     let clock = SystemClock::new();
     while last.message_count()? == 0 {

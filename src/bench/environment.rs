@@ -37,6 +37,8 @@ pub(super) struct BenchContext {
 pub(super) enum Subject {
     /// A proxy binary, run in front of the stub broker.
     Build(PathBuf),
+    /// Like `Build`, for this binary with `--storm-batches off`.
+    Unbatched,
     /// An existing cluster.
     Target(Target),
 }
@@ -54,7 +56,7 @@ pub(super) struct Testbed {
 enum ArrivalSink {
     /// A proxy in front of the stub broker, which records arrivals itself.
     Stub(#[expect(dead_code, reason = "keeps the proxy running until dropped")] ProxyProcess),
-    Cluster(TempTopic),
+    Cluster(Vec<TempTopic>),
 }
 
 impl BenchContext {
@@ -85,23 +87,41 @@ impl BenchContext {
 
     /// Sets up an empty proxy or a new topic, with a ledger for `messages` messages.
     pub(super) fn testbed(&self, subject: &Subject, messages: usize) -> anyhow::Result<Testbed> {
+        let start = |binary: &Path, flags: &[&str]| {
+            let (data, stub) = (self.scratch.fresh_dir("data")?, self.stub.address);
+            let proxy =
+                ProxyProcess::start(&self.scratch, binary, &data, stub, Duration::ZERO, flags)?;
+            Ok(self.stub_testbed(proxy, Arc::new(TimingLedger::new(messages))))
+        };
         match subject {
-            Subject::Build(binary) => {
-                let proxy =
-                    self.start_proxy(binary, &self.scratch.fresh_dir("data")?, Duration::ZERO)?;
-                Ok(self.stub_testbed(proxy, Arc::new(TimingLedger::new(messages))))
-            }
+            Subject::Build(binary) => start(binary, &[]),
+            Subject::Unbatched => start(&self.binary, &["--storm-batches", "off"]),
             Subject::Target(target) => {
                 let topic = self.create_topic(target)?;
                 Ok(Testbed {
                     ledger: Arc::new(TimingLedger::new(messages)),
                     broker: topic.broker,
                     process: target.process,
-                    sink: ArrivalSink::Cluster(topic),
+                    sink: ArrivalSink::Cluster(vec![topic]),
                     start_cpu_us: None,
                 })
             }
         }
+    }
+
+    /// Adds a second topic to a testbed, and returns its name.
+    pub(super) fn add_topic(
+        &self,
+        testbed: &mut Testbed,
+        subject: &Subject,
+    ) -> anyhow::Result<String> {
+        let (Subject::Target(target), ArrivalSink::Cluster(topics)) = (subject, &mut testbed.sink)
+        else {
+            return Ok("other".to_owned());
+        };
+        let topic = self.create_topic(target)?;
+        topics.push(topic.clone());
+        Ok(topic.name)
     }
 
     /// Creates a topic that is deleted at the end of the benchmark.
@@ -157,19 +177,9 @@ impl Testbed {
     pub(super) fn workload(&self, body: usize) -> Workload<'_> {
         let topic = match &self.sink {
             ArrivalSink::Stub(_) => "bench",
-            ArrivalSink::Cluster(topic) => &topic.name,
+            ArrivalSink::Cluster(topics) => &topics[0].name,
         };
-        let (broker, ledger) = (self.broker, &self.ledger);
-        Workload {
-            broker,
-            topic,
-            body_size: body,
-            delayed: true,
-            encrypted: false,
-            clock_offset: Duration::ZERO,
-            first_number: 0,
-            ledger,
-        }
+        Workload::delayed(self.broker, topic, body, &self.ledger)
     }
 
     pub(super) fn start_cpu_timer(&mut self) {
@@ -198,15 +208,18 @@ impl Testbed {
             peak_mib = peak_mib.into_iter().chain(memory).reduce(f64::max);
             let (now, pause) = match &self.sink {
                 ArrivalSink::Stub(_) => (self.ledger.arrived_count(), Duration::from_millis(20)),
-                ArrivalSink::Cluster(topic) => (topic.message_count()?, Duration::from_millis(200)),
+                ArrivalSink::Cluster(topics) => {
+                    let counts = topics.iter().map(TempTopic::message_count);
+                    (counts.sum::<anyhow::Result<_>>()?, Duration::from_millis(200))
+                }
             };
             if now > arrived {
                 (arrived, last_arrival) = (now, clock.monotonic());
             }
             thread::sleep(pause);
         }
-        if let ArrivalSink::Cluster(topic) = &self.sink {
-            topic.read_arrivals(&self.ledger)?;
+        if let ArrivalSink::Cluster(topics) = &self.sink {
+            topics.iter().try_for_each(|topic| topic.read_arrivals(&self.ledger))?;
         }
         Ok(peak_mib)
     }

@@ -120,16 +120,29 @@ impl TimingLedger {
         SortedTimes::new(arrived.filter(|at| *at != 0))
     }
 
-    /// Adds lateness percentiles and the counts of early, missing, duplicate and rejected messages.
-    pub(super) fn add_lateness(&self, sample: Sample) -> Sample {
-        let late = SortedTimes::new(self.rows.iter().filter_map(|row| {
+    /// The lateness of the arrived messages whose numbers `include` selects.
+    pub(super) fn lateness(&self, include: impl Fn(usize) -> bool) -> SortedTimes {
+        let rows = self.rows.iter().enumerate().filter(|(id, _)| include(*id));
+        SortedTimes::new(rows.filter_map(|(_, row)| {
             let arrived = row.arrived.load(Ordering::Acquire);
             (arrived != 0).then(|| arrived - row.due_ms.load(Ordering::Relaxed) * NANOS_PER_MS)
-        }));
-        sample
+        }))
+    }
+
+    /// Adds lateness percentiles and the counts.
+    pub(super) fn add_lateness(&self, sample: Sample) -> Sample {
+        let late = self.lateness(|_| true);
+        let sample = sample
             .measured("late_p50_ms", late.quantile_ms(0.5))
             .measured("late_p99_ms", late.quantile_ms(0.99))
-            .measured("late_most_ms", late.quantile_ms(1.0))
+            .measured("late_most_ms", late.quantile_ms(1.0));
+        self.add_counts(sample)
+    }
+
+    /// Adds the counts of accepted, early, missing, duplicate and rejected messages.
+    pub(super) fn add_counts(&self, sample: Sample) -> Sample {
+        let late = self.lateness(|_| true);
+        sample
             .counted("messages", self.accepted_count())
             .counted("early", late.0.iter().filter(|late| **late < 0).count())
             .counted("missing", self.missing_count())

@@ -1,28 +1,27 @@
 //! The load generator. Sends requests in the Java client's format over blocking connections, either
 //! in a closed loop or at a fixed rate.
 
+mod send_templates;
+
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use bytes::Bytes;
 
+use self::send_templates::SendTemplates;
 use super::blocking_client::BlockingConn;
 use super::ledger::TimingLedger;
 use super::options::Shape;
+use super::traffic::Traffic;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::disk::run_parallel;
-use crate::remoting::code::request;
-use crate::remoting::command::Command;
 
 /// The number of queues in each benchmark topic.
 pub(super) const QUEUES: usize = 8;
 /// Gives every opaque exactly ten digits, so that it can be overwritten in place.
-const FIRST_OPAQUE: usize = 1_000_000_000;
-const DUE_PLACEHOLDER: &str = "1000000000000";
-const NUMBER_PLACEHOLDER: &str = "0000000000";
+pub(super) const FIRST_OPAQUE: usize = 1_000_000_000;
 
 /// The destination and the format of the generated messages.
 pub(super) struct Workload<'a> {
@@ -38,10 +37,34 @@ pub(super) struct Workload<'a> {
     pub(super) clock_offset: Duration,
     /// The number in the first message's unique key.
     pub(super) first_number: usize,
+    pub(super) traffic: Traffic,
+    /// A second topic, which gets a few of the messages.
+    pub(super) other_topic: Option<&'a str>,
     pub(super) ledger: &'a TimingLedger,
 }
 
-impl Workload<'_> {
+impl<'a> Workload<'a> {
+    /// Uniform delayed messages over plain TCP.
+    pub(super) fn delayed(
+        broker: SocketAddr,
+        topic: &'a str,
+        body_size: usize,
+        ledger: &'a TimingLedger,
+    ) -> Self {
+        Self {
+            broker,
+            topic,
+            body_size,
+            delayed: true,
+            encrypted: false,
+            clock_offset: Duration::ZERO,
+            first_number: 0,
+            traffic: Traffic::Uniform,
+            other_topic: None,
+            ledger,
+        }
+    }
+
     /// Keeps `shape` sends in flight until `due` returns `None` or the ledger is full, then waits
     /// for the remaining responses. `due` maps a message number to its due time.
     pub(super) fn run_closed_loop(
@@ -68,7 +91,7 @@ impl Workload<'_> {
         shape: Shape,
         due: &impl Fn(usize) -> Option<EpochMs>,
     ) -> anyhow::Result<()> {
-        let mut template = SendTemplate::new(self)?;
+        let mut template = SendTemplates::new(self)?;
         let (mut id, mut in_flight) = (first, 0);
         let mut batch = Vec::new();
         loop {
@@ -155,7 +178,7 @@ impl Workload<'_> {
         rate: usize,
         delay: &mut impl FnMut() -> EpochMs,
     ) -> anyhow::Result<Vec<i64>> {
-        let mut template = SendTemplate::new(self)?;
+        let mut template = SendTemplates::new(self)?;
         let clock = SystemClock::new();
         let mut wakeup_latencies = Vec::with_capacity(self.ledger.len());
         let connections = conns.len();
@@ -191,128 +214,4 @@ pub(super) fn json_integer(header: &[u8], key: &[u8]) -> Option<i64> {
     let at = memchr::memmem::find(header, key)? + key.len();
     let digits = header.get(at..)?.iter().take_while(|byte| byte.is_ascii_digit());
     Some(digits.fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
-}
-
-/// An encoded send request, and the offsets of the fields that are overwritten per message.
-struct SendTemplate {
-    frame: Vec<u8>,
-    opaque_at: usize,
-    number_at: usize,
-    queue_at: usize,
-    /// `None` for messages without a delay.
-    due_at: Option<usize>,
-    body_at: usize,
-    clock_offset_ms: i64,
-    first_number: usize,
-}
-
-impl SendTemplate {
-    fn new(load: &Workload<'_>) -> anyhow::Result<Self> {
-        let mut properties = format!(
-            "KEYS\u{1}order-4711 user-17\u{2}UNIQ_KEY\u{1}7F0000010A2B63947C6B1A{NUMBER_PLACEHOLDER}\u{2}\
-             WAIT\u{1}true\u{2}TAGS\u{1}created"
-        );
-        if load.delayed {
-            // Supported by this proxy and by brokers since 5.0.
-            properties.push_str(&format!("\u{2}TIMER_DELIVER_MS\u{1}{DUE_PLACEHOLDER}"));
-        }
-        let queues = QUEUES.to_string();
-        let ext = [
-            ("a", "rocketmq-timer-proxy-bench"),
-            ("b", load.topic),
-            ("c", "TBW102"),
-            ("d", &queues),
-            ("e", "0"),
-            ("f", "0"),
-            ("g", "1700000000123"),
-            ("h", "0"),
-            ("i", &properties),
-            ("j", "0"),
-            ("k", "false"),
-            ("m", "false"),
-        ];
-        let mut command = Command::request(
-            request::SEND_MESSAGE_V2,
-            &ext,
-            Bytes::from(vec![b'x'; load.body_size.max(8)]),
-        );
-        command.header.opaque = FIRST_OPAQUE as i32;
-        let frame = command.encode().to_vec();
-        let find = |needle: &str| memchr::memmem::find(&frame, needle.as_bytes());
-        let offset_after = |needle: &str| find(needle).map(|at| at + needle.len());
-        let missing = "the send template lacks a placeholder";
-        Ok(Self {
-            opaque_at: offset_after("\"opaque\":").context(missing)?,
-            number_at: find(NUMBER_PLACEHOLDER).context(missing)?,
-            queue_at: offset_after("\"e\":\"").context(missing)?,
-            due_at: find(DUE_PLACEHOLDER),
-            body_at: frame.len() - command.body.len(),
-            clock_offset_ms: load.clock_offset.as_millis() as i64,
-            first_number: load.first_number,
-            frame,
-        })
-    }
-
-    /// Returns the frame for message `id`. The id is also written to the start of the body.
-    fn render(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
-        write_digits(&mut self.frame[self.opaque_at..][..10], FIRST_OPAQUE + id);
-        write_digits(
-            &mut self.frame[self.number_at..][..NUMBER_PLACEHOLDER.len()],
-            self.first_number + id,
-        );
-        write_digits(&mut self.frame[self.queue_at..][..1], id % QUEUES);
-        if let Some(due) = self.due_at {
-            write_digits(
-                &mut self.frame[due..][..DUE_PLACEHOLDER.len()],
-                (due_ms + self.clock_offset_ms) as usize,
-            );
-        }
-        self.frame[self.body_at..][..8].copy_from_slice(&(id as u64).to_be_bytes());
-        &self.frame
-    }
-}
-
-fn write_digits(digits: &mut [u8], mut number: usize) {
-    for digit in digits.iter_mut().rev() {
-        *digit = b'0' + (number % 10) as u8;
-        number /= 10;
-    }
-}
-
-/// Reads the message number that [`SendTemplate::render`] wrote to a body.
-pub(super) fn message_number(body: &[u8]) -> Option<usize> {
-    body.first_chunk().and_then(|id| usize::try_from(u64::from_be_bytes(*id)).ok())
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::BytesMut;
-
-    use super::*;
-    use crate::remoting::frame::Frame;
-
-    #[test]
-    fn render_sets_number_queue_and_due_time() {
-        let load = Workload {
-            broker: SocketAddr::from(([127, 0, 0, 1], 1)),
-            topic: "t",
-            body_size: 100,
-            delayed: true,
-            encrypted: false,
-            clock_offset: Duration::from_millis(5),
-            first_number: 1_000_000,
-            ledger: &TimingLedger::new(0),
-        };
-        let mut template = SendTemplate::new(&load).unwrap();
-        let mut bytes = BytesMut::from(template.render(4_711, 1_700_000_000_000));
-        let frame = Frame::take(&mut bytes).unwrap().unwrap();
-        let send = Command::decode(&frame).unwrap();
-        assert_eq!(send.header.opaque, 1_000_004_711);
-        assert_eq!(send.header.ext.get("e").unwrap(), "7");
-        let properties = String::from_utf8(send.header.ext.get("i").unwrap().to_vec()).unwrap();
-        assert!(properties.ends_with("TIMER_DELIVER_MS\u{1}1700000000005"), "{properties}");
-        assert!(properties.contains("7C6B1A0001004711\u{2}"), "{properties}");
-        assert_eq!(message_number(&send.body), Some(4_711));
-        assert_eq!(send.body.len(), 100);
-    }
 }

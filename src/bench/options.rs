@@ -57,15 +57,7 @@ impl Options {
 
     /// Estimates the peak disk usage: preallocated segments, plus each message in both the timerlog
     /// and a slot file.
-    pub(super) fn required_disk_bytes(&self) -> u64 {
-        let messages = self.parts.iter().map(|part| match part {
-            Part::Disk | Part::Hold => self.max_slice_messages() / 6,
-            Part::Steady => self.steady_messages(),
-            Part::Storm => self.messages,
-            Part::Pending => self.pending + self.near,
-            Part::Relay => 0,
-        });
-        let messages = messages.max().unwrap_or(0);
+    pub(super) fn required_disk_bytes(&self, messages: usize) -> u64 {
         (512 << 20) + 2 * messages as u64 * (self.body as u64 + 512)
     }
 }

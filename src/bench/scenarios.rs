@@ -7,25 +7,83 @@ mod cold_read;
 mod disk;
 mod export_import;
 mod hold;
+mod mixed_bursts;
+mod orders;
 mod pending;
+mod reclaim;
 mod relay;
 mod steady_load;
 mod tls;
 mod transactions;
 
 use super::environment::BenchContext;
-use super::options::Part;
+use super::options::{Options, Part};
 use super::report::{Case, Sample};
 
+/// A scenario. The released [`Part`] cannot grow, so newer scenarios stand beside it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scenario {
+    Part(Part),
+    Mixed,
+    Orders,
+    Reclaim,
+}
+
+impl From<Part> for Scenario {
+    fn from(part: Part) -> Self {
+        Self::Part(part)
+    }
+}
+
+impl Scenario {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        let parts = Part::ALL.into_iter().map(|(_, _, part)| Self::Part(part));
+        parts.chain([Self::Mixed, Self::Orders, Self::Reclaim])
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Part(part) => part.name(),
+            Self::Mixed => "mixed",
+            Self::Orders => "orders",
+            Self::Reclaim => "reclaim",
+        }
+    }
+
+    pub(crate) fn about(self) -> &'static str {
+        match self {
+            Self::Part(part) => part.about(),
+            Self::Mixed => "bursts from mixed clients, and the lateness of another topic meanwhile",
+            Self::Orders => "order timeouts from 32 synchronous senders, 90% cancelled by key",
+            Self::Reclaim => "disk space after cancelling 95% of the pending messages",
+        }
+    }
+
+    /// The most messages that it has on disk at a time.
+    pub(super) fn peak_messages(self, options: &Options) -> usize {
+        match self {
+            Self::Part(Part::Disk | Part::Hold) => options.max_slice_messages() / 6,
+            Self::Part(Part::Steady) => options.steady_messages(),
+            Self::Part(Part::Storm) | Self::Mixed => options.messages,
+            Self::Part(Part::Pending) | Self::Reclaim => options.pending + options.near,
+            Self::Part(Part::Relay) => 0,
+            Self::Orders => orders::SCALE * options.messages,
+        }
+    }
+}
+
 /// Runs one scenario.
-pub(super) fn measure(part: Part, bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
-    match part {
-        Part::Disk => disk::measure(bench),
-        Part::Hold => hold::measure(bench),
-        Part::Steady => steady_load::measure(bench),
-        Part::Storm => burst::measure(bench),
-        Part::Pending => pending::measure(bench),
-        Part::Relay => {
+pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    match scenario {
+        Scenario::Mixed => mixed_bursts::measure(bench),
+        Scenario::Orders => orders::measure(bench),
+        Scenario::Reclaim => reclaim::measure(bench),
+        Scenario::Part(Part::Disk) => disk::measure(bench),
+        Scenario::Part(Part::Hold) => hold::measure(bench),
+        Scenario::Part(Part::Steady) => steady_load::measure(bench),
+        Scenario::Part(Part::Storm) => burst::measure(bench),
+        Scenario::Part(Part::Pending) => pending::measure(bench),
+        Scenario::Part(Part::Relay) => {
             let mut cases = relay::measure(bench)?;
             cases.extend(tls::measure(bench)?);
             Ok(cases)
@@ -35,17 +93,18 @@ pub(super) fn measure(part: Part, bench: &BenchContext) -> anyhow::Result<Vec<Ca
 
 /// Measures the subjects alternately, `runs` times each, and prints progress to stderr.
 fn alternate<S>(
-    part: Part,
+    scenario: impl Into<Scenario>,
     case: String,
     runs: usize,
     subjects: &[(String, S)],
     mut slice: impl FnMut(&S) -> anyhow::Result<Sample>,
 ) -> anyhow::Result<Case> {
+    let scenario = scenario.into().name();
     let mut samples: Vec<_> = subjects.iter().map(|(name, _)| (name.clone(), Vec::new())).collect();
     for run in 1..=runs {
         for ((name, subject), (_, samples)) in subjects.iter().zip(&mut samples) {
             let sample = slice(subject)?;
-            note!("{}, {case}, run {run} of {runs}: {name}: {}", part.name(), sample.headline());
+            note!("{scenario}, {case}, run {run} of {runs}: {name}: {}", sample.headline());
             samples.push(sample);
         }
     }

@@ -2,8 +2,10 @@
 //! blocking threads, so that a frame is timestamped as soon as the kernel receives it.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::ArcSwap;
@@ -12,8 +14,10 @@ use memchr::memmem::Finder;
 
 use super::blocking_client::BlockingConn;
 use super::ledger::TimingLedger;
-use super::load_generator::{QUEUES, json_integer, message_number};
+use super::load_generator::{QUEUES, json_integer};
 use super::stub_transactions::HalfMessageStore;
+use super::traffic::message_number;
+use crate::clock::{Clock, SystemClock};
 use crate::remoting::batch::Entries;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
@@ -22,6 +26,7 @@ use crate::remoting::command::Command;
 pub(super) struct StubBroker {
     pub(super) address: SocketAddr,
     ledger: Arc<ArcSwap<TimingLedger>>,
+    latency_us: Arc<AtomicU64>,
 }
 
 impl StubBroker {
@@ -30,18 +35,25 @@ impl StubBroker {
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot bind a loopback port")?;
         let address = listener.local_addr()?;
         let ledger = Arc::new(ArcSwap::from_pointee(TimingLedger::new(0)));
-        let current = Arc::clone(&ledger);
+        let latency_us = Arc::new(AtomicU64::new(0));
+        let (current, current_latency) = (Arc::clone(&ledger), Arc::clone(&latency_us));
         let half_messages = Arc::new(HalfMessageStore::default());
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 let (ledger, half_messages) = (Arc::clone(&current), Arc::clone(&half_messages));
+                let latency = Duration::from_micros(current_latency.load(Ordering::Relaxed));
                 // On an error, the client sees the connection close.
                 thread::spawn(move || {
-                    serve(socket, address, &ledger, &half_messages).unwrap_or_default()
+                    serve(socket, address, latency, &ledger, &half_messages).unwrap_or_default()
                 });
             }
         });
-        Ok(Self { address, ledger })
+        Ok(Self { address, ledger, latency_us })
+    }
+
+    /// Delays the responses on later connections, like a network with this round-trip time.
+    pub(super) fn set_latency(&self, latency: Duration) {
+        self.latency_us.store(latency.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Records all later arrivals in `ledger`.
@@ -53,10 +65,15 @@ impl StubBroker {
 fn serve(
     socket: TcpStream,
     address: SocketAddr,
+    latency: Duration,
     ledger: &ArcSwap<TimingLedger>,
     half_messages: &HalfMessageStore,
 ) -> anyhow::Result<()> {
     let mut conn = BlockingConn::from_socket(socket)?;
+    let mut delayed = (!latency.is_zero())
+        .then(|| conn.clone_reader())
+        .transpose()?
+        .map(|conn| delay_writes(conn, latency));
     let half_finder = Finder::new("TRAN_MSG");
     let mut responses = Vec::new();
     while conn.fill()? {
@@ -90,9 +107,27 @@ fn serve(
                 }
             }
         }
-        conn.write(&responses)?;
+        match &mut delayed {
+            Some(write) => write(responses.clone()),
+            None => conn.write(&responses)?,
+        }
     }
     Ok(())
+}
+
+/// Returns a function that writes after `latency`, without blocking its caller.
+fn delay_writes(mut conn: BlockingConn, latency: Duration) -> impl FnMut(Vec<u8>) {
+    let (sender, receiver) = mpsc::channel::<(Duration, Vec<u8>)>();
+    let clock = Arc::new(SystemClock::new());
+    let writer_clock = Arc::clone(&clock);
+    thread::spawn(move || {
+        receiver.into_iter().try_for_each(|(at, bytes)| {
+            thread::sleep(at.saturating_sub(writer_clock.monotonic()));
+            conn.write(&bytes)
+        })
+    });
+    // After a write error, the client sees no more responses.
+    move |bytes| drop(sender.send((clock.monotonic() + latency, bytes)))
 }
 
 fn record_arrival(ledger: &TimingLedger, body: &[u8], now: i64) {

@@ -1,5 +1,5 @@
-//! Checks benchmark results against `thresholds.json`, which is also used to generate
-//! docs/reference/benchmarks.md.
+//! Judges benchmark results by `thresholds.json`. A regression threshold was fitted to measured
+//! results; a target was set beforehand.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -20,12 +20,15 @@ struct Threshold {
     ratio: bool,
     /// Divide by this figure.
     over: Option<FigureSelector>,
+    /// Divide by the same figure of this subject.
+    versus: Option<String>,
     /// Subtract this figure.
     beyond: Option<FigureSelector>,
     most: Option<f64>,
     least: Option<f64>,
+    #[serde(default)]
+    target: bool,
     /// The bottleneck that limits the result.
-    #[expect(dead_code, reason = "only used by benches/report.jq")]
     why: Option<String>,
 }
 
@@ -37,7 +40,11 @@ impl Threshold {
             Some(of) => find_figure(parts, of, "median"),
             None => Some(default),
         };
-        Some(measured_value / other(&self.over, 1.0)? - other(&self.beyond, 0.0)?)
+        let [part, case, _, name] = self.of.clone();
+        let versus = self.versus.clone().map(|subject| [part, case, subject, name]);
+        Some(
+            measured_value / other(&self.over.clone().or(versus), 1.0)? - other(&self.beyond, 0.0)?,
+        )
     }
 }
 
@@ -70,9 +77,11 @@ pub(super) fn evaluate(parts: &Map<String, Value>) -> Vec<Value> {
             (Some(max), _) => ("at most", max, measured_value <= max),
             (None, min) => ("at least", min?, measured_value >= min?),
         };
-        Some(
-            json!({"what": threshold.what, "bar": format!("{comparison} {}", format_number(limit)), "seen": measured_value, "met": met}),
-        )
+        let Threshold { what, target, why, .. } = threshold;
+        let bar = format!("{comparison} {}", format_number(limit));
+        Some(json!({
+            "what": what, "bar": bar, "seen": measured_value, "met": met, "target": target, "why": why
+        }))
     };
     thresholds.into_iter().filter_map(check).collect()
 }
@@ -88,7 +97,12 @@ pub(super) fn table(verdicts: &[Value]) -> String {
     let lines = verdicts.iter().map(|verdict| {
         let (what, limit) = (text(verdict, "what"), text(verdict, "bar"));
         let measured_value = format_number(verdict["seen"].as_f64().unwrap_or(f64::NAN));
-        let met = if verdict["met"] == true { "met" } else { "MISSED" };
+        let met = match (verdict["target"] == true, verdict["met"] == true) {
+            (true, true) => "target met",
+            (true, false) => "target MISSED",
+            (false, true) => "ok",
+            (false, false) => "REGRESSED",
+        };
         format!("  {what:<width$}   {limit:<16}   {measured_value:>7}   {met}\n")
     });
     lines.collect()
@@ -121,8 +135,8 @@ mod tests {
         assert_eq!((&late["seen"], &late["met"]), (&json!(0.25), &json!(true)), "{late}");
         assert_eq!(verdicts.len(), 3, "{verdicts:?}");
         insta::assert_snapshot!(table(&verdicts[..2]), @r"
-          early messages, all runs                         at most 0                1   MISSED
-          p99 lateness at a stub beyond a bare sleep, ms   at most 1            0.250   met
+          early messages, all runs                         at most 0                1   REGRESSED
+          p99 lateness at a stub beyond a bare sleep, ms   at most 1            0.250   ok
         ");
         assert_eq!(evaluate(&Map::new()), [] as [Value; 0]);
     }

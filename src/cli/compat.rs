@@ -36,8 +36,9 @@ where
         Action::Serve(settings) => to_config(settings).map(Task::Serve),
         Action::Inspect(dir) => Ok(Task::Inspect(dir)),
         Action::Verify(dir) => Ok(Task::Verify(dir)),
-        Action::Bench(options) => Ok(Task::Bench(options)),
-        Action::Admin(..)
+        Action::Bench(options, all) if all.len() == options.parts.len() => Ok(Task::Bench(options)),
+        Action::Bench(..)
+        | Action::Admin(..)
         | Action::Transfer(..)
         | Action::Send(_)
         | Action::Check(_)

@@ -27,7 +27,7 @@ pub fn main() -> ExitCode {
         }
     };
     // These commands print their own results, which logs would only repeat.
-    let quiet = matches!(action, Action::Bench(_) | Action::Send(_) | Action::Check(_));
+    let quiet = matches!(action, Action::Bench(..) | Action::Send(_) | Action::Check(_));
     let level = if quiet { LevelFilter::ERROR } else { LevelFilter::INFO };
     if let Err(error) = init_logging(level) {
         note!("error: {error:#}");
@@ -45,7 +45,7 @@ pub fn main() -> ExitCode {
         Action::Send(send_options) => run_to_code(send::send(&send_options)),
         Action::Audit(audit_options) => run_to_code(audit::audit(&audit_options)),
         Action::Check(settings) => run_to_code(check::check(*settings)),
-        Action::Bench(options) => bench::run(*options),
+        Action::Bench(options, scenarios) => bench::run_all(*options, scenarios),
         Action::Completions(shell) => generate::completions(command(), shell),
         Action::Man => generate::man(command()),
         Action::BenchProxy(settings, ahead) => run(child::run_proxy(*settings, ahead)),

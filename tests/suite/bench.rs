@@ -69,3 +69,26 @@ fn rejects_a_proxy_data_directory() {
     );
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
+
+#[test]
+fn optional_scenarios_count_correctly() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
+        .args(["bench", "mixed", "orders", "reclaim", "--json", "--quick", "--slice", "50ms"])
+        .args(["--messages", "50", "--pending", "300", "--data-dir"])
+        .arg(dir.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    for (scenario, expected) in
+        [("mixed", &[50; 14][..]), ("orders", &[50, 500, 50]), ("reclaim", &[300])]
+    {
+        let messages = rows(&report, scenario).iter().map(|row| &row["figures"]["messages"]);
+        assert_eq!(
+            messages.map(|it| it.as_u64().unwrap()).collect::<Vec<_>>(),
+            expected,
+            "{scenario}"
+        );
+    }
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use crate::bench::admin_client::AdminConn;
+use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
@@ -18,11 +18,9 @@ use crate::disk::run_parallel;
 const CONNECTIONS: usize = 8;
 const CANCELS_PER_CONNECTION: usize = 4_000;
 const LOOKUP_REQUESTS: usize = 1_000;
-const BULK_SIZE: usize = 50_000;
+pub(super) const BULK_SIZE: usize = 50_000;
 /// The number of requests to each of the topics and forecast endpoints.
 const SUMMARY_REQUESTS: usize = 20;
-/// Retries, of up to a second each, while the key index or the disk is busy.
-const MAX_RETRIES: usize = 60;
 const MAX_BACKGROUND_SENDS: usize = 500_000;
 const SHAPE: Shape = Shape { connections: 1, window: 1 };
 /// Idle and listing periods of this length alternate, so that noise affects both equally.
@@ -49,17 +47,22 @@ pub(super) fn add_figures(
     // Wait for the key index to catch up.
     let first = format!("/api/v1/timers/{}", unique_key(0));
     http.retry_unavailable("GET", &first, "", MAX_RETRIES)?;
+    with_background_sends(proxy, messages, 1_024, |ledger| {
+        let sample = measure_list_impact(sample, &mut http, ledger)?;
+        measure_endpoints(sample, proxy, &mut http, messages)
+    })
+}
+
+/// Runs `measure` while one synchronous sender holds a message per millisecond.
+pub(super) fn with_background_sends(
+    proxy: &ProxyProcess,
+    first_number: usize,
+    body: usize,
+    measure: impl FnOnce(&TimingLedger) -> anyhow::Result<Sample>,
+) -> anyhow::Result<Sample> {
     let ledger = TimingLedger::new(MAX_BACKGROUND_SENDS);
-    let load = Workload {
-        broker: proxy.broker,
-        topic: "meanwhile",
-        body_size: 1_024,
-        delayed: true,
-        encrypted: false,
-        clock_offset: Duration::ZERO,
-        first_number: messages,
-        ledger: &ledger,
-    };
+    let load =
+        Workload { first_number, ..Workload::delayed(proxy.broker, "meanwhile", body, &ledger) };
     let stopped = AtomicBool::new(false);
     let due = SystemClock::new().wall_ms() + 7_200_000;
     thread::scope(|scope| {
@@ -69,8 +72,7 @@ pub(super) fn add_figures(
                 (!stopped.load(Ordering::Relaxed)).then_some(due)
             })
         });
-        let figures = measure_list_impact(sample, &mut http, &ledger)
-            .and_then(|sample| measure_endpoints(sample, proxy, &mut http, messages));
+        let figures = measure(&ledger);
         stopped.store(true, Ordering::Relaxed);
         holds.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))??;
         figures
@@ -135,17 +137,23 @@ fn measure_endpoints(
     let cancels =
         (CONNECTIONS * CANCELS_PER_CONNECTION) as f64 / (clock.monotonic() - start).as_secs_f64();
 
-    let keys: String = (0..BULK_SIZE).map(|i| unique_key(BULK_SIZE + i) + "\n").collect();
-    let start = clock.monotonic();
-    let response = http.request_ok("POST", "/api/v1/timers/cancel", &keys)?;
+    let (ids, start) = (Vec::from_iter(BULK_SIZE..2 * BULK_SIZE), clock.monotonic());
+    bulk_cancel(http, &ids)?;
     let bulk = BULK_SIZE as f64 / (clock.monotonic() - start).as_secs_f64();
-    let cancelled =
-        response.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"never ")).count();
-    ensure!(cancelled == BULK_SIZE, "only {cancelled} of {BULK_SIZE} messages were cancelled");
     Ok(sample
         .measured("topics_p99_ms", topics_ms)
         .measured("forecast_p99_ms", forecast_ms)
         .measured("find_p99_ms", find_ms)
         .measured("cancels_per_s", cancels)
         .measured("bulk_cancels_per_s", bulk))
+}
+
+/// Cancels the messages with these numbers in one request.
+pub(super) fn bulk_cancel(http: &mut AdminConn, ids: &[usize]) -> anyhow::Result<()> {
+    let keys: String = ids.iter().map(|id| unique_key(*id) + "\n").collect();
+    let response = http.retry_unavailable("POST", "/api/v1/timers/cancel", &keys, MAX_RETRIES)?;
+    let cancelled =
+        response.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"never ")).count();
+    ensure!(cancelled == ids.len(), "only {cancelled} of {} messages were cancelled", ids.len());
+    Ok(())
 }

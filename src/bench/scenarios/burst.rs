@@ -30,11 +30,10 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
 fn run_near_slice(bench: &BenchContext, subject: &Subject) -> anyhow::Result<Sample> {
     let testbed = bench.testbed(subject, bench.options.messages)?;
     let per_s = match subject {
-        Subject::Build(_) => ACCEPTED_PER_S,
+        Subject::Build(_) | Subject::Unbatched => ACCEPTED_PER_S,
         Subject::Target(_) => TARGET_ACCEPTED_PER_S,
     };
-    let until_due = Duration::from_secs_f64(1.0 + bench.options.messages as f64 / per_s);
-    let due_ms = SystemClock::new().wall_ms() + until_due.as_millis() as i64;
+    let due_ms = due_after_sending(bench.options.messages, per_s);
     let load = testbed.workload(bench.options.body);
     load.run_closed_loop(SHAPE, |id| (id < bench.options.messages).then_some(due_ms))?;
     drain(testbed, due_ms)
@@ -45,7 +44,13 @@ fn run_far_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> 
     drain(testbed, due_ms)
 }
 
-fn drain(mut testbed: Testbed, due_ms: EpochMs) -> anyhow::Result<Sample> {
+/// A due time that leaves enough time to send the messages.
+pub(super) fn due_after_sending(messages: usize, per_s: f64) -> EpochMs {
+    SystemClock::new().wall_ms() + 1_000 + (1e3 * messages as f64 / per_s) as EpochMs
+}
+
+/// Waits for all messages, and returns the peak memory in MiB.
+pub(super) fn await_burst(testbed: &mut Testbed, due_ms: EpochMs) -> anyhow::Result<Option<f64>> {
     let margin_ms = due_ms - SystemClock::new().wall_ms();
     if margin_ms < 0 {
         note!(
@@ -55,7 +60,11 @@ fn drain(mut testbed: Testbed, due_ms: EpochMs) -> anyhow::Result<Sample> {
     }
     testbed.start_cpu_timer();
     let until_due = Duration::from_millis(margin_ms.max(0).cast_unsigned());
-    let memory = testbed.await_arrivals(until_due + IDLE_TIMEOUT)?;
+    testbed.await_arrivals(until_due + IDLE_TIMEOUT)
+}
+
+fn drain(mut testbed: Testbed, due_ms: EpochMs) -> anyhow::Result<Sample> {
+    let memory = await_burst(&mut testbed, due_ms)?;
     let arrivals = testbed.ledger.arrivals();
     let (first, last) = arrivals.min_max().unwrap_or_default();
     let took = (last - first).max(1) as f64 / 1e9;

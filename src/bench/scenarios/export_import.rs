@@ -105,16 +105,7 @@ fn export_pages(http: &mut AdminConn, count: usize) -> anyhow::Result<Vec<Vec<u8
 /// Measures the delayed sends accepted per second.
 fn measure_hold_rate(bench: &BenchContext, proxy: &ProxyProcess) -> anyhow::Result<f64> {
     let ledger = TimingLedger::new(PERIOD.as_secs() as usize * 400_000);
-    let load = Workload {
-        broker: proxy.broker,
-        topic: "beside",
-        body_size: bench.options.body,
-        delayed: true,
-        encrypted: false,
-        clock_offset: Duration::ZERO,
-        first_number: 0,
-        ledger: &ledger,
-    };
+    let load = Workload::delayed(proxy.broker, "beside", bench.options.body, &ledger);
     let clock = SystemClock::new();
     let due = clock.wall_ms() + 86_400_000;
     load.run_closed_loop(SHAPE, |_| (clock.monotonic() < PERIOD).then_some(due))?;

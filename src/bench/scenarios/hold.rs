@@ -7,8 +7,13 @@ use crate::bench::report::{Case, Sample};
 use crate::clock::{Clock, SystemClock};
 use crate::config::units::Millis;
 
-const SHAPES: [Shape; 2] =
-    [Shape { connections: 4, window: 64 }, Shape { connections: 4, window: 512 }];
+/// A Java application has one connection, with one request in flight per sending thread.
+const SHAPES: [Shape; 4] = [
+    Shape { connections: 1, window: 1 },
+    Shape { connections: 1, window: 32 },
+    Shape { connections: 4, window: 64 },
+    Shape { connections: 4, window: 512 },
+];
 
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let options = &bench.options;

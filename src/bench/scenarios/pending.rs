@@ -113,14 +113,8 @@ fn send_delayed(
 ) -> anyhow::Result<TimingLedger> {
     let ledger = TimingLedger::new(messages);
     let load = Workload {
-        broker: proxy.broker,
-        topic: "bench",
-        body_size: bench.options.body,
-        delayed: true,
-        encrypted: false,
-        clock_offset: Duration::ZERO,
         first_number: first,
-        ledger: &ledger,
+        ..Workload::delayed(proxy.broker, "bench", bench.options.body, &ledger)
     };
     load.run_closed_loop(SHAPE, |id| (id < messages).then(|| due(id)))?;
     Ok(ledger)

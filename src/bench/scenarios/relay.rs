@@ -106,14 +106,9 @@ pub(super) fn compare(
 fn run_slice(bench: &BenchContext, path: &RelayPath, shape: Shape) -> anyhow::Result<Sample> {
     let ledger = TimingLedger::new(bench.options.max_slice_messages());
     let load = Workload {
-        broker: path.broker,
-        topic: &path.topic,
-        body_size: bench.options.body,
         delayed: false,
         encrypted: path.encrypted,
-        clock_offset: Duration::ZERO,
-        first_number: 0,
-        ledger: &ledger,
+        ..Workload::delayed(path.broker, &path.topic, bench.options.body, &ledger)
     };
     let cpu = || path.process.and_then(cpu_us);
     let (before, clock) = (cpu(), SystemClock::new());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
-use crate::bench::{Options, Part, Shape, Target};
+use crate::bench::{Options, Part, Scenario, Shape, Target};
 use crate::cli::value_parsers::{address, duration_within, size_within};
 use crate::cli::{Action, ServeArgs};
 use crate::config::Invalid;
@@ -36,13 +36,13 @@ Examples:
       Measure the relay overhead with a real broker.
 Never use a shared cluster as --target: it gets the full load and keeps the delayed messages.")]
 pub(crate) struct BenchArgs {
-    /// Scenarios to run [default: all, in the order listed].
-    #[arg(value_name = "PART", value_parser = part())]
-    parts: Vec<Part>,
+    /// Scenarios to run [default: disk, hold, steady, storm, pending and relay].
+    #[arg(value_name = "PART", value_parser = scenario())]
+    parts: Vec<Scenario>,
 
-    /// Name server of a test cluster to compare in the hold, steady, storm and relay scenarios;
-    /// repeatable. NAME labels its column, and PID is the local process whose CPU time is measured.
-    /// Delays use TIMER_DELIVER_MS, which needs a 5.x broker or a proxy. Topics named
+    /// Name server of a test cluster to compare in the hold, steady, storm, mixed and relay
+    /// scenarios; repeatable. NAME labels its column, and PID is the local process whose CPU time
+    /// is measured. Delays use TIMER_DELIVER_MS, which needs a 5.x broker or a proxy. Topics named
     /// rocketmq-timer-proxy-bench-... are created on its first broker and deleted afterwards.
     /// Lateness is computed from the broker's store time.
     #[arg(long = "target", value_name = "[NAME=]IP:PORT[@PID]")]
@@ -73,8 +73,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration_within(("50ms", "10m")))]
     slice: Option<Duration>,
 
-    /// Number of connections and of sends in flight per connection [default: 4x64,4x512 for the
-    /// hold scenario and 1x1,4x16 for relay].
+    /// Number of connections and of sends in flight per connection [default: 1x1,1x32,4x64,4x512
+    /// for the hold scenario and 1x1,4x16 for relay].
     #[arg(long, value_name = "CONNECTIONSxWINDOW,...", value_delimiter = ',')]
     shapes: Option<Vec<Shape>>,
 
@@ -87,12 +87,13 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", default_value = "1000", value_parser = count(1..=100_000))]
     rate: usize,
 
-    /// Number of messages in the storm (burst) scenario [default: 50000, or 5000 with --quick].
+    /// Number of messages in the storm (burst), mixed and orders scenarios [default: 50000, or 5000
+    /// with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=10_000_000))]
     messages: Option<usize>,
 
-    /// Number of messages due in an hour to a year in the pending scenario. Lookup, cancel, export
-    /// and import are measured only with 200000 or more [default: 200000, or 20000 with --quick].
+    /// Number of messages in the pending and reclaim scenarios. Lookup, cancel, export and import
+    /// are measured only with 200000 or more [default: 200000, or 20000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=100_000_000))]
     pending: Option<usize>,
 
@@ -106,19 +107,23 @@ pub(crate) struct BenchArgs {
 }
 
 impl BenchArgs {
-    pub(crate) fn into_options(self) -> Options {
+    pub(crate) fn into_action(self) -> Action {
         let by_size = |normal, quick| if self.quick { quick } else { normal };
-        let mut parts = Vec::new();
-        for part in self.parts {
-            if !parts.contains(&part) {
-                parts.push(part);
+        let mut scenarios = Vec::new();
+        for scenario in self.parts {
+            if !scenarios.contains(&scenario) {
+                scenarios.push(scenario);
             }
         }
-        if parts.is_empty() {
-            parts.extend(Part::ALL.map(|(_, _, part)| part));
+        if scenarios.is_empty() {
+            scenarios.extend(Part::ALL.map(|(_, _, part)| Scenario::Part(part)));
         }
-        Options {
-            parts,
+        let parts = scenarios.iter().filter_map(|scenario| match scenario {
+            Scenario::Part(part) => Some(*part),
+            _ => None,
+        });
+        let options = Options {
+            parts: parts.collect(),
             targets: self.targets,
             against: self.against,
             data_dir: self.data_dir,
@@ -132,15 +137,17 @@ impl BenchArgs {
             near: self.near,
             body: self.body as usize,
             json: self.json,
-        }
+        };
+        Action::Bench(Box::new(options), scenarios)
     }
 }
 
-fn part() -> impl TypedValueParser<Value = Part> {
-    let values = Part::ALL.map(|(name, about, _)| PossibleValue::new(name).help(about));
+fn scenario() -> impl TypedValueParser<Value = Scenario> {
+    let values = Scenario::all().map(|it| PossibleValue::new(it.name()).help(it.about()));
     PossibleValuesParser::new(values).try_map(|name| {
-        let part = Part::ALL.into_iter().find(|(known, _, _)| *known == name);
-        part.map(|(_, _, part)| part).ok_or_else(|| Invalid("unknown scenario".to_owned()))
+        Scenario::all()
+            .find(|it| it.name() == name)
+            .ok_or_else(|| Invalid("unknown scenario".to_owned()))
     })
 }
 

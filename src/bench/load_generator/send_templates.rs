@@ -1,0 +1,268 @@
+//! The send request of each kind of client, encoded once and patched per message.
+
+use anyhow::Context;
+use bytes::Bytes;
+
+use super::{FIRST_OPAQUE, QUEUES, Workload};
+use crate::bench::traffic::{Traffic, is_for_other_topic};
+use crate::clock::EpochMs;
+use crate::remoting::code::request::{SEND_MESSAGE, SEND_MESSAGE_V2};
+use crate::remoting::command::Command;
+use crate::remoting::send::SendField;
+
+const DUE_PLACEHOLDER: &str = "1000000000000";
+const NUMBER_PLACEHOLDER: &str = "0000000000";
+const TOPIC_PLACEHOLDER: &str = "0000";
+/// The body sizes of [`Traffic::Orders`], in eighths of the average.
+const ORDER_SIZES: [usize; 8] = [1, 2, 2, 4, 4, 8, 11, 32];
+
+/// How a request differs from that of a current Java client.
+#[derive(Debug, Clone, Copy)]
+enum Variant {
+    Java,
+    OtherGroup,
+    OldJava,
+    /// Go writes the fields in random order, here rotated by this many.
+    Go(usize),
+    /// C++ and Python sign every request, with or without ACL.
+    Cpp,
+    Resent,
+    Compressed,
+    Order {
+        eighths: usize,
+    },
+    OtherTopic,
+}
+
+/// Renders the requests of a workload.
+pub(super) struct SendTemplates {
+    traffic: Traffic,
+    templates: Vec<SendTemplate>,
+    other_topic: Option<SendTemplate>,
+}
+
+impl SendTemplates {
+    pub(super) fn new(load: &Workload<'_>) -> anyhow::Result<Self> {
+        use Variant::{Compressed, Cpp, Go, Java, OldJava, Order, OtherGroup, Resent};
+        let variants = match load.traffic {
+            Traffic::Uniform | Traffic::OneQueue => vec![Java],
+            Traffic::MixedClients => vec![Java, OtherGroup, OldJava, Go(3), Go(7), Cpp, Resent],
+            Traffic::Compressed(interval) => [vec![Compressed], vec![Java; interval - 1]].concat(),
+            Traffic::Orders { .. } => ORDER_SIZES.map(|eighths| Order { eighths }).to_vec(),
+        };
+        let templates = variants.into_iter().map(|variant| SendTemplate::new(load, variant));
+        let other_topic = load.other_topic.map(|_| SendTemplate::new(load, Variant::OtherTopic));
+        Ok(Self {
+            traffic: load.traffic,
+            templates: templates.collect::<Result<_, _>>()?,
+            other_topic: other_topic.transpose()?,
+        })
+    }
+
+    /// Returns the frame for message `id`.
+    pub(super) fn render(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
+        let index = xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()) as usize % self.templates.len();
+        let other_topic = self.other_topic.as_mut().filter(|_| is_for_other_topic(id));
+        let (topic, queue) = match self.traffic {
+            Traffic::OneQueue => (0, 0),
+            Traffic::Orders { topics } => (id % topics, id / topics % QUEUES),
+            _ => (0, id % QUEUES),
+        };
+        other_topic.unwrap_or(&mut self.templates[index]).render(id, topic, queue, due_ms)
+    }
+}
+
+/// An encoded send request, and the offsets of the fields that are overwritten per message.
+struct SendTemplate {
+    frame: Vec<u8>,
+    opaque_at: usize,
+    number_at: usize,
+    queue_at: usize,
+    /// The digits of the topic and of the key, for orders.
+    order_at: Option<(usize, usize)>,
+    /// `None` for messages without a delay.
+    due_at: Option<usize>,
+    body_at: usize,
+    clock_offset_ms: i64,
+    first_number: usize,
+}
+
+impl SendTemplate {
+    fn new(load: &Workload<'_>, variant: Variant) -> anyhow::Result<Self> {
+        let mut command = request(load, variant);
+        command.header.opaque = FIRST_OPAQUE as i32;
+        let frame = command.encode().to_vec();
+        let find = |needle: &str| memchr::memmem::find(&frame, needle.as_bytes());
+        let after = |needle: &str| {
+            let at = find(needle).context("the send template lacks a placeholder")?;
+            anyhow::Ok(at + needle.len())
+        };
+        let order_at = match variant {
+            Variant::Order { .. } => {
+                Some((after(&format!(":\"{}", load.topic))?, after("order-")?))
+            }
+            _ => None,
+        };
+        Ok(Self {
+            opaque_at: after("\"opaque\":")?,
+            number_at: after("7C6B1A")?,
+            queue_at: after(&format!("\"{}\":\"", SendField::QueueId.key(command.header.code)))?,
+            order_at,
+            due_at: load.delayed.then(|| after("TIMER_DELIVER_MS\\u0001")).transpose()?,
+            body_at: frame.len() - command.body.len(),
+            clock_offset_ms: load.clock_offset.as_millis() as i64,
+            first_number: load.first_number,
+            frame,
+        })
+    }
+
+    /// The id is also written to the start of the body.
+    fn render(&mut self, id: usize, topic: usize, queue: usize, due_ms: EpochMs) -> &[u8] {
+        let frame = &mut self.frame;
+        write_digits(&mut frame[self.opaque_at..][..10], FIRST_OPAQUE + id);
+        write_digits(
+            &mut frame[self.number_at..][..NUMBER_PLACEHOLDER.len()],
+            self.first_number + id,
+        );
+        write_digits(&mut frame[self.queue_at..][..1], queue);
+        if let Some((topic_at, key_at)) = self.order_at {
+            write_digits(&mut frame[topic_at..][..TOPIC_PLACEHOLDER.len()], topic);
+            write_digits(&mut frame[key_at..][..NUMBER_PLACEHOLDER.len()], id);
+        }
+        if let Some(due_at) = self.due_at {
+            let due_ms = (due_ms + self.clock_offset_ms) as usize;
+            write_digits(&mut frame[due_at..][..DUE_PLACEHOLDER.len()], due_ms);
+        }
+        frame[self.body_at..][..8].copy_from_slice(&(id as u64).to_be_bytes());
+        frame
+    }
+}
+
+fn properties(load: &Workload<'_>, variant: Variant) -> String {
+    let keys = match variant {
+        Variant::Order { .. } => format!("order-{NUMBER_PLACEHOLDER}"),
+        _ => "order-4711 user-17".to_owned(),
+    };
+    let mut properties = format!(
+        "KEYS\u{1}{keys}\u{2}UNIQ_KEY\u{1}7F0000010A2B63947C6B1A{NUMBER_PLACEHOLDER}\u{2}\
+         WAIT\u{1}true\u{2}TAGS\u{1}created"
+    );
+    if let Variant::Resent = variant {
+        properties.push_str("\u{2}BORN_TIMESTAMP\u{1}1600000000123");
+    }
+    if load.delayed {
+        // Supported by this proxy and by brokers since 5.0.
+        properties.push_str(&format!("\u{2}TIMER_DELIVER_MS\u{1}{DUE_PLACEHOLDER}"));
+    }
+    properties
+}
+
+fn request(load: &Workload<'_>, variant: Variant) -> Command {
+    use SendField::*;
+    let (topic, body_size) = match variant {
+        Variant::Order { eighths } => {
+            (format!("{}{TOPIC_PLACEHOLDER}", load.topic), load.body_size * eighths / 8)
+        }
+        Variant::OtherTopic => (load.other_topic.unwrap_or_default().to_owned(), load.body_size),
+        _ => (load.topic.to_owned(), load.body_size),
+    };
+    let (code, language, version, group) = match variant {
+        Variant::OtherGroup => (SEND_MESSAGE_V2, "JAVA", 475, "billing"),
+        Variant::OldJava => (SEND_MESSAGE_V2, "JAVA", 273, "legacy"),
+        Variant::Go(_) => (SEND_MESSAGE, "GO", 317, "go"),
+        Variant::Cpp => (SEND_MESSAGE, "CPP", 63, "cpp"),
+        _ => (SEND_MESSAGE_V2, "JAVA", 407, "rocketmq-timer-proxy-bench"),
+    };
+    let (queues, properties) = (QUEUES.to_string(), properties(load, variant));
+    let fields = [
+        (ProducerGroup, group),
+        (Topic, &topic),
+        (DefaultTopic, "TBW102"),
+        (DefaultTopicQueueNums, &queues),
+        (QueueId, "0"),
+        // Neither the proxy nor a broker decompresses, so the flag is enough.
+        (SysFlag, if let Variant::Compressed = variant { "1" } else { "0" }),
+        (BornTimestamp, "1700000000123"),
+        (Flag, "0"),
+        (Properties, &properties),
+        (ReconsumeTimes, "0"),
+        (UnitMode, "false"),
+        (Batch, "false"),
+    ];
+    let mut ext = fields.map(|(field, value)| (field.key(code), value)).to_vec();
+    match variant {
+        Variant::Go(rotation) => {
+            ext.push((MaxReconsumeTimes.key(code), "0"));
+            ext.rotate_left(rotation);
+        }
+        Variant::Cpp => {
+            ext.extend([("AccessKey", "a"), ("OnsChannel", "ALIYUN"), ("Signature", "s")])
+        }
+        _ => {}
+    }
+    let mut command = Command::request(code, &ext, Bytes::from(vec![b'x'; body_size.max(8)]));
+    (command.header.language, command.header.version) = (language.into(), version);
+    command
+}
+
+fn write_digits(digits: &mut [u8], mut number: usize) {
+    for digit in digits.iter_mut().rev() {
+        *digit = b'0' + (number % 10) as u8;
+        number /= 10;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::net::SocketAddr;
+    use std::time::Duration;
+
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::bench::ledger::TimingLedger;
+    use crate::bench::traffic::{message_number, order_of};
+    use crate::remoting::frame::Frame;
+    use crate::remoting::send::Send;
+
+    fn render(traffic: Traffic, id: usize) -> Command {
+        let ledger = TimingLedger::new(0);
+        let load = Workload {
+            clock_offset: Duration::from_millis(5),
+            first_number: 1_000_000,
+            traffic,
+            ..Workload::delayed(SocketAddr::from(([127, 0, 0, 1], 1)), "t", 100, &ledger)
+        };
+        let mut templates = SendTemplates::new(&load).unwrap();
+        let mut bytes = BytesMut::from(templates.render(id, 1_700_000_000_000));
+        Command::decode(&Frame::take(&mut bytes).unwrap().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn every_client_gets_its_number_queue_and_due_time() {
+        let mut headers = BTreeSet::new();
+        for id in 4_700..4_760 {
+            let command = render(Traffic::MixedClients, id);
+            let send = Send::of(&command.header).unwrap();
+            assert_eq!(command.header.opaque as usize, 1_000_000_000 + id);
+            assert_eq!((send.topic(), send.queue_id() as usize), (&b"t"[..], id % 8));
+            assert_eq!(send.properties().get("TIMER_DELIVER_MS"), Some(&b"1700000000005"[..]));
+            let unique_key = format!("7F0000010A2B63947C6B1A000100{id}");
+            assert_eq!(send.properties().get("UNIQ_KEY"), Some(unique_key.as_bytes()));
+            assert_eq!((message_number(&command.body), command.body.len()), (Some(id), 100));
+            let first_field = send.ext().iter().next().unwrap().0.clone();
+            headers.insert((command.header.version, first_field, send.properties().len()));
+        }
+        assert_eq!(headers.len(), 7);
+    }
+
+    #[test]
+    fn an_order_has_the_topic_and_key_that_cancel_it() {
+        let command = render(Traffic::Orders { topics: 1_000 }, 4_711);
+        let (send, (topic, key)) =
+            (Send::of(&command.header).unwrap(), order_of("t", 1_000, 4_711));
+        assert_eq!((topic.as_str(), send.topic()), ("t0711", topic.as_bytes()));
+        assert_eq!(send.properties().get("KEYS"), Some(key.as_bytes()));
+    }
+}

@@ -1,0 +1,64 @@
+//! Bursts of messages that differ as real traffic does, while another topic must stay on time.
+
+use std::time::Duration;
+
+use super::burst::{await_burst, due_after_sending};
+use super::cold_read::{ACCEPTED_PER_S, SHAPE};
+use super::{Scenario, alternate};
+use crate::bench::environment::{BenchContext, PROXY, Subject};
+use crate::bench::load_generator::Workload;
+use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::traffic::{Traffic, is_for_other_topic};
+use crate::clock::EpochMs;
+
+/// The other topic's messages are due within this time after the burst begins.
+const OTHER_TOPIC_SPREAD_MS: usize = 500;
+const DISTANT: Duration = Duration::from_millis(2);
+
+const CASES: [(&str, Traffic, Duration); 7] = [
+    ("uniform", Traffic::Uniform, Duration::ZERO),
+    ("mixed clients", Traffic::MixedClients, Duration::ZERO),
+    ("one queue", Traffic::OneQueue, Duration::ZERO),
+    ("10% compressed", Traffic::Compressed(10), Duration::ZERO),
+    ("50% compressed", Traffic::Compressed(2), Duration::ZERO),
+    ("a broker 2 ms away, eight queues", Traffic::MixedClients, DISTANT),
+    ("a broker 2 ms away, a single queue", Traffic::OneQueue, DISTANT),
+];
+
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let cases = CASES.into_iter().map(|(name, traffic, latency)| {
+        let mut subjects = bench.subjects();
+        subjects.push((format!("{PROXY}, batches off"), Subject::Unbatched));
+        // Only the stub can be made distant. If there are targets, they take the other cases.
+        let on_targets = latency.is_zero() && !bench.options.targets.is_empty();
+        subjects.retain(|(_, subject)| matches!(subject, Subject::Target(_)) == on_targets);
+        bench.stub.set_latency(latency);
+        let name = format!("{} messages, {name}", format_count(bench.options.messages));
+        let slice = |subject: &Subject| run_slice(bench, subject, traffic);
+        alternate(Scenario::Mixed, name, bench.options.runs, &subjects, slice)
+    });
+    let cases = cases.collect();
+    bench.stub.set_latency(Duration::ZERO);
+    cases
+}
+
+fn run_slice(bench: &BenchContext, subject: &Subject, traffic: Traffic) -> anyhow::Result<Sample> {
+    let messages = bench.options.messages;
+    let mut testbed = bench.testbed(subject, messages)?;
+    let other_topic = bench.add_topic(&mut testbed, subject)?;
+    let due_ms = due_after_sending(messages, ACCEPTED_PER_S);
+    let offset_ms = |id| match is_for_other_topic(id) {
+        true => (id * OTHER_TOPIC_SPREAD_MS / messages) as EpochMs,
+        false => 0,
+    };
+    let load = testbed.workload(bench.options.body);
+    Workload { traffic, other_topic: Some(&other_topic), ..load }
+        .run_closed_loop(SHAPE, |id| Some(due_ms + offset_ms(id)))?;
+    await_burst(&mut testbed, due_ms)?;
+    let burst = testbed.ledger.lateness(|id| !is_for_other_topic(id));
+    let other = testbed.ledger.lateness(is_for_other_topic);
+    let sample = Sample::default()
+        .measured("last_after_s", burst.quantile_ms(1.0) / 1e3)
+        .measured("other_topic_late_p99_ms", other.quantile_ms(0.99));
+    Ok(testbed.ledger.add_counts(sample))
+}

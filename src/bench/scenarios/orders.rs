@@ -1,0 +1,86 @@
+//! Order timeouts: synchronous senders share one connection, and most messages are cancelled by
+//! key. Runs at two sizes and with many topics, to show costs that grow faster than the work.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::{Scenario, alternate};
+use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
+use crate::bench::environment::BenchContext;
+use crate::bench::ledger::{SortedTimes, TimingLedger};
+use crate::bench::load_generator::Workload;
+use crate::bench::options::Shape;
+use crate::bench::process::{ProxyProcess, memory_mib};
+use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::traffic::{Traffic, order_of};
+use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::disk::run_parallel;
+use crate::util::text::plural;
+
+const SHAPE: Shape = Shape { connections: 1, window: 32 };
+const TIMEOUT_MS: EpochMs = 30 * 60_000;
+const CANCEL_CONNECTIONS: usize = 8;
+const TOPIC: &str = "orders";
+/// The larger case has this many times `--messages`.
+pub(super) const SCALE: usize = 10;
+
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let usual = bench.options.messages;
+    let cases = [("usual", usual, 1), ("tenfold", SCALE * usual, 1), ("spread", usual, 1_000)];
+    let cases = cases.into_iter().map(|(name, messages, topics)| {
+        let name =
+            format!("{name}: {} orders, {}", format_count(messages), plural(topics, "topic"));
+        let slice = |binary: &PathBuf| run_slice(bench, binary, messages, topics);
+        alternate(Scenario::Orders, name, 1, &bench.builds(), slice)
+    });
+    cases.collect()
+}
+
+fn run_slice(
+    bench: &BenchContext,
+    binary: &Path,
+    messages: usize,
+    topics: usize,
+) -> anyhow::Result<Sample> {
+    let proxy = bench.start_proxy(binary, &bench.scratch.fresh_dir("data")?, Duration::ZERO)?;
+    let (ledger, clock) = (TimingLedger::new(messages), SystemClock::new());
+    let load = Workload::delayed(proxy.broker, TOPIC, bench.options.body, &ledger);
+    Workload { traffic: Traffic::Orders { topics }, ..load }
+        .run_closed_loop(SHAPE, |_| Some(clock.wall_ms() + TIMEOUT_MS))?;
+    let sent_after = clock.monotonic();
+    let connection =
+        |first| cancel_most(&proxy, (first..messages).step_by(CANCEL_CONNECTIONS), topics);
+    let connection = &connection;
+    let latencies = run_parallel((0..CANCEL_CONNECTIONS).map(|first| move || connection(first)))?;
+    let (latencies, took) = (latencies.concat(), clock.monotonic() - sent_after);
+    let expected = ledger.accepted_count().saturating_sub(latencies.len());
+    Ok(Sample::default()
+        .measured("accepted_per_s", messages as f64 / sent_after.as_secs_f64())
+        .measured("answer_p99_ms", ledger.response_times().quantile_ms(0.99))
+        .measured("cancels_per_s", latencies.len() as f64 / took.as_secs_f64())
+        .measured("cancel_p99_ms", SortedTimes::new(latencies.into_iter()).quantile_ms(0.99))
+        .measured_opt("memory_mib", memory_mib(proxy.process.id))
+        .counted("messages", ledger.accepted_count())
+        .counted("missing", expected.saturating_sub(proxy.metric("store_pending")? as usize))
+        .counted("refused", ledger.rejected_count()))
+}
+
+/// Cancels nine of ten orders by key. Returns the latencies in nanoseconds.
+fn cancel_most(
+    proxy: &ProxyProcess,
+    ids: impl Iterator<Item = usize>,
+    topics: usize,
+) -> anyhow::Result<Vec<i64>> {
+    let (mut http, clock) = (AdminConn::open(proxy.admin)?, SystemClock::new());
+    let cancel = |id| {
+        let ((topic, key), start) = (order_of(TOPIC, topics, id), clock.monotonic());
+        let path = format!("/api/v1/timers?topic={topic}&key={key}");
+        let response = http.retry_unavailable("DELETE", &path, "", MAX_RETRIES)?;
+        let response = String::from_utf8(response)?;
+        ensure!(response.contains("\"never\""), "{key} was not cancelled: {response}");
+        Ok((clock.monotonic() - start).as_nanos() as i64)
+    };
+    ids.filter(|id| id % 10 != 0).map(cancel).collect()
+}

@@ -1,0 +1,93 @@
+//! The disk space left after most far messages are cancelled, and the latency of sends meanwhile.
+
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use super::admin_api::{BULK_SIZE, bulk_cancel, with_background_sends};
+use super::cold_read::SHAPE;
+use super::{Scenario, alternate};
+use crate::bench::admin_client::AdminConn;
+use crate::bench::environment::BenchContext;
+use crate::bench::ledger::TimingLedger;
+use crate::bench::load_generator::Workload;
+use crate::bench::process::ProxyProcess;
+use crate::bench::report::{Case, Sample, format_count};
+use crate::clock::{Clock, EpochMs, SystemClock};
+
+const DAY_MS: EpochMs = 86_400_000;
+/// The directory must be within the capacity formula by then.
+const MAX_WAIT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const MIB: f64 = (1 << 20) as f64;
+
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let messages = format_count(bench.options.pending);
+    let case = format!("{messages} messages due in 30 to 60 days, 95% cancelled");
+    let slice = |binary: &PathBuf| run_slice(bench, binary);
+    Ok(vec![alternate(Scenario::Reclaim, case, 1, &bench.builds(), slice)?])
+}
+
+fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
+    let (messages, data) = (bench.options.pending, bench.scratch.fresh_dir("data")?);
+    let proxy = bench.start_proxy(binary, &data, Duration::ZERO)?;
+    let (ledger, start_ms) = (TimingLedger::new(messages), SystemClock::new().wall_ms());
+    let due = |id| Some(start_ms + 30 * DAY_MS + (id as EpochMs * 7_777_777) % (30 * DAY_MS));
+    Workload::delayed(proxy.broker, "bench", bench.options.body, &ledger)
+        .run_closed_loop(SHAPE, due)?;
+    proxy.await_slot_files(0)?;
+    proxy.await_key_index()?;
+    // The formula of docs/guide/capacity.md, without --min-free.
+    let formula = (512 << 20) + 2 * messages.div_ceil(20) * (bench.options.body + 512);
+    let sample = Sample::default().measured("before_mib", bytes_in(&data) as f64 / MIB);
+    let sample = with_background_sends(&proxy, messages, 8, |sends| {
+        let start = sends.now();
+        thread::sleep(4 * bench.options.slice);
+        let idle = start..sends.now();
+        let cancelled: Vec<_> = (0..messages).filter(|id| id % 20 != 0).collect();
+        let mut http = AdminConn::open(proxy.admin)?;
+        cancelled.chunks(BULK_SIZE).try_for_each(|ids| bulk_cancel(&mut http, ids))?;
+        let (took, compacting) = await_size(&proxy, &data, formula as u64, sends);
+        let p99 = |periods: &[_]| sends.response_times_in(periods).quantile_ms(0.99);
+        Ok(sample
+            .measured("after_mib", bytes_in(&data) as f64 / MIB)
+            .measured("formula_mib", formula as f64 / MIB)
+            .measured("reclaimed_after_s", took.as_secs_f64())
+            .measured("answer_p99_ms", p99(std::slice::from_ref(&idle)))
+            .measured("answer_while_compacting_p99_ms", p99(&compacting)))
+    })?;
+    Ok(sample.counted("messages", ledger.accepted_count()))
+}
+
+/// Waits until the directory has at most `limit` bytes. Returns how long that took, and the periods
+/// in which files were compacted or deleted.
+fn await_size(
+    proxy: &ProxyProcess,
+    data: &Path,
+    limit: u64,
+    sends: &TimingLedger,
+) -> (Duration, Vec<Range<i64>>) {
+    // An older release lacks the metric.
+    let progress = || (bytes_in(data), proxy.metric("store_reclaimed_bytes_total").ok());
+    let (clock, mut periods, mut last) = (SystemClock::new(), Vec::new(), progress());
+    while last.0 > limit && clock.monotonic() < MAX_WAIT {
+        let start = sends.now();
+        thread::sleep(POLL_INTERVAL);
+        let now = progress();
+        periods.extend((now.0 < last.0 || now.1 != last.1).then(|| start..sends.now()));
+        last = now;
+    }
+    (clock.monotonic(), periods)
+}
+
+/// The allocated bytes below a directory. Files that are deleted meanwhile count as empty.
+fn bytes_in(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let size = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => bytes_in(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.blocks() * 512),
+    };
+    entries.map(size).sum()
+}
