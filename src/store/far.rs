@@ -106,6 +106,7 @@ pub(super) struct FarContext {
     pub(super) log_dir: PathBuf,
     pub(super) format: Format,
     pub(super) disk: Disk,
+    pub(super) min_free: u64,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) metrics: Metrics,
     pub(super) queue: Arc<CommitQueue>,

@@ -289,6 +289,7 @@ impl Engine {
             log_dir: lock_and_format::dir_of(&self.options.dir),
             format: self.format,
             disk: self.disk.clone(),
+            min_free: self.options.min_free,
             clock: Arc::clone(&self.clock),
             metrics: self.metrics.clone(),
             queue: Arc::clone(&self.queue),

@@ -1,6 +1,5 @@
 //! The disk space left after most far messages are cancelled, and the latency of sends meanwhile.
 
-use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -13,7 +12,6 @@ use crate::bench::admin_client::AdminConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
-use crate::bench::process::ProxyProcess;
 use crate::bench::report::{Case, Sample, format_count};
 use crate::clock::{Clock, EpochMs, SystemClock};
 
@@ -49,37 +47,30 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
         let cancelled: Vec<_> = (0..messages).filter(|id| id % 20 != 0).collect();
         let mut http = AdminConn::open(proxy.admin)?;
         cancelled.chunks(BULK_SIZE).try_for_each(|ids| bulk_cancel(&mut http, ids))?;
-        let (took, compacting) = await_size(&proxy, &data, formula as u64, sends);
-        let p99 = |periods: &[_]| sends.response_times_in(periods).quantile_ms(0.99);
+        let cancelled_at = sends.now();
+        let (took, bytes) = await_size(&data, formula as u64);
+        let compacting = cancelled_at..sends.now();
+        let p99 = |period| sends.response_times_in(&[period]).quantile_ms(0.99);
         Ok(sample
-            .measured("after_mib", bytes_in(&data) as f64 / MIB)
+            .measured("after_mib", bytes as f64 / MIB)
             .measured("formula_mib", formula as f64 / MIB)
             .measured("reclaimed_after_s", took.as_secs_f64())
-            .measured("answer_p99_ms", p99(std::slice::from_ref(&idle)))
-            .measured("answer_while_compacting_p99_ms", p99(&compacting)))
+            .measured("answer_p99_ms", p99(idle))
+            .measured("answer_while_compacting_p99_ms", p99(compacting)))
     })?;
     Ok(sample.counted("messages", ledger.accepted_count()))
 }
 
-/// Waits until the directory has at most `limit` bytes. Returns how long that took, and the periods
-/// in which files were compacted or deleted.
-fn await_size(
-    proxy: &ProxyProcess,
-    data: &Path,
-    limit: u64,
-    sends: &TimingLedger,
-) -> (Duration, Vec<Range<i64>>) {
-    // An older release lacks the metric.
-    let progress = || (bytes_in(data), proxy.metric("store_reclaimed_bytes_total").ok());
-    let (clock, mut periods, mut last) = (SystemClock::new(), Vec::new(), progress());
-    while last.0 > limit && clock.monotonic() < MAX_WAIT {
-        let start = sends.now();
+/// Waits until the directory has at most `limit` bytes. Returns how long that took, and its size.
+fn await_size(data: &Path, limit: u64) -> (Duration, u64) {
+    let clock = SystemClock::new();
+    loop {
         thread::sleep(POLL_INTERVAL);
-        let now = progress();
-        periods.extend((now.0 < last.0 || now.1 != last.1).then(|| start..sends.now()));
-        last = now;
+        let bytes = bytes_in(data);
+        if bytes <= limit || clock.monotonic() >= MAX_WAIT {
+            return (clock.monotonic(), bytes);
+        }
     }
-    (clock.monotonic(), periods)
 }
 
 /// The allocated bytes below a directory. Files that are deleted meanwhile count as empty.

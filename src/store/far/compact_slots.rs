@@ -17,9 +17,14 @@ use crate::store::log::record::RecordCodec;
 use crate::store::log::segment;
 use crate::store::message::{Lsn, Place};
 
-/// Each step reads about this much of the source. With the interval, that is 80 MiB/s at most.
+/// Each step reads about this much of the source.
 const STEP_BYTES: u64 = 4 << 20;
-const STEP_INTERVAL_MS: i64 = 50;
+/// Every sync and deletion delays a concurrent hold, so they are spread out.
+const STEP_INTERVAL_MS: i64 = 250;
+/// The interval while free space is below twice `--min-free`.
+const URGENT_STEP_INTERVAL_MS: i64 = 25;
+/// The copy is synced whenever it has grown by this much.
+const SYNC_BYTES: u64 = 2 << 20;
 /// A smaller gain is not worth a checkpoint.
 const MIN_RECLAIMED_BYTES: u64 = 64 << 10;
 /// A file whose slot ends sooner is about to be deleted anyway.
@@ -115,7 +120,9 @@ impl Far {
             Some(source) => self.continue_rewrite(&source)?,
             None => self.abort_compaction(),
         }
-        Ok(Some(STEP_INTERVAL_MS))
+        let is_urgent =
+            self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free);
+        Ok(Some(if is_urgent { URGENT_STEP_INTERVAL_MS } else { STEP_INTERVAL_MS }))
     }
 
     fn can_compact(&self, state: &FileState, now: EpochMs) -> bool {
@@ -213,12 +220,16 @@ impl Far {
         };
         if !block.is_empty() {
             let (Rewrite { copy, state, .. }, disk) = (&mut *rewrite, &self.ctx.disk);
+            let len_before = state.len;
             state.messages += block.count();
             for part in block.encode(state.len, &codec) {
                 disk.write_at(&copy.file, &copy.path, &part, state.len)?;
                 state.len += part.len() as u64;
             }
-            disk.sync(&copy.file, &copy.path)?;
+            // Publishing the copy syncs the rest.
+            if state.len / SYNC_BYTES > len_before / SYNC_BYTES {
+                disk.sync(&copy.file, &copy.path)?;
+            }
         }
         match self.compactor.rewrite.take_if(|rewrite| rewrite.offset >= source.len) {
             Some(rewrite) => self.replace(source, rewrite),
