@@ -43,6 +43,7 @@ pub use self::cancel_reschedule::{ChangeError, Changed};
 pub use self::check::inspect::{Damaged, Depth, InspectReport, SegmentReport, SlotReport, survey};
 pub(crate) use self::completion_waiters::DeliverySubscription;
 pub use self::error::{HoldError, OpenError, ReadError};
+pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
 pub use self::level::Level;

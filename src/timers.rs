@@ -47,7 +47,7 @@ pub(crate) enum TimerError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(
-        "no such message is known: it was never held, or it completed longer ago than --history"
+        "no such message is known: it was never held, or it has completed and is not in the history"
     )]
     NotFound,
     #[error("{0:?} is a message key, not an id: give the topic as well")]

@@ -36,6 +36,7 @@ mod slot_writer;
 mod spill;
 mod split_days;
 mod stale_checkpoint;
+pub(super) mod tombstones;
 mod verify;
 mod wheel_loader;
 mod withdraw;

@@ -1,5 +1,6 @@
 //! [`Store`], the handle through which other modules hold, look up and complete messages.
 
+use std::collections::HashSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -11,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::counts::PendingCounts;
 use super::error::{HoldError, OpenError, ReadError};
+use super::far::tombstones::Tombstone;
 use super::free_space::FreeSpace;
 use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
@@ -324,6 +326,14 @@ impl Store {
         let run =
             move |_: &Finder| history.find(&query, limit).map_err(|err| lookup_io_error(&err));
         self.shared.finder.run_history_query(run).await
+    }
+
+    /// Returns those of `wanted` whose messages have completed and were removed by a compaction.
+    pub(crate) async fn find_tombstones(
+        &self,
+        wanted: Vec<Tombstone>,
+    ) -> Result<HashSet<Tombstone>, LookupError> {
+        self.shared.finder.run_history_query(move |finder| finder.find_tombstones(&wanted)).await
     }
 
     /// Resolves the lane id of a pending message.

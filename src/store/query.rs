@@ -11,6 +11,7 @@ pub(super) mod list;
 mod log_key_index;
 mod slot_lookup;
 
+use std::collections::HashSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use self::bulk_lookup::BulkQuery;
 use self::key_index::{KeyIndex, NotReady};
 use self::log_key_index::{ActiveKeyIndex, SealedIndexCache, SealedKeyIndex};
 use super::encoding::u32_at;
+use super::far::tombstones::{self, Tombstone};
 use super::log::key_hash::{key_hash, split_keys, unique_key_hash};
 use super::log::record::{HEADER_LEN, RecordCodec};
 use super::log::scan::contents_of;
@@ -276,6 +278,13 @@ impl Finder {
         query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
         self.run_with_permit(&self.history_permits, query).await
+    }
+
+    pub(super) fn find_tombstones(
+        &self,
+        wanted: &[Tombstone],
+    ) -> Result<HashSet<Tombstone>, LookupError> {
+        tombstones::find(&self.files.far_dir, wanted).map_err(|err| lookup_io_error(&err))
     }
 
     async fn run_with_permit<T: Send + 'static>(

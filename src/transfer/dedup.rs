@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{HistoryQuery, LookupError};
+use crate::store::{HistoryQuery, LookupError, Tombstone};
 use crate::timers::export_format::Origin;
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
@@ -39,6 +39,24 @@ pub(super) async fn find(
             .await?;
     }
     Ok(matches)
+}
+
+/// For each line, whether a compaction has removed the completed record of its latest origin.
+pub(super) async fn find_removed(
+    timers: &TimerService,
+    lines: &[(&[u8], &[Origin])],
+) -> Result<Vec<bool>, LookupError> {
+    let tombstones = |(topic, origins): &(&[u8], &[Origin])| {
+        let Origin { id, accepted_ms, mark, .. } = origins.last()?;
+        Some([
+            Tombstone::of_id(topic, *id, *accepted_ms),
+            Tombstone::of_mark(topic, mark.as_bytes()),
+        ])
+    };
+    let wanted: Vec<_> = lines.iter().map(tombstones).collect();
+    let all = wanted.iter().flatten().flatten().copied().collect();
+    let found = timers.store.find_tombstones(all).await?;
+    Ok(wanted.iter().map(|it| it.iter().flatten().any(|it| found.contains(it))).collect())
 }
 
 async fn find_in_topic(

@@ -38,6 +38,13 @@ pub(crate) enum ImportSource {
     },
 }
 
+impl ImportSource {
+    /// A handoff's source owns the message, whatever this proxy did with it before.
+    fn may_hold_again(self) -> bool {
+        matches!(self, Self::Handoff { .. } | Self::File { again: true })
+    }
+}
+
 pub(crate) struct Importer {
     timers: Arc<TimerService>,
     files: Arc<HandoffFiles>,
@@ -194,12 +201,21 @@ impl Importer {
             lines.iter().map(|(_, it)| (&it.hold.lane.topic[..], &it.origins[..])).collect();
         let matches = dedup::find(&self.timers, &wanted).await?;
         let (masters, mut submitted) = (self.cluster.masters(), Vec::new());
-        for ((position, ImportedMessage { hold, .. }), matches) in lines.into_iter().zip(matches) {
+        // Read after the records, because a compaction writes a tombstone before it removes one.
+        let removed = match source.may_hold_again() {
+            true => vec![false; lines.len()],
+            false => dedup::find_removed(&self.timers, &wanted).await?,
+        };
+        for (((position, ImportedMessage { hold, .. }), matches), is_removed) in
+            lines.into_iter().zip(matches).zip(removed)
+        {
             if let Some(outcome) = known_outcome(&matches, source) {
                 let is_outdated = matches!(source, ImportSource::Handoff { .. })
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
+            } else if is_removed {
+                results[position].outcome = outcome_of_ended(source);
             } else if !masters.is_empty() && !masters.contains_key(&hold.lane.broker) {
                 results[position].outcome = ImportOutcome::Refused(format!(
                     "there is no broker {} in this cluster",
@@ -305,11 +321,20 @@ fn id_of(line: &[u8]) -> Option<String> {
     message_id::decode(&id).map(|_| id)
 }
 
+/// The outcome for a message that has completed here in an unknown way.
+fn outcome_of_ended(source: ImportSource) -> ImportOutcome {
+    match source {
+        // "Known" would make the source drop what may be the last copy.
+        ImportSource::LegacyHandoff => ImportOutcome::Refused(
+            "this proxy held it before; upgrade the source and evacuate again".to_owned(),
+        ),
+        _ => ImportOutcome::Known(None),
+    }
+}
+
 /// The outcome for a message that must not be held again; `None` if it is to be held.
 fn known_outcome(matches: &[DuplicateMatch], source: ImportSource) -> Option<ImportOutcome> {
-    // A handoff's source owns the message, whatever this proxy did with it before.
-    let may_hold_again =
-        matches!(source, ImportSource::Handoff { .. } | ImportSource::File { again: true });
+    let may_hold_again = source.may_hold_again();
     let ranked = matches.iter().filter_map(|DuplicateMatch { timer, is_latest }| {
         let cause = || timer.state.explanation().unwrap_or_default();
         Some(match &timer.state {
@@ -325,12 +350,10 @@ fn known_outcome(matches: &[DuplicateMatch], source: ImportSource) -> Option<Imp
             TimerState::Transferred(_) | TimerState::Ended if may_hold_again || !is_latest => {
                 return None;
             }
-            // "Known" would make the source drop what may be the last copy.
             TimerState::Transferred(_) | TimerState::Ended
                 if source == ImportSource::LegacyHandoff =>
             {
-                let cause = "this proxy held it before; upgrade the source and evacuate again";
-                (4, ImportOutcome::Refused(cause.to_owned()))
+                (4, outcome_of_ended(source))
             }
             TimerState::Transferred(to) => {
                 let cause = format!(

@@ -7,8 +7,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::checkpoint::FileState;
 use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN, SlotFile, slot_path};
+use super::tombstones::{self, Tombstone};
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::is_full;
@@ -55,6 +58,8 @@ struct Rewrite {
     completed: Vec<Place>,
     /// Those of them that were found in the source.
     omitted: Vec<Place>,
+    /// Their fingerprints, and those from earlier compactions of the slot.
+    tombstones: Vec<Tombstone>,
 }
 
 impl SlotCompactor {
@@ -108,6 +113,8 @@ impl Far {
     /// Returns the pause before the next step, or `None` to wait for a checkpoint.
     fn compaction_step(&mut self, now: EpochMs) -> io::Result<Option<i64>> {
         if self.compactor.rewrite.is_none() {
+            // A failure only postpones it to the next checkpoint.
+            drop(tombstones::remove_expired(&self.ctx.disk, &self.ctx.dir, now));
             let candidates = self.candidates(now, Lsn(u64::MAX));
             if candidates.is_empty() {
                 return Ok(None);
@@ -184,6 +191,7 @@ impl Far {
             state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
             completed: self.catalog.completed_before(source.number, log_start).collect(),
             omitted: Vec::new(),
+            tombstones: Vec::new(),
         }))
     }
 
@@ -208,7 +216,13 @@ impl Far {
         let Some(rewrite) = &mut self.compactor.rewrite else { return Ok(()) };
         let codec = RecordCodec::new(self.ctx.format.store_id);
         let file = SlotFile::open_to_read(&self.ctx.dir, source.number);
-        let block = match file.and_then(|file| rewrite.read_step(&file, source, &codec)) {
+        let step = file.and_then(|file| {
+            if rewrite.offset == HEADER_LEN {
+                rewrite.tombstones = tombstones::read(&self.ctx.dir, source.slot.end_ms())?;
+            }
+            rewrite.read_step(&file, source, &codec)
+        });
+        let block = match step {
             Ok(block) => block,
             Err(err) => {
                 let file = slot_path(&self.ctx.dir, source.number);
@@ -239,7 +253,8 @@ impl Far {
 
     /// Commits the copy in place of its source. An empty copy is discarded.
     fn replace(&mut self, source: &FileState, rewrite: Rewrite) -> io::Result<()> {
-        let Rewrite { copy, state, completed, omitted, .. } = rewrite;
+        let Rewrite { copy, state, completed, omitted, tombstones, .. } = rewrite;
+        tombstones::write(&self.ctx.disk, &self.ctx.dir, source.slot.end_ms(), tombstones)?;
         let state = Some(state).filter(|state| state.messages > 0);
         match state {
             Some(state) => {
@@ -272,21 +287,20 @@ impl Rewrite {
         codec: &RecordCodec,
     ) -> io::Result<BlockBuilder> {
         let (mut block, mut is_intact, mut headers_intact) = (BlockBuilder::default(), true, true);
-        let mut on_block = |mut header: BlockHeader| {
-            let is_completed = |key| self.completed.binary_search(&key).is_ok();
-            let omitted = header.entries.extract_if(.., |entry| is_completed(entry.key()));
-            self.omitted.extend(omitted.map(|entry| entry.key()));
-            if !header.entries.is_empty() {
-                file.records(&header, codec, &mut |entry, record| match header
-                    .lanes
-                    .lanes()
-                    .get(entry.lane as usize)
-                    .zip(record)
-                {
-                    Some((lane, record)) => block.add(entry.due_ms, lane, record),
-                    None => is_intact = false,
-                });
-            }
+        let mut on_block = |header: BlockHeader| {
+            file.records(&header, codec, &mut |entry, record| {
+                let lane = header.lanes.lanes().get(entry.lane as usize);
+                let Some((lane, record)) = lane.zip(record) else { return is_intact = false };
+                if self.completed.binary_search(&entry.key()).is_err() {
+                    return block.add(entry.due_ms, lane, record);
+                }
+                self.omitted.push(entry.key());
+                let bytes = Bytes::copy_from_slice(record.bytes());
+                match codec.check(&bytes, entry.lsn).and_then(|it| it.decode_message(&bytes)) {
+                    Ok(held) => self.tombstones.extend(Tombstone::all_of(&held)),
+                    Err(_) => is_intact = false,
+                }
+            });
             Ok(())
         };
         let (from, len) = (self.offset, source.len);

@@ -1,0 +1,124 @@
+//! Fingerprints of the completed messages that a compaction has removed. Without them, an import
+//! could hold a cancelled message again: the history is neither synced nor kept as long.
+//!
+//! ```text
+//! far/ended-{end of the slot, epoch ms}.ids: sorted u64 fingerprints │ u32 CRC-32 of them
+//! ```
+//!
+//! A file is deleted when its slot ends, as the removed records would have been.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use crate::clock::EpochMs;
+use crate::disk::Disk;
+use crate::store::log::key_hash::{key_hash, split_keys};
+use crate::store::message::{Held, TimerId};
+
+/// Identifies a removed message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Tombstone(u64);
+
+impl Tombstone {
+    /// For a message that this proxy accepted.
+    pub(crate) fn of_id(topic: &[u8], id: TimerId, accepted_ms: EpochMs) -> Self {
+        Self(key_hash(topic, [id.0.to_le_bytes(), accepted_ms.to_le_bytes()].as_flattened()))
+    }
+
+    /// For an imported message, which has a mark for each earlier owner among its keys.
+    pub(crate) fn of_mark(topic: &[u8], mark: &[u8]) -> Self {
+        Self(key_hash(topic, mark))
+    }
+
+    pub(super) fn all_of(Held { id, hold }: &Held) -> impl Iterator<Item = Self> {
+        let topic = &hold.lane.topic;
+        let marks = split_keys(&hold.keys).filter(|key| key.starts_with(b"\x01"));
+        let marks = marks.map(|mark| Self::of_mark(topic, mark));
+        marks.chain([Self::of_id(topic, *id, hold.accepted_ms)])
+    }
+}
+
+fn path_of(far_dir: &Path, end_ms: EpochMs) -> PathBuf {
+    far_dir.join(format!("ended-{end_ms}.ids"))
+}
+
+/// The slot ends for which there is a file.
+fn list(far_dir: &Path) -> io::Result<Vec<EpochMs>> {
+    let end_of =
+        |name: &str| name.strip_prefix("ended-")?.strip_suffix(".ids")?.parse::<EpochMs>().ok();
+    let mut ends = Vec::new();
+    for entry in fs::read_dir(far_dir)? {
+        ends.extend(entry?.file_name().to_str().and_then(end_of));
+    }
+    Ok(ends)
+}
+
+/// Returns the tombstones of a slot, which are none if it has no file.
+pub(super) fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>> {
+    let path = path_of(far_dir, end_ms);
+    let bytes = match fs::read(&path) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        bytes => bytes?,
+    };
+    match bytes.split_last_chunk() {
+        Some((data, crc)) if crc32fast::hash(data).to_le_bytes() == *crc => {
+            Ok(data.as_chunks().0.iter().map(|it| Tombstone(u64::from_le_bytes(*it))).collect())
+        }
+        _ => Err(io::Error::other(format!(
+            "{} is corrupt; after deleting it, an import may restore cancelled messages",
+            path.display()
+        ))),
+    }
+}
+
+/// Durably replaces the tombstones of a slot.
+pub(super) fn write(
+    disk: &Disk,
+    far_dir: &Path,
+    end_ms: EpochMs,
+    mut tombstones: Vec<Tombstone>,
+) -> io::Result<()> {
+    tombstones.sort_unstable();
+    tombstones.dedup();
+    let mut bytes: Vec<_> = tombstones.iter().flat_map(|it| it.0.to_le_bytes()).collect();
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    disk.replace(&path_of(far_dir, end_ms), &bytes)
+}
+
+pub(super) fn remove_expired(disk: &Disk, far_dir: &Path, now_ms: EpochMs) -> io::Result<()> {
+    let mut expired = list(far_dir)?.into_iter().filter(|end_ms| *end_ms < now_ms);
+    expired.try_for_each(|end_ms| disk.unlink(&path_of(far_dir, end_ms)))
+}
+
+/// Returns those of `wanted` that exist. Searches all slots, because a message may have been
+/// rescheduled before it was cancelled.
+pub(in crate::store) fn find(
+    far_dir: &Path,
+    wanted: &[Tombstone],
+) -> io::Result<HashSet<Tombstone>> {
+    let mut found = HashSet::new();
+    for end_ms in list(far_dir)? {
+        let stored = read(far_dir, end_ms)?;
+        found.extend(wanted.iter().filter(|it| stored.binary_search(it).is_ok()));
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tombstones_last_until_their_slot_ends_and_corruption_is_an_error() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
+        let [a, b, c] = [9, 2, 5].map(Tombstone);
+        write(&disk, dir.path(), 100, vec![a, b, a]).unwrap();
+        write(&disk, dir.path(), 200, vec![c]).unwrap();
+        assert_eq!(find(dir.path(), &[a, c, Tombstone(3)]).unwrap(), [a, c].into());
+        remove_expired(&disk, dir.path(), 101).unwrap();
+        assert_eq!(find(dir.path(), &[a, b, c]).unwrap(), [c].into());
+        fs::write(path_of(dir.path(), 200), [1; 12]).unwrap();
+        assert!(find(dir.path(), &[c]).unwrap_err().to_string().contains("ended-200.ids"));
+    }
+}
