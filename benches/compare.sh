@@ -72,13 +72,13 @@ main() {
 parse_options() {
     OUT=$ROOT/docs/reference/benchmarks.md QUICK=''
     PENDING=(--runs 3 --pending 1000000)
-    ORDERS=(--messages 100000 --pending 1000000)
+    ORDERS=(--messages 50000 --pending 1000000)
     WARM=(--slice 4s --messages 20000)
     HOLD=(--runs 3 --slice 3s)
     STEADY=(--runs 3 --slice 5s)
     # Enough that a proxy in front of a stock broker falls behind, and sends batches.
     STORM=(--runs 3 --messages 200000)
-    MIXED=(--runs 3 --messages 100000)
+    MIXED=(--runs 2 --messages 100000)
     RELAY=(--runs 3 --slice 1s --shapes 1x1,4x16,4x64)
     while (($#)); do
         case $1 in

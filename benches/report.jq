@@ -59,6 +59,6 @@ def slower_relay:
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
   "- \"proxy\" is version \(.version) with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
-  "- Subjects run alternately. Figures are medians of three runs; pending messages, orders and disk space are measured once. Bodies have 1 KiB unless stated.",
+  "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders and disk space are measured once. Bodies have 1 KiB unless stated.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
   (.notes[] | "- Note: \(.)")
