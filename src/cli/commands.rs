@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod audit;
 pub(crate) mod bench;
 pub(crate) mod check;
+mod export_trailer;
 pub(crate) mod generate;
 pub mod inspect;
 pub(crate) mod send;

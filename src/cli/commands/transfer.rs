@@ -13,7 +13,6 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::api::client::Request;
@@ -22,6 +21,7 @@ use crate::api::transfer::{
 };
 use crate::api::{header, path};
 use crate::cli::commands::admin::{AdminOptions, escaped};
+use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::stamp;
 use crate::timers::export_format::ExportEntry;
@@ -49,27 +49,6 @@ pub(crate) enum TransferCommand {
     Import { file: Option<PathBuf>, again: bool },
     /// Transfer all messages to the proxy with the admin address `to` (`HOST:PORT`).
     Evacuate { to: String, ids: bool },
-}
-
-/// The last line of an export. A file without it is incomplete.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ExportTrailer {
-    pub(super) messages: usize,
-    pub(super) complete: bool,
-}
-
-impl ExportTrailer {
-    /// Checks the trailer on line `number` against the messages read since the previous one. More
-    /// messages mean that a truncated export came first, or a backup, which has no trailer.
-    pub(super) fn defect(self, number: usize, read: usize, has_backup: bool) -> Option<String> {
-        if !self.complete {
-            return Some(format!("line {number} marks the export as incomplete"));
-        }
-        let matches = read == self.messages || (has_backup && read > self.messages);
-        let stated = plural(self.messages, "message");
-        (!matches).then(|| format!("line {number} counts {stated}, but the export has {read}"))
-    }
 }
 
 /// Prints progress periodically.
@@ -237,22 +216,22 @@ async fn import(
 /// Splits a file into import pages.
 struct ImportPager<R: Read> {
     lines: LineReader<R>,
-    /// Messages since the last trailer. A file may have several exports, one after the other.
-    count: usize,
-    needs_trailer: bool,
+    checker: TrailerChecker,
+    is_empty: bool,
     /// The first trailer that does not match its export.
     defect: Option<String>,
 }
 
 impl<R: Read> ImportPager<R> {
     fn new(file: R) -> Self {
-        Self { lines: LineReader::new(file), count: 0, needs_trailer: true, defect: None }
+        let checker = TrailerChecker::default();
+        Self { lines: LineReader::new(file), checker, is_empty: true, defect: None }
     }
 
     /// Why the file is incomplete. Call it after the last page.
     fn defect(self) -> Option<String> {
         let missing = "the last line, with the message count, is missing";
-        self.defect.or(self.needs_trailer.then(|| missing.to_owned()))
+        self.defect.or((self.is_empty || self.checker.needs_trailer()).then(|| missing.to_owned()))
     }
 
     /// Returns the line numbers and the bytes of the next page, or `None` at end of file.
@@ -260,21 +239,17 @@ impl<R: Read> ImportPager<R> {
         let (mut numbers, mut page) = (Vec::new(), Vec::new());
         while numbers.len() < MAX_PAGE_LINES && page.len() < MAX_PAGE_BYTES {
             let Some((number, line)) = self.lines.next_line()? else { break };
+            self.is_empty = false;
             if line.len() < MAX_TRAILER_BYTES
                 && let Ok(trailer) = serde_json::from_slice::<ExportTrailer>(line)
             {
-                let defect = trailer.defect(number, self.count, !self.needs_trailer);
+                let defect = self.checker.add_trailer(number, trailer).err();
                 self.defect = self.defect.take().or(defect);
-                (self.count, self.needs_trailer) = (0, false);
             } else {
-                if self.count == 0 {
-                    // A cancel backup has no trailer.
-                    self.needs_trailer = !matches!(
-                        ExportEntry::parse(line, SystemClock::new().wall_ms()),
-                        Ok(ExportEntry::Backup(_))
-                    );
-                }
-                self.count += 1;
+                self.checker.add_message(|| {
+                    let entry = ExportEntry::parse(line, SystemClock::new().wall_ms());
+                    matches!(entry, Ok(ExportEntry::Backup(_)))
+                });
                 numbers.push(number);
                 page.extend_from_slice(line);
                 page.push(b'\n');

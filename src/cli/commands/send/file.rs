@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 
 use super::SendOutcome;
-use crate::cli::commands::transfer::ExportTrailer;
+use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::clock::EpochMs;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
@@ -82,27 +82,28 @@ fn trailer(messages: usize) -> String {
 /// Checks every line, and that no export in the file is truncated.
 fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<()> {
     let mut lines = LineReader::new(file);
-    let (mut count, mut needs_trailer, mut has_backup) = (0, false, false);
+    let mut checker = TrailerChecker::default();
     while let Some((number, line)) = lines.next_line()? {
         match parse(number, line, now_ms)? {
-            ExportEntry::Backup(_) => (count, has_backup) = (count + 1, true),
-            ExportEntry::Export(_) => (count, needs_trailer) = (count + 1, true),
+            ExportEntry::Backup(_) => checker.add_message(|| true),
+            ExportEntry::Export(_) => checker.add_message(|| false),
             ExportEntry::Trailer { messages, complete } => {
-                let stated = ExportTrailer { messages, complete };
-                if let Some(defect) = stated.defect(number, count, has_backup) {
-                    anyhow::bail!(
+                let count = checker.messages();
+                if let Err(defect) =
+                    checker.add_trailer(number, ExportTrailer { messages, complete })
+                {
+                    bail!(
                         "the file is incomplete: {defect}; to send it anyway, change that line to {}",
                         trailer(count)
                     );
                 }
-                (count, needs_trailer, has_backup) = (0, false, false);
             }
         }
     }
     ensure!(
-        !needs_trailer,
+        !checker.needs_trailer(),
         "the export lacks its last line and may be truncated; to send it anyway, append {}",
-        trailer(count)
+        trailer(checker.messages())
     );
     Ok(())
 }
