@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
-use bytes::Bytes;
-
 use super::checkpoint::FileState;
 use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN, SlotFile, slot_path};
 use super::tombstones::{self, Tombstone};
@@ -22,16 +20,21 @@ use crate::store::message::{Lsn, Place};
 
 /// Each step reads about this much of the source.
 const STEP_BYTES: u64 = 4 << 20;
-/// Every sync and deletion delays a concurrent hold, so they are spread out.
-const STEP_INTERVAL_MS: i64 = 250;
-/// The interval while free space is below twice `--min-free`.
-const URGENT_STEP_INTERVAL_MS: i64 = 25;
+/// Every step delays a few concurrent holds, so the outstanding work is spread over this time.
+const SPREAD_MS: u64 = 240_000;
+/// Also the interval while free space is below twice `--min-free`.
+const MIN_STEP_INTERVAL_MS: i64 = 25;
+const MAX_STEP_INTERVAL_MS: i64 = 1_000;
+/// A thread that is woken on this core would otherwise wait for the end of the time slice.
+const RECORDS_PER_YIELD: usize = 64;
 /// The copy is synced whenever it has grown by this much.
 const SYNC_BYTES: u64 = 2 << 20;
 /// A smaller gain is not worth a checkpoint.
 const MIN_RECLAIMED_BYTES: u64 = 64 << 10;
 /// A file whose slot ends sooner is about to be deleted anyway.
 const MIN_REMAINING_MS: i64 = 3_600_000;
+/// How often expired tombstones are deleted and unreadable files are tried again.
+const CLEANUP_INTERVAL_MS: u64 = 3_600_000;
 /// File numbers reserved at a time.
 const RESERVED_NUMBERS: u32 = 1_024;
 
@@ -40,11 +43,14 @@ pub(super) struct SlotCompactor {
     rewrite: Option<Rewrite>,
     /// When to run the next step, or to search for a file to compact.
     next_step_ms: Option<EpochMs>,
+    /// The most source bytes that awaited compaction since there were none. Sets the pace.
+    peak_backlog: u64,
     /// File numbers that both checkpoints count as used. Recovery would take a copy with a higher
     /// number as proof that the checkpoint is stale.
     numbers: Range<u32>,
     /// Files with unreadable data. A copy would lose it for good.
     skipped: BTreeSet<u32>,
+    last_cleanup_ms: EpochMs,
 }
 
 /// A compaction in progress.
@@ -58,7 +64,7 @@ struct Rewrite {
     completed: Vec<Place>,
     /// Those of them that were found in the source.
     omitted: Vec<Place>,
-    /// Their fingerprints, and those from earlier compactions of the slot.
+    /// Their tombstones, and those from earlier compactions of the slot.
     tombstones: Vec<Tombstone>,
 }
 
@@ -113,12 +119,14 @@ impl Far {
     /// Returns the pause before the next step, or `None` to wait for a checkpoint.
     fn compaction_step(&mut self, now: EpochMs) -> io::Result<Option<i64>> {
         if self.compactor.rewrite.is_none() {
-            // A failure only postpones it to the next checkpoint.
-            drop(tombstones::remove_expired(&self.ctx.disk, &self.ctx.dir, now));
+            self.clean_up(now);
             let candidates = self.candidates(now, Lsn(u64::MAX));
             if candidates.is_empty() {
+                self.compactor.peak_backlog = 0;
                 return Ok(None);
             }
+            let backlog = candidates.iter().map(|(_, source)| source.len).sum();
+            self.compactor.peak_backlog = self.compactor.peak_backlog.max(backlog);
             self.compactor.rewrite = self.begin_rewrite(now)?;
         }
         let source = self.compactor.rewrite.as_ref().map(|rewrite| rewrite.source);
@@ -129,7 +137,17 @@ impl Far {
         }
         let is_urgent =
             self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free);
-        Ok(Some(if is_urgent { URGENT_STEP_INTERVAL_MS } else { STEP_INTERVAL_MS }))
+        let interval_ms = step_interval_ms(self.compactor.peak_backlog);
+        Ok(Some(if is_urgent { MIN_STEP_INTERVAL_MS } else { interval_ms }))
+    }
+
+    fn clean_up(&mut self, now: EpochMs) {
+        if now.abs_diff(self.compactor.last_cleanup_ms) >= CLEANUP_INTERVAL_MS {
+            self.compactor.last_cleanup_ms = now;
+            self.compactor.skipped.clear();
+            // A failure only postpones it to the next cleanup.
+            drop(tombstones::remove_expired(&self.ctx.disk, &self.ctx.dir, now));
+        }
     }
 
     fn can_compact(&self, state: &FileState, now: EpochMs) -> bool {
@@ -277,6 +295,11 @@ impl Far {
     }
 }
 
+fn step_interval_ms(backlog: u64) -> i64 {
+    let interval_ms = SPREAD_MS / backlog.div_ceil(STEP_BYTES).max(1);
+    interval_ms.cast_signed().clamp(MIN_STEP_INTERVAL_MS, MAX_STEP_INTERVAL_MS)
+}
+
 impl Rewrite {
     /// Reads the next blocks of the source, and returns the messages to keep. Fails unless all of
     /// them are readable.
@@ -289,16 +312,18 @@ impl Rewrite {
         let (mut block, mut is_intact, mut headers_intact) = (BlockBuilder::default(), true, true);
         let mut on_block = |header: BlockHeader| {
             file.records(&header, codec, &mut |entry, record| {
+                if (self.omitted.len() + block.count() as usize).is_multiple_of(RECORDS_PER_YIELD) {
+                    std::thread::yield_now();
+                }
                 let lane = header.lanes.lanes().get(entry.lane as usize);
                 let Some((lane, record)) = lane.zip(record) else { return is_intact = false };
                 if self.completed.binary_search(&entry.key()).is_err() {
                     return block.add(entry.due_ms, lane, record);
                 }
                 self.omitted.push(entry.key());
-                let bytes = Bytes::copy_from_slice(record.bytes());
-                match codec.check(&bytes, entry.lsn).and_then(|it| it.decode_message(&bytes)) {
-                    Ok(held) => self.tombstones.extend(Tombstone::all_of(&held)),
-                    Err(_) => is_intact = false,
+                match record.identity() {
+                    Some(message) => self.tombstones.extend(Tombstone::all_of(message)),
+                    None => is_intact = false,
                 }
             });
             Ok(())
@@ -312,5 +337,16 @@ impl Rewrite {
             return Err(io::Error::other("some records are corrupt or unreadable"));
         }
         Ok(block)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_larger_backlog_is_compacted_faster_up_to_a_limit() {
+        let intervals = [0, 100 << 20, 4_000 << 20, 1 << 40].map(step_interval_ms);
+        assert_eq!(intervals, [1_000, 1_000, 240, 25]);
     }
 }

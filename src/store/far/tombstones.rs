@@ -1,8 +1,8 @@
-//! Fingerprints of the completed messages that a compaction has removed. Without them, an import
+//! Tombstones for the completed messages that a compaction has removed. Without them, an import
 //! could hold a cancelled message again: the history is neither synced nor kept as long.
 //!
 //! ```text
-//! far/ended-{end of the slot, epoch ms}.ids: sorted u64 fingerprints │ u32 CRC-32 of them
+//! far/{end of the slot, epoch ms}.tombstones: sorted u64 hashes │ u32 CRC-32 of them
 //! ```
 //!
 //! A file is deleted when its slot ends, as the removed records would have been.
@@ -14,7 +14,8 @@ use std::{fs, io};
 use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::store::log::key_hash::{key_hash, split_keys};
-use crate::store::message::{Held, TimerId};
+use crate::store::log::record::MessageIdentity;
+use crate::store::message::TimerId;
 
 /// Identifies a removed message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,22 +32,21 @@ impl Tombstone {
         Self(key_hash(topic, mark))
     }
 
-    pub(super) fn all_of(Held { id, hold }: &Held) -> impl Iterator<Item = Self> {
-        let topic = &hold.lane.topic;
-        let marks = split_keys(&hold.keys).filter(|key| key.starts_with(b"\x01"));
-        let marks = marks.map(|mark| Self::of_mark(topic, mark));
-        marks.chain([Self::of_id(topic, *id, hold.accepted_ms)])
+    pub(super) fn all_of(message: MessageIdentity<'_>) -> impl Iterator<Item = Self> {
+        let MessageIdentity { id, accepted_ms, topic, keys } = message;
+        let marks = split_keys(keys).filter(|key| key.starts_with(b"\x01"));
+        let marks = marks.map(move |mark| Self::of_mark(topic, mark));
+        marks.chain([Self::of_id(topic, id, accepted_ms)])
     }
 }
 
 fn path_of(far_dir: &Path, end_ms: EpochMs) -> PathBuf {
-    far_dir.join(format!("ended-{end_ms}.ids"))
+    far_dir.join(format!("{end_ms}.tombstones"))
 }
 
 /// The slot ends for which there is a file.
 fn list(far_dir: &Path) -> io::Result<Vec<EpochMs>> {
-    let end_of =
-        |name: &str| name.strip_prefix("ended-")?.strip_suffix(".ids")?.parse::<EpochMs>().ok();
+    let end_of = |name: &str| name.strip_suffix(".tombstones")?.parse::<EpochMs>().ok();
     let mut ends = Vec::new();
     for entry in fs::read_dir(far_dir)? {
         ends.extend(entry?.file_name().to_str().and_then(end_of));
@@ -119,6 +119,6 @@ mod tests {
         remove_expired(&disk, dir.path(), 101).unwrap();
         assert_eq!(find(dir.path(), &[a, b, c]).unwrap(), [c].into());
         fs::write(path_of(dir.path(), 200), [1; 12]).unwrap();
-        assert!(find(dir.path(), &[c]).unwrap_err().to_string().contains("ended-200.ids"));
+        assert!(find(dir.path(), &[c]).unwrap_err().to_string().contains("200.tombstones"));
     }
 }

@@ -336,6 +336,13 @@ impl<'a> Record<'a> {
         keys.into_iter().flatten().chain(replaced.map(|replaced| replaced.id.0))
     }
 
+    /// Reads what identifies the message, without allocating.
+    pub(crate) fn identity(&self) -> Option<MessageIdentity<'_>> {
+        let [_, topic, _, keys, ..] = self.sections()?;
+        let id = TimerId(u64_at(self.bytes, HEADER_LEN)?);
+        Some(MessageIdentity { id, accepted_ms: i64_at(self.bytes, HEADER_LEN + 16)?, topic, keys })
+    }
+
     /// The variable-length fields of a message record.
     fn sections(&self) -> Option<[&[u8]; 7]> {
         let bytes = self.bytes;
@@ -378,6 +385,14 @@ impl<'a> Record<'a> {
         };
         Some(Held { id: TimerId(u64_at(bytes, at(0))?), hold })
     }
+}
+
+/// The fields of a message record that stay the same when it is rescheduled.
+pub(crate) struct MessageIdentity<'a> {
+    pub(crate) id: TimerId,
+    pub(crate) accepted_ms: EpochMs,
+    pub(crate) topic: &'a [u8],
+    pub(crate) keys: &'a [u8],
 }
 
 #[cfg(test)]
