@@ -1,6 +1,7 @@
 //! Fixed two-proxy scenarios. Besides its own assertions, each ends with the audit: every message
 //! that was not cancelled is delivered once, and no other.
 
+mod compaction;
 mod evacuation;
 mod in_doubt;
 mod mixed;
