@@ -10,14 +10,21 @@ use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 const BATCHES: usize = 20;
 const BATCH_SIZE: usize = 100;
 
-fn reclaimed_bytes(pair: &Pair, side: Side) -> u64 {
-    let metrics = pair.nodes[side].process.admin_get("/metrics");
-    let name = "rocketmq_timer_proxy_store_reclaimed_bytes_total ";
-    metrics.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap()
+/// Kills the proxy and waits for a metric of the new process. A start runs a round at once, which
+/// otherwise takes 15 seconds.
+fn restart_until(pair: &mut Pair, side: Side, metric: &str, reached: impl Fn(u64) -> bool) {
+    pair.kill(side);
+    pair.nodes[side].start();
+    let name = format!("rocketmq_timer_proxy_{metric} ");
+    pair.wait_for(metric, |pair| {
+        let metrics = pair.nodes[side].process.admin_get("/metrics");
+        reached(metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).unwrap())
+    });
 }
 
 /// Cancels all but every hundredth message. Returns the others once their file is compacted.
 fn cancel_and_compact(pair: &mut Pair, at: Side) -> Vec<MessageId> {
+    restart_until(pair, at, "store_near", |in_memory| in_memory == 0);
     let (kept, cancelled): (Vec<_>, Vec<_>) =
         (0..BATCHES * BATCH_SIZE).partition(|id| id % 100 == 0);
     let list: Vec<_> = cancelled.into_iter().map(|id| (By::UniqueKey, id)).collect();
@@ -27,7 +34,7 @@ fn cancel_and_compact(pair: &mut Pair, at: Side) -> Vec<MessageId> {
         response.body.lines().filter(|line| line.starts_with("never ")).count() == list.len()
     });
     list.iter().for_each(|&(_, id)| pair.record_cancel(id, "never"));
-    pair.wait_for("the compaction", |pair| reclaimed_bytes(pair, at) > 0);
+    restart_until(pair, at, "store_reclaimed_bytes_total", |bytes| bytes > 0);
     kept
 }
 
