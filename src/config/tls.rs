@@ -1,6 +1,5 @@
 //! TLS settings.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use super::Invalid;
@@ -41,14 +40,6 @@ pub struct Identity {
 impl Identity {
     pub(crate) fn files(&self) -> impl Iterator<Item = PathBuf> + use<> {
         [self.cert.clone(), self.key.clone()].into_iter()
-    }
-
-    pub(crate) fn key_mismatch_error(&self, err: impl fmt::Display) -> Invalid {
-        let (cert, key) = (self.cert.display(), self.key.display());
-        Invalid(format!(
-            "the private key {key} does not match the first certificate in {cert}, which must be \
-             the leaf certificate ({err})"
-        ))
     }
 }
 

@@ -1,6 +1,8 @@
 //! TLS for connections with clients, brokers, name servers and other proxies. Certificate files are
 //! reloaded when they change.
 
+mod handshake_errors;
+mod no_verifier;
 mod pem_files;
 
 use std::fmt;
@@ -13,19 +15,14 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::crypto::{
-    CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
-};
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
+use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, Error, ServerConfig, SignatureScheme,
-};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use self::handshake_errors::{describe_accept_error, describe_connect_error};
+use self::no_verifier::NoVerifier;
 use self::pem_files::{load_ca_roots, load_identity};
 use crate::clock::{Clock, SystemClock};
 use crate::config::Invalid;
@@ -156,7 +153,7 @@ pub(crate) enum AcceptError {
     /// A plaintext client was rejected before any of its data was consumed.
     #[error("TLS is required, but the client sent plaintext")]
     Plaintext,
-    #[error("TLS handshake failed: {0}")]
+    #[error("TLS handshake failed: {}", describe_accept_error(.0))]
     Handshake(io::Error),
 }
 
@@ -220,7 +217,7 @@ fn server_config(
     identity: &Identity,
     client_ca: Option<&PathBuf>,
 ) -> Result<ServerConfig, Invalid> {
-    let (chain, key) = load_identity(identity)?;
+    let certificate = load_identity(identity, &provider())?;
     let builder = ServerConfig::builder_with_provider(provider());
     let builder = builder.with_safe_default_protocol_versions().map_err(to_invalid)?;
     let builder = match client_ca {
@@ -231,7 +228,7 @@ fn server_config(
             builder.with_client_cert_verifier(verifier.map_err(to_invalid)?)
         }
     };
-    builder.with_single_cert(chain, key).map_err(|err| identity.key_mismatch_error(err))
+    Ok(builder.with_cert_resolver(Arc::new(certificate)))
 }
 
 // === Connections to brokers, name servers and other proxies ===
@@ -293,44 +290,9 @@ impl UpstreamConnector {
         // Boxed for the same reason as in `ClientAcceptor::accept`.
         let result = timeout(HANDSHAKE_TIMEOUT, Box::pin(connector.connect(name, socket))).await?;
         let stream =
-            result.map_err(|err| io::Error::new(err.kind(), describe_handshake_error(&err)))?;
+            result.map_err(|err| io::Error::new(err.kind(), describe_connect_error(&err)))?;
         Ok(TlsStream::from(stream).into())
     }
-}
-
-/// Describes a handshake error, adding a remedy for common causes.
-fn describe_handshake_error(err: &io::Error) -> String {
-    let message = err.to_string();
-    let remedies = [
-        (
-            "CaUsedAsEndEntity",
-            "the server presented a CA certificate; create its certificate with -addext \
-             basicConstraints=critical,CA:FALSE",
-        ),
-        (
-            "UnsupportedCertVersion",
-            "the server certificate is X.509 version 1; reissue it with a subjectAltName",
-        ),
-        (
-            "UnknownIssuer",
-            "the server certificate is not issued by a CA in --upstream-tls-ca or --admin-ca",
-        ),
-        (
-            "CertificateRequired",
-            "the server requires a client certificate; set --upstream-tls-cert",
-        ),
-        (
-            "BadCertificate",
-            "the client certificate is missing or was rejected; check --upstream-tls-cert",
-        ),
-        ("InvalidContentType", "the server does not use TLS"),
-        ("eof", "the server closed the connection; check that it has TLS enabled"),
-    ];
-    let remedy = remedies.iter().find(|(pattern, _)| message.contains(pattern));
-    remedy.map_or_else(
-        || format!("TLS: {message}"),
-        |(_, remedy)| format!("TLS: {remedy} ({message})"),
-    )
 }
 
 /// A TLS session for blocking I/O that does not verify the server certificate.
@@ -354,46 +316,5 @@ fn client_config(
         }
     };
     let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
-    let (chain, key) = load_identity(identity)?;
-    builder.with_client_auth_cert(chain, key).map_err(|err| identity.key_mismatch_error(err))
-}
-
-/// Accepts any certificate, as stock clients do. A broker without a configured certificate
-/// generates a self-signed one at each startup.
-#[derive(Debug)]
-struct NoVerifier(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for NoVerifier {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    Ok(builder.with_client_cert_resolver(Arc::new(load_identity(identity, &provider())?)))
 }

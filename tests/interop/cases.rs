@@ -16,6 +16,7 @@ mod idle_connections;
 mod java_4_3_0;
 mod java_5_3_3;
 mod leftover_properties;
+mod legacy_tls;
 mod levels;
 mod message_fidelity;
 mod monitoring;

@@ -6,8 +6,10 @@ use std::io::Read;
 use std::path::Path;
 
 use tokio_rustls::rustls::RootCertStore;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use x509_parser::certificate::Validity;
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
@@ -83,8 +85,30 @@ pub(super) fn validity_warning(path: &Path, now_ms: EpochMs) -> Option<String> {
     }
 }
 
-/// Loads a certificate chain and its private key.
+/// Loads a certificate chain and its private key, and checks that they match. rustls's own check
+/// rejects X.509 version 1, which RocketMQ's TLS guide produces and stock clients accept.
 pub(super) fn load_identity(
+    identity: &Identity,
+    provider: &CryptoProvider,
+) -> Result<SingleCertAndKey, Invalid> {
+    let (chain, key) = read_identity(identity)?;
+    let key = provider.key_provider.load_private_key(key).map_err(|_| {
+        let why = "unsupported or corrupt key; use RSA with 2,048 to 8,192 bits, ECDSA or Ed25519";
+        file_error(&identity.key, why)
+    })?;
+    let leaf = chain.first().and_then(|leaf| parse_x509_certificate(leaf).ok());
+    let (_, leaf) = leaf.ok_or_else(|| file_error(&identity.cert, "the certificate is corrupt"))?;
+    if key.public_key().is_none_or(|public| *public != *leaf.public_key().raw) {
+        let (cert, key) = (identity.cert.display(), identity.key.display());
+        return Err(Invalid(format!(
+            "the private key {key} does not match the first certificate in {cert}, which must be \
+             the leaf certificate"
+        )));
+    }
+    Ok(CertifiedKey::new(chain, key).into())
+}
+
+fn read_identity(
     identity: &Identity,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Invalid> {
     let bytes = read(&identity.key)?;
@@ -116,15 +140,14 @@ pub(super) fn load_ca_roots(path: &Path) -> Result<RootCertStore, Invalid> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{
-        CertificateParams, CertifiedKey, KeyPair, date_time_ymd, generate_simple_self_signed,
-    };
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd, generate_simple_self_signed};
 
     use super::*;
+    use crate::net::tls::provider;
 
     /// A certificate and its key, in PEM format.
     fn pair() -> [String; 2] {
-        let CertifiedKey { cert, key_pair } =
+        let rcgen::CertifiedKey { cert, key_pair } =
             generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         [cert.pem(), key_pair.serialize_pem()]
     }
@@ -149,8 +172,9 @@ mod tests {
             as_saved(&|text| text.trim_end().to_owned()),
         ] {
             let identity = write(dir.path(), texts.each_ref().map(String::as_str));
+            load_identity(&identity, &provider()).unwrap();
             let (chain, _) =
-                load_identity(&identity).unwrap_or_else(|why| panic!("{why}: {texts:?}"));
+                read_identity(&identity).unwrap_or_else(|why| panic!("{why}: {texts:?}"));
             assert_eq!(chain.len(), 1);
             assert_eq!(load_ca_roots(&identity.cert).unwrap().len(), 1);
         }
@@ -187,13 +211,15 @@ mod tests {
             ([cert, &encrypted], "key.pem", "openssl pkey"),
             (["", key], "cert.pem", "no certificate"),
             ([key, cert], "key.pem", "no private key"),
+            ([cert, &pair()[1]], "key.pem", "does not match"),
         ] {
-            let why = load_identity(&write(dir.path(), texts)).unwrap_err().to_string();
+            let why =
+                load_identity(&write(dir.path(), texts), &provider()).unwrap_err().to_string();
             assert!(why.contains(file) && why.contains(expected), "{why}");
             assert!(!why.contains(&key[60..100]), "{why}");
         }
         let missing = Identity { cert: "no/cert".into(), key: "no/key".into() };
-        assert!(load_identity(&missing).unwrap_err().to_string().starts_with("no/key: "));
+        assert!(read_identity(&missing).unwrap_err().to_string().starts_with("no/key: "));
         let large = dir.path().join("large");
         std::fs::write(&large, vec![b'-'; MAX_PEM_FILE_BYTES as usize + 1]).unwrap();
         assert!(load_ca_roots(&large).unwrap_err().to_string().ends_with("larger than 1024 KiB"));
