@@ -59,12 +59,19 @@ pub(super) fn decode_block_header(
     let tables = bytes.get(BLOCK_FIXED_LEN..)?;
     let (entries, tables) = tables.split_at_checked(count(16)? * ENTRY_LEN)?;
     let (hashes, lanes) = tables.split_at_checked(count(28)? * 8)?;
-    Some(BlockHeader {
+    let header = BlockHeader {
         entries: entries.chunks_exact(ENTRY_LEN).map(SlotEntry::decode).collect::<Option<_>>()?,
         key_hashes: hashes.chunks_exact(8).map(|hash| u64_at(hash, 0)).collect::<Option<_>>()?,
         lanes: LaneTable::decode(lanes, count(20)?)?,
         end: offset + header_len + u64_at(bytes, 32)?,
-    })
+    };
+    // Readers allocate and index by these fields.
+    let is_in_block = |entry: &SlotEntry| {
+        entry.offset() >= offset + header_len
+            && entry.offset() + u64::from(entry.len) <= header.end
+            && (entry.lane as usize) < header.lanes.lanes().len()
+    };
+    header.entries.iter().all(is_in_block).then_some(header)
 }
 
 pub(super) fn offset_units(offset: u64) -> u32 {
@@ -135,5 +142,31 @@ impl BlockBuilder {
         let crc = codec.checksum(&out[8..]);
         out[4..8].copy_from_slice(&crc.to_le_bytes());
         [out, records]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::level::Level;
+    use crate::store::message::Lsn;
+    use crate::store::tests::hold;
+
+    #[test]
+    fn an_entry_that_points_outside_its_block_is_invalid_despite_its_checksum() {
+        let (codec, hold, mut record) = (RecordCodec::new(7), hold(5, b"body"), Vec::new());
+        codec.encode_hold(&hold, None, Level::Day, Lsn(8), &mut record);
+        let mut block = BlockBuilder::default();
+        block.add(hold.due_ms, &hold.lane, codec.check(&record, Lsn(8)).unwrap());
+        let [header, _] = block.encode(64, &codec);
+        assert!(decode_block_header(&header, 64, 4_096, &codec).is_some());
+        // The entry's offset, length and lane.
+        for (at, value) in [(16, 0), (16, u32::MAX), (20, u32::MAX), (24, 1)] {
+            let mut header = header.clone();
+            header[BLOCK_FIXED_LEN + at..][..4].copy_from_slice(&value.to_le_bytes());
+            let crc = codec.checksum(&header[8..]);
+            header[4..8].copy_from_slice(&crc.to_le_bytes());
+            assert_eq!(decode_block_header(&header, 64, 4_096, &codec), None, "{at}: {value}");
+        }
     }
 }
