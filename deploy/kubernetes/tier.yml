@@ -1,6 +1,7 @@
 # Two proxies for many producers. Images need the name of your registry before theirs.
 # Clients list both, and no real name server:
-#   timer-proxy-0.timer-proxy:9877;timer-proxy-1.timer-proxy:9877
+#   timer-proxy-0.timer-proxy.NAMESPACE.svc:9877;timer-proxy-1.timer-proxy.NAMESPACE.svc:9877
+# The Go client accepts a host name only with a prefix: http://timer-proxy-0.timer-proxy.NAMESPACE.svc:9877
 # A disk that fails ends its proxy, so that clients go to the other one.
 # Who may see held messages and change them. Commands run in the pod: kubectl exec timer-proxy-0 -- rocketmq-timer-proxy status
 apiVersion: v1
@@ -45,6 +46,8 @@ metadata:
 spec:
   serviceName: timer-proxy
   replicas: 2
+  # Otherwise a pod that cannot start keeps the others, and their messages, down too.
+  podManagementPolicy: Parallel
   selector:
     matchLabels:
       app: timer-proxy
@@ -73,12 +76,16 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
             - name: ROCKETMQ_TIMER_PROXY_NAMESRV
               value: rocketmq-namesrv:9876
             - name: ROCKETMQ_TIMER_PROXY_LISTEN
               value: 0.0.0.0:9877
             - name: ROCKETMQ_TIMER_PROXY_ADVERTISE
-              value: $(POD_NAME).timer-proxy
+              # Resolves in every namespace.
+              value: $(POD_NAME).timer-proxy.$(POD_NAMESPACE).svc
             - name: ROCKETMQ_TIMER_PROXY_PEERS
               value: timer-proxy:9878
             - name: ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE

@@ -50,6 +50,30 @@ tests:
               summary: "b is down: its clients cannot send through it, and its messages are not delivered"
               description: >-
                 Restart the proxy on the same data directory. See docs/guide/troubleshooting.md.
+  - name: two proxies vanish from service discovery, and one of them held messages
+    interval: 30s
+    input_series:
+      - series: 'up{job="rocketmq-timer-proxy", instance="full"}'
+        values: "1 1 stale"
+      - series: 'rocketmq_timer_proxy_store_pending{job="rocketmq-timer-proxy", instance="full"}'
+        values: "7 7 stale"
+      - series: 'up{job="rocketmq-timer-proxy", instance="evacuated"}'
+        values: "1 1 stale"
+      - series: 'rocketmq_timer_proxy_store_pending{job="rocketmq-timer-proxy", instance="evacuated"}'
+        values: "7 0 stale"
+      - series: 'up{job="rocketmq-timer-proxy", instance="healthy"}'
+        values: "1x130"
+      - series: 'rocketmq_timer_proxy_store_pending{job="rocketmq-timer-proxy", instance="healthy"}'
+        values: "7x130"
+    alert_rule_test:
+      - alertname: TimerProxyDown
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: { severity: page, instance: full, job: rocketmq-timer-proxy }
+            exp_annotations:
+              summary: "full is down: its clients cannot send through it, and its messages are not delivered"
+              description: >-
+                Restart the proxy on the same data directory. See docs/guide/troubleshooting.md.
   - name: a certificate is about to expire, and another proxy has none
     interval: 1h
     input_series:

@@ -3,7 +3,14 @@ groups:
   - name: rocketmq-timer-proxy
     rules:
       - alert: TimerProxyDown
-        expr: up{job="rocketmq-timer-proxy"} == 0
+        # Service discovery removes a deleted pod or machine, and `up` with it. The second case
+        # needs an `instance` label that survives a restart, such as the pod's name.
+        expr: >-
+          up{job="rocketmq-timer-proxy"} == 0
+          or on (instance) (
+            last_over_time(rocketmq_timer_proxy_store_pending[1d]) > 0
+            unless on (instance) up{job="rocketmq-timer-proxy"}
+          )
         for: 1m
         labels: { severity: page }
         annotations:
