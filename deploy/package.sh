@@ -1,28 +1,30 @@
 #!/usr/bin/env bash
-# Builds the Debian package, and a container image of it. See --help.
+# Builds the release: a tarball, a Debian package, an RPM and optionally a container image. See --help.
 set -euo pipefail
 shopt -s extglob inherit_errexit
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in report cache install processes; do
+for part in report cache install processes static_build; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
 
 readonly NAME=rocketmq-timer-proxy
+readonly SUMMARY='Delayed messages at any time on RocketMQ 4.x'
+readonly DESCRIPTION='A proxy beside producers that holds messages with a delay and sends them to
+a stock broker when they are due. Clients and brokers stay as they are.'
 
 usage() {
     cat <<-TEXT
 		Usage: deploy/package.sh [--out DIR] [--binary FILE] [--image]
 
-		Builds the Debian package for this machine's release and processor, and says where it is.
+		Builds one static binary for this machine's processor, and packs it as a tarball, a Debian
+		package and an RPM, each with a SHA-256 checksum. Needs Debian 12.
 
-		  --out DIR      where the package goes [default: the current directory]
-		  --binary FILE  a program that is there already, in place of a new release build
-		  --image        build the container image $NAME of it, too, with docker or buildah
+		  --out DIR      where the files go [default: the current directory]
+		  --binary FILE  pack this binary instead of building one
+		  --image        also build the container image $NAME, with docker or buildah
 		  --help         this text
-
-		Install it with: apt install ./$NAME_*.deb
 	TEXT
 }
 
@@ -38,67 +40,112 @@ main() {
         esac
         shift
     done
+    [[ -z $binary || (-f $binary && -x $binary) ]] || usage_error "--binary: $binary is not an executable file"
+    mkdir -p "$out" || fail "cannot create $out"
     prepare_cache
-    command -v dpkg-shlibdeps >/dev/null || apt_install dpkg-dev
-    if [[ -z $binary ]]; then
-        install_needed
-        claim_target
-        quietly "$CACHE/logs/build.log" "Building the proxy (the first time: a few minutes)" \
-            cargo build --release --locked --manifest-path "$ROOT/Cargo.toml" --bin "$NAME" || exit 1
-        binary=$CARGO_TARGET_DIR/release/$NAME
-    fi
+    install_packagers
     scratch_dir SCRATCH
     trap 'rm -rf "$SCRATCH"' EXIT
-    local package
-    package=$out/$(build "$binary")
-    mv "$SCRATCH/package.deb" "$package"
-    say "Package: $package"
-    [[ -z $image ]] || build_image "$package"
+    umask 022
+    if [[ -z $binary ]]; then
+        binary=$SCRATCH/built
+        build_static "$binary"
+    fi
+    is_static "$binary" || say "Warning: $binary is linked dynamically, so the packages need this machine's libraries"
+
+    VERSION=$(sed -n 's/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml" | head -n 1)
+    # So that a later build is an upgrade of an earlier one.
+    VERSION+=$(git -C "$ROOT" log -1 --date=format:%Y%m%d%H%M%S --format='+%cd.%h' 2>/dev/null || true)
+    mkdir "$SCRATCH/out"
+    install_files "$binary" "$SCRATCH/usr"
+    build_tarball
+    build_deb
+    build_rpm
+    [[ -z $image ]] || build_image "$SCRATCH"/out/*.deb
+    local file
+    for file in "$SCRATCH"/out/*; do
+        mv "$file" "$out/"
+        file=${file##*/}
+        (cd "$out" && sha256sum "$file" >"$file.sha256")
+        say "Package: $out/$file"
+    done
 }
 
-# build BINARY: the package in SCRATCH; says how it is to be called.
-build() {
-    local tree=$SCRATCH/tree version architecture depends
-    version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml" | head -n 1)
-    # So that a later build is an upgrade of an earlier one.
-    version+=$(git -C "$ROOT" log -1 --date=format:%Y%m%d%H%M%S --format='+%cd.%h' 2>/dev/null || true)
-    architecture=$(dpkg --print-architecture)
-    install -D -m 0755 "$1" "$tree/usr/bin/$NAME"
-    strip --strip-debug "$tree/usr/bin/$NAME"
-    install -D -m 0644 "$ROOT/deploy/debian/$NAME.service" "$tree/lib/systemd/system/$NAME.service"
-    install -D -m 0644 "$ROOT/deploy/debian/default" "$tree/etc/default/$NAME"
-    # As they stand here, so that their links lead somewhere.
-    install -D -m 0644 -t "$tree/usr/share/doc/$NAME" "$ROOT"/{README,README.zh-CN,CHANGELOG,CONTRIBUTING}.md
-    install -D -m 0644 -t "$tree/usr/share/doc/$NAME/docs" "$ROOT"/docs/*.png
-    local dir
+# install_files BINARY PREFIX: the files that all packages have.
+install_files() {
+    local binary=$2/bin/$NAME share=$2/share docs=$2/share/doc/$NAME dir
+    install -D -m 0755 --strip "$1" "$binary"
+    # In the repository's layout, so that their links work.
+    install -D -m 0644 -t "$docs" "$ROOT"/{README,README.zh-CN,CHANGELOG,CONTRIBUTING}.md
+    install -D -m 0644 -t "$docs/docs" "$ROOT"/docs/*.png
     for dir in docs/{guide,reference,design} deploy/{container,kubernetes,monitoring}; do
-        install -D -m 0644 -t "$tree/usr/share/doc/$NAME/$dir" "$ROOT/$dir"/*
+        install -D -m 0644 -t "$docs/$dir" "$ROOT/$dir"/*
     done
-    "$1" man | gzip -9n | install -D -m 0644 /dev/stdin "$tree/usr/share/man/man1/$NAME.1.gz"
-    "$1" completions bash | install -D -m 0644 /dev/stdin "$tree/usr/share/bash-completion/completions/$NAME"
-    "$1" completions zsh | install -D -m 0644 /dev/stdin "$tree/usr/share/zsh/vendor-completions/_$NAME"
-    install -D -m 0644 "$ROOT/LICENSE" "$tree/usr/share/doc/$NAME/copyright"
+    install -D -m 0644 "$ROOT/LICENSE" "$docs/copyright"
+    ! is_static "$binary" || install_library_licenses "$docs/libraries"
+    "$binary" man | gzip -9n | install -D -m 0644 /dev/stdin "$share/man/man1/$NAME.1.gz"
+    "$binary" completions bash | install -D -m 0644 /dev/stdin "$share/bash-completion/completions/$NAME"
+    "$binary" completions zsh | install -D -m 0644 /dev/stdin "$share/zsh/vendor-completions/_$NAME"
+}
+
+# install_portable_unit DIR. The systemd 219 of CentOS 7 ignores most newer settings, but it would
+# take the unknown group @system-service as an empty allowlist and kill the proxy.
+install_portable_unit() {
+    sed '/^SystemCallFilter=/d' "$ROOT/deploy/debian/$NAME.service" | install -D -m 0644 /dev/stdin "$1/$NAME.service"
+}
+
+build_tarball() {
+    local name
+    name=$NAME-$VERSION-linux-$(uname -m)
+    cp -al "$SCRATCH/usr" "$SCRATCH/$name"
+    install_portable_unit "$SCRATCH/$name/lib/systemd/system"
+    install -m 0644 "$ROOT/deploy/debian/default" "$SCRATCH/$name/share/doc/$NAME/default"
+    tar --create --gzip --sort=name --owner=0 --group=0 --file "$SCRATCH/out/$name.tar.gz" -C "$SCRATCH" "$name"
+}
+
+# package_tree DIR: the files that the Debian package and the RPM share.
+package_tree() {
+    install -D -m 0644 "$ROOT/deploy/debian/default" "$1/etc/default/$NAME"
+    cp -al "$SCRATCH/usr" "$1/"
+}
+
+build_deb() {
+    local tree=$SCRATCH/deb architecture depends=adduser
+    architecture=$(dpkg --print-architecture)
+    package_tree "$tree"
+    install -D -m 0644 "$ROOT/deploy/debian/$NAME.service" "$tree/lib/systemd/system/$NAME.service"
     install -D -m 0755 -t "$tree/DEBIAN" "$ROOT"/deploy/debian/{postinst,prerm,postrm}
-    # It wants to see the sources of a package.
-    mkdir -p "$SCRATCH/debian"
-    printf 'Source: %s\n\nPackage: %s\nArchitecture: any\n' "$NAME" "$NAME" >"$SCRATCH/debian/control"
-    depends=$(cd "$SCRATCH" && dpkg-shlibdeps -O "$tree/usr/bin/$NAME" 2>/dev/null | sed 's/^shlibs:Depends=//')
+    if ! is_static "$tree/usr/bin/$NAME"; then
+        # dpkg-shlibdeps requires a source package.
+        mkdir -p "$SCRATCH/debian"
+        printf 'Source: %s\n\nPackage: %s\nArchitecture: any\n' "$NAME" "$NAME" >"$SCRATCH/debian/control"
+        depends+=", $(cd "$SCRATCH" && dpkg-shlibdeps -O "$tree/usr/bin/$NAME" 2>/dev/null | sed 's/^shlibs:Depends=//')"
+    fi
     printf '/etc/default/%s\n' "$NAME" >"$tree/DEBIAN/conffiles"
     cat >"$tree/DEBIAN/control" <<-TEXT
 		Package: $NAME
-		Version: $version
+		Version: $VERSION
 		Architecture: $architecture
 		Maintainer: The $NAME authors <$NAME@localhost>
-		Depends: adduser, $depends
+		Depends: $depends
 		Section: net
 		Priority: optional
 		Installed-Size: $(du -sk "$tree" | cut -f 1)
-		Description: delayed messages at any time on RocketMQ 4.x
-		 A proxy beside producers that holds messages with a delay and sends them to
-		 a stock broker when they are due. Clients and brokers stay as they are.
+		Description: $SUMMARY
+		 ${DESCRIPTION//$'\n'/$'\n '}
 	TEXT
-    dpkg-deb --root-owner-group --build "$tree" "$SCRATCH/package.deb" >/dev/null
-    printf '%s_%s_%s.deb' "$NAME" "$version" "$architecture"
+    dpkg-deb --root-owner-group -Zgzip -z6 --build "$tree" "$SCRATCH/out/${NAME}_${VERSION}_$architecture.deb" >/dev/null
+}
+
+build_rpm() {
+    local tree=$SCRATCH/rpm-files
+    package_tree "$tree"
+    install_portable_unit "$tree/usr/lib/systemd/system"
+    mv "$tree/usr/share/zsh/"{vendor-completions,site-functions}
+    rpmbuild -bb --define "_topdir $SCRATCH/rpm" --define "_dbpath $SCRATCH/rpm/db" --define "_rpmdir $SCRATCH/out" \
+        --define "tree $tree" --define "full_version $VERSION" --define "short_text $SUMMARY" --define "long_text %{expand:$DESCRIPTION}" \
+        "$ROOT/deploy/rpm/$NAME.spec" >"$CACHE/logs/rpmbuild.log" 2>&1 ||
+        fail "rpmbuild failed: $(tail -n 5 "$CACHE/logs/rpmbuild.log")"
 }
 
 build_image() {

@@ -20,15 +20,17 @@ readonly ANSWER_WITHIN_S=60
 
 usage() {
     cat <<-TEXT
-		Usage: deploy/quickstart.sh [--keep]
+		Usage: deploy/quickstart.sh [--keep] [--binary FILE]
 
 		Shows arbitrary-time delayed messages on a stock RocketMQ $VERSION. Installs what is missing (Debian), builds the
 		proxy, starts a stock name server, a stock broker and the proxy on loopback, sends messages with the stock Java clients
 		$VERSION and $NEWER, kills the proxy with -9 while it holds them, starts it again, and checks by the broker's own store
-		time that every message came, and none before its time. Takes 10 minutes or more the first time, then less than one. Everything it started is stopped at the end.
+		time that every message came, and none before its time. Takes about five minutes the first time, then less than one.
+		Everything it started is stopped at the end.
 
-		  --keep   leave name server, broker and proxy running, and say how to use and how to stop them
-		  --help   this text
+		  --keep         leave name server, broker and proxy running, and say how to use and how to stop them
+		  --binary FILE  use this proxy binary; needs no Rust. Otherwise an unoptimized one is built
+		  --help         this text
 
 		Downloads and builds are kept in $CACHE
 		(ROCKETMQ_TIMER_PROXY_CACHE names another place).
@@ -56,12 +58,17 @@ main() {
 }
 
 parse_options() {
-    KEEP=''
+    KEEP='' PROXY_BINARY=''
     ARRIVALS=()
     declare -gA CLIENT_PIDS=() CLIENT_IN=() CLIENT_OUT=()
     while (($#)); do
         case $1 in
             --keep) KEEP=1 ;;
+            --binary)
+                [[ -f ${2:-} && -x $2 ]] || usage_error "--binary needs an executable file${2:+, which $2 is not}"
+                PROXY_BINARY=$(realpath "$2")
+                shift
+                ;;
             --help | -h)
                 usage
                 exit 0
@@ -89,17 +96,28 @@ finish() {
 
 prepare() {
     prepare_cache
-    install_needed
-    claim_target
-    quietly "$CACHE/logs/build.log" "Building the proxy (the first time: 5 to 15 minutes)" \
-        cargo build --release --locked --manifest-path "$ROOT/Cargo.toml" --bin rocketmq-timer-proxy || exit 1
     scratch_dir SCRATCH
-    PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
-    take_binary "$PROXY_BINARY"
+    if [[ -n $PROXY_BINARY ]]; then
+        local version
+        version=$("$PROXY_BINARY" --version 2>&1) || fail "$PROXY_BINARY does not run here: $version"
+        say "Using $version"
+        install_java
+    else
+        build_proxy
+    fi
     fetch_jars "$VERSION"
     compile_java "$VERSION"
     fetch_jars "$NEWER"
     compile_java "$NEWER"
+}
+
+build_proxy() {
+    install_needed
+    claim_target
+    quietly "$CACHE/logs/build.log" "Building the proxy without optimization (the first time: about five minutes)" \
+        cargo build --profile quickstart --locked --manifest-path "$ROOT/Cargo.toml" --bin rocketmq-timer-proxy || exit 1
+    PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
+    take_binary "$PROXY_BINARY" quickstart
 }
 
 start_cluster() {

@@ -9,6 +9,22 @@ use rocketmq_timer_proxy::cli;
 #[global_allocator]
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// A static glibc has only `files` and `dns` built in. For any other source in `nsswitch.conf`, it
+/// would load the host's plugin, which needs the host's glibc.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+#[expect(unsafe_code, reason = "glibc has no other interface for this")]
+fn use_built_in_resolver() {
+    use std::ffi::{c_char, c_int};
+
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+    }
+    // SAFETY: both strings are static and terminated, and no other thread resolves names yet.
+    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+}
+
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    use_built_in_resolver();
     cli::main()
 }

@@ -32,16 +32,16 @@ claim_target() {
     fi
     [[ $(cat "$stamp" 2>/dev/null) != "$ROOT" ]] || return 0
     if [[ -d $CARGO_TARGET_DIR ]]; then
-        for profile in dev release; do
+        for profile in dev release quickstart; do
             cargo clean --quiet --manifest-path "$ROOT/Cargo.toml" --package rocketmq-timer-proxy --profile "$profile"
         done
     fi
     printf '%s\n' "$ROOT" >"$stamp"
 }
 
-# take_binary FILE: the release build is there from now on, and others may build.
+# take_binary FILE [PROFILE]: copies the build, by default the release build, and lets others build.
 take_binary() {
-    cp "$CARGO_TARGET_DIR/release/rocketmq-timer-proxy" "$1"
+    cp "$CARGO_TARGET_DIR/${2:-release}/rocketmq-timer-proxy" "$1"
     [[ -z ${TARGET_LOCK:-} ]] || exec {TARGET_LOCK}>&-
     unset TARGET_LOCK
 }

@@ -10,9 +10,19 @@ readonly SEMVER_CHECKS=0.51.0
 
 # install_needed: does nothing at all where everything is there.
 install_needed() {
+    install_java
+    install_compilers
+}
+
+install_java() {
     local -a missing=()
     java_is_enough || missing+=(openjdk-17-jdk-headless)
     command -v mvn >/dev/null || missing+=(maven)
+    ((${#missing[@]} == 0)) || apt_install "${missing[@]}"
+}
+
+install_compilers() {
+    local -a missing=()
     command -v cc >/dev/null || missing+=(gcc libc6-dev)
     command -v make >/dev/null || missing+=(make)
     command -v git >/dev/null || missing+=(git)
@@ -117,10 +127,16 @@ install_browser() {
     command -v chromium >/dev/null && command -v chromedriver >/dev/null || apt_install chromium chromium-driver
 }
 
+# install_packagers: the tools of deploy/package.sh.
+install_packagers() {
+    command -v dpkg-shlibdeps >/dev/null || apt_install dpkg-dev
+    command -v rpmbuild >/dev/null || apt_install rpm
+}
+
 # fetch_validators: what knows the forms of compose and Kubernetes files.
 fetch_validators() {
     command -v docker-compose >/dev/null || apt_install docker-compose
-    command -v dpkg-shlibdeps >/dev/null || apt_install dpkg-dev
+    install_packagers
     command -v systemd-analyze >/dev/null || apt_install systemd
     [[ ! -x $CACHE/validators/bin/kubernetes-validate ]] || return 0
     python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv

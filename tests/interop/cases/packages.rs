@@ -1,4 +1,4 @@
-//! Validates the Debian package, systemd unit and container manifests with each platform's tools.
+//! Validates the packages, systemd unit and container manifests with each platform's tools.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixDatagram;
@@ -21,12 +21,38 @@ fn run(command: &mut Command) -> String {
     combined
 }
 
+fn check_tarball(tarball: &Path) {
+    let dir = tempfile::tempdir().unwrap();
+    run(Command::new("tar").args(["--strip-components=1", "-xf"]).arg(tarball).current_dir(&dir));
+    let version = run(Command::new(dir.path().join("bin/rocketmq-timer-proxy")).arg("--version"));
+    assert!(version.contains(env!("CARGO_PKG_VERSION")), "{version}");
+    let unit = dir.path().join("lib/systemd/system/rocketmq-timer-proxy.service");
+    let unit = std::fs::read_to_string(unit).unwrap();
+    assert!(unit.contains("ExecStart=") && !unit.contains("@system-service"), "{unit}");
+}
+
+fn check_rpm(rpm: &Path) {
+    let query = |what: &str| run(Command::new("rpm").args(["--query", what, "--package"]).arg(rpm));
+    assert_eq!(query("--queryformat=%{PAYLOADCOMPRESSOR}"), "gzip");
+    assert!(query("--list").contains("/usr/lib/systemd/system/rocketmq-timer-proxy.service"));
+    assert_eq!(query("--configfiles"), "/etc/default/rocketmq-timer-proxy\n");
+}
+
 #[test]
-fn debian_package_and_systemd_unit_are_valid() {
+fn packages_and_systemd_unit_are_valid() {
     let dir = tempfile::tempdir().unwrap();
     let package = deploy().join("package.sh");
     run(Command::new(package).args(["--binary", BINARY, "--out"]).arg(dir.path()));
-    let package = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
+    let find = |extension: &str| {
+        let mut paths = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+        let path = paths.find(|path| path.extension().unwrap() == extension).expect(extension);
+        let checksum = path.with_added_extension("sha256");
+        run(Command::new("sha256sum").arg("--check").arg(checksum).current_dir(dir.path()));
+        path
+    };
+    let [package, tarball, rpm] = ["deb", "gz", "rpm"].map(find);
+    check_tarball(&tarball);
+    check_rpm(&rpm);
     let depends = run(Command::new("dpkg-deb").args(["--field"]).arg(&package).arg("Depends"));
     assert!(depends.contains("librocksdb") && depends.contains("adduser"), "{depends}");
     let root = dir.path().join("root");
