@@ -4,6 +4,8 @@
 //! [`Grant`], which cannot be built from anything in a request.
 
 pub(crate) mod export_seal;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod ip_whitelist;
 mod rules;
 pub(crate) mod signature;

@@ -74,6 +74,8 @@ pub mod clock;
 pub mod config;
 pub mod disk;
 pub mod dispatch;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod intercept;
 pub mod metrics;
 pub mod namesrv;

@@ -18,6 +18,8 @@ mod compat;
 mod connection;
 mod context;
 mod frame_tracker;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod handler;
 mod hold;
 mod in_flight;

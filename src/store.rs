@@ -62,6 +62,8 @@ pub(crate) use self::query::list::with_bodies::MessagePage;
 pub use self::recovery::Recovery;
 pub(crate) use self::topic_counts::TopicCount;
 pub(crate) use self::transfer::WithdrawnMessage;
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::{far::fuzz as fuzz_slots, log::fuzz as fuzz_log};
 
 // The names in release 0.1.0.
 pub use self::{

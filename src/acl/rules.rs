@@ -142,7 +142,7 @@ impl AclRules {
 
     /// Adds the rules of one file and returns its warnings. Warnings and errors start with the line
     /// number.
-    fn add(&mut self, file: &Path, text: &str) -> Result<Vec<String>, String> {
+    pub(super) fn add(&mut self, file: &Path, text: &str) -> Result<Vec<String>, String> {
         let mut warnings = Vec::new();
         let Some(root) = parse(text)?.filter(|root| !root.is_null()) else { return Ok(warnings) };
         if !matches!(root.value, Value::Mapping(_)) {

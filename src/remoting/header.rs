@@ -6,6 +6,8 @@
 //! Relayed frames are never re-encoded. Decoded values share the memory of the encoded header.
 
 mod binary;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod json;
 mod json_fast;
 

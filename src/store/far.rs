@@ -23,6 +23,8 @@ mod completed_set;
 mod copy_from_log;
 mod disk_full;
 mod early_completions;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod index_entry;
 mod job_scheduler;
 mod merge_iterator;

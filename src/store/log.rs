@@ -1,6 +1,8 @@
 //! The timerlog on disk: records, segments, segment indexes and scanning.
 
 pub(super) mod completions;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 pub(super) mod key_hash;
 pub(super) mod lane_encoding;
 pub(super) mod lock_and_format;

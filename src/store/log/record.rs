@@ -125,6 +125,10 @@ impl RecordCodec {
 
     /// CRC-32 of the store's id and `bytes`.
     pub(crate) fn checksum(&self, bytes: &[u8]) -> u32 {
+        // A fuzzer cannot guess checksums, and would never reach the code behind them.
+        if cfg!(fuzzing) {
+            return 0;
+        }
         let mut hasher = self.seed.clone();
         hasher.update(bytes);
         hasher.finalize()

@@ -49,6 +49,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "transfer",
         ],
     ),
+    ("fuzz", &["remoting", "store", "intercept", "timers", "session"]),
     ("bench", &["remoting", "store", "app"]),
     ("cli", &["remoting", "store", "upstream", "intercept", "timers", "app", "bench"]),
 ];

@@ -1,0 +1,58 @@
+//! Fuzz targets for both header formats.
+
+use bytes::Bytes;
+
+use super::{Header, SerializeType, json, json_fast};
+use crate::remoting::header_peek::HeaderPeek;
+use crate::remoting::properties::name;
+use crate::remoting::send::Send;
+use crate::remoting::{scan, stored};
+
+/// The fast parser agrees with the general one.
+pub(crate) fn json(input: &[u8]) -> bool {
+    let bytes = Bytes::copy_from_slice(input);
+    if let Some(fast) = json_fast::decode(&bytes) {
+        assert_eq!(Some(fast), json::decode(&bytes).ok());
+    }
+    check(SerializeType::Json, input).is_some()
+}
+
+/// The peek agrees with the parser.
+pub(crate) fn binary(input: &[u8]) -> bool {
+    let Some(header) = check(SerializeType::RocketMq, input) else { return false };
+    let peek = HeaderPeek::parse(SerializeType::RocketMq, input);
+    assert_eq!(peek.map(|peek| (peek.code, peek.opaque)), Some((header.code, header.opaque)));
+    true
+}
+
+/// The prefilters miss no delay or batch, and a header survives storage and re-encoding.
+fn check(serialize: SerializeType, input: &[u8]) -> Option<Header> {
+    HeaderPeek::parse(serialize, input);
+    scan::unique_key(input);
+    drop(stored::decode(&Bytes::copy_from_slice(input)));
+    let (may_delay, may_batch) =
+        (scan::may_ask_for_delay(serialize, input), scan::may_be_batch(serialize, input));
+    let header = Header::decode(serialize, input).ok()?;
+    if let Some(send) = Send::of(&header) {
+        let delays = send.properties().find([
+            name::START_DELIVER_TIME,
+            name::DELAY,
+            name::TIMER_DELIVER_MS,
+            name::TIMER_DELAY_SEC,
+            name::TIMER_DELAY_MS,
+            name::TIMER_DEL_UNIQKEY,
+        ]);
+        assert!(may_delay || delays == [None; 6], "the prefilter misses a delay");
+        assert!(may_batch || !send.is_batch(), "the prefilter misses a batch");
+    }
+    assert_eq!(stored::decode(&stored::encode(&header)).map(|it| it.ext).as_ref(), Ok(&header.ext));
+    let mut encoded = Vec::new();
+    header.encode(serialize, &mut encoded);
+    let again = Header::decode(serialize, &encoded);
+    assert!(again.is_ok(), "{again:?}");
+    // The JSON encoder replaces invalid UTF-8.
+    if serialize == SerializeType::RocketMq || str::from_utf8(input).is_ok() {
+        assert_eq!(again.as_ref(), Ok(&header));
+    }
+    Some(header)
+}

@@ -1,0 +1,2 @@
+---
+accounts: [{accessKey: shop-orders, secretKey: "a long\tsecret", topicPerms: [Orders=PUB]}]
