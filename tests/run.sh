@@ -5,7 +5,7 @@ set -euo pipefail
 shopt -s extglob
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-for part in report cache install jars go processes released; do
+for part in report cache install jars go clients processes released; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
@@ -15,6 +15,21 @@ export_release() {
     local path=$CARGO_TARGET_DIR/debug/rocketmq-timer-proxy
     ! has_release "$2" || build_release path "$2"
     export "$1=$path"
+}
+
+# export_clients: installs the clients of tests/interop/cases/other_clients.rs. The default leaves the large downloads
+# to tests/interop.sh.
+export_clients() {
+    local name default='ons node python'
+    if [[ $(uname -m) != x86_64 ]]; then
+        say "Leaving out the Python client, which is available only for x86-64"
+        default='ons node'
+    fi
+    export ROCKETMQ_TIMER_PROXY_TEST_CLIENTS="${ROCKETMQ_TIMER_PROXY_TEST_CLIENTS:-$default ${ROCKETMQ_TIMER_PROXY_TEST_MORE_CLIENTS:-}}"
+    for name in $ROCKETMQ_TIMER_PROXY_TEST_CLIENTS; do
+        install_client "$name"
+        export "ROCKETMQ_TIMER_PROXY_TEST_CLIENT_${name^^}=$(client_dir "$name")"
+    done
 }
 
 main() {
@@ -33,6 +48,7 @@ main() {
     compile_go
     ROCKETMQ_TIMER_PROXY_TEST_GO=$(go_driver)
     export ROCKETMQ_TIMER_PROXY_TEST_GO
+    export_clients
     install_browser
     ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER=$(command -v chromedriver)
     fetch_promtool

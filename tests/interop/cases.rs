@@ -23,6 +23,7 @@ mod mqadmin;
 mod new_topics;
 mod observe_mode;
 mod order;
+mod other_clients;
 mod packages;
 mod recall;
 mod rejections;

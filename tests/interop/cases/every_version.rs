@@ -20,14 +20,19 @@ const DELAY_MS: i64 = 1_500;
 const LEVEL_1_MS: i64 = 1_000;
 const ON_TIME: &str = "on time";
 
+/// The broker versions to test.
+pub(super) fn brokers() -> Vec<String> {
+    let brokers = std::env::var(BROKERS_VAR).unwrap_or_else(|_| "4.9.7".to_owned());
+    brokers.split_whitespace().map(str::to_owned).collect()
+}
+
 #[test]
 fn every_send_type_supports_a_delay() {
-    let brokers = std::env::var(BROKERS_VAR).unwrap_or_else(|_| "4.9.7".to_owned());
     let mut table = vec![
         "| client | broker | single | batch | transaction | recall |".to_owned(),
         "|---|---|---|---|---|---|".to_owned(),
     ];
-    for broker in brokers.split_whitespace() {
+    for broker in &brokers() {
         let harness = Harness::start(broker);
         let proxy = harness.proxy();
         for client in CLIENTS {
