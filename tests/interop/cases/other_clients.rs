@@ -42,11 +42,13 @@ fn clients_send_and_consume_through_the_proxy_and_directly() {
 
 fn check_clients(harness: &Harness, broker: &str, clients: &[&Client]) {
     let proxy = harness.proxy();
-    for client in clients {
-        let runs = [
-            Run::start(harness, client, &proxy.namesrv, Route::Proxy),
-            Run::start(harness, client, &harness.cluster.namesrv, Route::Direct),
-        ];
+    // Clients run concurrently to save time, but only one Java client at once: JVMs start slowly.
+    for group in clients.chunk_by(|_, next| !matches!(next.runtime, Runtime::Java)) {
+        let mut runs = Vec::new();
+        for client in group {
+            runs.push(Run::start(harness, client, &proxy.namesrv, Route::Proxy));
+            runs.push(Run::start(harness, client, &harness.cluster.namesrv, Route::Direct));
+        }
         for run in runs {
             run.check(harness);
             println!("{} on broker {broker}: {} cases passed", run.topic, run.cases.len());

@@ -117,7 +117,7 @@ pub(super) const CLIENTS: &[Client] = &[
             ("send", LEVEL, Delayed),
             ("send", DELAY_MS, RejectedByProxy("No route info of this topic")),
             ("batch", DELAY_MS, Merged),
-            ("send", DELAY_MS, Delayed),
+            ("send", DELAY_SEC, Delayed),
             ("send", START_TIME, Delayed),
         ],
     },
