@@ -45,8 +45,7 @@ pub(crate) struct BrokerMessage {
 impl BrokerMessage {
     /// Decodes the first message in a response body.
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
-        let size = usize::try_from(bytes.as_ref().try_get_i32().ok()?).ok()?;
-        let mut rest = (size <= bytes.len()).then(|| bytes.slice(..size))?;
+        let mut rest = split_first(&mut bytes.clone())?;
         let _size = rest.try_get_i32().ok()?;
         let is_message = rest.try_get_i32().ok()? == MAGIC;
         let _crc = rest.try_get_i32().ok()?;
@@ -85,6 +84,14 @@ impl BrokerMessage {
         Properties::new(&self.properties)
     }
 
+    /// The offset message id that clients derive: store host and log offset in uppercase hex.
+    pub(crate) fn id(&self) -> String {
+        let mut bytes = Vec::new();
+        put_host(&mut bytes, self.store_host);
+        bytes.put_i64(self.log_offset);
+        bytes.iter().map(|byte| format!("{byte:02X}")).collect()
+    }
+
     /// Appends the encoded message. Returns `None` and writes nothing if a part overflows its
     /// length field.
     pub(crate) fn write(&self, out: &mut Vec<u8>) -> Option<()> {
@@ -114,6 +121,13 @@ impl BrokerMessage {
         out.put_slice(&rest);
         Some(())
     }
+}
+
+/// Removes the first encoded message from a response body. Leaves the body as it is if the size
+/// field is invalid.
+pub(crate) fn split_first(body: &mut Bytes) -> Option<Bytes> {
+    let size = body.as_ref().try_get_i32().ok().filter(|size| *size > 0)?;
+    take(body, size)
 }
 
 fn take(rest: &mut Bytes, len: i32) -> Option<Bytes> {
@@ -178,6 +192,22 @@ pub(crate) mod tests {
         let mut out = Vec::new();
         assert_eq!(long.write(&mut out), None);
         assert!(out.is_empty());
+    }
+
+    #[test]
+    fn splitting_stops_at_an_invalid_size() {
+        for tail in [&b""[..], b"\0\0", b"\0\0\0\0", b"\0\0\0\x06x", b"\xff\xff\xff\xff"] {
+            let mut body = Bytes::from([b"\0\0\0\x05a", tail].concat());
+            assert_eq!(split_first(&mut body).unwrap(), b"\0\0\0\x05a"[..]);
+            assert_eq!((split_first(&mut body), &body[..]), (None, tail));
+        }
+    }
+
+    #[test]
+    fn id_has_the_store_host_and_the_log_offset() {
+        let v4 = BrokerMessage { store_host: "10.0.0.1:10911".parse().unwrap(), ..sample() };
+        assert_eq!(v4.id(), "0A00000100002A9F0000010000000000");
+        assert_eq!(sample().id(), "20010DB800000000000000000000000100002A9F0000010000000000");
     }
 
     /// The layout is that of a stock 4.9.8 broker, except for the transaction bits in sysFlag.

@@ -51,6 +51,8 @@ pub mod request {
     pub const DELETE_TOPIC_IN_NAMESRV: i32 = 216;
     /// GET_SYSTEM_TOPIC_LIST_FROM_NS: the response contains one broker address.
     pub const GET_SYSTEM_TOPIC_LIST_FROM_NS: i32 = 304;
+    /// Asks a broker to push a stored message to one consumer.
+    pub(crate) const CONSUME_MESSAGE_DIRECTLY: i32 = 309;
     /// SEND_MESSAGE_V2: uses one-letter ext field names.
     pub const SEND_MESSAGE_V2: i32 = 310;
     /// GET_KVLIST_BY_NAMESPACE: has no side effects.

@@ -4,11 +4,13 @@
 //!  37 END_TRANSACTION ─► commit: holds a message that is committed before it is due
 //! 370 RECALL_MESSAGE  ─► recall: cancels held messages
 //!  12 QUERY_MESSAGE, 33 VIEW_MESSAGE_BY_ID ─► query: adds held messages to the broker's results
+//! 309 CONSUME_MESSAGE_DIRECTLY ─► delivered: replaces a held message's id with the broker's
 //! ```
 //!
 //! Other requests with these codes go to the broker. The session keeps relaying meanwhile.
 
 mod commit;
+mod delivered;
 mod query;
 pub(crate) mod recall;
 pub(crate) mod relayed_half_cache;
@@ -50,16 +52,20 @@ const MAX_CONCURRENT_LOOKUPS: usize = 32;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Codes of requests that may concern held messages.
-pub(crate) const CODES: [i32; 4] = [
+pub(crate) const CODES: [i32; 5] = [
     request::END_TRANSACTION,
     request::RECALL_MESSAGE,
     request::QUERY_MESSAGE,
     request::VIEW_MESSAGE_BY_ID,
+    request::CONSUME_MESSAGE_DIRECTLY,
 ];
 
-/// Whether the request is a lookup by key or by id.
+/// Whether the request is a lookup by key or by id, for the client or for a consumer.
 pub(crate) fn is_lookup(code: i32) -> bool {
-    matches!(code, request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID)
+    matches!(
+        code,
+        request::QUERY_MESSAGE | request::VIEW_MESSAGE_BY_ID | request::CONSUME_MESSAGE_DIRECTLY
+    )
 }
 
 /// Whether a request is a lookup that may find held messages. `may_hold` returns whether the
@@ -76,6 +82,7 @@ pub(crate) fn may_find_held(
         request::VIEW_MESSAGE_BY_ID => {
             ext_number(request, "offset").is_some_and(|offset| offset & TIMER_BIT != 0)
         }
+        request::CONSUME_MESSAGE_DIRECTLY => delivered::held_id(request).is_some(),
         _ => false,
     }
 }
@@ -133,7 +140,7 @@ impl LocalRequests {
         &self.parts.store
     }
 
-    /// The response to a query or a view, and a permit to keep until it is written.
+    /// The response to a lookup, and a permit to keep until it is written.
     pub(crate) async fn lookup(
         &self,
         request: &Command,
@@ -144,6 +151,9 @@ impl LocalRequests {
         let permit = Arc::clone(&self.lookup_permits).acquire_owned().await.ok();
         let response = match request.header.code {
             request::QUERY_MESSAGE => self.query(request, origin, admitted).await,
+            request::CONSUME_MESSAGE_DIRECTLY => {
+                self.consume_directly(request, admitted.signer.grant()).await
+            }
             _ => self.view(request, origin, admitted.signer.grant()).await,
         };
         (response, permit)

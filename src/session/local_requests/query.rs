@@ -4,39 +4,36 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
 use tokio::time::timeout;
 
-use super::{
-    LocalRequests, QUERY_TIMEOUT, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number,
-    reply_with_ext,
-};
+use super::{LocalRequests, QUERY_TIMEOUT, RequestOrigin, ext_bytes, ext_number, reply_with_ext};
 use crate::acl::Grant;
 use crate::admission::Admitted;
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::remoting::broker_message::BrokerMessage;
-use crate::remoting::code::request::{IMMEDIATE_PULL_FIELDS, PULL_MESSAGE};
 use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::stored;
-use crate::store::{Held, HistoryRecord, LookupError, TimerId};
+use crate::store::{Held, LookupError, TimerId};
 use crate::timers::{Timer, TimerState};
 use crate::upstream::broker_config::BrokerAclMode;
 use crate::upstream::config_cache::ConfigState;
 
-/// How long the search of held messages may delay the broker's response.
-const HELD_SEARCH_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a search of held or delivered messages may delay the broker's response.
+pub(super) const HELD_SEARCH_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Limits on the held messages in one response. Brokers also return at most 64.
 const MAX_RESULTS: usize = 64;
 const MAX_RESULT_BYTES: usize = 4 << 20;
 /// How many messages with the key are examined, including those held for other brokers.
-const MAX_EXAMINED_MESSAGES: usize = 1_000;
+pub(super) const MAX_EXAMINED_MESSAGES: usize = 1_000;
 /// The property that marks a result as not yet delivered.
 const HELD_UNTIL: &str = "HELD_UNTIL";
+/// Admin tools report a message as consumed once a group's offset is greater than its queue offset.
+const HELD_QUEUE_OFFSET: i64 = i64::MAX;
 
 impl LocalRequests {
     /// Looks up a message by id: in the store if it is held, or at its broker if it was delivered.
@@ -53,21 +50,14 @@ impl LocalRequests {
             Err(err) => return error_response(&err.to_string()),
         };
         let body = match &timer.history {
-            Some(history) => self.fetch_delivered(history, grant).await,
-            None => self.encode_held(&timer, origin).await.ok().flatten().map(Bytes::from),
-        };
-        let at = timer.ended_at().unwrap_or_default();
-        match (body, &timer.state) {
-            (Some(body), _) => Command { body, ..reply_with_ext(request, SUCCESS, &[]) },
-            (None, TimerState::Delivered) => error_response(&format!(
-                "the message was delivered at {at}, but the broker did not return it"
-            )),
-            (None, TimerState::Cancelled | TimerState::MaybeDelivered) => {
-                error_response(&format!("the message was cancelled at {at}"))
+            Some(history) => {
+                self.fetch_delivered(history, grant).await.and_then(|it| it.encode(origin))
             }
-            (None, state) => error_response(
-                state.explanation().as_deref().unwrap_or("cannot read the held message"),
-            ),
+            None => self.encode_held(&timer, origin).await.ok().flatten(),
+        };
+        match body {
+            Some(body) => Command { body: body.into(), ..reply_with_ext(request, SUCCESS, &[]) },
+            None => error_response(&why_unavailable(&timer)),
         }
     }
 
@@ -87,30 +77,6 @@ impl LocalRequests {
             .map(|()| bytes))
     }
 
-    /// Pulls a delivered message from its broker, at the queue offset recorded in the history.
-    async fn fetch_delivered(
-        &self,
-        history: &HistoryRecord,
-        grant: Option<Grant>,
-    ) -> Option<Bytes> {
-        let details = history.details.as_ref()?;
-        let (queue, offset) = (details.queue.to_string(), details.offset?.to_string());
-        let text = |name| std::str::from_utf8(name).ok();
-        let position = [
-            ("topic", text(&details.topic)?),
-            ("queueId", &queue),
-            ("queueOffset", &offset),
-            ("maxMsgNums", "1"),
-        ];
-        let pull = [&position[..], &IMMEDIATE_PULL_FIELDS].concat();
-        let pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
-        let broker = self.parts.cluster.master(text(&details.broker)?)?;
-        let response = self.call_broker(&broker, pull, grant, RESPONSE_TIMEOUT).await?;
-        let size = usize::try_from(response.body.as_ref().try_get_i32().ok()?).ok()?;
-        (response.header.code == SUCCESS && size <= response.body.len())
-            .then(|| response.body.slice(..size))
-    }
-
     /// Looks up messages by key, and appends the held ones to the broker's results.
     pub(super) async fn query(
         &self,
@@ -126,6 +92,10 @@ impl LocalRequests {
         // Under ACL, only the broker's response shows that the client may read the topic.
         let is_public = matches!(&admitted.config, ConfigState::Current(it) if it.acl == BrokerAclMode::Disabled);
         let response = match response {
+            Some(mut response) if response.header.code == SUCCESS => {
+                response.body = self.readdress_delivered(request, response.body, origin).await;
+                response
+            }
             Some(response) => response,
             None if is_public && held.as_ref().is_some_and(|held| !held.is_empty()) => {
                 request.reply(QUERY_NOT_FOUND, None)
@@ -185,6 +155,20 @@ impl LocalRequests {
     }
 }
 
+/// The remark for a message that neither the store nor a broker returned.
+pub(super) fn why_unavailable(timer: &Timer) -> String {
+    let at = timer.ended_at().unwrap_or_default();
+    match &timer.state {
+        TimerState::Delivered => {
+            format!("the message was delivered at {at}, but the broker did not return it")
+        }
+        TimerState::Cancelled | TimerState::MaybeDelivered => {
+            format!("the message was cancelled at {at}")
+        }
+        state => state.explanation().unwrap_or_else(|| "cannot read the held message".to_owned()),
+    }
+}
+
 /// Converts a held message to the form in which a broker returns stored messages.
 fn to_broker_message(held: &Held, origin: &RequestOrigin) -> Option<BrokerMessage> {
     let header = stored::decode(&held.hold.header).ok()?;
@@ -200,7 +184,7 @@ fn to_broker_message(held: &Held, origin: &RequestOrigin) -> Option<BrokerMessag
     Some(BrokerMessage {
         queue: held.hold.lane.queue.max(0),
         flag: int(SendField::Flag),
-        queue_offset: 0,
+        queue_offset: HELD_QUEUE_OFFSET,
         log_offset: (held.public_id().0 | TIMER_BIT).cast_signed(),
         sys_flag: int(SendField::SysFlag),
         born_ms: number(SendField::BornTimestamp).unwrap_or(held.hold.accepted_ms),

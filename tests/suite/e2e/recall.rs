@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rocketmq_timer_proxy::remoting::command::Command;
 
+use super::admin_tools::{BROKER, stored};
 use super::harness::{Proxy, START, TestClock, until};
 use super::validation::{NO_KEY_REMARK, acl_broker};
 use crate::support::client::{RawClient, send_v2};
@@ -132,7 +133,7 @@ async fn queries_merge_held_messages_with_broker_results() {
         Act::Reply(match (seen.code(), seen.ext("key").as_str()) {
             (12, "order-1") => Reply::body("broker's").with("indexLastUpdateTimestamp", "1"),
             (12, _) => Reply::code(22),
-            (11, _) => Reply::body([&[0, 0, 0, 9][..], b"storedmore"].concat()),
+            (11, _) => Reply::body([stored("A1", 44, BROKER), stored("A2", 45, BROKER)].concat()),
             _ => Reply::stored(3, 44),
         })
     })
@@ -171,7 +172,7 @@ async fn queries_merge_held_messages_with_broker_results() {
     let delivered = client.call(view(), 6).await;
     assert_eq!(
         (delivered.header.code, delivered.body.as_ref()),
-        (0, &[&[0, 0, 0, 9][..], b"store"].concat()[..])
+        (0, &stored("A1", 44, proxy.port_of("broker-a", 0))[..])
     );
     let pull = broker.requests_of(11).pop().unwrap();
     assert_eq!((pull.ext("queueId").as_str(), pull.ext("queueOffset").as_str()), ("3", "44"));
