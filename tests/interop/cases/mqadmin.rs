@@ -1,6 +1,8 @@
 //! mqadmin 4.9.7 works with the proxy as its name server, and prints the proxy's addresses in place
 //! of broker addresses.
 
+mod messages;
+
 use serde_json::json;
 
 use crate::child_guard::poll_until;

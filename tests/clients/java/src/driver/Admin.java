@@ -2,8 +2,10 @@ package driver;
 
 import java.io.ByteArrayOutputStream;
 import java.io.PrintStream;
+import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -12,6 +14,7 @@ import org.apache.rocketmq.client.QueryResult;
 import org.apache.rocketmq.common.TopicConfig;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
+import org.apache.rocketmq.remoting.protocol.RemotingSerializable;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 import org.apache.rocketmq.tools.command.MQAdminStartup;
 
@@ -75,7 +78,7 @@ final class Admin {
             for (MessageExt message : result.getMessageList()) {
                 found.add(Messages.describe(message));
             }
-        } catch (java.lang.reflect.InvocationTargetException thrown) {
+        } catch (InvocationTargetException thrown) {
             if (!String.valueOf(thrown.getCause()).contains("no message")) {
                 throw (Exception) thrown.getCause();
             }
@@ -88,6 +91,35 @@ final class Admin {
     Map<String, Object> viewMessage(Request request) throws Exception {
         Map<String, Object> reply = Driver.ok();
         reply.put("message", Messages.describe(of(request.text("namesrv")).viewMessage(request.text("topic"), request.text("msgId"))));
+        return reply;
+    }
+
+    /** Calls a method that takes only strings. A message is returned with its track for each group, anything else as JSON. */
+    Map<String, Object> call(Request request) throws Exception {
+        DefaultMQAdminExt admin = of(request.text("namesrv"));
+        Object[] args = request.text("args").split(" ");
+        Class<?>[] types = new Class<?>[args.length];
+        Arrays.fill(types, String.class);
+        Object result;
+        try {
+            result = admin.getClass().getMethod(request.text("method"), types).invoke(admin, args);
+        } catch (InvocationTargetException thrown) {
+            return Driver.failed(thrown.getCause());
+        }
+        Map<String, Object> reply = Driver.ok();
+        if (!(result instanceof MessageExt)) {
+            reply.put("result", RemotingSerializable.toJson(result, false));
+            return reply;
+        }
+        MessageExt message = (MessageExt) result;
+        Map<String, Object> tracks = new HashMap<>();
+        for (var track : admin.messageTrackDetail(message)) {
+            String cause = track.getExceptionDesc() == null ? "" : ": " + track.getExceptionDesc();
+            tracks.put(track.getConsumerGroup(), track.getTrackType() + cause);
+        }
+        reply.put("message", Messages.describe(message));
+        reply.put("storeHost", message.getStoreHost().toString().replaceFirst("^.*/", ""));
+        reply.put("tracks", tracks);
         return reply;
     }
 

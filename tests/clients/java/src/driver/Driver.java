@@ -32,6 +32,7 @@ import java.util.function.Consumer;
  * query.unique    namesrv topic key [fromMs toMs]
  * query.key       the same for a word of the keys
  * message.view    namesrv topic msgId
+ * admin.call      namesrv method args: strings, separated by spaces   replies result, or message storeHost tracks
  * mqadmin         line: what would follow "mqadmin" on a command line
  * stop
  * </pre>
@@ -120,6 +121,8 @@ public final class Driver {
                 return admin.query(request, "queryMessage");
             case "message.view":
                 return admin.viewMessage(request);
+            case "admin.call":
+                return admin.call(request);
             case "mqadmin":
                 return admin.mqadmin(request);
             default:

@@ -76,7 +76,7 @@ final class Messages {
         // The Go client gives none to those of a batch.
         String uniqueKey = MessageClientIDSetter.getUniqID(message);
         map.put("uniqKey", uniqueKey == null ? "" : uniqueKey);
-        map.put("offsetMsgId", message instanceof MessageClientExt ? ((MessageClientExt) message).getOffsetMsgId() : null);
+        map.put("offsetMsgId", message instanceof MessageClientExt ? ((MessageClientExt) message).getOffsetMsgId() : message.getMsgId());
         map.put("bornTimestamp", message.getBornTimestamp());
         map.put("storeTimestamp", message.getStoreTimestamp());
         map.put("reconsumeTimes", message.getReconsumeTimes());
