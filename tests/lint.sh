@@ -15,3 +15,4 @@ cd "$ROOT"
 shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/*.sh
 cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c
 rustfmt --check --edition 2024 tests/fuzz/main.rs
+tests/lint-clients.sh
