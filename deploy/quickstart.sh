@@ -25,7 +25,7 @@ usage() {
 		Shows arbitrary-time delayed messages on a stock RocketMQ $VERSION. Installs what is missing (Debian), builds the
 		proxy, starts a stock name server, a stock broker and the proxy on loopback, sends messages with the stock Java clients
 		$VERSION and $NEWER, kills the proxy with -9 while it holds them, starts it again, and checks by the broker's own store
-		time that every message came, and none before its time. Takes about five minutes the first time, then less than one.
+		time that every message came, and none before its time. Takes about six minutes the first time, then less than one.
 		Everything it started is stopped at the end.
 
 		  --keep         leave name server, broker and proxy running, and say how to use and how to stop them
@@ -224,6 +224,8 @@ judge() {
         remark="  due while the proxy was down: counted from $(clock "$READY_MS"), when it was ready"
     fi
     late=$(($3 - from))
+    # Overdue messages can leave just before the ready line is read.
+    ((late >= 0 || from == $2)) || late=0
     (($3 >= $2)) || EARLY=$((EARLY + 1))
     ((late <= WITHIN_MS)) || LATE=$((LATE + 1))
     ((late <= WORST_MS)) || WORST_MS=$late
