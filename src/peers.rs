@@ -17,6 +17,7 @@ use std::time::Duration;
 use dashmap::DashSet;
 use futures_util::future::join_all;
 use hyper::Method;
+use rand::Rng;
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
@@ -28,6 +29,7 @@ use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
 use crate::net::tls::UpstreamConnector;
 use crate::util::log_limit::LogLimiter;
+use crate::util::random::new_rng;
 
 /// The timeout for requests that a peer handles within a second.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
@@ -72,7 +74,7 @@ impl Peers {
     ) -> std::io::Result<Self> {
         Ok(Self {
             names,
-            process: rand::random::<u64>().to_string(),
+            process: new_rng().random::<u64>().to_string(),
             store: format!("{store:x}"),
             members: PeerMembers::read(data_dir)?,
             own_addresses: DashSet::new(),

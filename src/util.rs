@@ -5,5 +5,6 @@ pub(crate) mod backoff;
 pub mod budget;
 pub(crate) mod line_reader;
 pub mod log_limit;
+pub(crate) mod random;
 pub(crate) mod reload;
 pub(crate) mod text;

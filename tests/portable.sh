@@ -15,7 +15,7 @@ done
 ((EUID == 0)) || fail "chroot needs root"
 prepare_cache
 scratch_dir SCRATCH
-trap 'rm -rf "$SCRATCH"' EXIT
+trap clean_up EXIT
 if (($# == 0)); then
     "$ROOT/deploy/package.sh" --out "$SCRATCH"
     set -- "$SCRATCH"/*.tar.gz
@@ -24,8 +24,15 @@ fi
 
 mkdir -p "$SCRATCH"/root/{usr,etc,dev}
 tar --extract --strip-components=1 --file "$1" -C "$SCRATCH/root/usr"
+say "Starting the proxy with nothing but the tarball's files"
+exec {output}< <(exec chroot "$SCRATCH/root" /usr/bin/rocketmq-timer-proxy serve --namesrv 127.0.0.1:1 \
+    --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 --data-dir /data 2>"$SCRATCH/log")
+proxy=$!
+started "$proxy"
+read -r -t 30 -u "$output" || fail "no ready line: $(cat "$SCRATCH/log")"
+stop_process "$proxy"
+
 # Without getrandom, which came in 3.17, random numbers come from here.
-mknod "$SCRATCH/root/dev/random" c 1 8
 mknod "$SCRATCH/root/dev/urandom" c 1 9
 echo '127.0.0.1 namesrv.test' >"$SCRATCH/root/etc/hosts"
 # If the binary followed this file, it would need a plugin and never read /etc/hosts.

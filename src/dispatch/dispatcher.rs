@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand::Rng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
@@ -55,6 +55,7 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::log_limit::LogLimiter;
+use crate::util::random::new_rng;
 
 /// Memory budget for the bodies of in-flight messages.
 const BODY_BUDGET_BYTES: usize = 64 << 20;
@@ -177,7 +178,7 @@ impl<S: Source> Dispatcher<S> {
             fast_poll_until: Duration::ZERO,
             redrive_at: None,
             log: LogLimiter::default(),
-            rng: StdRng::from_os_rng(),
+            rng: new_rng(),
             draining: false,
         };
         (dispatcher, controls)

@@ -22,6 +22,7 @@ use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
 use crate::util::backoff::Backoff;
+use crate::util::random::new_rng;
 
 /// Timeouts and intervals of a pool.
 #[derive(Debug, Clone)]
@@ -252,7 +253,7 @@ impl Connector {
                 }
             }
             // Jitter keeps many proxies from reconnecting to a broker at the same moment.
-            let jittered = backoff.next().mul_f64(rand::rng().random_range(0.75..1.25));
+            let jittered = backoff.next().mul_f64(new_rng().random_range(0.75..1.25));
             tokio::select! {
                 () = sleep(jittered) => {}
                 () = self.connect_now.notified() => {}

@@ -10,10 +10,12 @@ use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use rand::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::Disk;
 use crate::store::error::OpenError;
+use crate::util::random::new_rng;
 
 /// The format this release reads and writes.
 const FORMAT_VERSION: u64 = 2;
@@ -138,8 +140,8 @@ pub(crate) fn read_or_create(
         Ok(bytes) => parse(&path, &bytes),
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
             reject_orphaned_log(dir, &path)?;
-            let first = SegmentSeq(rand::random_range(0..MAX_FIRST_LSN / segment_bytes));
-            let format = Format { store_id: rand::random(), segment_bytes, first };
+            let first = SegmentSeq(new_rng().random_range(0..MAX_FIRST_LSN / segment_bytes));
+            let format = Format { store_id: new_rng().random(), segment_bytes, first };
             write(&path, format, disk)?;
             Ok(format)
         }
