@@ -89,7 +89,7 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
             }
             Err(err) => {
                 report
-                    .fail(&format!("name server {address}"), format!("{err:#}{}", options.hint()));
+                    .fail(&format!("name server {address}"), options.with_hint(format!("{err:#}")));
             }
         }
     }
@@ -185,7 +185,7 @@ async fn check_broker(
         report.warn(&subject, broker_config::WHITE_LIST_WARNING);
     }
     match result {
-        Err(err) => report.fail(&subject, format!("{err:#}{}", options.hint())),
+        Err(err) => report.fail(&subject, options.with_hint(format!("{err:#}"))),
         Ok((response, _)) => match broker_time(&response.body) {
             None => report.pass(&subject, "reachable"),
             Some(broker_ms) => {

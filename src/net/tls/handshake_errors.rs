@@ -19,7 +19,8 @@ pub(super) fn describe_connect_error(err: &io::Error) -> String {
         ("not valid for name", &reissue("does not list this address")),
         (
             "UnknownIssuer",
-            "the server certificate is not issued by a CA in --upstream-tls-ca or --admin-ca",
+            "the server certificate is not issued by a CA in --upstream-tls-ca or --admin-ca; a \
+             broker that generates its own certificate needs --upstream-tls unverified",
         ),
         ("BadSignature", WEAK_KEY),
         ("UnsupportedSignatureAlgorithm", &reissue("has a weak signature, such as SHA-1")),
@@ -30,6 +31,11 @@ pub(super) fn describe_connect_error(err: &io::Error) -> String {
         (
             "BadCertificate",
             "the client certificate is missing or was rejected; check --upstream-tls-cert",
+        ),
+        (
+            "HandshakeFailure",
+            "the server requires a client certificate (--upstream-tls-cert), or has no cipher in \
+             common with the proxy, which needs TLS 1.2 or 1.3 with ECDHE",
         ),
         ("InvalidContentType", "the server does not use TLS"),
         ("eof", "the server closed the connection; check that it has TLS enabled"),
@@ -51,7 +57,8 @@ pub(super) fn describe_accept_error(err: &io::Error) -> String {
 }
 
 const WEAK_KEY: &str = "the certificate or its CA has an RSA key below 2,048 bits, or a signature \
-                        is wrong; create a new key with: openssl req -newkey rsa:2048";
+                        is wrong; create a new key and a request to sign with: openssl req \
+                        -newkey rsa:2048 -nodes -subj /CN=NAME -keyout NAME.key -out NAME.csr";
 
 fn describe(err: &io::Error, remedies: &[(&str, &str)]) -> String {
     let message = err.to_string();

@@ -93,7 +93,8 @@ pub(super) fn load_identity(
 ) -> Result<SingleCertAndKey, Invalid> {
     let (chain, key) = read_identity(identity)?;
     let key = provider.key_provider.load_private_key(key).map_err(|_| {
-        let why = "unsupported or corrupt key; use RSA with 2,048 to 8,192 bits, ECDSA or Ed25519";
+        let why = "the key is too short, unsupported or corrupt; use RSA with 2,048 to 8,192 bits, \
+                   ECDSA or Ed25519";
         file_error(&identity.key, why)
     })?;
     let leaf = chain.first().and_then(|leaf| parse_x509_certificate(leaf).ok());
@@ -118,7 +119,8 @@ fn read_identity(
         file_error(
             &identity.key,
             if is_encrypted {
-                "encrypted keys are not supported; decrypt it with openssl pkey -in KEY -out NEW"
+                "encrypted keys are not supported; decrypt it with openssl pkey -in KEY -out NEW (for \
+                 the RC4 of RocketMQ's guide, OpenSSL 3 needs -provider legacy -provider default)"
             } else {
                 "no private key found; expected PEM with -----BEGIN PRIVATE KEY-----; check that \
                  the key and certificate are not swapped"
