@@ -21,7 +21,7 @@ const FIXED_ADMIN_ADDRESS: &str = "127.31.7.2:9878";
 async fn proxy(namesrv: &ScriptedPeer, peers: Vec<String>) -> Proxy {
     let (dir, servers) = (Arc::new(tempfile::tempdir().unwrap()), vec![namesrv.address()]);
     let change = |settings: &mut Settings| {
-        if !peers.is_empty() {
+        if peers.iter().any(|peer| peer == FIXED_ADMIN_ADDRESS) {
             settings.config.admin = FIXED_ADMIN_ADDRESS.parse().unwrap();
         }
         settings.peers = peers;
