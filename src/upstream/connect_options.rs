@@ -15,11 +15,11 @@ pub(crate) struct ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Adds a hint to an error if a server accepted a plaintext connection but did not respond.
-    pub(crate) fn with_hint(&self, error: String) -> String {
-        if self.tls.is_some() || error.contains("cannot connect") {
-            return error;
+    /// A hint to append to the error when a server does not respond.
+    pub(crate) fn hint(&self) -> &'static str {
+        match self.tls {
+            Some(_) => "",
+            None => " (if the server requires TLS, set --upstream-tls)",
         }
-        format!("{error} (if the server requires TLS, set --upstream-tls)")
     }
 }

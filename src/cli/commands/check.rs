@@ -23,6 +23,7 @@ use crate::remoting::code::request::{
 };
 use crate::remoting::command::Command;
 use crate::remoting::route::broker_addresses;
+use crate::upstream::UpstreamError;
 use crate::upstream::broker_config::{self, BrokerAclMode, BrokerConfig};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
@@ -88,8 +89,7 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
                 masters.extend(brokers);
             }
             Err(err) => {
-                report
-                    .fail(&format!("name server {address}"), options.with_hint(format!("{err:#}")));
+                report.fail(&format!("name server {address}"), describe_failure(&err, &options));
             }
         }
     }
@@ -164,6 +164,14 @@ async fn check_account(
     }
 }
 
+/// Suggests TLS only if the server accepted the connection.
+fn describe_failure(err: &anyhow::Error, options: &ConnectOptions) -> String {
+    match err.downcast_ref() {
+        Some(UpstreamError::Connect { .. }) => format!("{err:#}"),
+        _ => format!("{err:#}{}", options.hint()),
+    }
+}
+
 async fn check_broker(
     report: &mut CheckReport,
     name: &str,
@@ -185,7 +193,7 @@ async fn check_broker(
         report.warn(&subject, broker_config::WHITE_LIST_WARNING);
     }
     match result {
-        Err(err) => report.fail(&subject, options.with_hint(format!("{err:#}"))),
+        Err(err) => report.fail(&subject, describe_failure(&err, options)),
         Ok((response, _)) => match broker_time(&response.body) {
             None => report.pass(&subject, "reachable"),
             Some(broker_ms) => {
