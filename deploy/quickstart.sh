@@ -224,7 +224,7 @@ judge() {
         remark="  due while the proxy was down: counted from $(clock "$READY_MS"), when it was ready"
     fi
     late=$(($3 - from))
-    # Overdue messages can leave just before the ready line is read.
+    # Overdue messages can be delivered just before the ready line is read.
     ((late >= 0 || from == $2)) || late=0
     (($3 >= $2)) || EARLY=$((EARLY + 1))
     ((late <= WITHIN_MS)) || LATE=$((LATE + 1))

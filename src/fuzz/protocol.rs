@@ -9,19 +9,12 @@ use crate::intercept::decide::{Decision, decide};
 use crate::intercept::validate;
 use crate::remoting::batch::{Entries, put_entry};
 use crate::remoting::command::Command;
-use crate::remoting::properties::{Properties, name};
+use crate::remoting::properties::Properties;
+use crate::remoting::properties::name::{self, DELAYS};
 use crate::remoting::route::{self, AddressMapper, BrokerId};
 use crate::remoting::{scan, stored};
 use crate::store::{Held, TimerId};
 use crate::timers::export_format;
-
-const DELAYS: [&str; 5] = [
-    name::START_DELIVER_TIME,
-    name::DELAY,
-    name::TIMER_DELIVER_MS,
-    name::TIMER_DELAY_SEC,
-    name::TIMER_DELAY_MS,
-];
 
 fn send(code: i32, properties: &[u8], body: &[u8]) -> Command {
     let ext = [("a", "shop"), ("b", "Orders"), ("e", "0"), ("f", "0"), ("g", "1"), ("h", "0")];

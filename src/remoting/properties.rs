@@ -65,6 +65,11 @@ pub mod name {
     pub const CORRELATION_ID: &str = "CORRELATION_ID";
     /// Request-reply: the requester's timeout.
     pub const TTL: &str = "TTL";
+
+    /// Every property that requests a delay.
+    #[cfg(any(test, fuzzing))]
+    pub(crate) const DELAYS: [&str; 5] =
+        [START_DELIVER_TIME, DELAY, TIMER_DELIVER_MS, TIMER_DELAY_SEC, TIMER_DELAY_MS];
 }
 
 /// A borrowed property string.

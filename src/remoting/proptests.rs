@@ -11,17 +11,10 @@ use super::command::Command;
 use super::frame::{Frame, FrameCodec, SerializeType, foreign_protocol};
 use super::header::{ExtFields, Header};
 use super::json::{Reader, write_string};
-use super::properties::{Properties, name};
+use super::properties::Properties;
+use super::properties::name::DELAYS;
 use super::send::{Send, SendField};
 use super::{route, scan};
-
-const DELAYS: [&str; 5] = [
-    name::START_DELIVER_TIME,
-    name::DELAY,
-    name::TIMER_DELIVER_MS,
-    name::TIMER_DELAY_SEC,
-    name::TIMER_DELAY_MS,
-];
 
 fn serialize_type() -> impl Strategy<Value = SerializeType> {
     prop_oneof![Just(SerializeType::Json), Just(SerializeType::RocketMq)]

@@ -24,6 +24,13 @@ pub(crate) fn create_store(data_dir: &Path, number: u64) {
     fs::write(data_dir.join("FORMAT"), format.to_string()).unwrap();
 }
 
+/// The value of a metric without labels, if this binary has it.
+pub(crate) fn metric_of(process: &ProxyProcess, name: &str) -> Option<i64> {
+    let prefix = format!("rocketmq_timer_proxy_{name} ");
+    let metrics = process.admin_get("/metrics");
+    metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+}
+
 pub(crate) struct Proxy {
     pub(crate) process: ProxyProcess,
     _dir: TempDir,
@@ -100,11 +107,8 @@ impl Proxy {
         }
     }
 
-    /// The value of a metric without labels, if this binary has it.
     pub(crate) fn metric(&self, name: &str) -> Option<i64> {
-        let prefix = format!("rocketmq_timer_proxy_{name} ");
-        let metrics = self.process.admin_get("/metrics");
-        metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+        metric_of(&self.process, name)
     }
 
     /// Held and completed messages with this key. `None` while the proxy cannot tell.

@@ -34,15 +34,9 @@ fn check(serialize: SerializeType, input: &[u8]) -> Option<Header> {
         (scan::may_ask_for_delay(serialize, input), scan::may_be_batch(serialize, input));
     let header = Header::decode(serialize, input).ok()?;
     if let Some(send) = Send::of(&header) {
-        let delays = send.properties().find([
-            name::START_DELIVER_TIME,
-            name::DELAY,
-            name::TIMER_DELIVER_MS,
-            name::TIMER_DELAY_SEC,
-            name::TIMER_DELAY_MS,
-            name::TIMER_DEL_UNIQKEY,
-        ]);
-        assert!(may_delay || delays == [None; 6], "the prefilter misses a delay");
+        let mut names = name::DELAYS.iter().chain(&[name::TIMER_DEL_UNIQKEY]);
+        let has_delay = names.any(|name| send.properties().get(name).is_some());
+        assert!(may_delay || !has_delay, "the prefilter misses a delay");
         assert!(may_batch || !send.is_batch(), "the prefilter misses a batch");
     }
     assert_eq!(stored::decode(&stored::encode(&header)).map(|it| it.ext).as_ref(), Ok(&header.ext));

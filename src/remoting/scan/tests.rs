@@ -19,13 +19,7 @@ fn plain_java_send_is_not_delayed_or_batch() {
 #[test]
 fn detects_each_delay_property_in_both_formats() {
     use super::super::properties::name;
-    for name in [
-        name::START_DELIVER_TIME,
-        name::DELAY,
-        name::TIMER_DELIVER_MS,
-        name::TIMER_DELAY_SEC,
-        name::TIMER_DELAY_MS,
-    ] {
+    for name in name::DELAYS {
         for end in ["\\u00015", "\u{1}5", "\\15", "\\x015"] {
             let header = plain_with("KEYS\\u0001", &format!("{name}{end}\\u0002KEYS\\u0001"));
             assert!(may_ask_for_delay(Json, header.as_bytes()), "{header}");

@@ -17,6 +17,7 @@ use crate::store::level::Level;
 use crate::store::log::record::RecordCodec;
 use crate::store::log::segment;
 use crate::store::message::{Lsn, Place};
+use crate::util::background::yield_cpu;
 
 /// Each step reads about this much of the source.
 const STEP_BYTES: u64 = 4 << 20;
@@ -25,7 +26,6 @@ const SPREAD_MS: u64 = 240_000;
 /// Also the interval while free space is below twice `--min-free`.
 const MIN_STEP_INTERVAL_MS: i64 = 25;
 const MAX_STEP_INTERVAL_MS: i64 = 1_000;
-/// A thread that is woken on this core would otherwise wait for the end of the time slice.
 const RECORDS_PER_YIELD: usize = 64;
 /// The copy is synced whenever it has grown by this much.
 const SYNC_BYTES: u64 = 2 << 20;
@@ -43,7 +43,7 @@ pub(super) struct SlotCompactor {
     rewrite: Option<Rewrite>,
     /// When to run the next step, or to search for a file to compact.
     next_step_ms: Option<EpochMs>,
-    /// The most source bytes that awaited compaction since there were none. Sets the pace.
+    /// The largest backlog in bytes since the compactor was last idle. Sets the step interval.
     peak_backlog: u64,
     /// File numbers that both checkpoints count as used. Recovery would take a copy with a higher
     /// number as proof that the checkpoint is stale.
@@ -313,7 +313,7 @@ impl Rewrite {
         let mut on_block = |header: BlockHeader| {
             file.records(&header, codec, &mut |entry, record| {
                 if (self.omitted.len() + block.count() as usize).is_multiple_of(RECORDS_PER_YIELD) {
-                    std::thread::yield_now();
+                    yield_cpu();
                 }
                 let lane = header.lanes.lanes().get(entry.lane as usize);
                 let Some((lane, record)) = lane.zip(record) else { return is_intact = false };

@@ -4,10 +4,11 @@
 use std::path::Path;
 use std::process::Command;
 
+use super::tls::mutual_tls_client;
 use crate::certificates::CertFiles;
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::Cluster;
-use crate::driver::{Client, Consumer, Driver, Producer, Send};
+use crate::driver::{Consumer, Producer, Send};
 use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
 use crate::proxy::ProxyProcess;
 
@@ -47,11 +48,6 @@ fn check(dir: &Path, namesrv: &str, flags: &str) -> String {
     )
 }
 
-fn java_client(cluster: &Cluster, flags: &[String]) -> Driver {
-    let flags: Vec<&'static str> = flags.iter().map(|flag| &*flag.clone().leak()).collect();
-    Driver::start(&cluster.scratch(), Client { version: "4.9.7", flags: flags.leak() })
-}
-
 #[test]
 fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy() {
     // Take the lock: the machine can run only one extra cluster at a time.
@@ -60,7 +56,7 @@ fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy()
     let (dir, path) = (dir.path(), |name: &str| dir.path().join(name).display().to_string());
     let cluster = Cluster::start_with_tls("4.7.1", &issue_version_1(dir, "broker", 1024));
     issue_version_1(dir, "proxy", 2048);
-    issue_version_1(dir, "shop", 2048);
+    let shop = issue_version_1(dir, "shop", 2048);
 
     let error = check(dir, &cluster.namesrv, "--upstream-tls on --upstream-tls-ca ca.pem");
     assert!(error.contains("server certificate is X.509 version 1"), "{error}");
@@ -75,21 +71,13 @@ fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy()
         ["--tls", "required", "--tls-cert", &cert, "--tls-key", &key, "--tls-client-ca", &ca];
     let flags = [&flags[..], &["--upstream-tls", "unverified"]].concat();
     let proxy = ProxyProcess::start_with(&cluster.namesrv, &flags);
-    let client_flags = [
-        "-Dtls.enable=true".to_owned(),
-        "-Dtls.test.mode.enable=false".to_owned(),
-        "-Dtls.client.authServer=true".to_owned(),
-        format!("-Dtls.client.trustCertPath={ca}"),
-        format!("-Dtls.client.certPath={}", path("shop.pem")),
-        format!("-Dtls.client.keyPath={}", path("shop.key")),
-    ];
-    let java = java_client(&cluster, &client_flags);
+    let java = mutual_tls_client(&cluster, &ca, &shop);
     assert!(!Producer::start(&java, &proxy.namesrv).send(&Send::new("Legacy", "rejected")).ok);
     let log =
         || Some(proxy.log()).filter(|log| log.contains("client certificate is X.509 version 1"));
     reissue(dir, "shop", &poll_until(RECEIVE_TIMEOUT, || proxy.log(), log));
 
-    let java = java_client(&cluster, &client_flags);
+    let java = mutual_tls_client(&cluster, &ca, &shop);
     let producer = Producer::start(&java, &proxy.namesrv);
     producer.must_send(&Send::new("Legacy", "plain"));
     let consumer = Consumer::start(&java, &proxy.namesrv, "Legacy");

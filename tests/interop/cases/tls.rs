@@ -53,6 +53,20 @@ fn tls_works_from_stock_clients_to_stock_servers() {
     assert_eq!(harness.stored_count(&topic, 1), 1);
 }
 
+/// Starts a Java client that verifies the server with `ca` and presents its own certificate.
+pub(super) fn mutual_tls_client(cluster: &Cluster, ca: &str, own: &CertFiles) -> Driver {
+    let flags = [
+        "-Dtls.enable=true".to_owned(),
+        "-Dtls.test.mode.enable=false".to_owned(),
+        "-Dtls.client.authServer=true".to_owned(),
+        format!("-Dtls.client.trustCertPath={ca}"),
+        format!("-Dtls.client.certPath={}", own.cert.display()),
+        format!("-Dtls.client.keyPath={}", own.key.display()),
+    ];
+    let flags: Vec<&'static str> = flags.into_iter().map(|flag| &*flag.leak()).collect();
+    Driver::start(&cluster.scratch(), Client { version: "4.9.7", flags: flags.leak() })
+}
+
 #[test]
 fn mutual_tls_works_with_verified_certificates() {
     // Take the lock: the machine can run only one extra cluster at a time.
@@ -70,17 +84,7 @@ fn mutual_tls_works_with_verified_certificates() {
     let proxy =
         ProxyProcess::start_with(&cluster.namesrv, &[&to_clients[..], &to_brokers].concat());
 
-    let [cert, key] = text(authority.issue("shop"));
-    let flags = [
-        "-Dtls.enable=true".to_owned(),
-        "-Dtls.test.mode.enable=false".to_owned(),
-        "-Dtls.client.authServer=true".to_owned(),
-        format!("-Dtls.client.trustCertPath={ca}"),
-        format!("-Dtls.client.certPath={cert}"),
-        format!("-Dtls.client.keyPath={key}"),
-    ];
-    let flags: Vec<&'static str> = flags.into_iter().map(|flag| &*flag.leak()).collect();
-    let java = Driver::start(&cluster.scratch(), Client { version: "4.9.7", flags: flags.leak() });
+    let java = mutual_tls_client(&cluster, &ca, &authority.issue("shop"));
     let producer = Producer::start(&java, &proxy.namesrv);
     assert_relayed(&producer.must_send(&Send::new("Certified", "plain")), &cluster);
     let consumer = Consumer::start(&java, &proxy.namesrv, "Certified");

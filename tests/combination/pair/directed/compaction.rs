@@ -4,6 +4,7 @@ use super::check_with;
 use crate::pair::step::By;
 use crate::pair::{A, B, Pair, Peers, Side};
 use crate::process::Settings;
+use crate::proxy::metric_of;
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 
 /// Enough to fill several timerlog segments, since compaction waits for their deletion.
@@ -12,14 +13,10 @@ const BATCH_SIZE: usize = 100;
 
 /// Kills the proxy and waits for a metric of the new process. A start runs a round at once, which
 /// otherwise takes 15 seconds.
-fn restart_until(pair: &mut Pair, side: Side, metric: &str, reached: impl Fn(u64) -> bool) {
+fn restart_until(pair: &mut Pair, side: Side, metric: &str, reached: impl Fn(i64) -> bool) {
     pair.kill(side);
     pair.nodes[side].start();
-    let name = format!("rocketmq_timer_proxy_{metric} ");
-    pair.wait_for(metric, |pair| {
-        let metrics = pair.nodes[side].process.admin_get("/metrics");
-        reached(metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).unwrap())
-    });
+    pair.wait_for(metric, |pair| reached(metric_of(&pair.nodes[side].process, metric).unwrap()));
 }
 
 /// Cancels all but every hundredth message. Returns the others once their file is compacted.
