@@ -112,9 +112,8 @@ impl LoadClient {
                     None => return,
                 },
                 _ = ticker.tick(), if !stopping => {
-                    if writer.write_all(&self.encode_burst(run)).await.is_err() {
-                        return;
-                    }
+                    // Responses that arrived before a reset are still readable.
+                    drop(writer.write_all(&self.encode_burst(run)).await);
                 }
                 _ = self.stop.changed(), if !stopping => {}
             }
