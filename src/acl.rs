@@ -39,6 +39,11 @@ const DENIAL_PREFIX: &str = "org.apache.rocketmq.acl.common.AclException: ";
 pub(crate) struct Grant(());
 
 impl Grant {
+    /// For requests to the journal topics, which no client can direct elsewhere.
+    pub(crate) fn for_journal() -> Self {
+        Self(())
+    }
+
     /// For CLI commands, which sign with credentials that the operator has supplied.
     pub(crate) fn for_operator() -> Self {
         Self(())
@@ -177,10 +182,20 @@ impl ProxyAccount {
         request
     }
 
+    /// Like [`derive_key`], with this account's current secret.
+    pub(crate) fn derive_key(&self, purpose: &str) -> String {
+        self.secret.load().derived_mac(purpose, &[])
+    }
+
     /// Replaces the request's credentials with this account's.
     pub(crate) fn sign(&self, request: &mut Command, _: Grant) {
         self.secret.load().sign(&self.access_key, request);
     }
+}
+
+/// Key material for `purpose` that reveals nothing about the secret.
+pub(crate) fn derive_key(secret: &str, purpose: &str) -> String {
+    Secret::new(secret).derived_mac(purpose, &[])
 }
 
 fn read_secret(file: &Path) -> Result<Secret, Invalid> {

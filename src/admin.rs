@@ -22,10 +22,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::Request;
 use axum::extract::{FromRef, State as Extract};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
-use axum::middleware::map_response;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
@@ -45,6 +46,7 @@ use crate::config::Config;
 use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
 use crate::net::tls::ClientAcceptor;
+use crate::peers::Peers;
 use crate::shutdown::{Stage, Stopping};
 
 /// `/live` fails once the timing wheel has made no progress for this long while a message is due.
@@ -160,12 +162,17 @@ fn router(options: ServerOptions) -> Router {
     let router = router.route("/", get(root)).with_state(options);
     let router = router.merge(console::router());
     let Some((services, auth)) = api else { return router };
-    let identity = [
-        (header::PROCESS, services.peers.process.clone()),
-        (header::STORE, services.peers.store.clone()),
-    ];
-    let identify = move |response: Response| std::future::ready((identity.clone(), response));
-    router.merge(routes::router(services, &auth)).layer(map_response(identify))
+    let identify = from_fn_with_state(Arc::clone(&services.peers), identify);
+    router.merge(routes::router(services, &auth)).layer(identify)
+}
+
+/// Adds the headers by which peers recognize this proxy.
+async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: Next) -> Response {
+    // Before the request, which may miss a message that is loaded meanwhile.
+    let scope = peers.journal_scope().and_then(|scope| serde_json::to_string(&scope).ok());
+    let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
+    (identity, scope.map(|scope| [(header::JOURNAL, scope)]), next.run(request).await)
+        .into_response()
 }
 
 async fn live(Extract(state): Extract<State>) -> Response {
@@ -180,10 +187,13 @@ async fn ready(Extract(ServerOptions { state, api, .. }): Extract<ServerOptions>
     if state.stopping.stage() != Stage::Running {
         missing.push("running");
     }
+    let status = api.as_ref().map(|(services, _)| &services.status);
+    let journal = status.and_then(|status| status.journal.as_deref());
+    missing.extend(journal.is_some_and(|it| it.is_starting()).then_some("journal"));
     let ready = missing.is_empty();
-    let mode = api.map_or(Mode::Hold, |(services, _)| services.status.settings.adoption.mode);
+    let mode = status.map_or(Mode::Hold, |status| status.settings.adoption.mode);
     let missing = missing.into_iter().map(str::to_owned).collect();
-    let body = Ready { ready, missing, warnings: warnings(&state.metrics, mode) };
+    let body = Ready { ready, missing, warnings: warnings(&state.metrics, mode, journal) };
     (health_status(ready), Json(body)).into_response()
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod client;
+pub(crate) mod journal;
 pub(crate) mod messages;
 pub(crate) mod overrides;
 pub(crate) mod peers;
@@ -28,6 +29,10 @@ pub(crate) mod path {
     pub(crate) const EVACUATE: &str = "/api/v1/evacuate";
     pub(crate) const HANDOFF: &str = "/api/v1/handoff";
     pub(crate) const RESOLVE_HANDOFF: &str = "/api/v1/handoff/resolve";
+    pub(crate) const JOURNAL: &str = "/api/v1/journal";
+    pub(crate) const RETIRE_JOURNAL: &str = "/api/v1/journal/retire";
+    pub(crate) const COMPACT_JOURNAL: &str = "/api/v1/journal/compact";
+    pub(crate) const FORCE_TAKEOVER: &str = "/api/v1/journal/takeover";
     pub(crate) const STATUS: &str = "/api/v1/status";
     pub(crate) const TOPICS: &str = "/api/v1/topics";
     pub(crate) const BROKERS: &str = "/api/v1/brokers";
@@ -54,6 +59,8 @@ pub(crate) mod header {
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";
     /// The store id of the responding proxy, or of the source of an import.
     pub(crate) const STORE: &str = "x-timer-proxy-store";
+    /// The responding proxy's [`super::journal::JournalScope`], as JSON.
+    pub(crate) const JOURNAL: &str = "x-timer-proxy-journal";
     /// The store id of a handoff's intended target.
     pub(crate) const TARGET: &str = "x-timer-proxy-target";
     /// The sequence number of a handoff.

@@ -8,6 +8,7 @@ mod connection_limit;
 mod credentials;
 mod data_dir;
 mod disk_monitor;
+mod journal;
 mod ready_notification;
 mod services;
 mod shutdown;
@@ -36,6 +37,7 @@ use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
 use crate::dispatch::startup_gate::StartupGate;
 use crate::intercept::observe_mode::ObservationRecorder;
+use crate::journal::{Journal, JournalSetup};
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
 use crate::namesrv::facade;
@@ -44,7 +46,7 @@ use crate::remoting::frame;
 use crate::session;
 use crate::session::local_requests::{self, LocalRequests};
 use crate::shutdown::{Stop, Stopping};
-use crate::store::{self, Notice, OpenError, Opening, Recovery, Store};
+use crate::store::{Notice, OpenError, Opening, Recovery, Store};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -134,6 +136,7 @@ struct AppContext {
     stopping: Stopping,
     observed: ObservationRecorder,
     services: SharedServices,
+    journal: Option<Arc<Journal>>,
 }
 
 impl App {
@@ -154,11 +157,9 @@ impl App {
         let (namesrv, admin) = (bind(config.listen, "listen"), bind(config.admin, "admin"));
         let (namesrv, admin) = (namesrv.await?, admin.await?);
         let metrics = Metrics::new();
-        let is_new = !config.data_dir.join("FORMAT").exists();
+        let journal = JournalSetup::new(&settings, credentials.acl.account.clone())?;
         let Opening { store, due, recovered } =
-            Store::open(store_options(config), Arc::clone(&clock), &metrics)
-                .map_err(|err| data_dir::explain_open_error(err, &config.data_dir))?;
-        data_dir::log_location(&config.data_dir, is_new);
+            data_dir::open_store(config, &clock, &metrics, journal.as_ref())?;
         let (stop, stopping) = crate::shutdown::stop();
         let readiness = Readiness::new();
         let (nameservers, cluster) =
@@ -173,7 +174,7 @@ impl App {
         let dir = &config.data_dir;
         let brokers =
             BrokerRegistry::new(nameservers.clone(), cluster.clone(), broker_pool.clone(), dir);
-        let context = AppContext {
+        let mut context = AppContext {
             clock,
             metrics: metrics.clone(),
             cluster,
@@ -187,7 +188,9 @@ impl App {
             services,
             observed: ObservationRecorder::default(),
             settings,
+            journal: None,
         };
+        let tasks = context.start_journal(journal)?;
         let config = &context.settings.config;
         let settings = OrderSettings::in_dir(&config.data_dir);
         let (ordered, order_refresh) = order::watch(context.nameservers.clone(), settings);
@@ -203,12 +206,12 @@ impl App {
             recovered: Some(recovered),
             on_store_failure: config.on_store_failure,
             stop,
-            final_steps: FinalSteps::default(),
+            final_steps: FinalSteps { journal: context.journal.clone(), ..FinalSteps::default() },
             lame_duck: config.lame_duck,
             grace: config.grace,
             sessions,
             drain_tasks: JoinSet::new(),
-            tasks: JoinSet::new(),
+            tasks,
         };
         let gate = app.spawn_admin(admin, &context, evacuator);
         app.spawn_reloaders(&context);
@@ -391,8 +394,9 @@ impl App {
         });
         // Cannot fail: dispatch is started only once.
         drop(context.services.overrides.controls.set(controls));
+        let permits = context.journal.as_ref().map(|journal| journal.permits());
         let dispatcher = dispatcher
-            .with_overrides(context.services.overrides.current(), gate)
+            .with_gates(context.services.overrides.current(), gate, permits)
             .with_brokers_without_acl(context.brokers.without_acl());
         self.drain_tasks.spawn(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
@@ -428,6 +432,7 @@ impl AppContext {
             bound: parts.bound.clone(),
             cluster: self.cluster.clone(),
             pool: self.broker_pool.clone(),
+            journal: self.journal.clone(),
             budget: self.budget.clone(),
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
@@ -461,15 +466,6 @@ fn discover_cluster(
         Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
     let cluster = Cluster::start_with_store(nameservers.clone(), cluster_settings, has_pending);
     (nameservers, cluster)
-}
-
-fn store_options(config: &Config) -> store::Options {
-    let mut options =
-        store::Options::new(config.data_dir.clone(), config.flush, config.near_memory);
-    options.min_free = config.min_free;
-    options.history = config.history;
-    options.scrub_rate = config.scrub_rate;
-    options
 }
 
 async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {

@@ -11,8 +11,8 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
+    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
+    timerfd_create, timerfd_settime,
 };
 
 use crate::sync::{Condvar, Mutex};
@@ -38,6 +38,12 @@ pub trait Alarm: Send + Sync {
     fn wait(&self, until: Option<EpochMs>);
     /// Wakes the waiting thread, or makes its next wait return immediately.
     fn ring(&self);
+}
+
+/// Time since the machine started. Unlike [`Clock::monotonic`], it keeps running while the machine
+/// is suspended, which a lease needs.
+pub(crate) fn since_boot() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
 // === SystemClock ===

@@ -8,6 +8,7 @@ pub mod adoption;
 pub mod broker_map;
 mod compat;
 pub mod failover;
+pub(crate) mod journal;
 mod settings;
 pub mod times;
 pub mod tls;

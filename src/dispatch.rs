@@ -27,6 +27,7 @@ pub mod lane;
 mod master_watch;
 pub(crate) mod override_store;
 pub(crate) mod overrides;
+pub(crate) mod permit;
 mod poison_suspects;
 mod send_attempt;
 mod send_round;

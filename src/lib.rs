@@ -25,6 +25,7 @@
 //! Administration:
 //!
 //! - `timers`: lookup, cancel and reschedule.
+//! - `journal`: copies of held messages on their brokers, leases and takeover.
 //! - `transfer`: export, import and evacuation.
 //! - `peers`: membership, request forwarding and override synchronization between proxies.
 //! - [`admin`]: the HTTP server for health checks, metrics, the console and the admin API.
@@ -77,6 +78,7 @@ pub mod dispatch;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod intercept;
+mod journal;
 pub mod metrics;
 pub mod namesrv;
 mod net;

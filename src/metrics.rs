@@ -1,6 +1,7 @@
 //! All metrics of the process, named `rocketmq_timer_proxy_<layer>_<noun>_<unit>`.
 
 mod help;
+pub(crate) mod journal;
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 
 use self::help::MetricInfo;
+use self::journal::JournalMetrics;
 
 /// The `why` label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -27,11 +29,14 @@ pub struct OfTopic {
     pub topic: String,
 }
 
-/// Topic names are user input, and the client library does not escape label values.
+/// Names are user input, and the client library does not escape label values.
+fn escape_label(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
+}
+
 impl EncodeLabelSet for OfTopic {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
-        let escaped = self.topic.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-        [("topic", escaped)].encode(encoder)
+        [("topic", escape_label(&self.topic))].encode(encoder)
     }
 }
 
@@ -242,6 +247,7 @@ pub struct Metrics {
     pub upstream_failovers: Counter,
     /// Route queries served from the cache because no name server responded.
     pub namesrv_last_known: Counter,
+    pub(crate) journal: JournalMetrics,
     registry: Arc<Registry>,
 }
 
@@ -306,6 +312,7 @@ impl Metrics {
             upstream_white_listed: f.add(help::UPSTREAM_WHITE_LISTED),
             upstream_failovers: f.add(help::UPSTREAM_FAILOVERS),
             namesrv_last_known: f.add(help::NAMESRV_LAST_KNOWN),
+            journal: JournalMetrics::new(f),
             registry: Arc::new(families.0),
         }
     }

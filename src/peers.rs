@@ -11,7 +11,7 @@ mod sync;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashSet;
@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::fan_out::FanOut;
 pub(crate) use self::members::PeerMembers;
 use crate::api::client::{AdminClient, Request, Response};
+use crate::api::journal::JournalScope;
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
@@ -43,6 +44,9 @@ const SUSPECT_PING_TIMEOUT: Duration = Duration::from_millis(400);
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
+/// Reports which journals this proxy's store covers at the moment.
+pub(crate) type ScopeSource = Box<dyn Fn() -> Option<JournalScope> + Send + Sync>;
+
 pub(crate) struct Peers {
     /// The entries of `--peers`.
     names: Vec<String>,
@@ -54,6 +58,7 @@ pub(crate) struct Peers {
     suspects: DashSet<SocketAddr>,
     tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
+    journal: OnceLock<ScopeSource>,
     log: LogLimiter,
     clock: SystemClock,
 }
@@ -81,6 +86,7 @@ impl Peers {
             suspects: DashSet::new(),
             tls,
             token,
+            journal: OnceLock::new(),
             log: LogLimiter::default(),
             clock: SystemClock::new(),
         })
@@ -88,6 +94,24 @@ impl Peers {
 
     pub(crate) fn is_enabled(&self) -> bool {
         !self.names.is_empty()
+    }
+
+    pub(crate) fn set_journal(&self, scope: ScopeSource) {
+        self.journal.get_or_init(|| scope);
+    }
+
+    /// `None` without a journal.
+    pub(crate) fn journal_scope(&self) -> Option<JournalScope> {
+        self.journal.get()?()
+    }
+
+    /// For a standby without peers: why a message that it does not find may still be pending.
+    pub(crate) fn owned_elsewhere(&self) -> Option<String> {
+        let followed = self.journal_scope().filter(|_| !self.is_enabled())?.followed;
+        let names = followed.into_iter().reduce(|all, name| format!("{all} or {name}"))?;
+        Some(format!(
+            "not found here, but {names} may hold it: send the request there, or set --peers"
+        ))
     }
 
     pub(crate) fn names(&self) -> &[String] {

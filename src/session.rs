@@ -45,6 +45,7 @@ use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
 use crate::config::adoption::Adoption;
 use crate::intercept::observe_mode::ObservationRecorder;
+use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::Lease;
 use crate::net::tls::Tls;
@@ -131,6 +132,7 @@ pub struct SessionShared {
     acl: Acl,
     adoption: Arc<Adoption>,
     observed: ObservationRecorder,
+    journal: Option<Arc<Journal>>,
 }
 
 /// Further dependencies. Adding fields to the public [`SessionParts`] would break its users.
@@ -142,6 +144,7 @@ pub(crate) struct SessionExtras {
     pub(crate) acl: Acl,
     pub(crate) adoption: Adoption,
     pub(crate) observed: ObservationRecorder,
+    pub(crate) journal: Option<Arc<Journal>>,
 }
 
 /// The dependencies and limits of [`SessionShared`].
@@ -169,7 +172,7 @@ pub struct SessionParts {
 impl SessionShared {
     pub(crate) fn with_extras(
         parts: SessionParts,
-        SessionExtras { brokers, requests, tls, acl, adoption, observed }: SessionExtras,
+        SessionExtras { brokers, requests, tls, acl, adoption, observed, journal }: SessionExtras,
     ) -> Arc<Self> {
         Arc::new(Self {
             brokers,
@@ -191,6 +194,7 @@ impl SessionShared {
             acl,
             adoption: Arc::new(adoption),
             observed,
+            journal,
         })
     }
 
@@ -210,6 +214,14 @@ impl SessionShared {
             true => closed.insert(name.clone()),
             false => closed.remove(name),
         });
+    }
+
+    /// Makes the outcome of a hold for this broker wait for the journal, if there is one.
+    fn after_journal(&self, broker: &str, callback: HoldCallback) -> HoldCallback {
+        match &self.journal {
+            Some(journal) => journal.confirm_hold(broker, callback),
+            None => callback,
+        }
     }
 
     /// Holds a message, unless the data directory is bound to another cluster.

@@ -22,6 +22,7 @@ mod far;
 mod free_space;
 mod handle;
 mod hold_outcome;
+mod journaled;
 mod key_marks;
 mod level;
 mod log;
@@ -33,6 +34,7 @@ mod query;
 mod queues;
 mod reader;
 mod recovery;
+mod replication;
 mod thread;
 mod topic_counts;
 mod transfer;
@@ -46,6 +48,7 @@ pub use self::error::{HoldError, OpenError, ReadError};
 pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
+pub(crate) use self::key_marks::MessageKey;
 pub use self::level::Level;
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
@@ -58,8 +61,12 @@ pub use self::query::history::{End, Ending, Identity};
 pub(crate) use self::query::history::{HistoryDetails, HistoryFilter, HistoryQuery, HistoryRecord};
 pub use self::query::key_index::NotReady;
 pub use self::query::list::Filter;
+pub(crate) use self::query::list::by_broker::{BrokerSelection, BrokerTotals, PageOrder};
 pub(crate) use self::query::list::with_bodies::MessagePage;
 pub use self::recovery::Recovery;
+pub(crate) use self::replication::{
+    ChangeConfirmation, Replicated, ReplicatedCallback, Replicator, StoredRecord,
+};
 pub(crate) use self::topic_counts::TopicCount;
 pub(crate) use self::transfer::WithdrawnMessage;
 #[cfg(any(test, fuzzing))]

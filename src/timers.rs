@@ -25,6 +25,7 @@ use arc_swap::ArcSwapOption;
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
+pub(crate) use self::range_cancel::write_backup;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::select::{Selector, check_count};
 pub(crate) use self::timer::{Timer, TimerState};

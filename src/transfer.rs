@@ -39,6 +39,11 @@ pub(crate) enum TransferError {
     /// The request conflicts with this proxy's state and has had no effect.
     #[error("{0}")]
     Conflict(&'static str),
+    /// The request has had no effect.
+    #[error("{0}")]
+    JournalUnavailable(String),
+    #[error("undecided: {0}")]
+    NotJournaled(String),
     #[error("cannot transfer to {to}, so the messages stay here: {cause}")]
     Rejected { to: String, cause: String },
     #[error(

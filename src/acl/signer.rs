@@ -55,6 +55,17 @@ impl Signer {
         Ok((header, signer))
     }
 
+    /// Removes a request for the proxy's signature from a stored header that is not trusted.
+    pub(crate) fn without_grant(record: Bytes) -> Bytes {
+        if memchr::memmem::find(&record, PROXY_FIELD.as_bytes()).is_none() {
+            return record;
+        }
+        match Self::decode(&record) {
+            Ok((header, Self::Proxy(_))) => Self::Sender.encode(&header),
+            _ => record,
+        }
+    }
+
     pub(crate) fn grant(self) -> Option<Grant> {
         match self {
             Self::Proxy(grant) => Some(grant),

@@ -4,6 +4,7 @@
 pub(super) mod changes;
 mod errors;
 pub(super) mod extract;
+pub(super) mod journal;
 pub(super) mod messages;
 pub(super) mod overrides;
 pub(super) mod peers;

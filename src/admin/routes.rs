@@ -11,11 +11,14 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
 use super::auth::{AuthState, BodyLimits, authorize};
 use super::handlers::transfer::JSON_LINES;
-use super::handlers::{AdminServices, changes, messages, overrides, peers, status, transfer};
+use super::handlers::{
+    AdminServices, changes, journal, messages, overrides, peers, status, transfer,
+};
 use super::route::{Route, openapi};
 use crate::api::changes::{
     CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
 };
+use crate::api::journal::{JournalQuery, Journals};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
@@ -36,7 +39,7 @@ use crate::dispatch::overrides::Overrides;
 const TEXT: &str = "text/plain";
 
 pub(super) fn table() -> Vec<Route> {
-    [message_routes(), transfer_routes(), status_routes(), override_routes()]
+    [message_routes(), transfer_routes(), status_routes(), override_routes(), journal_routes()]
         .into_iter()
         .flatten()
         .collect()
@@ -163,6 +166,27 @@ fn override_routes() -> Vec<Route> {
         Route::new(Put, path::OVERRIDES, overrides::merge, "between proxies: merge overrides")
             .body::<Overrides>()
             .returns::<Overrides>(),
+    ]
+}
+
+fn journal_routes() -> Vec<Route> {
+    vec![
+        Route::new(Get, path::JOURNAL, journal::list, "owners, standbys and lag of the journals")
+            .returns_merged::<Journals>(),
+        Route::new(Post, path::RETIRE_JOURNAL, journal::retire, "stop journaling")
+            .query::<JournalQuery>()
+            .returns::<Journals>(),
+        Route::new(Post, path::COMPACT_JOURNAL, journal::compact, "start a compaction pass")
+            .query::<JournalQuery>()
+            .returns::<Journals>(),
+        Route::new(
+            Post,
+            path::FORCE_TAKEOVER,
+            journal::force_takeover,
+            "take over despite unreadable entries",
+        )
+        .query::<JournalQuery>()
+        .returns::<Journals>(),
     ]
 }
 

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::readiness::Readiness;
 use super::warnings::warnings;
+use crate::api::journal::JournalQueue;
 use crate::api::status::{Brokers, Cause, Observation, Observations, Status, Topic, Topics};
 use crate::config::Settings;
 use crate::config::adoption::Mode;
@@ -22,6 +23,7 @@ use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
 use crate::dispatch::override_store::OverrideStore;
 use crate::intercept::observe_mode::ObservationRecorder;
+use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::remoting::command::Command;
 use crate::shutdown::{Stage, Stopping};
@@ -55,11 +57,23 @@ pub(crate) struct StatusService {
     pub(crate) observed: ObservationRecorder,
     pub(crate) stopping: Stopping,
     pub(crate) settings: Settings,
+    pub(crate) journal: Option<Arc<Journal>>,
 }
 
 impl StatusService {
     pub(super) fn controls(&self) -> Result<&Controls, LookupError> {
         self.overrides.controls.get().ok_or(LookupError::NotReady)
+    }
+
+    pub(super) fn journals(&self) -> Vec<JournalQueue> {
+        self.journal.as_ref().map(|journal| journal.describe()).unwrap_or_default()
+    }
+
+    /// The dispatcher's overview, in which a broker without a lease counts as failing.
+    pub(super) async fn overview(&self) -> Result<Overview, LookupError> {
+        let mut overview = self.controls()?.overview().await;
+        overview.without_lease = self.journal.iter().flat_map(|it| it.blocked_brokers()).collect();
+        Ok(overview)
     }
 
     pub(super) fn counts(&self) -> Result<Vec<TopicCount>, LookupError> {
@@ -103,7 +117,7 @@ impl StatusService {
     }
 
     pub(super) async fn brokers(&self) -> Result<Brokers, LookupError> {
-        let overview = self.controls()?.overview().await;
+        let overview = self.overview().await?;
         Ok(Brokers {
             brokers: diagnosis::brokers(
                 &self.cluster.masters(),
@@ -116,7 +130,7 @@ impl StatusService {
 
     /// The caller fills in the summary.
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
-        let (overview, masters) = (self.controls()?.overview().await, self.cluster.masters());
+        let (overview, masters) = (self.overview().await?, self.cluster.masters());
         let topics = self.topic_rows(&self.counts().unwrap_or_default(), &overview);
         let mut closed = self.closed_brokers.borrow().clone();
         // Ignore a broker that has left the cluster, unless no broker remains.
@@ -139,10 +153,11 @@ impl StatusService {
             refuses: self.timers.store.rejection().map(|cause| cause.to_string()),
             closed,
             missing: self.readiness.missing().into_iter().map(str::to_owned).collect(),
-            warnings: warnings(&self.metrics, self.settings.adoption.mode)
+            warnings: warnings(&self.metrics, self.settings.adoption.mode, self.journal.as_deref())
                 .into_iter()
                 .chain(stopping)
                 .collect(),
+            journals: self.journals(),
             ..status
         })
     }

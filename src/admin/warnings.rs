@@ -1,6 +1,7 @@
 //! Warnings for `/ready` and `status`: conditions that need attention but do not affect readiness.
 
 use crate::config::adoption::Mode;
+use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
 
@@ -18,7 +19,7 @@ const OPEN_COMMITS: &str =
 const IN_DOUBT: &str = "an evacuation was interrupted, and its messages are not delivered until the target responds: \
                         see the handoff command";
 
-pub(super) fn warnings(metrics: &Metrics, mode: Mode) -> Vec<String> {
+pub(super) fn warnings(metrics: &Metrics, mode: Mode, journal: Option<&Journal>) -> Vec<String> {
     let brokers = [
         (&metrics.upstream_white_listed, WHITELISTED),
         (&metrics.upstream_account_refused, ACCOUNT_REJECTED_WARNING),
@@ -30,5 +31,6 @@ pub(super) fn warnings(metrics: &Metrics, mode: Mode) -> Vec<String> {
     let commits = (metrics.transactions_open_commits.get() > 0).then_some(OPEN_COMMITS);
     let handoff = (metrics.handoff_in_doubt.get() > 0).then_some(IN_DOUBT);
     let all = mode.into_iter().chain(brokers.map(|(_, warning)| warning));
-    all.chain(keys).chain(commits).chain(handoff).map(str::to_owned).collect()
+    let all = all.chain(keys).chain(commits).chain(handoff).map(str::to_owned);
+    all.chain(journal.into_iter().flat_map(Journal::warnings)).collect()
 }

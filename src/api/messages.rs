@@ -190,6 +190,7 @@ impl Merge for Messages {
 impl Messages {
     /// Sorts the merged pages of several proxies and truncates them to one page.
     pub(crate) fn paginate(&mut self, limit: usize, newest_first: bool) {
+        self.hide_repeated_completions();
         self.messages.sort_by_cached_key(|message| message.place.as_deref().and_then(parse_cursor));
         if newest_first {
             self.messages.reverse();
@@ -208,6 +209,15 @@ impl Messages {
         let owned: HashSet<_> = owned.map(|it| (it.id.clone(), it.accepted.clone())).collect();
         self.messages
             .retain(|it| !is_former(it) || !owned.contains(&(it.id.clone(), it.accepted.clone())));
+        self.hide_repeated_completions();
+    }
+
+    /// After a takeover, the former and the new owner both have a completion in their history.
+    fn hide_repeated_completions(&mut self) {
+        let mut seen = HashSet::new();
+        self.messages.retain(|it| {
+            it.ended.is_none() || seen.insert((it.id.clone(), it.accepted.clone(), it.state as u8))
+        });
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct RedirectQuery {
     pub(crate) from: String,
     /// The broker to deliver them to instead.
     pub(crate) to: String,
+    /// With `--journal`: deliver even without a lease from `from`. This can duplicate messages.
+    pub(crate) force: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -109,7 +111,7 @@ pub(crate) struct RedirectSet {
     pub(crate) to: Option<String>,
     /// Due messages that wait for `from`.
     pub(crate) overdue: Option<u64>,
-    /// Set if the name may be mistyped.
+    /// Set if the name may be mistyped, or if a journal affects the redirect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) warning: Option<String>,
 }

@@ -8,6 +8,7 @@ use std::hash::Hash;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::journal::JournalQueue;
 use super::{Merge, combine, is_default};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -91,6 +92,9 @@ pub(crate) struct Status {
     pub(crate) causes: Vec<Cause>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) warnings: BTreeSet<String>,
+    /// Only with `--journal`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) journals: Vec<JournalQueue>,
 }
 
 /// One reason why messages are waiting.
@@ -131,10 +135,13 @@ impl Merge for Status {
         self.missing.extend(other.missing);
         self.causes.extend(other.causes);
         self.warnings.extend(other.warnings);
+        self.journals.extend(other.journals);
+        self.journals.sort_by_cached_key(|it| (it.journal.clone(), it.broker.clone()));
     }
 
     fn label(&mut self, proxy: &str) {
         self.causes.iter_mut().for_each(|cause| cause.proxy = Some(proxy.to_owned()));
+        self.journals.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
     }
 }
 
@@ -214,6 +221,9 @@ pub(crate) struct Broker {
     pub(crate) failing_since: Option<String>,
     pub(crate) why: Option<String>,
     pub(crate) redirected_to: Option<String>,
+    /// The redirect does not wait for a journal's lease.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) forced: bool,
 }
 
 impl Merge for Brokers {
@@ -229,6 +239,7 @@ impl Merge for Brokers {
                 combine(&mut own.failing_since, other.failing_since, Ord::min);
                 combine(&mut own.address, other.address, |own, _| own);
                 combine(&mut own.why, other.why, |own, _| own);
+                own.forced |= other.forced;
                 combine(&mut own.redirected_to, other.redirected_to, |own, _| own);
             },
         );

@@ -127,6 +127,8 @@ pub(crate) struct Evacuated {
     pub(crate) pending: u64,
     /// The proxy is shutting down, and will transfer what it accepts until then.
     pub(crate) stopping: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -39,6 +39,7 @@ impl App {
             observed: context.observed.clone(),
             stopping: context.stopping.clone(),
             settings: settings.clone(),
+            journal: context.journal.clone(),
         });
         self.tasks.spawn(TopicSampler(Arc::clone(&status)).run().map(Ok));
         let (files, is_observe_mode) =
@@ -47,6 +48,7 @@ impl App {
             Arc::clone(&timers),
             files,
             context.cluster.clone(),
+            context.journal.clone(),
             is_observe_mode,
         ));
         self.tasks.spawn(Arc::clone(&importer).recover().map(Ok));

@@ -52,6 +52,7 @@ impl AppContext {
             acl: self.credentials.acl.clone(),
             adoption: self.settings.adoption.clone(),
             observed: self.observed.clone(),
+            journal: self.journal.clone(),
         }
     }
 }

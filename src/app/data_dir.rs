@@ -1,18 +1,41 @@
-//! Startup diagnostics for the data directory.
+//! Opens the store, with diagnostics for the data directory.
 
 use std::fs::metadata;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::anyhow;
 use rustix::process::geteuid;
 
+use crate::clock::Clock;
+use crate::config::Config;
 use crate::disk::filesystem_type::FilesystemType;
-use crate::store::OpenError;
+use crate::journal::JournalSetup;
+use crate::metrics::Metrics;
+use crate::store::{OpenError, Opening, Options, Store};
+
+pub(super) fn open_store(
+    config: &Config,
+    clock: &Arc<dyn Clock>,
+    metrics: &Metrics,
+    journal: Option<&JournalSetup>,
+) -> anyhow::Result<Opening> {
+    let mut options = Options::new(config.data_dir.clone(), config.flush, config.near_memory);
+    options.min_free = config.min_free;
+    options.history = config.history;
+    options.scrub_rate = config.scrub_rate;
+    let is_new = !config.data_dir.join("FORMAT").exists();
+    let replicator = journal.map(JournalSetup::replicator);
+    let opening = Store::open_with(options, Arc::clone(clock), metrics, replicator)
+        .map_err(|err| explain_open_error(err, &config.data_dir))?;
+    log_location(&config.data_dir, is_new);
+    Ok(opening)
+}
 
 /// Logs the absolute path, and warns if the file system is not persistent.
-pub(super) fn log_location(dir: &Path, is_new: bool) {
+fn log_location(dir: &Path, is_new: bool) {
     let absolute = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let state = if is_new { "new" } else { "existing" };
     let dir = absolute.display();
@@ -31,7 +54,7 @@ pub(super) fn log_location(dir: &Path, is_new: bool) {
 }
 
 /// Adds the owner and a remedy to a permission error on a path that belongs to another user.
-pub(super) fn explain_open_error(err: OpenError, dir: &Path) -> anyhow::Error {
+fn explain_open_error(err: OpenError, dir: &Path) -> anyhow::Error {
     let denied = match &err {
         OpenError::Io { source, path, .. } if source.kind() == ErrorKind::PermissionDenied => {
             Some(path.clone())

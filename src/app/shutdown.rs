@@ -1,4 +1,4 @@
-//! The graceful shutdown sequence: client sessions first, then dispatch, then the store.
+//! The graceful shutdown sequence: client sessions first, then dispatch, the journal and the store.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use tokio::time::timeout;
 
 use super::App;
 use crate::admin::readiness::Latch;
+use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
 use crate::transfer::EvacuatorHandle;
@@ -18,6 +19,7 @@ pub(super) struct FinalSteps {
     /// Hands off the messages that were accepted after an evacuation.
     pub(super) evacuation: Option<EvacuatorHandle>,
     pub(super) peers: Option<Arc<Peers>>,
+    pub(super) journal: Option<Arc<Journal>>,
 }
 
 impl App {
@@ -32,6 +34,9 @@ impl App {
         }
         self.stop.enter(Stage::Cut);
         self.drain().await;
+        if let Some(journal) = &self.final_steps.journal {
+            journal.stop().await;
+        }
         tracing::info!(pending = self.store.pending(), "stopped; pending messages remain on disk");
         self.store.close().await;
         self.tasks.shutdown().await;

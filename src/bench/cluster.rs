@@ -15,9 +15,9 @@ use super::load_generator::{QUEUES, Workload};
 use super::options::{Shape, Target};
 use super::traffic::message_number;
 use crate::clock::{Clock, SystemClock};
+use crate::remoting::code::request::UPDATE_AND_CREATE_TOPIC;
 use crate::remoting::code::{request, response};
 
-const UPDATE_AND_CREATE_TOPIC: i32 = 17;
 const DELETE_TOPIC_IN_BROKER: i32 = 215;
 
 /// A temporary topic that exists until [`delete`] is called.

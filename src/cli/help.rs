@@ -4,12 +4,13 @@ use std::fmt::Write;
 
 use clap::Command;
 
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Run the proxy", &["serve", "check", "health"]),
     ("Messages", &["find", "list", "cancel", "reschedule", "send"]),
     ("Monitoring", &["status", "topics", "brokers", "forecast", "observed", "audit"]),
     ("Delivery control", &["pause", "resume", "rate", "redirect", "parked", "redrive"]),
     ("Backup and migration", &["export", "import", "evacuate", "handoff", "peers"]),
+    ("High availability", &["journal"]),
     ("Offline checks", &["inspect", "verify"]),
     ("Tools", &["bench", "completions", "man"]),
 ];

@@ -33,6 +33,11 @@ impl FailoverAfter {
         Self { rules: Vec::new(), fallback: Some(FailoverDelay(Some(after))) }
     }
 
+    /// Whether any topic fails over.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.rules.iter().map(|rule| rule.after).chain(self.fallback).any(|it| it.0.is_some())
+    }
+
     /// The delay for `topic`; the first matching pattern applies. `None` if failover is disabled.
     pub fn of(&self, topic: &[u8]) -> Option<Duration> {
         let rule = self.rules.iter().find(|rule| rule.topics.matches(topic));

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::acl::AclSettings;
 use super::adoption::Adoption;
 use super::broker_map::BrokerMap;
+use super::journal::JournalSettings;
 use super::tls::TlsSettings;
 use super::units::{Bytes, parse_duration, parse_size};
 use super::{
@@ -34,6 +35,7 @@ pub struct Settings {
     pub acl: AclSettings,
     /// The rollout mode and the topics that it applies to.
     pub adoption: Adoption,
+    pub(crate) journal: JournalSettings,
 }
 
 impl From<Config> for Settings {
@@ -47,6 +49,7 @@ impl From<Config> for Settings {
             tls: TlsSettings::default(),
             acl: AclSettings::default(),
             adoption: Adoption::default(),
+            journal: JournalSettings::default(),
         }
     }
 }
@@ -84,7 +87,7 @@ impl Settings {
 
     /// The name and value of every `serve` flag, in command-line syntax.
     pub fn flags(&self) -> Vec<(&'static str, String)> {
-        let Self { config, admin_token_file, peers, max_frame, tls, acl, adoption } = self;
+        let Self { config, admin_token_file, peers, max_frame, tls, acl, adoption, journal } = self;
         let file = admin_token_file.as_ref().map(|file| file.display().to_string());
         let mut flags = config.flags();
         flags.push(("admin-token-file", file.unwrap_or_default()));
@@ -93,6 +96,7 @@ impl Settings {
         flags.extend(tls.flags());
         flags.extend(acl.flags());
         flags.extend(adoption.flags());
+        flags.extend(journal.flags());
         flags
     }
 }

@@ -147,6 +147,17 @@ impl From<Duration> for Millis {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bytes(pub u64);
 
+/// Formats an estimate with one decimal, as in `1.5GiB`.
+pub(crate) fn approximate_size(bytes: u64) -> String {
+    let power = (bytes.max(1).ilog2() / 10).min(4);
+    let unit = ["B", "KiB", "MiB", "GiB", "TiB"][power as usize];
+    format!(
+        "{:.1$}{unit}",
+        bytes as f64 / f64::from(1_024_u32).powi(power as i32),
+        usize::from(power > 0)
+    )
+}
+
 impl fmt::Display for Bytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let exact = SIZE_UNITS

@@ -68,6 +68,8 @@ pub(crate) struct Overview {
     pub(crate) brokers: BTreeMap<String, Option<BrokerOutage>>,
     /// Deliveries since startup, by topic. Only a limited number of topics is tracked.
     pub(crate) delivered: BTreeMap<Bytes, u64>,
+    /// Why a broker's journal grants no lease. The status service fills this in.
+    pub(crate) without_lease: BTreeMap<String, String>,
 }
 
 /// A cloneable handle that sends admin commands to a running dispatcher.

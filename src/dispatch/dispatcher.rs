@@ -288,11 +288,12 @@ impl<S: Source> Dispatcher<S> {
             tracing::error!(lane = id.0, "cannot deliver a due message: unknown lane");
             return false;
         };
-        let broker = self.index_of(&key.broker);
+        let broker = self.index_of(key.broker_name());
         let routing = self.initial_routing(&key, broker);
         self.routes.add_lane(&key.topic, id);
         let state = LaneState {
             lane: Lane::new(&self.parts.pace, key.ordered),
+            permit: self.gates.permits.as_ref().map(|permit_of| permit_of(&key)),
             key,
             broker,
             is_ready: false,
@@ -379,16 +380,17 @@ impl<S: Source> Dispatcher<S> {
                 self.wakeups.set(id, state.routing.recheck_at);
                 continue;
             };
-            let limit = match self.gates.check(&state.key.topic, now, wall) {
-                Gate::Open => usize::MAX,
-                Gate::Limited(count) => count,
-                Gate::Closed(wait) => {
-                    // Jitter gives each lane a fair chance to go first.
-                    let jitter = Duration::from_nanos(self.rng.random_range(0..10_000));
-                    self.wakeups.set(id, Some(now + wait + jitter));
-                    continue;
-                }
-            };
+            let limit =
+                match self.gates.check_lane(state.permit.as_deref(), &state.key.topic, now, wall) {
+                    Gate::Open => usize::MAX,
+                    Gate::Limited(count) => count,
+                    Gate::Closed(wait) => {
+                        // Jitter gives each lane a fair chance to go first.
+                        let jitter = Duration::from_nanos(self.rng.random_range(0..10_000));
+                        self.wakeups.set(id, Some(now + wait + jitter));
+                        continue;
+                    }
+                };
             if state.lane.stop_at(self.order_gate.of(&state.key)) {
                 self.blocked_lanes.insert(id);
             }
@@ -410,7 +412,8 @@ impl<S: Source> Dispatcher<S> {
                 // A round counts as one request until its last message finishes. Suspects do not
                 // count, because they use a separate connection.
                 let is_counted = !isolated && (!attempt.together || last == Some(attempt.due.lsn));
-                SendJob::new(attempt, queue, isolated, is_counted)
+                let permit = state.permit.as_ref().map(|permit| permit.start_attempt());
+                SendJob { permit, ..SendJob::new(attempt, queue, isolated, is_counted) }
             });
             broker.start(jobs.collect());
             if may_have_more {

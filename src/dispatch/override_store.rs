@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -22,6 +23,7 @@ pub(crate) struct OverrideStore {
     /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
     current: ArcSwap<Overrides>,
+    version: AtomicU64,
     /// Serializes changes.
     write_lock: Semaphore,
 }
@@ -31,12 +33,18 @@ impl OverrideStore {
     pub(crate) fn load(data_dir: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let file = data_dir.join("steering.json");
         let current = ArcSwap::from_pointee(json_file::try_read(&file)?.unwrap_or_default());
-        Ok(Self { file, clock, controls: Arc::default(), current, write_lock: Semaphore::new(1) })
+        let (version, write_lock) = (AtomicU64::new(0), Semaphore::new(1));
+        Ok(Self { file, clock, controls: Arc::default(), current, version, write_lock })
     }
 
     /// Returns the overrides currently in effect.
     pub(crate) fn current(&self) -> Overrides {
         Overrides::clone(&self.current.load()).pruned(self.clock.wall_ms())
+    }
+
+    /// The number of changes since startup.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
     }
 
     pub(crate) fn now_ms(&self) -> EpochMs {
@@ -76,6 +84,7 @@ impl OverrideStore {
         }
         json_file::write(&self.file, overrides.clone()).await?;
         self.current.store(Arc::new(overrides.clone()));
+        self.version.fetch_add(1, Ordering::AcqRel);
         let Some(controls) = self.controls.get() else { return Ok(()) };
         controls.set_overrides(overrides.clone()).await;
         if overrides.stopped_ms.len() < overrides.paused.len() {

@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 pub(crate) use self::replication::Override;
 use self::replication::Versions;
+use super::permit::{DeliveryPermit, PermitSource};
 use super::startup_gate::StartupGate;
 use crate::clock::EpochMs;
 
@@ -28,6 +29,9 @@ pub(crate) struct Overrides {
     /// Target broker by source broker.
     #[serde(default)]
     pub(crate) redirects: BTreeMap<String, String>,
+    /// The redirects that do not wait for a journal's lease: target broker by source broker.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) forced: BTreeMap<String, String>,
     #[serde(default)]
     pub(crate) versions: Versions,
     /// For each paused topic, a time after which this proxy has started no delivery. Not
@@ -46,6 +50,11 @@ pub(crate) struct Pause {
 }
 
 impl Overrides {
+    /// Whether an operator has redirected this broker's messages with `--force`.
+    pub(crate) fn is_forced(&self, broker: &str) -> bool {
+        self.forced.get(broker).is_some_and(|to| self.redirects.get(broker) == Some(to))
+    }
+
     /// Drops expired pauses and old removal records.
     #[must_use]
     pub(crate) fn pruned(mut self, now_ms: EpochMs) -> Self {
@@ -69,15 +78,17 @@ pub(super) enum Gate {
 
 /// Maximum interval between checks of a pause, because the wall clock may change.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const PERMIT_POLL: Duration = Duration::from_millis(50);
 const STARTUP_POLL: Duration = Duration::from_millis(20);
 /// Token bucket capacity, in seconds at the topic's rate.
 const BURST_SECS: f64 = 0.05;
 
-/// Enforces pauses, rate limits and the startup gate.
-#[derive(Debug, Default)]
+/// Enforces pauses, rate limits, leases and the startup gate.
+#[derive(Default)]
 pub(super) struct DeliveryGates {
     pub(super) overrides: Overrides,
     pub(super) startup: StartupGate,
+    pub(super) permits: Option<PermitSource>,
     buckets: HashMap<Bytes, TokenBucket>,
 }
 
@@ -93,7 +104,24 @@ impl DeliveryGates {
         Self { overrides, ..Self::default() }
     }
 
-    pub(super) fn check(&mut self, topic: &Bytes, now: Duration, wall: EpochMs) -> Gate {
+    pub(super) fn set_overrides(&mut self, overrides: Overrides) {
+        (self.overrides, self.buckets) = (overrides, HashMap::new());
+    }
+
+    pub(super) fn check_lane(
+        &mut self,
+        permit: Option<&DeliveryPermit>,
+        topic: &Bytes,
+        now: Duration,
+        wall: EpochMs,
+    ) -> Gate {
+        match permit {
+            Some(permit) if !permit.allows(wall) => Gate::Closed(PERMIT_POLL),
+            _ => self.check(topic, now, wall),
+        }
+    }
+
+    fn check(&mut self, topic: &Bytes, now: Duration, wall: EpochMs) -> Gate {
         if self.startup.is_closed() {
             return Gate::Closed(STARTUP_POLL);
         }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::classify::{Judgement, is_maybe_stored};
 use super::forward::{self, Credentials};
 use super::lane::Attempt;
+use super::permit::PermitGuard;
 use crate::clock::{Clock, EpochMs};
 use crate::remoting::command::Command;
 use crate::store::{Held, Identity, ReadError};
@@ -45,6 +46,8 @@ pub(super) struct SendJob {
     pub(super) is_counted: bool,
     /// Set when the message is read.
     pub(super) credentials: Credentials,
+    /// `None` without a journal.
+    pub(super) permit: Option<PermitGuard>,
 }
 
 impl SendJob {
@@ -64,6 +67,7 @@ impl SendJob {
             maybe_stored: false,
             is_counted,
             credentials: Credentials::default(),
+            permit: None,
         }
     }
 
@@ -95,7 +99,7 @@ pub(super) enum SendOutcome {
     Early,
     /// The stored record cannot be read or decoded; nothing was sent.
     Unreadable { error: String },
-    /// The process is shutting down or the round was cut short; nothing was sent.
+    /// The process is shutting down, the round was cut short or the lease has ended; nothing was sent.
     NotStarted,
 }
 
@@ -157,6 +161,10 @@ pub(super) async fn deliver(
     let wall_ms = clock.wall_ms();
     if jobs.iter().any(|job| job.attempt.due.due_ms > wall_ms) {
         return SendOutcome::Early;
+    }
+    // All jobs are from one lane.
+    if jobs.first().and_then(|job| job.permit.as_ref()).is_some_and(|it| !it.allows(wall_ms)) {
+        return SendOutcome::NotStarted;
     }
     let enqueued = Instant::now();
     let outcome = send_and_wait(client, request).await;

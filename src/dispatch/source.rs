@@ -34,10 +34,10 @@ impl Source for Store {
     }
 
     fn complete(&self, due: Due, identity: Option<&Identity>) {
-        if let Some(identity) = identity {
-            self.delivered(identity);
+        match identity {
+            Some(identity) => self.complete_delivery(due, identity),
+            None => Store::complete(self, due),
         }
-        Store::complete(self, due);
     }
 
     fn lane(&self, id: LaneId) -> Option<Arc<LaneKey>> {

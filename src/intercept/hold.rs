@@ -24,6 +24,9 @@ pub use crate::remoting::send::Stamp;
 use crate::remoting::send_response::HeldSendResponse;
 use crate::store::{Hold, HoldError, LaneKey, Outcome, TimerId};
 
+const UNREPLICATED_REMARK: &str =
+    "the message is on the proxy's disk, but its journal has not replicated it yet";
+
 /// An ext field name that makes a stock broker close the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("ext field {0:?} is not allowed: the name is reserved by the broker's JSON parser")]
@@ -100,6 +103,8 @@ pub struct PendingResponse {
     opaque: i32,
     serialize: SerializeType,
     oneway: bool,
+    /// C++ and Python clients send a new message after any code but 0.
+    needs_success: bool,
     queue: i32,
     host: IpAddr,
     port: u16,
@@ -124,6 +129,7 @@ impl PendingResponse {
             opaque: send.header.opaque,
             serialize: send.serialize,
             oneway: send.is_oneway(),
+            needs_success: matches!(&send.header.language[..], b"CPP" | b"PYTHON"),
             queue: queue.max(0),
             host,
             port,
@@ -196,7 +202,13 @@ impl PendingResponse {
                 Outcome::Held(id) => ids.push(*id),
                 Outcome::Unconfirmed { id, why } => {
                     ids.push(*id);
-                    unconfirmed = Some(why);
+                    unconfirmed = Some((response::FLUSH_DISK_TIMEOUT, why.to_string()));
+                }
+                Outcome::Unreplicated { id, code } => {
+                    ids.push(*id);
+                    if !self.needs_success {
+                        unconfirmed.get_or_insert_with(|| (*code, UNREPLICATED_REMARK.to_owned()));
+                    }
                 }
                 Outcome::Refused(why) => {
                     return self.error_response(response_code(why), &why.to_string());
@@ -208,9 +220,7 @@ impl PendingResponse {
         }
         match unconfirmed {
             None => self.reply(response::SUCCESS, None, &ids),
-            Some(why) => {
-                self.reply(response::FLUSH_DISK_TIMEOUT, Some(why.to_string().into()), &ids)
-            }
+            Some((code, remark)) => self.reply(code, Some(remark.into()), &ids),
         }
     }
 

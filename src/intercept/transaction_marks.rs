@@ -61,6 +61,11 @@ impl TransactionMarks {
     }
 }
 
+/// Whether a word of a record's keys is one of [`TransactionMarks::written`].
+pub(crate) fn is_transaction_mark(word: &[u8]) -> bool {
+    matches!(word, [prefix, b't', ..] if char::from(*prefix) == MARK_PREFIX)
+}
+
 /// Sanitizes a producer's key for indexing: replaces the byte that starts a mark, so that a key
 /// cannot forge one. The delivered message keeps the original.
 pub(super) fn without_marks(key: &[u8]) -> Bytes {

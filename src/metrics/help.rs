@@ -311,3 +311,64 @@ pub(super) const NAMESRV_LAST_KNOWN: MetricInfo = (
     "Route queries served from the last known routes, because no name server responded or none \
      knew a broker. Alert on a sustained increase",
 );
+
+pub(super) const JOURNAL_OWNED: MetricInfo = (
+    "journal_owned",
+    "1 while this proxy owns the journal queue. Labels of this and the other queue metrics: \
+     `journal` is the name of the proxy that accepts its messages, and `broker` their broker. \
+     Summed over all proxies, it is 1 for each queue",
+);
+
+pub(super) const JOURNAL_STANDBY: MetricInfo =
+    ("journal_standby", "1 while this proxy keeps copies of the queue and could take it over");
+
+pub(super) const JOURNAL_LAG_SECONDS: MetricInfo = (
+    "journal_lag_seconds",
+    "At an owner, the age of the oldest change that is not in the queue. At a standby, the time \
+     since it last reached the end of the queue",
+);
+
+pub(super) const JOURNAL_UNPROTECTED: MetricInfo = (
+    "journal_unprotected",
+    "Pending messages that the queue lacks, or that the broker has not confirmed with code 0. \
+     Counted every 1 to 60 s",
+);
+
+pub(super) const JOURNAL_UNREPLICATED_HOLDS: MetricInfo = (
+    "journal_unreplicated_holds",
+    "Delayed sends that were stored but not replicated in time. They get code 10, 11 or 12, except \
+     that C++ and Python clients get 0",
+);
+
+pub(super) const JOURNAL_COPIES: MetricInfo =
+    ("journal_copies", "Pending messages of which this standby has a copy");
+
+pub(super) const JOURNAL_REPLAY_BYTES: MetricInfo =
+    ("journal_replay_bytes", "Bytes of the queue that a proxy with an empty disk would read");
+
+pub(super) const JOURNAL_REPLICATED: MetricInfo =
+    ("journal_replicated", "0 if the broker is neither a SYNC_MASTER nor a DLedger leader");
+
+pub(super) const JOURNAL_PROBLEMS: MetricInfo =
+    ("journal_problems", "Problems of the queue; the `journal` command describes them");
+
+pub(super) const JOURNAL_SET_ASIDE: MetricInfo = (
+    "journal_set_aside",
+    "1 while `journal/set-aside/` has messages that need an operator's decision",
+);
+
+pub(super) const JOURNAL_WRITTEN_BYTES: MetricInfo =
+    ("journal_written_bytes", "Bytes of entries sent to the queue, including compaction");
+
+pub(super) const JOURNAL_TAKEOVERS: MetricInfo = (
+    "journal_takeovers",
+    "Times this proxy has taken the queue over: as a standby, by handback or on an empty disk",
+);
+
+pub(super) const JOURNAL_COMPACTIONS: MetricInfo =
+    ("journal_compactions", "Compaction passes completed");
+
+pub(super) const JOURNAL_INVALID_ENTRIES: MetricInfo = (
+    "journal_invalid_entries",
+    "Messages in the queue that were skipped as foreign, forged, corrupt or unreadable",
+);

@@ -14,6 +14,7 @@ use super::responses::{LOCAL, Responses};
 use super::{DNS_TIMEOUT, Peers};
 use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, unexpected};
+use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
 use crate::api::{Merge, Merged, header};
 
@@ -21,27 +22,40 @@ use crate::api::{Merge, Merged, header};
 pub(crate) struct FanOut {
     /// `None`: only this proxy responds.
     peers: Option<Arc<Peers>>,
+    /// `None` if the request comes from a peer, which evaluates the journal scopes itself.
+    local: Option<Arc<Peers>>,
     token: Option<String>,
     timeout: Duration,
     /// Peers that did not respond. Later rounds skip them.
     unanswered: BTreeSet<String>,
     /// Peers that responded without a store id, as release 89519ed does.
     legacy: HashSet<SocketAddr>,
+    /// Whether the request concerns messages, for which a journal's owner responds.
+    is_for_messages: bool,
+    /// The journal scopes of this proxy and of the peers that responded in the last round.
+    scopes: Vec<JournalScope>,
 }
 
 impl FanOut {
     pub(crate) fn new(peers: &Arc<Peers>, token: Option<String>, timeout: Duration) -> Self {
         Self {
             peers: peers.is_enabled().then(|| Arc::clone(peers)),
+            local: Some(Arc::clone(peers)),
             token,
             timeout,
             unanswered: BTreeSet::new(),
             legacy: HashSet::new(),
+            is_for_messages: false,
+            scopes: Vec::new(),
         }
     }
 
     pub(crate) fn local_only(self) -> Self {
-        Self { peers: None, ..self }
+        Self { peers: None, local: None, ..self }
+    }
+
+    pub(crate) fn for_messages(self) -> Self {
+        Self { is_for_messages: true, ..self }
     }
 
     pub(crate) fn has_peers(&self) -> bool {
@@ -62,8 +76,13 @@ impl FanOut {
         request: impl Fn(&str) -> Request,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
+        let own = self.local.clone().filter(|_| self.is_for_messages);
+        // Before the request, which may miss a message that is loaded meanwhile.
+        let own_scope = own.as_ref().and_then(|peers| peers.journal_scope());
         let (local, remote) = tokio::join!(local, self.send(request));
-        let mut all = Responses::new(self.unanswered.iter().cloned().collect(), self.has_peers());
+        self.scopes.extend(own_scope);
+        let mut all = Responses::new(self.missing_responses(), self.has_peers());
+        all.owned_elsewhere = own.and_then(|peers| peers.owned_elsewhere());
         all.push(LOCAL.to_owned(), local);
         for (address, response) in remote {
             all.push(
@@ -72,6 +91,29 @@ impl FanOut {
             );
         }
         all
+    }
+
+    /// The peers that did not respond. For messages: those whose journal no other proxy has taken
+    /// over, and the journals that are changing hands.
+    fn missing_responses(&self) -> Vec<String> {
+        let mut missing = self.unanswered.clone();
+        let Some(peers) = self.local.as_ref().filter(|_| self.is_for_messages) else {
+            return missing.into_iter().collect();
+        };
+        let is_owned = |name: &String| self.scopes.iter().any(|it| it.owned.contains(name));
+        if !missing.is_empty() && !self.scopes.is_empty() {
+            let members = peers.members.all();
+            missing.retain(|peer| {
+                let is_named = |(store, it): &(&String, &Member)| {
+                    *peer == it.address.to_string() || *peer == it.name || peer.contains(*store)
+                };
+                let mut named = members.iter().filter(is_named).peekable();
+                named.peek().is_none() || !named.all(|(_, it)| it.journal.iter().any(is_owned))
+            });
+        }
+        let changing = self.scopes.iter().flat_map(|it| &it.changing).filter(|it| !is_owned(it));
+        missing.extend(changing.map(|name| format!("journal {name} (being recovered)")));
+        missing.into_iter().collect()
     }
 
     /// Executes a cancel or reschedule. A message in transit can be missed by both its owners, so
@@ -123,6 +165,7 @@ impl FanOut {
         &mut self,
         request: impl Fn(&str) -> Request,
     ) -> Vec<(String, Response)> {
+        self.scopes.clear();
         let Some(peers) = &self.peers else { return Vec::new() };
         let (mut candidates, unresolved) = peers.candidates().await;
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
@@ -149,9 +192,13 @@ impl FanOut {
             if process == peers.process {
                 peers.own_addresses.insert(address);
             } else if processes.insert(process.clone()) {
+                let scope = response.header(header::JOURNAL);
+                let scope = scope.and_then(|it| serde_json::from_str::<JournalScope>(&it).ok());
+                let journal = scope.as_ref().map(|it| it.name.clone());
+                self.scopes.extend(scope);
                 match response.header(header::STORE) {
                     Some(store) if stores.insert(store.clone()) => {
-                        peers.members.insert(&store, &process, Member { address, name });
+                        peers.members.insert(&store, &process, Member { address, name, journal });
                     }
                     Some(_) => {}
                     None => drop(self.legacy.insert(address)),
@@ -159,8 +206,16 @@ impl FanOut {
                 responses.push((address.to_string(), response));
             }
         }
-        for (store, Member { address, .. }) in peers.members.all() {
-            if !stores.contains(&store) {
+        for (store, Member { address, journal, .. }) in peers.members.all() {
+            let has_recovered = |it: &JournalScope| {
+                journal.as_ref() == Some(&it.name) && it.owned.contains(&it.name)
+            };
+            if stores.contains(&store) {
+                continue;
+            } else if self.scopes.iter().any(has_recovered) {
+                // Its proxy has recovered the messages into a new directory.
+                peers.members.remove(&store, None);
+            } else {
                 let address = address.to_string();
                 let is_replaced = responses.iter().any(|(other, _)| *other == address);
                 self.unanswered.insert(if is_replaced {

@@ -21,6 +21,9 @@ pub(crate) struct Member {
     pub(crate) address: SocketAddr,
     /// The entry of `--peers` that it was found through.
     pub(crate) name: String,
+    /// Its `--name`, if it has a journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) journal: Option<String>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

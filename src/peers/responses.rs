@@ -13,12 +13,20 @@ pub(crate) struct Responses<T> {
     pub(crate) bodies: Vec<(String, T)>,
     pub(crate) errors: Vec<(String, Problem)>,
     pub(crate) unanswered: Vec<String>,
+    /// Why "not found" would be uncertain although every proxy has responded.
+    pub(super) owned_elsewhere: Option<String>,
     has_peers: bool,
 }
 
 impl<T: Merge> Responses<T> {
     pub(super) fn new(unanswered: Vec<String>, has_peers: bool) -> Self {
-        Self { bodies: Vec::new(), errors: Vec::new(), unanswered, has_peers }
+        Self {
+            bodies: Vec::new(),
+            errors: Vec::new(),
+            unanswered,
+            owned_elsewhere: None,
+            has_peers,
+        }
     }
 
     pub(super) fn push(&mut self, proxy: String, response: Result<T, Problem>) {
@@ -63,7 +71,14 @@ impl<T: Merge> Responses<T> {
                 problem
             }
             (_, Some(preview)) => preview.into(),
-            (Some((_, not_found)), None) if self.unanswered.is_empty() => not_found,
+            (Some((_, not_found)), None) if self.unanswered.is_empty() => {
+                match self.owned_elsewhere {
+                    Some(cause) => {
+                        Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
+                    }
+                    None => not_found,
+                }
+            }
             _ => Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "undecided: not found at the proxies that responded",

@@ -27,6 +27,9 @@ pub mod request {
     pub const VIEW_MESSAGE_BY_ID: i32 = 33;
     pub(crate) const SEARCH_OFFSET_BY_TIMESTAMP: i32 = 29;
     pub(crate) const GET_MAX_OFFSET: i32 = 30;
+    pub(crate) const GET_MIN_OFFSET: i32 = 31;
+    /// Requires an administrator if ACL is enabled.
+    pub(crate) const UPDATE_AND_CREATE_TOPIC: i32 = 17;
     /// Has no side effects.
     pub(crate) const GET_BROKER_CONFIG: i32 = 26;
     /// GET_BROKER_RUNTIME_INFO: has no side effects; used as a keepalive.
@@ -94,6 +97,8 @@ pub mod response {
     pub const NO_PERMISSION: i32 = 16;
     /// TOPIC_NOT_EXIST.
     pub const TOPIC_NOT_EXIST: i32 = 17;
+    /// PULL_NOT_FOUND, PULL_RETRY_IMMEDIATELY and PULL_OFFSET_MOVED: a pull without messages.
+    pub(crate) const EMPTY_PULLS: [i32; 3] = [19, 20, 21];
     /// QUERY_NOT_FOUND.
     pub const QUERY_NOT_FOUND: i32 = 22;
     /// SUBSCRIPTION_GROUP_NOT_EXIST.

@@ -113,7 +113,11 @@ impl RequestContext {
                 let Reservation { budget: spent, permit } = reservation;
                 let callback =
                     self.responses.hold_callback(pending.with_recall_handle(&hold), permit, spent);
-                return shared.hold(&broker.cluster, hold, callback);
+                return shared.hold(
+                    &broker.cluster,
+                    hold,
+                    shared.after_journal(&broker.name, callback),
+                );
             }
         };
         let is_mixed = !cancels.is_empty() || held.iter().any(|member| member.kind.is_none());
@@ -125,6 +129,7 @@ impl RequestContext {
         }
         let Reservation { budget: spent, permit } = reservation;
         let callbacks = self.responses.batch_callbacks(pending, permit, spent, holds.len());
+        let callbacks = callbacks.into_iter().map(|it| shared.after_journal(&broker.name, it));
         shared.hold_all(&broker.cluster, holds.into_iter().zip(callbacks).collect());
     }
 

@@ -28,6 +28,7 @@ use crate::acl::Grant;
 use crate::admission::{Admission, Admitted};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
+use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::remoting::code::request;
@@ -106,6 +107,7 @@ pub(crate) struct LocalRequestParts {
     pub(crate) bound: watch::Receiver<ClusterBinding>,
     pub(crate) cluster: Cluster,
     pub(crate) pool: Pool,
+    pub(crate) journal: Option<Arc<Journal>>,
     pub(crate) budget: Budget,
     pub(crate) metrics: Metrics,
     pub(crate) stopping: Stopping,

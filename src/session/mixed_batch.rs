@@ -15,7 +15,7 @@ use super::context::RequestContext;
 use super::response_queue::{Reservation, ResponseContent};
 use crate::api::changes::Recall;
 use crate::intercept::hold::PendingResponse;
-use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SUCCESS, SYSTEM_BUSY};
+use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
 use crate::session::local_requests::LocalRequests;
 use crate::store::{DeliverySubscription, Hold, HoldCallback, HoldError, Outcome};
 
@@ -37,23 +37,27 @@ impl RequestContext {
             let (sender, receiver) = oneshot::channel();
             let is_due = hold.due_ms <= hold.accepted_ms;
             let subscribe = requests.store().delivery_subscriber();
+            let (subscribed, delivery) = oneshot::channel();
+            let respond = Box::new(move |outcome| drop(sender.send(outcome)));
+            let respond = self.shared.after_journal(&hold.lane.broker, respond);
             let callback: HoldCallback = Box::new(move |outcome| {
-                let delivery = match outcome {
-                    Outcome::Held(id) if is_due => Some(subscribe(id)),
-                    _ => None,
-                };
-                drop(sender.send((outcome, delivery)));
+                if let (Outcome::Held(id), true) = (&outcome, is_due) {
+                    drop(subscribed.send(subscribe(*id)));
+                }
+                respond(outcome);
             });
-            ((hold, callback), receiver)
+            let stored = async move {
+                (receiver.await.unwrap_or(Outcome::Refused(HoldError::Closed)), delivery.await.ok())
+            };
+            ((hold, callback), stored)
         };
         let (holds, receivers): (Vec<_>, Vec<_>) = holds.into_iter().map(with_callback).unzip();
         self.shared.hold_all(&self.port.broker.cluster, holds);
 
         let (this, requests) = (Arc::clone(self), Arc::clone(requests));
         self.spawn(async move {
-            let stored = join_all(receivers).await.into_iter();
             let (outcomes, deliveries): (Vec<_>, Vec<_>) =
-                stored.map(|it| it.unwrap_or((Outcome::Refused(HoldError::Closed), None))).unzip();
+                join_all(receivers).await.into_iter().unzip();
             let Reservation { budget: spent, permit } = reservation;
             drop(spent);
             if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))) {
@@ -67,7 +71,8 @@ impl RequestContext {
                 cancelled.await == Ok(true)
             };
             let mut response = pending.batch_response(&outcomes);
-            if let Some(success) = response.as_mut().filter(|it| it.header.code == SUCCESS)
+            if let Some(success) =
+                response.as_mut().filter(|it| it.header.code != FLUSH_DISK_TIMEOUT)
                 && timeout(CONFIRM_TIMEOUT, confirmed).await != Ok(true)
             {
                 success.header.code = FLUSH_DISK_TIMEOUT;

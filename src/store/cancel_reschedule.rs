@@ -13,19 +13,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::oneshot;
 
 use super::error::HoldError;
 use super::handle::Store;
 use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
-use super::message::{Due, Hold, Place, TimerId};
+use super::message::{Due, Held, Hold, LaneKey, Place, TimerId};
 use super::near::order_gate::{Withdrawal, Withdrawn};
-use super::query::history::{End, Identity};
+use super::query::history::{End, History, Identity};
 use super::query::key_index::NotReady;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
+use super::replication::{Replicated, Replicator};
 use crate::clock::EpochMs;
 
 /// The outcome of a cancel or reschedule.
@@ -83,6 +84,45 @@ impl Rewrite {
             self.hold.set_maybe_sent();
         }
         (self.hold, if maybe_sent { self.marked_len } else { self.len })
+    }
+}
+
+/// Completes a withdrawn message: first in the journal, then on disk, then in the history.
+pub(super) struct Removal {
+    pub(super) identity: Identity,
+    queue: Arc<CommitQueue>,
+    history: Arc<History>,
+    journal: Option<(Arc<dyn Replicator>, LaneKey)>,
+}
+
+impl Removal {
+    pub(super) fn complete(
+        self,
+        due: Due,
+        done: impl FnOnce(Result<(), HoldError>, Replicated) + Send + 'static,
+    ) {
+        let Self { mut identity, queue, history, journal } = self;
+        let journal = journal.map(|it| (it, identity.completion(End::Cancelled, history.now_ms())));
+        let write = move |replicated: Replicated| {
+            match &replicated {
+                Replicated::Done => {}
+                Replicated::Bypassed => identity.set_maybe_sent(),
+                Replicated::OwnerChanged(owner) => identity.set_transferred(owner),
+            }
+            let on_durable = move |outcome: Result<(), HoldError>| {
+                if outcome.is_ok() {
+                    history.record(&identity, End::Cancelled);
+                }
+                done(outcome, replicated);
+            };
+            queue.complete_durably(due, Box::new(on_durable));
+        };
+        match journal {
+            Some(((replicator, lane), completion)) => {
+                replicator.on_completion(&lane, completion, Box::new(write));
+            }
+            None => write(Replicated::Done),
+        }
     }
 }
 
@@ -159,28 +199,37 @@ impl Store {
 
     /// Cancels a message that was already looked up. The request is queued when this returns.
     pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
-        let (history, mut identity) = (Arc::clone(&self.shared.history), Identity::of(&found.held));
-        let complete = move |queue: &CommitQueue, due, maybe_sent, reply: DurableCallback| {
+        let (mut removal, hold) = (self.removal(&found.held), &found.held.hold);
+        let (report, mut replicated) = oneshot::channel();
+        let complete = move |_: &CommitQueue, due, maybe_sent, reply: DurableCallback| {
             // Record this in the history, so that a repeated cancel reports it too.
             if maybe_sent {
-                identity.set_maybe_sent();
+                removal.identity.set_maybe_sent();
             }
-            let on_durable = move |outcome: Result<(), HoldError>| {
-                if outcome.is_ok() {
-                    history.record(&identity, End::Cancelled);
-                }
+            removal.complete(due, move |outcome, replicated| {
+                drop(report.send(replicated));
                 reply(outcome);
-            };
-            queue.complete_durably(due, Box::new(on_durable));
+            });
         };
-        let hold = &found.held.hold;
         let target = (found.held.id, (hold.due_ms, found.lsn));
-        self.withdraw_then(
-            target,
-            hold.lane.topic.clone(),
-            maybe_sent || hold.is_maybe_sent(),
-            complete,
-        )
+        let maybe_sent = maybe_sent || hold.is_maybe_sent();
+        let changed = self.withdraw_then(target, hold.lane.topic.clone(), maybe_sent, complete);
+        let adjust = move |changed| match replicated.try_recv() {
+            Ok(Replicated::Bypassed) => Changed::Done { maybe_sent: true },
+            Ok(Replicated::OwnerChanged(_)) => Changed::TooLate,
+            Ok(Replicated::Done) | Err(_) => changed,
+        };
+        changed.map_ok(adjust).boxed()
+    }
+
+    pub(super) fn removal(&self, held: &Held) -> Removal {
+        let shared = &self.shared;
+        Removal {
+            identity: Identity::of(held),
+            queue: Arc::clone(&shared.queue),
+            history: Arc::clone(&shared.history),
+            journal: shared.replicator.clone().map(|it| (it, held.hold.lane.clone())),
+        }
     }
 
     /// Whether a record is waiting for delivery. If not, its message has completed, has a newer

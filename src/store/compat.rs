@@ -15,7 +15,7 @@ impl Store {
 impl From<Outcome> for Result<TimerId, HoldError> {
     fn from(outcome: Outcome) -> Self {
         match outcome {
-            Outcome::Held(id) => Ok(id),
+            Outcome::Held(id) | Outcome::Unreplicated { id, .. } => Ok(id),
             Outcome::Unconfirmed { why, .. } | Outcome::Refused(why) => Err(why),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -29,6 +29,7 @@ use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use super::reader::Reader;
 use super::recovery::Recovery;
+use super::replication::Replicator;
 use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
@@ -64,6 +65,8 @@ pub(super) struct Inner {
     pub(super) closed: watch::Receiver<bool>,
     pub(super) delivery_waiters: Arc<DeliveryWaiters>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
+    pub(super) replicator: Option<Arc<dyn Replicator>>,
+    pub(super) recovered_end: Arc<OnceLock<Lsn>>,
 }
 
 impl Drop for Inner {
@@ -273,6 +276,18 @@ impl Store {
     pub fn complete(&self, due: Due) {
         self.shared.queue.complete(due);
         self.shared.delivery_waiters.notify(due.lsn);
+    }
+
+    /// [`Store::delivered`] and [`Store::complete`]. With a journal, the COMPLETE record waits for it.
+    pub(crate) fn complete_delivery(&self, due: Due, identity: &Identity) {
+        self.delivered(identity);
+        let Inner { replicator, queue, history, delivery_waiters, .. } = &*self.shared;
+        let journaled = replicator.as_ref().and_then(|it| Some((it, self.lane(due.lane)?)));
+        let Some((replicator, lane)) = journaled else { return self.complete(due) };
+        let (completion, queue) =
+            (identity.completion(End::Delivered, history.now_ms()), Arc::clone(queue));
+        replicator.on_completion(&lane, completion, Box::new(move |_| queue.complete(due)));
+        delivery_waiters.notify(due.lsn);
     }
 
     /// Returns a function that subscribes to the delivery of a new message. Call it from the

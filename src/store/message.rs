@@ -21,7 +21,7 @@ pub struct TimerId(pub u64);
 /// A message's destination: one queue of one topic on one broker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LaneKey {
-    /// Broker name.
+    /// Broker name. For a message taken over from another proxy, 0x01 and that proxy's name follow.
     pub broker: String,
     /// Topic, as sent.
     pub topic: Bytes,
@@ -30,6 +30,26 @@ pub struct LaneKey {
     /// Whether messages must reach the broker in (due, LSN) order. Decided on acceptance, so one
     /// queue can have both an ordered and an unordered lane.
     pub ordered: bool,
+}
+
+/// Separates a broker's name from the name of another proxy's journal.
+const JOURNAL_SEPARATOR: char = '\u{1}';
+
+impl LaneKey {
+    /// The value of [`LaneKey::broker`] for messages taken over from the proxy named `journal`.
+    /// They get their own lanes, because they have their own lease.
+    pub(crate) fn taken_over(broker: &str, journal: &str) -> String {
+        format!("{broker}{JOURNAL_SEPARATOR}{journal}")
+    }
+
+    /// Splits a value of [`LaneKey::broker`] into the arguments of [`LaneKey::taken_over`].
+    pub(crate) fn split_broker(field: &str) -> (&str, Option<&str>) {
+        field.split_once(JOURNAL_SEPARATOR).map_or((field, None), |(name, of)| (name, Some(of)))
+    }
+
+    pub(crate) fn broker_name(&self) -> &str {
+        Self::split_broker(&self.broker).0
+    }
 }
 
 /// A compact in-memory id for a [`LaneKey`], valid while the lane has pending messages.

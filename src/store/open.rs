@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use super::log::lock_and_format::{self, DirLock, Format};
 use super::log::segment_allocator::SegmentAllocator;
 use super::log::segments::Segments;
 use super::log::timerlog::Timerlog;
+use super::message::Lsn;
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::near::relocated::Relocations;
@@ -34,6 +35,7 @@ use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use super::reader::{Reader, RecordFiles};
 use super::recovery::{RecoveredStore, Recoverer, Recovery};
+use super::replication::Replicator;
 use super::thread::spawn;
 use super::writer::Writer;
 use crate::clock::{Clock, EpochMs};
@@ -63,6 +65,8 @@ struct Engine {
     due: UnboundedSender<Notice>,
     far: Arc<FarInbox>,
     source: RecordFiles,
+    replicator: Option<Arc<dyn Replicator>>,
+    recovered_end: Arc<OnceLock<Lsn>>,
     /// Held until the last write is done.
     _lock: DirLock,
 }
@@ -75,18 +79,38 @@ impl Store {
         clock: Arc<dyn Clock>,
         metrics: &Metrics,
     ) -> Result<Opening, OpenError> {
-        open(options, clock, metrics)
+        open(options, clock, metrics, None)
+    }
+
+    /// Like [`Store::open`], and reports all changes to `replicator`.
+    pub(crate) fn open_with(
+        options: Options,
+        clock: Arc<dyn Clock>,
+        metrics: &Metrics,
+        replicator: Option<Arc<dyn Replicator>>,
+    ) -> Result<Opening, OpenError> {
+        open(options, clock, metrics, replicator)
     }
 }
 
-fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Opening, OpenError> {
-    let dir = options.dir.clone();
-    lock_and_format::check_format(&dir)?;
-    let lock = lock_and_format::lock(&dir)?;
-    let disk = Disk::new(Arc::clone(&options.fault));
-    let format = lock_and_format::read_or_create(&dir, options.segment_bytes, &disk)?;
+fn lock_and_prepare(options: &Options, disk: &Disk) -> Result<(DirLock, Format), OpenError> {
+    let dir = &options.dir;
+    lock_and_format::check_format(dir)?;
+    let lock = lock_and_format::lock(dir)?;
+    let format = lock_and_format::read_or_create(dir, options.segment_bytes, disk)?;
+    create_dirs(&[&lock_and_format::dir_of(dir), &far::dir_of(dir)], dir, disk)?;
+    Ok((lock, format))
+}
+
+fn open(
+    options: Options,
+    clock: Arc<dyn Clock>,
+    metrics: &Metrics,
+    replicator: Option<Arc<dyn Replicator>>,
+) -> Result<Opening, OpenError> {
+    let (dir, disk) = (options.dir.clone(), Disk::new(Arc::clone(&options.fault)));
+    let (lock, format) = lock_and_prepare(&options, &disk)?;
     let (log_dir, far_dir) = (lock_and_format::dir_of(&dir), far::dir_of(&dir));
-    create_dirs(&[&log_dir, &far_dir], &dir, &disk)?;
     let counts = Arc::new(PendingCounts::new(options.near_memory / NEAR_BYTES, metrics));
     let cannot_start =
         |source| OpenError::Io { what: "cannot start threads for", path: dir, source };
@@ -120,6 +144,8 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
             closed: ended_rx,
             delivery_waiters: Arc::default(),
             withdrawn: Arc::default(),
+            replicator: replicator.clone(),
+            recovered_end: Arc::default(),
         };
         let engine = Engine {
             far,
@@ -140,6 +166,8 @@ fn open(options: Options, clock: Arc<dyn Clock>, metrics: &Metrics) -> Result<Op
             space: Arc::clone(&shared.space),
             due,
             source,
+            replicator,
+            recovered_end: Arc::clone(&shared.recovered_end),
             _lock: lock,
         };
         spawn("store-writer", move || {
@@ -175,6 +203,7 @@ impl Engine {
         });
         match outcome {
             Ok((writer, threads, report)) => {
+                self.recovered_end.get_or_init(|| writer.log.end());
                 self.queue.open();
                 drop(recovered.send(Ok(report)));
                 writer.run();
@@ -263,6 +292,7 @@ impl Engine {
             rejected: 0,
             relocations: Arc::clone(&self.relocations),
             space: Arc::clone(&self.space),
+            replicator: self.replicator.clone(),
         };
         writer.begin();
         far.catch_up();

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::cancel_reschedule::Rewrite;
+use super::cancel_reschedule::{Removal, Rewrite};
 use super::error::HoldError;
 use super::handle::Store;
 use super::message::{Due, Held, Lsn};
-use super::query::history::{End, History, Identity};
+use super::query::history::{End, Identity};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
 use super::withdrawn::WithdrawnGuard;
 
@@ -22,7 +22,7 @@ pub(crate) struct WithdrawnMessage {
     len: u64,
     guard: WithdrawnGuard,
     queue: Arc<CommitQueue>,
-    history: Arc<History>,
+    removal: Removal,
 }
 
 impl Store {
@@ -36,14 +36,14 @@ impl Store {
     ) -> Result<Option<WithdrawnMessage>, HoldError> {
         let (id, topic, position) =
             (held.id, held.hold.lane.topic.clone(), (held.hold.due_ms, lsn));
+        let (queue, removal) = (Arc::clone(&self.shared.queue), self.removal(&held));
         let rewrite = Rewrite::new(held.hold, self.shared.max_record_bytes)?;
         let (sender, mut receiver) = oneshot::channel();
-        let (queue, history) = (Arc::clone(&self.shared.queue), Arc::clone(&self.shared.history));
         let withdrawn = Arc::clone(&self.shared.withdrawn);
         let then = move |_: &CommitQueue, due, maybe_sent, done: DurableCallback| {
             let ((hold, len), guard) = (rewrite.finish(maybe_sent), withdrawn.insert(id));
             let message =
-                WithdrawnMessage { held: Held { id, hold }, due, len, guard, queue, history };
+                WithdrawnMessage { held: Held { id, hold }, due, len, guard, queue, removal };
             sender.send(message).unwrap_or_else(WithdrawnMessage::put_back);
             done(Ok(()));
         };
@@ -64,17 +64,11 @@ impl WithdrawnMessage {
         &self.held
     }
 
-    /// Completes the message here. It is durable after [`Store::sync`].
+    /// Completes the message here. It is durable once [`Store::is_withdrawn`] is false.
     pub(crate) fn transferred_to(self, proxy: &str) {
-        let (mut identity, history, guard) = (Identity::of(&self.held), self.history, self.guard);
-        identity.set_transferred(proxy);
-        let done = move |result: Result<(), HoldError>| {
-            if result.is_ok() {
-                history.record(&identity, End::Cancelled);
-            }
-            drop(guard);
-        };
-        self.queue.complete_durably(self.due, Box::new(done));
+        let Self { mut removal, due, guard, .. } = self;
+        removal.identity.set_transferred(proxy);
+        removal.complete(due, move |_, _| drop(guard));
     }
 
     pub(crate) fn put_back(self) {

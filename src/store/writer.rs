@@ -23,6 +23,7 @@ use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::{
     CommitQueue, DurableCallback, Linger, SnapshotPurpose, WriterCommand, WriterWork,
 };
+use super::replication::{Replicator, StoredRecord};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Flush;
 use crate::disk::is_full;
@@ -65,6 +66,7 @@ pub(super) struct Writer {
     pub(super) relocations: Arc<Relocations>,
     /// Number of holds rejected since disk space ran low.
     pub(super) rejected: u64,
+    pub(super) replicator: Option<Arc<dyn Replicator>>,
 }
 
 /// A hold whose record is in the batch.
@@ -320,12 +322,23 @@ impl Writer {
             let why = HoldError::Poisoned(err.to_string());
             self.queue.finish_holds(|id| Outcome::Unconfirmed { id, why: why.clone() });
         } else {
+            self.replicate(encoded.iter().map(|EncodedHold { hold, lsn, .. }| StoredRecord {
+                lsn: *lsn,
+                id: TimerId(lsn.0),
+                hold,
+            }));
             self.metrics.store_accepted.inc_by(self.queue.finish_holds(Outcome::Held));
         }
         self.timer.insert(near);
         self.timer.announce(None);
         self.notify_far();
         synced
+    }
+
+    fn replicate<'a>(&self, synced: impl Iterator<Item = StoredRecord<'a>>) {
+        if let Some(replicator) = &self.replicator {
+            replicator.on_stored(&synced.collect::<Vec<_>>());
+        }
     }
 
     /// Encodes holds into the batch, where they must fit, and marks them as in flight.

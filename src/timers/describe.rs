@@ -51,7 +51,7 @@ impl Timer {
             due_ms,
             accepted: due_ms.map(|_| stamp(self.accepted_ms)),
             client: hold.map(|it| it.client.clone()).or_else(|| details.map(|it| text(&it.client))),
-            broker: hold.map(|it| it.lane.broker.clone()).or_else(former_broker),
+            broker: hold.map(|it| it.lane.broker_name().to_owned()).or_else(former_broker),
             topic: hold.map(|it| &it.lane.topic).or(details.map(|it| &it.topic)).map(|it| text(it)),
             queue: hold.map(|it| it.lane.queue).or(details.map(|it| it.queue)),
             unique_key: hold.map(|it| text(&it.unique_key)),

@@ -68,6 +68,15 @@ impl Origin {
         Self { mark, id: TimerId(id), accepted_ms, key_hash }
     }
 
+    /// Marks a message from a journal like an import, so that importing an export of its former
+    /// owner creates no duplicate. An earlier mark is enough for that.
+    pub(crate) fn ensure_mark(hold: &mut Hold, id: TimerId) {
+        if !String::from_utf8_lossy(&hold.keys).split(' ').any(|it| Self::read(it).is_some()) {
+            let mark = Self::new(id.0, hold.accepted_ms, &hold.unique_key).mark;
+            hold.keys = [&hold.keys, &b" "[..], mark.as_bytes()].concat().into();
+        }
+    }
+
     pub(crate) fn read(mark: &str) -> Option<Self> {
         let mut parts = mark.strip_prefix(MARK_PREFIX)?.strip_prefix('m')?.split('.');
         let mut next = || u64::from_str_radix(parts.next()?, 16).ok();
@@ -121,7 +130,10 @@ fn to_line<'a>(
     account: Option<&ProxyAccount>,
     body: Option<&'a str>,
 ) -> Result<(Line<'a>, Command), String> {
-    let hold = &held.hold;
+    let mut hold = Cow::Borrowed(&held.hold);
+    if hold.journal_id().is_some() {
+        hold.to_mut().set_journal_id(None);
+    }
     let header = stored::decode(&hold.header).map_err(|err| err.to_string())?;
     let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
     let seal = account.and_then(|account| export_seal::apply(&mut send, account));
@@ -131,7 +143,7 @@ fn to_line<'a>(
         topic: Some(text(&hold.lane.topic)),
         due_ms: Some(hold.due_ms),
         accepted_ms: Some(hold.accepted_ms),
-        broker: Some(hold.lane.broker.clone()),
+        broker: Some(hold.lane.broker_name().to_owned()),
         ordered: hold.lane.ordered.then_some(true),
         client: Some(hold.client.clone()),
         code: Some(send.header.code),
@@ -193,6 +205,10 @@ pub(crate) fn read(
     let keys =
         marks.fold(hold.keys.to_vec(), |keys, mark| [&keys, &b" "[..], mark.as_bytes()].concat());
     hold.keys = keys.into();
+    hold.set_journal_id(None);
+    if hold.lane.broker_name() != hold.lane.broker {
+        return Err("broker: not a broker name".to_owned());
+    }
     let origins = source.marks.split(' ').filter_map(Origin::read).chain([last]);
     Ok(ImportedMessage { id: source.id, origins: origins.collect(), hold })
 }

@@ -149,7 +149,8 @@ impl TimerService {
     }
 }
 
-fn write_backup(
+/// Writes a file that `import` can restore.
+pub(crate) fn write_backup(
     path: &Path,
     account: Option<&ProxyAccount>,
     messages: impl Iterator<Item = io::Result<Option<Held>>>,

@@ -30,7 +30,7 @@ impl TimerService {
             RecallOutcome::Unknown
         };
         let is_for_broker = |record: &Found| {
-            recall.broker.as_ref().is_none_or(|it| *it == record.held.hold.lane.broker)
+            recall.broker.as_ref().is_none_or(|it| it == record.held.hold.lane.broker_name())
         };
         let candidates =
             timers.iter().filter(|it| it.history.is_some() || it.record.iter().all(is_for_broker));

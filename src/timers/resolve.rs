@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join_all, ready};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -125,6 +125,14 @@ impl TimerService {
         record: &Found,
         operation: Operation,
     ) -> BoxFuture<'a, Result<TimerState, ChangeError>> {
+        let change = match operation {
+            Operation::Inspect => Ok(None),
+            _ => self.store.begin_change(&record.held.hold.lane),
+        };
+        let confirmation = match change {
+            Ok(confirmation) => confirmation,
+            Err(cause) => return ready(Ok(TimerState::Unknown(cause))).boxed(),
+        };
         let maybe_sent = self.maybe_sent_before_start(record.lsn, &record.held.hold);
         let state = |success| {
             move |changed| match changed {
@@ -149,6 +157,12 @@ impl TimerService {
                 .store
                 .reschedule_with(record.held.id, due_ms, maybe_sent)
                 .map_ok(state(TimerState::Rescheduled))
+                .and_then(async |state| match confirmation {
+                    Some(confirmation) if state != TimerState::Ended => {
+                        Ok(confirmation.await.map_or_else(TimerState::Unknown, |()| state))
+                    }
+                    _ => Ok(state),
+                })
                 .boxed(),
         }
     }

@@ -26,12 +26,16 @@ use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
-use crate::store::{Filter, Held, HoldError, LookupError, Lsn, Place, TimerId, WithdrawnMessage};
+use crate::store::{
+    Filter, Held, HoldError, LookupError, Lsn, Place, Store, TimerId, WithdrawnMessage,
+};
 use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
 use crate::util::background::run_in_background;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(5);
+const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A handoff whose intent is on disk.
 struct Handoff {
@@ -43,6 +47,23 @@ struct Handoff {
 }
 
 impl Handoff {
+    /// Waits until the transferred messages are completed here, which may wait for a journal.
+    async fn wait_for_completions(&self, store: &Store) -> Result<(), TransferError> {
+        let kept: HashSet<_> = self.messages.iter().map(|it| it.held().id).collect();
+        let deadline = Instant::now() + COMPLETION_TIMEOUT;
+        store.sync().await?;
+        for id in self.intent.ids.iter().copied().map(TimerId).filter(|id| !kept.contains(id)) {
+            while store.is_withdrawn(id) {
+                if Instant::now() >= deadline {
+                    let cause = "the journal has not recorded the transfer";
+                    return Err(TransferError::NotJournaled(cause.to_owned()));
+                }
+                sleep(COMPLETION_POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
     fn owner(&self) -> String {
         Transferred::owner(&self.to.name, self.intent.target_store.as_deref())
     }
@@ -209,6 +230,7 @@ impl Evacuator {
         // An empty import checks the token and the target's state before anything is withdrawn.
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
+        self.unreported.warning = target.journal_warning(&self.peers);
         let mut page = self
             .timers
             .store
@@ -216,6 +238,10 @@ impl Evacuator {
             .await?;
         // An unreadable message is parked here at its due time.
         page.messages.retain(|(_, held)| stored::decode(&held.hold.header).is_ok());
+        for (_, held) in &page.messages {
+            let change = self.timers.store.begin_change(&held.hold.lane);
+            change.map(drop).map_err(TransferError::JournalUnavailable)?;
+        }
         let Some(handoff) = self.begin(page.messages, to, &target).await? else {
             return Ok(page.next);
         };
@@ -369,7 +395,7 @@ impl Evacuator {
     async fn close(&mut self, mut handoff: Handoff) -> Result<(), TransferError> {
         let store = &self.timers.store;
         let clear = async {
-            store.sync().await?;
+            handoff.wait_for_completions(store).await?;
             store.flush_history().await;
             Ok::<_, TransferError>(
                 self.files

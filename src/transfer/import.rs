@@ -1,6 +1,6 @@
 //! Imports messages from an export file or a handoff, skipping duplicates.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use super::TransferError;
 use super::dedup::{self, DuplicateMatch};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use crate::api::transfer::{ImportOutcome, ImportResult};
+use crate::journal::Journal;
 use crate::remoting::message_id;
 use crate::store::{HoldError, LookupError, Outcome};
 use crate::timers::export_format::{self, ImportedMessage, Origin};
@@ -49,6 +50,7 @@ pub(crate) struct Importer {
     timers: Arc<TimerService>,
     files: Arc<HandoffFiles>,
     cluster: Cluster,
+    journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
@@ -63,9 +65,10 @@ impl Importer {
         timers: Arc<TimerService>,
         files: Arc<HandoffFiles>,
         cluster: Cluster,
+        journal: Option<Arc<Journal>>,
         observe_mode: bool,
     ) -> Self {
-        Self { timers, files, cluster, observe_mode, permit: Semaphore::new(1) }
+        Self { timers, files, cluster, journal, observe_mode, permit: Semaphore::new(1) }
     }
 
     /// Settles the receipts that a crash interrupted, while their records still exist.
@@ -115,6 +118,7 @@ impl Importer {
             let _permit = self.permit.acquire().await;
             // An earlier import's unconfirmed writes cannot be found yet.
             self.sync().await?;
+            let brokers = self.journaled_brokers(&lines)?;
             match source {
                 ImportSource::Handoff { store, sequence } => {
                     self.receive(lines, (store, sequence), &mut results).await?
@@ -122,9 +126,25 @@ impl Importer {
                 _ if lines.is_empty() => {}
                 _ => self.hold_new(lines, source, &mut results).await?,
             }
+            if let Some(journal) = &self.journal {
+                let brokers = brokers.iter().map(String::as_str);
+                journal.flush(brokers).await.map_err(TransferError::NotJournaled)?;
+            }
             Ok(results)
         };
         tokio::spawn(work).await.map_err(|_| HoldError::Closed)?
+    }
+
+    /// The brokers of these messages. Fails unless their journals are writable.
+    fn journaled_brokers(&self, lines: &[ImportLine]) -> Result<Vec<String>, TransferError> {
+        let Some(journal) = &self.journal else { return Ok(Vec::new()) };
+        let named: BTreeSet<_> = lines.iter().map(|(_, it)| &it.hold.lane.broker).collect();
+        let brokers: Vec<_> =
+            self.cluster.masters().into_keys().filter(|it| named.contains(it)).collect();
+        for broker in &brokers {
+            journal.check_writable(broker).map_err(TransferError::JournalUnavailable)?;
+        }
+        Ok(brokers)
     }
 
     async fn receive(
@@ -230,9 +250,11 @@ impl Importer {
         let mut written = Vec::with_capacity(submitted.len());
         for (position, original_id, receiver) in submitted {
             match receiver.await {
-                Ok(Outcome::Held(id) | Outcome::Unconfirmed { id, .. }) => {
-                    written.push((position, original_id.unwrap_or(id)))
-                }
+                Ok(
+                    Outcome::Held(id)
+                    | Outcome::Unconfirmed { id, .. }
+                    | Outcome::Unreplicated { id, .. },
+                ) => written.push((position, original_id.unwrap_or(id))),
                 Ok(Outcome::Refused(cause)) => {
                     results[position].outcome = ImportOutcome::Refused(cause.to_string())
                 }

@@ -34,6 +34,7 @@ pub(super) struct TargetClient {
     own_store: String,
     /// Unknown for release 89519ed.
     pub(super) store: Option<String>,
+    has_journal: bool,
 }
 
 impl TargetClient {
@@ -53,13 +54,14 @@ impl TargetClient {
         let mut error = anyhow!("the name does not resolve");
         for client in clients {
             match identify(&client).await {
-                Ok(found) if store.is_none_or(|_| store == found.as_ref()) => {
+                Ok((found, has_journal)) if store.is_none_or(|_| store == found.as_ref()) => {
                     let token = to.token.clone().or_else(|| peers.own_token());
                     return Ok(Self {
                         client,
                         token,
                         own_store: peers.store.clone(),
                         store: found,
+                        has_journal,
                     });
                 }
                 Ok(_) => error = anyhow!("the proxy there has another data directory now"),
@@ -72,6 +74,11 @@ impl TargetClient {
             }
         }
         Err(error)
+    }
+
+    pub(super) fn journal_warning(&self, peers: &Peers) -> Option<String> {
+        let warning = "the target runs without --journal, so the messages now depend on its disk";
+        (peers.journal_scope().is_some() && !self.has_journal).then(|| warning.to_owned())
     }
 
     /// [`ClientError::NoEffect`] means that this request has had no effect.
@@ -124,7 +131,7 @@ impl TargetClient {
         }
         for (from, to) in &own.redirects {
             if !brokers.iter().any(|it| it.broker == *from && it.redirected_to.is_some()) {
-                let query = RedirectQuery { from: from.clone(), to: to.clone() };
+                let query = RedirectQuery { from: from.clone(), to: to.clone(), force: None };
                 requests.push(Request::new(Method::PUT, path::REDIRECTS).query(&query));
             }
         }
@@ -145,8 +152,9 @@ impl TargetClient {
     }
 }
 
-async fn identify(client: &AdminClient) -> anyhow::Result<Option<String>> {
+/// The target's store id, and whether it has a journal.
+async fn identify(client: &AdminClient) -> anyhow::Result<(Option<String>, bool)> {
     let response = client.send(&Request::get(path::LIVE), CONNECT_TIMEOUT).await?;
     serde_json::from_slice::<Live>(response.0.body())?;
-    Ok(response.header(header::STORE))
+    Ok((response.header(header::STORE), response.header(header::JOURNAL).is_some()))
 }

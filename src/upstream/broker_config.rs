@@ -85,12 +85,7 @@ impl BrokerConfig {
 
     /// Parses a response body of `name=value` lines.
     fn parse(text: &[u8], version: i32) -> Self {
-        let value = |name: &str| {
-            let mut lines = text.split(|byte| *byte == b'\n');
-            let value =
-                lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
-            value.map(<[u8]>::trim_ascii)
-        };
+        let value = |name| property(text, name);
         let mut stamp = Stamp::default();
         if let Some(region) = value("regionId") {
             stamp.region = Bytes::copy_from_slice(region);
@@ -152,6 +147,13 @@ impl BrokerConfig {
             _ => {}
         }
     }
+}
+
+/// The value of a setting in the response to GET_BROKER_CONFIG.
+pub(crate) fn property<'a>(config: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let mut lines = config.split(|byte| *byte == b'\n');
+    let value = lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+    value.map(<[u8]>::trim_ascii)
 }
 
 /// Formats both lists if they differ. A mismatch can silently make messages hours early or late.

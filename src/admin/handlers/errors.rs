@@ -44,9 +44,13 @@ impl From<TransferError> for Problem {
     fn from(err: TransferError) -> Self {
         let status = match err {
             TransferError::Lookup(err) => return err.into(),
-            TransferError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
+            TransferError::Store(_) | TransferError::NotJournaled(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             TransferError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
-            TransferError::Conflict(_) => StatusCode::CONFLICT,
+            TransferError::Conflict(_) | TransferError::JournalUnavailable(_) => {
+                StatusCode::CONFLICT
+            }
             TransferError::Rejected { .. } => StatusCode::BAD_GATEWAY,
             TransferError::InDoubt { .. } => StatusCode::GATEWAY_TIMEOUT,
         };

@@ -16,7 +16,7 @@ use crate::admin::auth::bearer_token;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;
-use crate::api::{Merge, header};
+use crate::api::{Merge, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
 use crate::peers::{FanOut, SHORT_TIMEOUT};
@@ -60,6 +60,8 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         let timeout = parts.extensions.get().map_or(SHORT_TIMEOUT, |PeerTimeout(it)| *it);
         let peers = FanOut::new(&api.peers, token.clone(), timeout);
         let peers = if caller == Caller::User { peers } else { peers.local_only() };
+        let is_for_messages = parts.uri.path().starts_with(path::TIMERS);
+        let peers = if is_for_messages { peers.for_messages() } else { peers };
         let request = Request::new(
             parts.method.clone(),
             parts.uri.path_and_query().map_or("/", |it| it.as_str()),

@@ -24,7 +24,12 @@ const MAX_REASON_BYTES: usize = 4_096;
 
 async fn set(api: &AdminServices, name: &str, value: Override) -> Result<(), Problem> {
     let (name, now_ms) = (name.to_owned(), api.timers.now_ms());
-    api.status.overrides.change(move |all| all.set(&name, value, now_ms)).await.map_err(save_error)
+    let change = move |all: &mut Overrides| all.set(&name, value, now_ms);
+    api.status.overrides.change(change).await.map_err(save_error)?;
+    if let Some(journal) = &api.status.journal {
+        journal.flush_overrides().await;
+    }
+    Ok(())
 }
 
 fn save_error(err: std::io::Error) -> Problem {
@@ -149,7 +154,8 @@ async fn set_rate(api: &AdminServices, limit: Option<u32>, call: &mut ApiCall) -
 }
 
 pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<RedirectSet> {
-    let RedirectQuery { from, to } = call.query()?;
+    let RedirectQuery { from, to, force } = call.query()?;
+    let is_forced = force == Some(true);
     let from = check_length("from", from, MAX_NAME_BYTES)?;
     if from == to {
         return Err(Problem::of("to", "must differ from the source broker"));
@@ -171,7 +177,11 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
     let overdue =
         Some(brokers.iter().find(|it| it.broker == from).map_or(0, |it| it.overdue + it.parked));
     let local = async {
-        set(&api, &from, Override::Redirect(Some(to.clone()))).await?;
+        let value = match is_forced {
+            true => Override::ForcedRedirect(to.clone()),
+            false => Override::Redirect(Some(to.clone())),
+        };
+        set(&api, &from, value).await?;
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
     let mut all = call.run_on_all(local).await?;
@@ -180,8 +190,19 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
         .filter(|it| it.address.is_some() || it.overdue > 0)
         .map(|it| it.broker)
         .collect();
-    all.body.warning =
+    let journal_warning = api.status.journal.as_ref().map(|_| match is_forced {
+        true => format!(
+            "while the journal on {from} cannot be written, messages are delivered without a lease. \
+             A standby that still reaches {from} can deliver them again, and cancels report `maybe`"
+        ),
+        false => format!(
+            "messages are redirected only while the journal on {from} can be written. If {from} is \
+             down, add --force, which can duplicate messages"
+        ),
+    });
+    let name_warning =
         unknown_name("broker", &from, &known).filter(|_| all.body.overdue == Some(0));
+    all.body.warning = name_warning.or(journal_warning);
     Ok(all)
 }
 

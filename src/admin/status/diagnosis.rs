@@ -91,8 +91,12 @@ pub(super) fn brokers(
             state.why = Some(failure.error.clone());
         }
     }
+    for (name, cause) in &overview.without_lease {
+        brokers.entry(name).or_default().why = Some(cause.clone());
+    }
     for (from, to) in &overrides.redirects {
-        brokers.entry(from).or_default().redirected_to = Some(to.clone());
+        let state = brokers.entry(from).or_default();
+        (state.redirected_to, state.forced) = (Some(to.clone()), overrides.is_forced(from));
     }
     let named = brokers.into_iter();
     named.map(|(broker, state)| Broker { broker: broker.to_owned(), ..state }).collect()
@@ -136,9 +140,12 @@ pub(super) fn causes(
     overview: &Overview,
     masters: &BTreeMap<String, String>,
 ) -> Vec<Cause> {
-    let mut causes = Vec::new();
+    let mut causes = lease_causes(overview);
     for (name, failure) in &overview.brokers {
-        let Some(failure) = failure else { continue };
+        let Some(failure) = failure.as_ref().filter(|_| !overview.without_lease.contains_key(name))
+        else {
+            continue;
+        };
         let is_for_broker = |((_, original), backlog): &(&(Bytes, String), &Backlog)| {
             backlog.failover_to.as_ref().unwrap_or(original) == name
         };
@@ -202,6 +209,21 @@ pub(super) fn causes(
     causes.extend(topics.iter().filter_map(override_cause));
     causes.sort_by_key(|cause| std::cmp::Reverse(cause.messages));
     causes
+}
+
+/// Offers no remedy, because only a forced redirect helps, and that can duplicate messages.
+fn lease_causes(overview: &Overview) -> Vec<Cause> {
+    let cause = |(name, why): (&String, &String)| {
+        let backlogs = || overview.backlogs.iter().filter(|((_, of), _)| of == name).map(|it| it.1);
+        Cause {
+            broker: Some(name.clone()),
+            messages: backlogs().map(|backlog| backlog.overdue).sum(),
+            oldest_ms: backlogs().filter_map(|backlog| backlog.oldest_ms).min(),
+            why: format!("{why} (if the broker is lost for good, use `redirect --force`)"),
+            ..Cause::default()
+        }
+    };
+    overview.without_lease.iter().map(cause).filter(|cause| cause.messages > 0).collect()
 }
 
 /// The cause for a topic that is paused or delayed by its rate limit.
@@ -270,7 +292,7 @@ mod tests {
         Overview {
             backlogs: BTreeMap::from([(key("orders", "b"), late), (key("x", "a"), refused)]),
             brokers: BTreeMap::from([("a".to_owned(), None), ("b".to_owned(), Some(failure))]),
-            delivered: BTreeMap::new(),
+            ..Overview::default()
         }
     }
 

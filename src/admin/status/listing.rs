@@ -140,7 +140,7 @@ impl StatusService {
                 message.state = MessageState::Parked;
             }
         }
-        let overview = controls.overview().await;
+        let Ok(overview) = self.overview().await else { return };
         let causes = causes(&self.topic_rows(&[], &overview), &overview, &self.cluster.masters());
         let mut reasons = HashMap::new();
         for message in overdue.into_values().filter(|it| it.state != MessageState::InFlight) {

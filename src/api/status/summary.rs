@@ -1,6 +1,7 @@
 //! The one-sentence summary of a status response.
 
 use super::Status;
+use crate::api::journal::Role;
 use crate::config::units::Millis;
 
 impl Status {
@@ -49,6 +50,7 @@ impl Status {
         parts.extend(
             self.refuses.iter().map(|cause| format!("new delayed messages are rejected: {cause}")),
         );
+        parts.extend(self.journal_summary());
         if !excluded.is_empty() {
             parts.push(format!(
                 "messages at {} are not counted: no valid response",
@@ -60,10 +62,37 @@ impl Status {
                 "{} on disk: see the log",
                 count(self.damaged, "corrupt record", "corrupt records")
             ));
+        } else if self.journals.iter().any(|it| it.incomplete) {
+            parts.push("a journal was incomplete, so messages may be missing".to_owned());
         } else if excluded.is_empty() {
             parts.push("no accepted message was lost".to_owned());
         }
         parts.join("; ")
+    }
+
+    fn journal_summary(&self) -> Vec<String> {
+        let mut parts = std::collections::BTreeSet::new();
+        for it in &self.journals {
+            let (name, journal) = (&it.name, &it.journal);
+            let part = match it.role {
+                Role::Owner if name != journal => {
+                    format!("{name} delivers the messages of {journal}")
+                }
+                Role::Loading => format!("{name} is loading the messages of {journal}"),
+                Role::Standby | Role::Removing if name == journal => {
+                    format!(
+                        "{name} does not own its journal yet, so its messages are not counted here"
+                    )
+                }
+                _ => continue,
+            };
+            parts.insert(part);
+        }
+        let unprotected =
+            self.journals.iter().map(|it| it.unprotected).fold(0, u64::saturating_add);
+        let unprotected = (unprotected > 0)
+            .then(|| format!("{} not protected by the journal", count(unprotected, "is", "are")));
+        unprotected.into_iter().chain(parts).collect()
     }
 }
 

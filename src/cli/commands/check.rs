@@ -1,5 +1,7 @@
 //! `check`: tests whether the proxy can run on this machine with the given `serve` flags.
 
+mod journal;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -100,12 +102,10 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
             check_account(&mut report, name, address, &options).await;
         }
     }
+    let signed = ConnectOptions { account, ..options };
+    journal::check_journal(&mut report, &settings, &masters, &signed).await;
     check_ports(&mut report, &settings, masters.len()).await;
-    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    match files {
-        MIN_OPEN_FILES.. => report.pass("open files", files),
-        _ => report.warn("open files", format!("only {files}; raise ulimit -n for many clients")),
-    }
+    check_open_files(&report);
     let (dir, min_free) = (config.data_dir.clone(), config.min_free);
     let disk = tokio::task::spawn_blocking(move || check_disk(&dir, min_free)).await?;
     match disk {
@@ -129,6 +129,14 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
         Err(err) => report.fail("disk", format!("{err:#}")),
     }
     Ok(if report.failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+fn check_open_files(report: &CheckReport) {
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    match files {
+        MIN_OPEN_FILES.. => report.pass("open files", files),
+        _ => report.warn("open files", format!("only {files}; raise ulimit -n for many clients")),
+    }
 }
 
 /// Returns the name and address of each master broker registered with a name server.

@@ -129,7 +129,7 @@ fn write_levels(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
 fn write_pending(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
     let mut topics = BTreeMap::<(String, &str), Pending>::new();
     for (lane, pending) in &report.pending {
-        let key = (lane.topic.escape_ascii().to_string(), lane.broker.as_str());
+        let key = (lane.topic.escape_ascii().to_string(), lane.broker_name());
         topics.entry(key).and_modify(|all| *all = all.and(*pending)).or_insert(*pending);
     }
     let line = |out: &mut dyn Write, cells: [&str; 6]| {

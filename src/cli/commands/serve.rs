@@ -1,6 +1,7 @@
 //! `serve` and its flags.
 
 pub(crate) mod acl_flags;
+pub(crate) mod journal_flags;
 pub(crate) mod rollout_flags;
 pub(crate) mod tls_flags;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 use clap::{ArgAction, Args};
 
 use super::serve::acl_flags::AclArgs;
+use super::serve::journal_flags::JournalArgs;
 use super::serve::rollout_flags::RolloutArgs;
 use super::serve::tls_flags::TlsArgs;
 use crate::cli::value_parsers::{address, duration_within, one_of, size_within};
@@ -372,6 +374,9 @@ pub(crate) struct ServeArgs {
 
     #[command(flatten)]
     adoption: RolloutArgs,
+
+    #[command(flatten)]
+    journal: JournalArgs,
 }
 
 /// A newtype, because clap treats a plain `Vec` as a repeatable flag.
@@ -432,6 +437,8 @@ impl ServeArgs {
         settings.tls = self.tls.into_settings()?;
         settings.acl = self.acl.into_settings()?;
         settings.adoption = self.adoption.into_settings()?;
+        settings.journal = self.journal.into_settings();
+        settings.journal.check(&settings.config, &settings.adoption)?;
         Ok(settings)
     }
 }

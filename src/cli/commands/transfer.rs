@@ -326,6 +326,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
             for (why, messages) in rejected.iter().take(MAX_ERRORS_SHOWN) {
                 note!("{messages} not transferred: {why}");
             }
+            page.warning.iter().for_each(|warning| note!("warning: {}", escaped(warning)));
             if rest_follows {
                 note!("the proxy is shutting down and will transfer new messages before it exits");
             }

@@ -11,6 +11,7 @@ use crate::dispatch::admin_handle::{BrokerRejection, DispatchCommand, Overview, 
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::DeliveryStatus;
 use crate::dispatch::overrides::{DeliveryGates, Overrides};
+use crate::dispatch::permit::PermitSource;
 use crate::dispatch::source::Source;
 use crate::dispatch::startup_gate::StartupGate;
 use crate::store::{LaneId, Lsn};
@@ -109,7 +110,7 @@ impl<S: Source> Dispatcher<S> {
         let now = self.parts.clock.monotonic();
         let mut overview = Overview::default();
         for state in self.lanes.values() {
-            let key = (state.key.topic.clone(), state.key.broker.clone());
+            let key = (state.key.topic.clone(), state.key.broker_name().to_owned());
             let backlog = overview.backlogs.entry(key).or_default();
             let parked = state.lane.parked().len();
             backlog.overdue += (state.lane.len() - parked) as u64;
@@ -118,7 +119,7 @@ impl<S: Source> Dispatcher<S> {
             backlog.refused += (state.lane.refused_now() + parked) as u64;
             if let Some(streak) = &state.rejections {
                 let by = Some(self.brokers[streak.broker].name.clone())
-                    .filter(|by| *by != state.key.broker);
+                    .filter(|by| by != state.key.broker_name());
                 backlog.last_rejection =
                     Some(BrokerRejection { remark: streak.remark.clone(), rejected_by: by });
             }
@@ -150,16 +151,20 @@ impl<S: Source> Dispatcher<S> {
         found
     }
 
-    /// Installs the persisted overrides and the startup gate before deliveries begin.
-    pub(crate) fn with_overrides(mut self, overrides: Overrides, startup: StartupGate) -> Self {
+    /// Installs the persisted overrides, the startup gate and the leases before deliveries begin.
+    pub(crate) fn with_gates(
+        mut self,
+        overrides: Overrides,
+        startup: StartupGate,
+        permits: Option<PermitSource>,
+    ) -> Self {
         self.gates = DeliveryGates::new(overrides);
-        self.gates.startup = startup;
+        (self.gates.startup, self.gates.permits) = (startup, permits);
         self
     }
 
     fn set_overrides(&mut self, overrides: Overrides) {
-        self.gates.startup =
-            std::mem::replace(&mut self.gates, DeliveryGates::new(overrides)).startup;
+        self.gates.set_overrides(overrides);
         let lanes: Vec<_> = self.lanes.keys().copied().collect();
         for id in lanes {
             self.reroute(id);

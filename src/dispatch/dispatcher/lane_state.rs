@@ -6,11 +6,14 @@ use std::time::Duration;
 use crate::clock::EpochMs;
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::{Attempt, Lane};
+use crate::dispatch::permit::DeliveryPermit;
 use crate::dispatch::poison_suspects::PoisonSuspects;
 use crate::store::LaneKey;
 
 pub(super) struct LaneState {
     pub(super) key: Arc<LaneKey>,
+    /// `None` without a journal.
+    pub(super) permit: Option<Arc<DeliveryPermit>>,
     /// Index of the broker that currently receives the lane's messages.
     pub(super) broker: BrokerIndex,
     pub(super) lane: Lane,

@@ -207,7 +207,7 @@ impl<S: Source> Dispatcher<S> {
             && let Some(streak) = state.rejections.take_if(|streak| !streak.parked)
         {
             tracing::info!(
-                broker = state.key.broker,
+                broker = state.key.broker_name(),
                 topic = %state.key.topic.escape_ascii(),
                 queue = state.key.queue,
                 after = ?now.saturating_sub(streak.since),

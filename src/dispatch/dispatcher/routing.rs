@@ -38,7 +38,7 @@ impl<S: Source> Dispatcher<S> {
             return;
         };
         let (route, fresh_until) = self.routes.get(&state.key.topic, now);
-        let (topic, home) = (&state.key.topic, &state.key.broker);
+        let (topic, home) = (&state.key.topic, state.key.broker_name());
         let topic_moved = self.routes.has_moved(topic, home);
         state.routing.topic_missing = self.routes.is_missing(topic, home);
         if topic_moved {
@@ -139,7 +139,7 @@ impl<S: Source> Dispatcher<S> {
             && let Some(unlogged) = self.log.may_log("unwritable", now)
         {
             tracing::warn!(
-                broker = state.key.broker,
+                broker = state.key.broker_name(),
                 topic = %state.key.topic.escape_ascii(),
                 queue = state.key.queue,
                 unlogged,
@@ -155,11 +155,11 @@ impl<S: Source> Dispatcher<S> {
         };
         let (kind, to) = match &state.routing.target {
             Some(target) => ("failover", target.broker.as_str()),
-            None => ("home", state.key.broker.as_str()),
+            None => ("home", state.key.broker_name()),
         };
         if let Some(unlogged) = self.log.may_log(kind, now) {
             tracing::warn!(
-                broker = state.key.broker,
+                broker = state.key.broker_name(),
                 to,
                 topic = %state.key.topic.escape_ascii(),
                 queue = state.key.queue,
@@ -318,21 +318,23 @@ impl<S: Source> Dispatcher<S> {
         let key = Arc::clone(&state.key);
         let topic = key.topic.escape_ascii();
         let queue_count = match route {
-            Ok(route) => route.write_queues(&key.broker).ok_or("the topic is not on this broker"),
+            Ok(route) => {
+                route.write_queues(key.broker_name()).ok_or("the topic is not on this broker")
+            }
             Err(why) => Err(why.as_str()),
         };
         match queue_count {
             Ok(count) if count > 0 => {
                 let queue = key.queue.rem_euclid(count);
                 tracing::info!(
-                    broker = key.broker, %topic, from = key.queue, to = queue, count,
+                    broker = key.broker_name(), %topic, from = key.queue, to = queue, count,
                     "the topic's queue count shrank; delivering to another queue"
                 );
                 state.queue = QueueChoice::Remapped(queue);
             }
             other => {
                 let why = other.err().unwrap_or("no write queues");
-                tracing::debug!(broker = key.broker, %topic, why, "cannot get the queue count");
+                tracing::debug!(broker = key.broker_name(), %topic, why, "cannot get the queue count");
                 state.queue = QueueChoice::Original;
                 state.lane.stall(now, &self.parts.pace, jitter);
             }

@@ -19,6 +19,8 @@ pub(crate) struct Versions {
     paused: BTreeMap<String, i64>,
     rates: BTreeMap<String, i64>,
     redirects: BTreeMap<String, i64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    forced: BTreeMap<String, i64>,
 }
 
 /// A new value for a topic or broker; `None` removes the override.
@@ -26,16 +28,25 @@ pub(crate) enum Override {
     Pause(Option<Pause>),
     Rate(Option<u32>),
     Redirect(Option<String>),
+    /// A redirect that does not wait for a journal's lease.
+    ForcedRedirect(String),
 }
 
 impl Overrides {
     pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
-        let Self { paused, rates, redirects, versions, .. } = self;
+        let Self { paused, rates, redirects, forced, versions, .. } = self;
         match value {
             Override::Pause(value) => set((paused, &mut versions.paused), name, value, now_ms),
             Override::Rate(value) => set((rates, &mut versions.rates), name, value, now_ms),
             Override::Redirect(value) => {
+                if forced.contains_key(name) {
+                    set((forced, &mut versions.forced), name, None, now_ms);
+                }
                 set((redirects, &mut versions.redirects), name, value, now_ms)
+            }
+            Override::ForcedRedirect(to) => {
+                set((forced, &mut versions.forced), name, Some(to.clone()), now_ms);
+                set((redirects, &mut versions.redirects), name, Some(to), now_ms)
             }
         }
     }
@@ -45,6 +56,7 @@ impl Overrides {
         merge((&mut self.paused, &mut own.paused), &other.paused, &versions.paused);
         merge((&mut self.rates, &mut own.rates), &other.rates, &versions.rates);
         merge((&mut self.redirects, &mut own.redirects), &other.redirects, &versions.redirects);
+        merge((&mut self.forced, &mut own.forced), &other.forced, &versions.forced);
         self.rates.retain(|_, rate| *rate > 0);
     }
 
@@ -67,6 +79,7 @@ impl Overrides {
         self.versions
             .redirects
             .retain(|name, at| *at > oldest_ms || self.redirects.contains_key(name));
+        self.versions.forced.retain(|name, at| *at > oldest_ms || self.forced.contains_key(name));
     }
 }
 

@@ -43,7 +43,7 @@ use crate::remoting::properties::name;
 use crate::remoting::send::Send;
 use crate::remoting::stored;
 use crate::shutdown::Stage;
-use crate::store::{HistoryQuery, LookupError, Outcome};
+use crate::store::{Found, Held, HistoryQuery, Hold, LookupError, Lsn, Outcome};
 use crate::timers::PendingCommit;
 use crate::upstream::client::Client;
 use crate::util::backoff::Backoff;
@@ -109,6 +109,16 @@ struct Commit {
     key: TransactionKey,
     /// The message is on disk; only the rollback remains.
     is_held: bool,
+    /// Its record, until the journal has replicated it.
+    unreplicated: Option<Box<Found>>,
+}
+
+/// Where a committed message is held.
+enum Holding {
+    /// With a journal, and unless only the history has the message.
+    Here(Option<Box<Found>>),
+    /// In the journal of another proxy or of an earlier data directory.
+    InJournal,
 }
 
 impl LocalRequests {
@@ -151,7 +161,8 @@ impl LocalRequests {
         let admission = Arc::clone(&origin.admission);
         let key = key_of(request, &admission.broker.name);
         let _lock = self.commits.locks.acquire(key.clone()).await;
-        let mut commit = Commit { request: request.clone(), admission, key, is_held: false };
+        let mut commit =
+            Commit { request: request.clone(), admission, key, is_held: false, unreplicated: None };
         match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
@@ -238,7 +249,7 @@ impl LocalRequests {
         address: &str,
         timeout: Duration,
     ) -> Result<(), CommitError> {
-        let Commit { request, admission, key, is_held } = commit;
+        let Commit { request, admission, key, is_held, unreplicated } = commit;
         let client = self.parts.pool.client(address).await.map_err(CommitError::retry)?;
         let grant = admission.read_grant(request);
         let half = fetch_half(&client, request, grant, timeout).await?;
@@ -246,9 +257,14 @@ impl LocalRequests {
             && admission.scope(real_topic(&half)) == HoldScope::Held
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);
         if is_delayed && !*is_held && ext_number(request, "commitOrRollback") == Some(COMMIT) {
-            *is_held = self.hold_once(&half, request, admission).await?;
+            let holding = self.hold_once(&half, request, admission).await?;
+            *is_held = holding.is_some();
+            if let Some(Holding::Here(record)) = holding {
+                *unreplicated = record;
+            }
         }
         if *is_held {
+            self.await_journal(unreplicated).await?;
             roll_back(&client, request, grant, timeout).await?;
         } else {
             forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;
@@ -257,13 +273,29 @@ impl LocalRequests {
         Ok(())
     }
 
-    /// Whether the message is or was held. `false`: it is due, and the broker can commit it.
+    /// The half message is the only replicated copy until the journal has the record.
+    async fn await_journal(
+        &self,
+        unreplicated: &mut Option<Box<Found>>,
+    ) -> Result<(), CommitError> {
+        if let Some((journal, record)) = self.parts.journal.as_ref().zip(unreplicated.as_ref())
+            && let Err(cause) = journal.confirm(&record.held.hold.lane, record.lsn).await
+            && (self.parts.store.is_pending(record).await != Ok(false)
+                || self.parts.store.is_withdrawn(record.held.id))
+        {
+            return Err(CommitError::Retry(cause));
+        }
+        *unreplicated = None;
+        Ok(())
+    }
+
+    /// Where the message is or was held. `None`: it is due, and the broker can commit it.
     async fn hold_once(
         &self,
         half: &BrokerMessage,
         request: &Command,
         admission: &Admission,
-    ) -> Result<bool, CommitError> {
+    ) -> Result<Option<Holding>, CommitError> {
         let admitted = match admission.admit(request, AdmissionAction::Commit).await {
             Err(rejection) if rejection.is_denial() => {
                 return Err(CommitError::Final { code: rejection.code, remark: rejection.remark });
@@ -276,31 +308,48 @@ impl LocalRequests {
         }
         let marks = TransactionMarks::of(half, &admission.broker.name, is_check_back(request));
         let unconfirmed = &self.commits.unconfirmed;
-        if self.was_held(real_topic(half), &marks).await.map_err(CommitError::retry)? {
+        // Before the store, into which a takeover moves the journal's messages.
+        if let Some(journal) = self.parts.journal.as_ref().filter(|_| is_check_back(request)) {
+            let found =
+                journal.has_transaction(&admission.broker.name, real_topic(half), &marks.searched);
+            if found.await.map_err(CommitError::Retry)? {
+                return Ok(Some(Holding::InJournal));
+            }
+        }
+        if let Some(holding) =
+            self.find_held(real_topic(half), &marks).await.map_err(CommitError::retry)?
+        {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
-            return Ok(true);
+            return Ok(Some(holding));
         }
         if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {
             return Err(CommitError::retry("the disk has not confirmed the write yet"));
         }
         let now_ms = self.now_ms();
         let Some(message) = committed_message(half, now_ms, &self.parts.policy) else {
-            return Ok(false);
+            return Ok(None);
         };
         match admitted {
-            Ok(it) => self.hold(&message, marks, it.signer, now_ms, admission).await.map(|()| true),
-            Err(_) if message.due_ms <= now_ms => Ok(false),
+            Ok(it) => self.hold(&message, marks, it.signer, now_ms, admission).await.map(Some),
+            Err(_) if message.due_ms <= now_ms => Ok(None),
             Err(rejection) => Err(CommitError::Retry(rejection.remark)),
         }
     }
 
-    async fn was_held(&self, topic: &[u8], marks: &TransactionMarks) -> Result<bool, LookupError> {
+    async fn find_held(
+        &self,
+        topic: &[u8],
+        marks: &TransactionMarks,
+    ) -> Result<Option<Holding>, LookupError> {
         let (store, started) = (&self.parts.store, Instant::now());
         let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
         loop {
             match store.find_all(Some(topic), &names, &[], names.len()).await {
                 Ok(held) if held.is_empty() => break,
-                Ok(_) | Err(LookupError::TooMany) => return Ok(true),
+                Ok(mut held) => {
+                    return Ok(Some(Holding::Here(held.pop().map(|(_, it)| it.into()))));
+                }
+                Err(LookupError::TooMany) => return Ok(Some(Holding::Here(None))),
                 Err(_) if started.elapsed() < LOOKUP_TIMEOUT && !store.key_index_failed() => {
                     sleep(LOOKUP_INTERVAL).await
                 }
@@ -309,7 +358,7 @@ impl LocalRequests {
         }
         let filter =
             names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
-        Ok(!store.query_history(filter, 1).await?.is_empty())
+        Ok(store.query_history(filter, 1).await?.pop().map(|_| Holding::Here(None)))
     }
 
     async fn hold(
@@ -319,7 +368,7 @@ impl LocalRequests {
         signer: Signer,
         now_ms: EpochMs,
         admission: &Admission,
-    ) -> Result<(), CommitError> {
+    ) -> Result<Holding, CommitError> {
         let CommittedMessage { send, due_ms, kind } = message;
         let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
@@ -330,12 +379,15 @@ impl LocalRequests {
         let mut hold =
             signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
         hold.keys = marks.append_to(&hold.keys);
+        let record = parts.journal.as_ref().map(|_| Hold { body: Bytes::new(), ..hold.clone() });
         let (sender, outcome) = oneshot::channel();
         parts.store.submit(hold, Box::new(move |outcome| drop(sender.send(outcome))));
         match outcome.await {
-            Ok(Outcome::Held(_)) => {
+            Ok(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
-                Ok(())
+                Ok(Holding::Here(
+                    record.map(|hold| Found { lsn: Lsn(id.0), held: Held { id, hold } }.into()),
+                ))
             }
             Ok(Outcome::Unconfirmed { why, .. }) => {
                 for mark in marks.written {

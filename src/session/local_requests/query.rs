@@ -137,7 +137,7 @@ impl LocalRequests {
             self.parts.store.lookup_key(Some(topic), key, MAX_EXAMINED_MESSAGES).await?;
         records.retain(|record| {
             let hold = &record.held.hold;
-            hold.lane.broker == origin.admission.broker.name
+            hold.lane.broker_name() == origin.admission.broker.name
                 && accepted.contains(&hold.accepted_ms)
                 && (hold.unique_key == key) == is_unique
         });

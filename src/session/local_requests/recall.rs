@@ -59,6 +59,7 @@ impl LocalRequests {
             .parts
             .peers
             .fan_out()
+            .for_messages()
             .change(&request, local)
             .await
             .map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
@@ -82,7 +83,10 @@ impl LocalRequests {
                 "recallHandle: corrupt; the message with this key has a different due time or \
                  broker",
             ),
-            RecallOutcome::Unknown => illegal(TimerError::NotFound.to_string()),
+            RecallOutcome::Unknown => match self.parts.peers.owned_elsewhere() {
+                Some(cause) => undecided(cause),
+                None => illegal(TimerError::NotFound.to_string()),
+            },
         })
     }
 }

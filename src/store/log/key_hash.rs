@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::store::key_marks::original_id;
+use crate::store::key_marks::{JOURNAL_ID, original_id};
 
 /// Hashes of the unique key and of each message key. An id is its own hash.
 pub(crate) fn key_hashes(
@@ -29,7 +29,7 @@ pub(crate) fn key_hash(topic: &[u8], key: &[u8]) -> u64 {
     hash.digest()
 }
 
-/// Splits a space-separated list of keys.
+/// Splits a space-separated list into the keys that are indexed.
 pub(crate) fn split_keys(keys: &[u8]) -> impl Iterator<Item = &[u8]> {
-    keys.split(|byte| *byte == b' ').filter(|key| !key.is_empty())
+    keys.split(|byte| *byte == b' ').filter(|key| !key.is_empty() && !key.starts_with(JOURNAL_ID))
 }

@@ -1,6 +1,6 @@
 //! The LOCK file (one process per directory) and FORMAT file (version, store id, segment size).
 //!
-//! `FORMAT` is written once and read at every startup. A newer format is rejected and left intact.
+//! `FORMAT` is read at every startup. A newer format is rejected and left intact.
 //! Example: `{"format":2,"store":"16 hex digits","segment_bytes":67108864,"first_segment":7}`.
 //!
 //! A message's id is its position in the log. Each log starts at a random segment, so that proxies
@@ -17,8 +17,11 @@ use crate::disk::Disk;
 use crate::store::error::OpenError;
 use crate::util::random::new_rng;
 
-/// The format this release reads and writes.
+/// The format of a new directory.
 const FORMAT_VERSION: u64 = 2;
+/// The format once a journal has been enabled. Its files are the same, but a release that ignores
+/// the journal would deliver messages that another proxy has taken over.
+const JOURNALED_VERSION: u64 = 3;
 
 /// Tests need tiny segments, so the largest client frame is not required to fit.
 pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
@@ -142,17 +145,28 @@ pub(crate) fn read_or_create(
             reject_orphaned_log(dir, &path)?;
             let first = SegmentSeq(new_rng().random_range(0..MAX_FIRST_LSN / segment_bytes));
             let format = Format { store_id: new_rng().random(), segment_bytes, first };
-            write(&path, format, disk)?;
+            write(&path, format, FORMAT_VERSION, disk)?;
             Ok(format)
         }
         Err(err) => Err(OpenError::io("cannot read", &path)(err)),
     }
 }
 
-fn write(path: &Path, format: Format, disk: &Disk) -> Result<(), OpenError> {
+/// Raises the format version of an existing store.
+pub(crate) fn mark_journaled(dir: &Path, disk: &Disk) -> Result<(), OpenError> {
+    let path = dir.join("FORMAT");
+    let text = std::fs::read(&path).map_err(OpenError::io("cannot read", &path))?;
+    // Do not write again: the disk may be full.
+    if serde_json::from_slice::<FormatFile>(&text).is_ok_and(|it| it.format == JOURNALED_VERSION) {
+        return Ok(());
+    }
+    write(&path, parse(&path, &text)?, JOURNALED_VERSION, disk)
+}
+
+fn write(path: &Path, format: Format, version: u64, disk: &Disk) -> Result<(), OpenError> {
     let Format { store_id, segment_bytes, first } = format;
     let (store, first_segment) = (format!("{store_id:016x}"), first.0);
-    let on_disk = FormatFile { format: FORMAT_VERSION, store, segment_bytes, first_segment };
+    let on_disk = FormatFile { format: version, store, segment_bytes, first_segment };
     let mut text = serde_json::to_vec(&on_disk).unwrap_or_default();
     text.push(b'\n');
     disk.replace(path, &text).map_err(OpenError::io("cannot write", path))
@@ -174,12 +188,12 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
     let value: serde_json::Value =
         serde_json::from_slice(bytes).map_err(|err| invalid(err.to_string()))?;
     match value.get("format").and_then(serde_json::Value::as_u64) {
-        Some(FORMAT_VERSION) => {}
-        Some(found) if found > FORMAT_VERSION => {
+        Some(FORMAT_VERSION | JOURNALED_VERSION) => {}
+        Some(found) if found > JOURNALED_VERSION => {
             return Err(OpenError::Newer {
                 path: path.to_path_buf(),
                 found,
-                known: FORMAT_VERSION,
+                known: JOURNALED_VERSION,
             });
         }
         _ => return Err(invalid("missing or unsupported format version".into())),
@@ -212,7 +226,7 @@ impl Format {
         if !dir_of(dir).exists() && !dir.join("FORMAT").exists() {
             std::fs::create_dir_all(dir).unwrap();
             let format = Self::for_test(rand::random(), segment_bytes);
-            write(&dir.join("FORMAT"), format, disk).unwrap();
+            write(&dir.join("FORMAT"), format, FORMAT_VERSION, disk).unwrap();
         }
     }
 }
@@ -248,10 +262,10 @@ mod tests {
     #[test]
     fn newer_format_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
-        let text = br#"{"format":3,"surprise":true}"#;
+        let text = br#"{"format":4,"surprise":true}"#;
         std::fs::write(dir.path().join("FORMAT"), text).unwrap();
         let err = read_or_create(dir.path(), 1 << 20, &disk()).unwrap_err();
-        assert!(matches!(err, OpenError::Newer { found: 3, known: 2, .. }), "{err}");
+        assert!(matches!(err, OpenError::Newer { found: 4, known: 3, .. }), "{err}");
         assert_eq!(std::fs::read(dir.path().join("FORMAT")).unwrap(), text);
     }
 

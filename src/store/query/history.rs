@@ -34,6 +34,7 @@ pub(crate) use self::writer::HistoryWriter;
 use self::writer::{filter_path, list_files, path_of};
 use crate::clock::{Clock, EpochMs};
 use crate::store::encoding::{FileKind, i64_at, u32_at, u64_at};
+use crate::store::key_marks::MessageKey;
 use crate::store::log::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 use crate::sync::{Condvar, Mutex, MutexGuard};
@@ -59,6 +60,7 @@ const ANY_TOPIC: &[u8] = b"";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     id: TimerId,
+    key: MessageKey,
     /// Hashes of the unique key and of each message key, the latter with and without the topic.
     keys: Vec<u64>,
     details: Box<HistoryDetails>,
@@ -70,6 +72,7 @@ impl Identity {
         let hold = &held.hold;
         Self {
             id: held.id,
+            key: MessageKey::of(held.id, hold),
             keys: key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys)
                 .chain(split_keys(&hold.keys).map(|word| key_hash(ANY_TOPIC, word)))
                 .chain(hold.original_id().into_iter().flat_map(|id| [record::ORIGINAL_ID, id.0]))
@@ -79,7 +82,7 @@ impl Identity {
                 accepted_ms: hold.accepted_ms,
                 topic: hold.lane.topic.clone(),
                 client: Bytes::copy_from_slice(hold.client.as_bytes()),
-                broker: Bytes::copy_from_slice(hold.lane.broker.as_bytes()),
+                broker: Bytes::copy_from_slice(hold.lane.broker_name().as_bytes()),
                 queue: hold.lane.queue,
                 offset: None,
                 rejections: 0,
@@ -87,6 +90,12 @@ impl Identity {
                 transferred: false,
             }),
         }
+    }
+
+    /// The message's key in a journal, and its history record for a completion at `at_ms`.
+    pub(crate) fn completion(&self, end: End, at_ms: EpochMs) -> (MessageKey, HistoryRecord) {
+        let (keys, details) = (self.keys.clone(), Some(HistoryDetails::clone(&self.details)));
+        (self.key, HistoryRecord { ending: Ending { id: self.id, at_ms, end }, keys, details })
     }
 
     /// Records that a delivery attempt got no response, so the broker may have the message.
@@ -306,7 +315,22 @@ impl History {
 
     /// Records that a message has just completed.
     pub(crate) fn record(&self, identity: &Identity, end: End) {
-        let ending = Ending { id: identity.id, at_ms: self.clock.wall_ms(), end };
+        let ending = Ending { id: identity.id, at_ms: self.now_ms(), end };
+        self.add(ending, &identity.details, &identity.keys);
+    }
+
+    /// Adds a record from a journal.
+    pub(crate) fn insert(&self, record: &HistoryRecord) {
+        if let Some(details) = &record.details {
+            self.add(record.ending, details, &record.keys);
+        }
+    }
+
+    pub(crate) fn now_ms(&self) -> EpochMs {
+        self.clock.wall_ms()
+    }
+
+    fn add(&self, ending: Ending, details: &HistoryDetails, keys: &[u64]) {
         let mut buffer = self.lock();
         let before = buffer.batch.block.len();
         if !buffer.running || before >= MAX_BUFFERED_BYTES {
@@ -314,9 +338,9 @@ impl History {
         }
         let HistoryBatch { base_ms, block, .. } = &mut buffer.batch;
         if block.is_empty() {
-            *base_ms = ending.at_ms;
+            *base_ms = self.now_ms();
         }
-        block.add(ending, &identity.details, &identity.keys, *base_ms);
+        block.add(ending, details, keys, *base_ms);
         let should_wake = before == 0 || (before < BLOCK_BYTES && block.len() >= BLOCK_BYTES);
         drop(buffer);
         if should_wake {

@@ -9,6 +9,7 @@
 //! The checkpoint assigns each message to exactly one of the two sources. Only the requested page
 //! or totals are kept in memory.
 
+pub(crate) mod by_broker;
 pub(crate) mod with_bodies;
 
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};

@@ -10,6 +10,7 @@ use crate::store::log::record::ReplacedRecord;
 use crate::store::log::timerlog::{Timerlog, record_len};
 use crate::store::message::{Due, Home, Lsn};
 use crate::store::queues::to_writer::QueuedReschedule;
+use crate::store::replication::StoredRecord;
 
 impl Writer {
     /// Reschedules withdrawn messages, and replies to each request once it is durable.
@@ -61,6 +62,11 @@ impl Writer {
         }
         self.commit(Vec::new())?;
         self.sync_log()?;
+        self.replicate(added.iter().map(|(request, _, lsn)| StoredRecord {
+            lsn: *lsn,
+            id: request.id,
+            hold: &request.hold,
+        }));
         for (request, level, lsn) in added.drain(..) {
             self.schedule_replacement(request, level, lsn);
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 28] = [
+const STORE: [&str; 30] = [
     "error",
     "message",
     "key_marks",
@@ -25,6 +25,7 @@ const STORE: [&str; 28] = [
     "far",
     "reader",
     "query",
+    "replication",
     "writer",
     "recovery",
     "check",
@@ -33,6 +34,7 @@ const STORE: [&str; 28] = [
     "handle",
     "cancel_reschedule",
     "transfer",
+    "journaled",
     "compat",
     "open",
 ];

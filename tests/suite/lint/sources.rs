@@ -24,14 +24,38 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("admission", &["remoting", "intercept", "upstream"]),
     ("peers", &["dispatch"]),
     ("timers", &["remoting", "store", "intercept"]),
-    ("transfer", &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"]),
+    ("journal", &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"]),
+    (
+        "transfer",
+        &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers", "journal"],
+    ),
     (
         "session",
-        &["admission", "remoting", "store", "intercept", "namesrv", "peers", "timers", "upstream"],
+        &[
+            "admission",
+            "remoting",
+            "store",
+            "intercept",
+            "namesrv",
+            "peers",
+            "timers",
+            "upstream",
+            "journal",
+        ],
     ),
     (
         "admin",
-        &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers", "transfer"],
+        &[
+            "remoting",
+            "store",
+            "upstream",
+            "intercept",
+            "dispatch",
+            "peers",
+            "timers",
+            "transfer",
+            "journal",
+        ],
     ),
     (
         "app",
@@ -47,11 +71,12 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "peers",
             "timers",
             "transfer",
+            "journal",
         ],
     ),
-    ("fuzz", &["remoting", "store", "intercept", "timers", "session"]),
+    ("fuzz", &["remoting", "store", "intercept", "timers", "session", "journal"]),
     ("bench", &["remoting", "store", "app"]),
-    ("cli", &["remoting", "store", "upstream", "intercept", "timers", "app", "bench"]),
+    ("cli", &["remoting", "store", "upstream", "intercept", "timers", "journal", "app", "bench"]),
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.

@@ -255,6 +255,27 @@ pub(crate) enum AdminSubcommand {
         from: String,
         /// Name of the broker to deliver them to, or "off" to remove the redirect.
         to: String,
+        /// With --journal: deliver even while the journal on FROM cannot be written. A standby may
+        /// then deliver the same messages again.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Show the journals' owners, standbys and lag, or change a journal at this proxy.
+    #[command(group = ArgGroup::new("action"))]
+    Journal {
+        /// Stop journaling for this name, so that the proxy can start without --journal. Standbys
+        /// drop their copies. Another proxy's journal must be empty.
+        #[arg(long, value_name = "NAME", group = "action")]
+        retire: Option<String>,
+        /// Write the pending messages of this name again now, which shortens a recovery.
+        #[arg(long, value_name = "NAME", group = "action")]
+        compact: Option<String>,
+        /// Take a silent journal over although entries are missing or unreadable. This can lose
+        /// messages or restore cancelled ones.
+        #[arg(long, value_name = "NAME", group = "action")]
+        force_takeover: Option<String>,
         #[command(flatten)]
         common: CommonArgs,
     },

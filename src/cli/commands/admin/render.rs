@@ -1,5 +1,7 @@
 //! Formats admin API responses for a terminal.
 
+mod journal;
+
 use std::fmt::Display;
 
 use hyper::Method;
@@ -221,10 +223,12 @@ impl Render for Status {
         }
         text.optional("oldest", self.oldest_ms.map(stamp));
         text.optional("rejecting delayed sends", self.refuses.as_ref());
-        for (name, values) in
-            [("closed", &self.closed), ("missing", &self.missing), ("warnings", &self.warnings)]
-        {
+        for (name, values) in [("closed", &self.closed), ("missing", &self.missing)] {
             text.field(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
+        }
+        self.warnings.iter().for_each(|warning| text.field("warning", warning));
+        if !self.journals.is_empty() {
+            journal::render_queues(&self.journals, text);
         }
         if !self.causes.is_empty() {
             text.table(["MESSAGES", "TOPIC", "BROKER", "CAUSE", "PROXY"], &self.causes, |it| {
@@ -276,6 +280,7 @@ impl Render for Brokers {
                 named("failing since", it.failing_since.as_ref()),
                 named("reason", it.why.as_ref()),
                 named("redirected to", it.redirected_to.as_ref()),
+                it.forced.then(|| "forced".to_owned()),
             ]
         });
     }

@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use crate::clock::EpochMs;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
+use crate::store::key_marks::MessageKey;
 use crate::store::message::TimerId;
 
 /// The keys of an imported message end with this value and its original id.
@@ -61,6 +62,16 @@ impl HistoryRecord {
             [.., ORIGINAL_ID, id] => TimerId(id),
             _ => self.ending.id,
         }
+    }
+
+    /// Prepares a record from another store for this one, where its local id may name a different
+    /// message. The new id is in the upper half, which no log reaches.
+    pub(crate) fn into_foreign(mut self, key: MessageKey) -> Self {
+        if self.public_id() == self.ending.id && key.id.is_unique() {
+            self.keys.extend([ORIGINAL_ID, key.id.0]);
+        }
+        self.ending.id = TimerId((key.hash ^ key.id.0) >> 3 | 1 << 61);
+        self
     }
 
     /// Whether the message was transferred to another proxy.

@@ -3,7 +3,7 @@
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-use super::{Filter, PageCollector, successor};
+use super::{Filter, PageCollector, PageEntry, successor};
 use crate::store::message::{Held, Lsn, Place};
 use crate::store::query::{Finder, LookupError};
 use crate::store::queues::to_writer::{CommitQueue, SnapshotPurpose};
@@ -18,6 +18,22 @@ pub(crate) struct MessagePage {
     pub(crate) messages: Vec<(Lsn, Held)>,
     /// The cursor for the next page, or `None` on the last page.
     pub(crate) next: Option<Place>,
+}
+
+/// Limits the size of a page with bodies. Returns the cursor of the next page, if there may be one.
+pub(super) fn cut_page(
+    listed: &mut Vec<PageEntry>,
+    limit: usize,
+    with_bodies: bool,
+) -> Option<Place> {
+    let (count, mut bytes) = (listed.len(), 0);
+    let fit = listed.iter().take_while(|one| {
+        bytes += u64::from(one.len);
+        !with_bodies || bytes <= MAX_PAGE_BYTES || bytes == u64::from(one.len)
+    });
+    listed.truncate(fit.count());
+    let has_more = count == limit || listed.len() < count;
+    listed.last().filter(|_| has_more).map(|last| last.position)
 }
 
 impl Finder {
@@ -37,15 +53,7 @@ impl Finder {
                 let mut page = PageCollector { filter: &filter, limit, first: BinaryHeap::new() };
                 finder.scan_pending(cut, from, &mut page)?;
                 let mut listed = page.first.into_sorted_vec();
-                let count = listed.len();
-                let mut bytes = 0;
-                let fit = listed.iter().take_while(|one| {
-                    bytes += u64::from(one.len);
-                    bytes <= MAX_PAGE_BYTES || bytes == u64::from(one.len)
-                });
-                listed.truncate(fit.count());
-                let has_more = count == limit || listed.len() < count;
-                let next = listed.last().filter(|_| has_more).map(|last| last.position);
+                let next = cut_page(&mut listed, limit, true);
                 let messages = finder.read_listed(&listed, |held, lsn| (lsn, held))?;
                 Ok(MessagePage { messages, next })
             });

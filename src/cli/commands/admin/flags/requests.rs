@@ -5,6 +5,7 @@ use hyper::Method;
 use super::{AdminSubcommand, CommonArgs, SelectorArgs};
 use crate::api::changes::{CancelRangeQuery, ChangeByKeyQuery, Changed, Reschedule, Time};
 use crate::api::client::Request;
+use crate::api::journal::{JournalQuery, Journals};
 use crate::api::messages::{KeyQuery, ListQuery, Messages};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
@@ -64,15 +65,24 @@ impl AdminSubcommand {
                 let request = rate.map_or_else(|| delete(path::RATES), set);
                 reach.send::<RateSet>(request.query(&TopicQuery { topic }))
             }
-            Self::Redirect { from, to, common: reach } => {
+            Self::Redirect { from, to, force, common: reach } => {
                 reach.send::<RedirectSet>(match to.as_str() {
                     "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from }),
-                    _ => put(path::REDIRECTS).query(&RedirectQuery { from, to }),
+                    _ => put(path::REDIRECTS).query(&RedirectQuery {
+                        from,
+                        to,
+                        force: force.then_some(true),
+                    }),
                 })
             }
             Self::Redrive { topic, common: reach } => {
                 reach.send::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
             }
+            Self::Journal { retire, compact, force_takeover, common } => common.journal([
+                (path::RETIRE_JOURNAL, retire),
+                (path::COMPACT_JOURNAL, compact),
+                (path::FORCE_TAKEOVER, force_takeover),
+            ]),
             Self::Peers { remove, common: reach } => reach.peers(remove),
             Self::Handoff { owner, common: reach } => reach.handoff(owner),
         }
@@ -92,6 +102,13 @@ impl CommonArgs {
         let (proxy, mut command) = self.send::<Messages>(by_id);
         command.fallback = Some(by_key);
         (proxy, command)
+    }
+
+    fn journal(self, actions: [(&str, Option<String>); 3]) -> Prepared {
+        let action =
+            |(path, name): (_, Option<_>)| Some(post(path).query(&JournalQuery { name: name? }));
+        let request = actions.into_iter().find_map(action);
+        self.send::<Journals>(request.unwrap_or_else(|| Request::get(path::JOURNAL)))
     }
 
     fn peers(self, remove: Option<String>) -> Prepared {

@@ -1,0 +1,48 @@
+//! Handlers that show the journal queues and run the operator's commands on this proxy.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::extract::ApiCall;
+use super::{AdminServices, Api, Reply};
+use crate::api::NoQuery;
+use crate::api::journal::{JournalQuery, Journals};
+use crate::api::problem::Problem;
+use crate::journal::Journal;
+
+type CommandReply = Result<Json<Journals>, Problem>;
+
+pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<Journals> {
+    call.query::<NoQuery>()?;
+    call.run_on_all(async { Ok(Journals { journals: api.status.journals() }) }).await
+}
+
+pub(crate) async fn retire(State(api): Api, call: ApiCall) -> CommandReply {
+    let JournalQuery { name } = call.query()?;
+    // The command must finish even if the caller gives up.
+    let retire = async move { respond(&api, journal(&api)?.retire(&name).await) };
+    tokio::spawn(retire)
+        .await
+        .map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))?
+}
+
+pub(crate) async fn compact(State(api): Api, call: ApiCall) -> CommandReply {
+    let JournalQuery { name } = call.query()?;
+    respond(&api, journal(&api)?.compact(&name))
+}
+
+pub(crate) async fn force_takeover(State(api): Api, call: ApiCall) -> CommandReply {
+    let JournalQuery { name } = call.query()?;
+    respond(&api, journal(&api)?.force_takeover(&name))
+}
+
+fn journal(api: &AdminServices) -> Result<&Journal, Problem> {
+    let disabled = || Problem::new(StatusCode::CONFLICT, "this proxy runs without --journal");
+    api.status.journal.as_deref().ok_or_else(disabled)
+}
+
+fn respond(api: &AdminServices, result: Result<(), String>) -> CommandReply {
+    result.map_err(|cause| Problem::new(StatusCode::CONFLICT, cause))?;
+    Ok(Json(Journals { journals: api.status.journals() }))
+}

@@ -1,0 +1,128 @@
+//! The state of the journal queues, and the operator's commands for them.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{Merge, is_default};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct JournalQuery {
+    /// The `--name` that the journal belongs to.
+    pub(crate) name: String,
+}
+
+/// What a proxy does with a journal queue.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    /// It writes to the queue and delivers its messages.
+    Owner,
+    /// It has taken the queue over, and delivers while it loads the messages.
+    Loading,
+    /// It keeps copies.
+    Standby,
+    /// It removes the messages that another proxy has taken over.
+    Removing,
+    /// It delivers without a lease, after `redirect --force`.
+    Forced,
+    Retired,
+    /// It waits for the broker or for a lease.
+    #[default]
+    #[serde(other)]
+    Waiting,
+}
+
+impl Role {
+    pub(crate) fn is_owner(self) -> bool {
+        matches!(self, Self::Owner | Self::Loading)
+    }
+}
+
+/// Whether a broker replicates a message before it acknowledges it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Replication {
+    Sync,
+    Dledger,
+    #[serde(other)]
+    None,
+}
+
+impl Replication {
+    pub(crate) const NONE_WARNING: &str = "the broker does not replicate synchronously: messages \
+        survive the loss of a proxy or of the broker, but not of both";
+}
+
+/// One proxy's view of one journal on one broker.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct JournalQueue {
+    /// The name of the proxy that accepts the journal's messages.
+    pub(crate) journal: String,
+    pub(crate) broker: String,
+    /// The name of the reporting proxy.
+    pub(crate) name: String,
+    pub(crate) role: Role,
+    /// The name of the proxy that wrote the last entry.
+    pub(crate) owner: Option<String>,
+    /// Null until the broker has responded.
+    pub(crate) replication: Option<Replication>,
+    /// For an owner, the age of the oldest change that is not journaled. For a standby, the time
+    /// since it last reached the end of the queue; null until then.
+    pub(crate) lag_ms: Option<u64>,
+    /// Pending messages in this proxy's store. They are counted every 1 to 60 s.
+    pub(crate) messages: u64,
+    /// Those that the journal lacks, or that the broker has not confirmed with code 0.
+    pub(crate) unprotected: u64,
+    pub(crate) copies: u64,
+    /// What a proxy with an empty disk would read.
+    pub(crate) replay_bytes: u64,
+    /// What compaction writes to each replica at least, in addition to new messages.
+    pub(crate) compaction_bytes_per_day: u64,
+    /// When the last complete compaction pass started.
+    pub(crate) compacted: Option<String>,
+    pub(crate) compacting: bool,
+    /// Entries were missing when this proxy took over.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) incomplete: bool,
+    pub(crate) problems: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proxy: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Journals {
+    /// Empty without `--journal`.
+    pub(crate) journals: Vec<JournalQueue>,
+}
+
+impl Merge for Journals {
+    fn merge(&mut self, other: Self) {
+        self.journals.extend(other.journals);
+        self.journals.sort_by_cached_key(|it| (it.journal.clone(), it.broker.clone()));
+    }
+
+    fn label(&mut self, proxy: &str) {
+        self.journals.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
+    }
+}
+
+/// Which journals a proxy's lookups and changes cover. Peers exchange it in a response header.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JournalScope {
+    pub(crate) name: String,
+    /// It has all of their messages, so their own proxies need not respond.
+    #[serde(default)]
+    pub(crate) owned: BTreeSet<String>,
+    /// Some of their messages may be in no proxy's store at the moment.
+    #[serde(default)]
+    pub(crate) changing: BTreeSet<String>,
+    /// Another proxy has their messages.
+    #[serde(default)]
+    pub(crate) followed: BTreeSet<String>,
+}

@@ -1,0 +1,33 @@
+//! Starts the journal, if it is enabled.
+
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use super::AppContext;
+use crate::journal::{JournalParts, JournalSetup};
+
+impl AppContext {
+    /// Returns the set of background tasks, with the journal's in it.
+    pub(super) fn start_journal(
+        &mut self,
+        setup: Option<JournalSetup>,
+    ) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
+        let mut tasks = JoinSet::new();
+        let Some(setup) = setup else { return Ok(tasks) };
+        let parts = JournalParts {
+            timers: Arc::clone(&self.services.timers),
+            overrides: Arc::clone(&self.services.overrides),
+            peers: Arc::clone(&self.services.peers),
+            cluster: self.cluster.clone(),
+            pool: self.broker_pool.clone(),
+            clock: Arc::clone(&self.clock),
+            metrics: self.metrics.clone(),
+            stopping: self.stopping.clone(),
+        };
+        let (journal, task) = setup.start(&self.settings.config.data_dir, parts)?;
+        self.journal = Some(journal);
+        tasks.spawn(task);
+        Ok(tasks)
+    }
+}

@@ -1,0 +1,129 @@
+//! The checks for `--journal`: what each broker promises, and what the journal costs it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{CheckReport, REQUEST_TIMEOUT};
+use crate::acl::{Grant, is_denial};
+use crate::api::journal::Replication;
+use crate::config::Settings;
+use crate::config::units::{Millis, approximate_size};
+use crate::journal::{BrokerFacts, JournalSetup, disk_usage, topic_of};
+use crate::metrics::Metrics;
+use crate::remoting::code::request::{
+    GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, IMMEDIATE_PULL_FIELDS, PULL_MESSAGE,
+};
+use crate::remoting::code::response::TOPIC_NOT_EXIST;
+use crate::remoting::command::Command;
+use crate::upstream::client::Client;
+use crate::upstream::connect_options::ConnectOptions;
+
+/// A million messages of 1 KiB, with their headers.
+const EXAMPLE_BYTES: f64 = 1.5e9;
+const DAY_SECS: f64 = 86_400.0;
+
+pub(super) async fn check_journal(
+    report: &mut CheckReport,
+    settings: &Settings,
+    masters: &BTreeMap<String, String>,
+    options: &ConnectOptions,
+) {
+    if let Err(err) = JournalSetup::new(settings, options.account.clone()) {
+        report.fail("journal", format!("{err:#}"));
+    }
+    for (name, address) in masters.iter().filter(|_| settings.journal.is_enabled) {
+        let subject = format!("journal on broker {name}");
+        if let Err(err) = check_broker(report, &subject, settings, address, options).await {
+            report.fail(&subject, format!("{err:#}"));
+        }
+    }
+}
+
+async fn check_broker(
+    report: &mut CheckReport,
+    subject: &str,
+    settings: &Settings,
+    address: &str,
+    options: &ConnectOptions,
+) -> anyhow::Result<()> {
+    let client = Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await?;
+    let call = async |code, ext: &[(&str, &str)]| {
+        let request = Command::request(code, ext, Bytes::new());
+        client.request(client.sign(request, Some(Grant::for_operator())), REQUEST_TIMEOUT).await
+    };
+    let facts = BrokerFacts::from_response(
+        &call(GET_BROKER_CONFIG, &[]).await?,
+        options.account.is_some(),
+    )?;
+    match facts.replication {
+        Replication::Sync => report.pass(subject, "the broker is a SYNC_MASTER; it needs a slave"),
+        Replication::Dledger => report.pass(subject, "the broker replicates with DLedger"),
+        Replication::None => report.warn(subject, Replication::NONE_WARNING),
+    }
+    let journal = &settings.journal;
+    for name in [&journal.name]
+        .into_iter()
+        .chain(journal.standby_for.iter().filter(|it| **it != journal.name))
+    {
+        let topic = topic_of(name);
+        let own = [("topic", &*topic), ("queueId", "0"), ("queueOffset", "0"), ("maxMsgNums", "1")];
+        let response = call(PULL_MESSAGE, &[&IMMEDIATE_PULL_FIELDS[..], &own].concat()).await?;
+        let create = format!("`mqadmin updateTopic -b {address} -t {topic} -r 1 -w 1`");
+        match response.header.code {
+            code if is_denial(code, &response.remark()) => report.fail(
+                subject,
+                format!(
+                    "--access-key needs PUB and SUB on {topic}, and SUB on the group TOOLS_CONSUMER"
+                ),
+            ),
+            TOPIC_NOT_EXIST if facts.has_acl && !facts.creates_topics => {
+                report.warn(
+                    subject,
+                    format!("unless --access-key is an administrator, run {create}"),
+                );
+            }
+            TOPIC_NOT_EXIST => {
+                report.pass(subject, format!("{topic} is created when {name} starts"))
+            }
+            _ => report.pass(subject, format!("{topic} exists")),
+        }
+    }
+    let usage = disk_usage(&call(GET_BROKER_RUNTIME_INFO, &[]).await?.body);
+    report_cost(report, subject, &facts, (usage, journal.max_disk_percent));
+    Ok(())
+}
+
+fn report_cost(
+    report: &CheckReport,
+    subject: &str,
+    facts: &BrokerFacts,
+    (usage, max_percent): (Option<f64>, u8),
+) {
+    let passes = |secs: f64| {
+        approximate_size((EXAMPLE_BYTES * secs / facts.compaction_period().as_secs_f64()) as u64)
+    };
+    let (daily, retained) = (passes(DAY_SECS), passes(facts.retention.as_secs_f64()));
+    report.pass(
+        subject,
+        format!(
+            "besides one write per message, compaction costs each replica {daily} a day and \
+             {retained} of disk per million pending messages of 1 KiB (retention {})",
+            Millis::from(facts.retention)
+        ),
+    );
+    match usage.map(|it| it * 100.0) {
+        Some(percent) if percent < f64::from(max_percent) => {
+            report.pass(subject, format!("the broker's disk is {percent:.0}% full"));
+        }
+        Some(percent) => report.warn(
+            subject,
+            format!(
+                "the broker's disk is {percent:.0}% full, and compaction pauses at {max_percent}%"
+            ),
+        ),
+        None => {
+            report.warn(subject, "the broker does not report its disk usage, so compaction pauses")
+        }
+    }
+}

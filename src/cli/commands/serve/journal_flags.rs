@@ -1,0 +1,132 @@
+//! The `serve` flags for high availability.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+
+use crate::cli::value_parsers::{duration_within, size_within};
+use crate::config::journal::{
+    DEFAULT_LEASE, DEFAULT_MAX_DISK_PERCENT, DEFAULT_RATE, DEFAULT_WAIT, JournalSettings,
+    parse_name, parse_names,
+};
+
+// No doc comment: clap would use it as the description of `serve`.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "High availability")]
+pub(crate) struct JournalArgs {
+    /// Also write held messages to the topic RTP_JOURNAL_<name> on their broker, so that they
+    /// survive the loss of this machine. Delivery then needs a lease from that broker. To turn it
+    /// off again, run `journal --retire` first.
+    #[arg(
+        long,
+        env = "ROCKETMQ_TIMER_PROXY_JOURNAL",
+        hide_env_values = true,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value = "false",
+        default_missing_value = "true"
+    )]
+    journal: bool,
+
+    /// This proxy's name in the journal: up to 64 letters, digits, - or _. It must be unique in the
+    /// cluster. A proxy that starts with an empty --data-dir recovers the messages of its name.
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "ROCKETMQ_TIMER_PROXY_NAME",
+        hide_env_values = true,
+        value_parser = parse_name
+    )]
+    name: Option<String>,
+
+    /// Names of up to 16 proxies whose messages this proxy copies, and delivers while they are
+    /// down. Its own name is ignored, so all proxies can use the same list [default: none].
+    #[arg(
+        long,
+        value_name = "NAME[,NAME]",
+        env = "ROCKETMQ_TIMER_PROXY_STANDBY_FOR",
+        hide_env_values = true,
+        value_parser = |text: &str| parse_names(text).map(NameList)
+    )]
+    standby_for: Option<NameList>,
+
+    /// How long a delayed send waits for the journal, 10ms to 2500ms. It then gets code 11: the
+    /// message is on this proxy's disk, and is journaled later.
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_WAIT",
+        hide_env_values = true,
+        default_value = DEFAULT_WAIT,
+        value_parser = duration_within(("10ms", "2500ms"))
+    )]
+    journal_wait: Duration,
+
+    /// How long this proxy may deliver after its last journal entry, 1s to 1m. Another proxy takes
+    /// over after 1.6 times as long without an entry.
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_LEASE",
+        hide_env_values = true,
+        default_value = DEFAULT_LEASE,
+        value_parser = duration_within(("1s", "1m"))
+    )]
+    journal_lease: Duration,
+
+    /// Bytes per second and broker at which pending messages are written to the journal again, by
+    /// compaction or after it is enabled, 1MiB to 1GiB. New messages are not limited.
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_RATE",
+        hide_env_values = true,
+        default_value = DEFAULT_RATE,
+        value_parser = size_within(("1MiB", "1GiB"))
+    )]
+    journal_rate: u64,
+
+    /// Disk usage of a broker, in percent, at which that rewriting pauses. Stock brokers delete
+    /// messages of any age above 85, and reject sends above 90.
+    #[arg(
+        long,
+        value_name = "PERCENT",
+        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_MAX_DISK",
+        hide_env_values = true,
+        default_value_t = DEFAULT_MAX_DISK_PERCENT,
+        value_parser = value_parser!(u8).range(1..=100)
+    )]
+    journal_max_disk: u8,
+
+    /// File with further secret keys that journal entries may be encrypted with, one per line.
+    /// Needed while --secret-key-file is rotated. Reloaded when it changes.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_OLD_SECRETS",
+        hide_env_values = true,
+        requires = "access_key"
+    )]
+    journal_old_secrets: Option<PathBuf>,
+}
+
+/// A newtype, because clap treats a plain `Vec` as a repeatable flag.
+#[derive(Debug, Clone)]
+struct NameList(Vec<String>);
+
+impl JournalArgs {
+    pub(crate) fn into_settings(self) -> JournalSettings {
+        JournalSettings {
+            is_enabled: self.journal,
+            name: self.name.unwrap_or_default(),
+            standby_for: self.standby_for.map(|NameList(names)| names).unwrap_or_default(),
+            wait: self.journal_wait,
+            lease: self.journal_lease,
+            rate: self.journal_rate,
+            max_disk_percent: self.journal_max_disk,
+            old_secrets_file: self.journal_old_secrets,
+        }
+    }
+}

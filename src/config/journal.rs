@@ -1,0 +1,106 @@
+//! Settings for the journal, which copies held messages to a topic on their broker.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::adoption::{Adoption, Mode};
+use super::units::{Bytes, Millis, parse_duration, parse_size};
+use super::{Config, Flush, Invalid};
+
+pub(crate) const DEFAULT_WAIT: &str = "1s";
+pub(crate) const DEFAULT_LEASE: &str = "5s";
+pub(crate) const DEFAULT_RATE: &str = "8MiB";
+/// Brokers delete files of any age above 85%, and reject sends above 90%.
+pub(crate) const DEFAULT_MAX_DISK_PERCENT: u8 = 80;
+pub(crate) const MAX_NAME_BYTES: usize = 64;
+const MAX_STANDBY_NAMES: usize = 16;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct JournalSettings {
+    pub(crate) is_enabled: bool,
+    /// Empty if not set.
+    pub(crate) name: String,
+    pub(crate) standby_for: Vec<String>,
+    pub(crate) wait: Duration,
+    pub(crate) lease: Duration,
+    /// Bytes per second and broker, for compaction and backfill.
+    pub(crate) rate: u64,
+    pub(crate) max_disk_percent: u8,
+    pub(crate) old_secrets_file: Option<PathBuf>,
+}
+
+impl Default for JournalSettings {
+    fn default() -> Self {
+        Self {
+            is_enabled: false,
+            name: String::new(),
+            standby_for: Vec::new(),
+            wait: parse_duration(DEFAULT_WAIT).unwrap_or_default(),
+            lease: parse_duration(DEFAULT_LEASE).unwrap_or_default(),
+            rate: parse_size(DEFAULT_RATE).unwrap_or_default(),
+            max_disk_percent: DEFAULT_MAX_DISK_PERCENT,
+            old_secrets_file: None,
+        }
+    }
+}
+
+impl JournalSettings {
+    /// Rejects the flags that cannot be combined with these.
+    pub(crate) fn check(&self, config: &Config, adoption: &Adoption) -> Result<(), Invalid> {
+        let problem = if !self.is_enabled {
+            if self.standby_for.is_empty() {
+                return Ok(());
+            }
+            "--standby-for requires --journal"
+        } else if self.name.is_empty() {
+            "--journal requires --name, which must be unique and stay the same across restarts"
+        } else if config.flush == Flush::Async {
+            "--journal requires --flush sync, because only synced messages are journaled"
+        } else if config.failover_after.is_enabled() {
+            "--journal cannot be combined with --failover-after: the right to deliver a message \
+             comes from its own broker. Use `redirect --force` if a broker is lost"
+        } else if adoption.mode == Mode::Observe {
+            "--journal cannot be combined with --mode observe, which holds no messages"
+        } else if config.adopt_store {
+            "--journal cannot be combined with --adopt-store: run `journal --retire` in the old \
+             cluster, adopt the directory without --journal, and then enable it again"
+        } else {
+            return Ok(());
+        };
+        Err(Invalid(problem.to_owned()))
+    }
+
+    /// The flag name and value of each setting, in command-line syntax.
+    pub(super) fn flags(&self) -> Vec<(&'static str, String)> {
+        let secrets = self.old_secrets_file.as_ref().map(|file| file.display().to_string());
+        vec![
+            ("journal", self.is_enabled.to_string()),
+            ("name", self.name.clone()),
+            ("standby-for", self.standby_for.join(",")),
+            ("journal-wait", Millis::from(self.wait).to_string()),
+            ("journal-lease", Millis::from(self.lease).to_string()),
+            ("journal-rate", Bytes(self.rate).to_string()),
+            ("journal-max-disk", self.max_disk_percent.to_string()),
+            ("journal-old-secrets", secrets.unwrap_or_default()),
+        ]
+    }
+}
+
+/// A proxy's name becomes part of a topic name and of a file name.
+pub(crate) fn parse_name(text: &str) -> Result<String, Invalid> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if (1..=MAX_NAME_BYTES).contains(&text.len()) && text.bytes().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err(Invalid(format!("a name has 1 to {MAX_NAME_BYTES} letters, digits, - or _")))
+}
+
+/// Parses a comma-separated list of names.
+pub(crate) fn parse_names(text: &str) -> Result<Vec<String>, Invalid> {
+    let names = text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(parse_name);
+    let names = names.collect::<Result<Vec<_>, _>>()?;
+    if names.len() > MAX_STANDBY_NAMES {
+        return Err(Invalid(format!("at most {MAX_STANDBY_NAMES} names are allowed")));
+    }
+    Ok(names)
+}

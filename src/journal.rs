@@ -1,0 +1,40 @@
+//! The journal: a copy of every held message in a topic on its own broker, from which a standby or
+//! a proxy with an empty disk recovers it. `docs/design/journal.md` explains the protocol.
+//!
+//! ```text
+//! store ─► outbox ─► worker ─► RTP_JOURNAL_<name> on the master ─► a standby's worker ─► copies
+//!   ▲         └─► responses to producers, and the permit to deliver                        │
+//!   └────────────────────────────────── after a takeover ◄─────────────────────────────────┘
+//! ```
+//!
+//! Each proxy name has one queue on each broker, and each queue has one owner at a time.
+
+mod commands;
+mod connection;
+mod context;
+mod copies;
+mod coverage;
+mod entry;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+mod header;
+mod keys;
+mod outbox;
+mod owner_state;
+mod queue;
+mod record;
+mod service;
+mod setup;
+mod status;
+mod supervisor;
+mod twins;
+mod view;
+mod worker;
+
+pub(crate) use self::connection::{BrokerFacts, disk_usage, topic_of};
+pub(crate) use self::context::JournalParts;
+pub(crate) use self::service::Journal;
+pub(crate) use self::setup::JournalSetup;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,210 @@
+//! A standby's copies of one queue, in a RocksDB database under `journal/copies/`. They are derived
+//! from the queue, so the database has no write-ahead log and does not survive a restart.
+//!
+//! ```text
+//! 'm' due time, key ─► the hold record       'k' key ─► due time
+//! 'h' ring position ─► a tombstone record    't' hash of a transaction mark ─► acceptance time
+//! ```
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use rocksdb::compaction_filter::Decision;
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, LogLevel, Options,
+    WriteBatch,
+};
+use tokio::runtime::Handle;
+
+use super::record::{Record, take_record};
+use crate::clock::{Clock, EpochMs};
+use crate::intercept::transaction_marks::is_transaction_mark;
+use crate::store::{HistoryQuery, MessageKey};
+
+pub(super) const MESSAGES: u8 = b'm';
+pub(super) const TOMBSTONES: u8 = b'h';
+const DUE_TIMES: u8 = b'k';
+const TRANSACTIONS: u8 = b't';
+
+/// The latest tombstones become the history of a new owner.
+const MAX_TOMBSTONES: u64 = 1_000_000;
+/// Brokers stop checking a transaction back after about 15 minutes.
+const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
+const MEMTABLE_BYTES: usize = 16 << 20;
+const CACHE_BYTES: usize = 8 << 20;
+/// Larger values go to blob files, which compactions do not rewrite.
+const MIN_BLOB_BYTES: u64 = 256;
+const MAX_OPEN_FILES: i32 = 64;
+const PAGE_BYTES: usize = 4 << 20;
+
+/// All methods block on the disk.
+pub(super) struct Copies {
+    /// `None` only while it is dropped.
+    database: Option<Database>,
+    messages: AtomicU64,
+    tombstones: AtomicU64,
+}
+
+/// Fields are dropped in order: the database closes before its files are deleted.
+struct Database {
+    db: DB,
+    _dir: DirGuard,
+}
+
+struct DirGuard(PathBuf);
+
+impl Copies {
+    pub(super) fn create(dir: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
+        let dir = DirGuard(dir);
+        let database = Database { db: DB::open(&options(clock)?, &dir.0)?, _dir: dir };
+        Ok(Self { database: Some(database), messages: 0.into(), tombstones: 0.into() })
+    }
+
+    fn db(&self) -> anyhow::Result<&DB> {
+        self.database.as_ref().map(|it| &it.db).ok_or_else(|| anyhow::anyhow!("closed"))
+    }
+
+    /// The number of pending messages.
+    pub(super) fn len(&self) -> u64 {
+        self.messages.load(Ordering::Relaxed)
+    }
+
+    /// Only one thread may call this at a time.
+    pub(super) fn apply(&self, records: &[(Record, Bytes)]) -> anyhow::Result<()> {
+        let (db, mut batch, mut count) = (self.db()?, WriteBatch::default(), self.len());
+        // The batch is not readable before it is written.
+        let mut written = HashMap::<MessageKey, Option<[u8; 8]>>::with_capacity(records.len());
+        for (record, encoded) in records {
+            let (key, due) = match record {
+                Record::Hold(key, hold) => (*key, Some(sortable(hold.due_ms))),
+                Record::Tombstone(key, _) => (*key, None),
+                Record::Overrides(_) => continue,
+            };
+            let id = [key.id.0.to_be_bytes(), key.hash.to_be_bytes()].concat();
+            let (index_key, message_key) = ([&[DUE_TIMES], &id[..]].concat(), |due: [u8; 8]| {
+                [&[MESSAGES], &due[..], &id].concat()
+            });
+            let previous = match written.insert(key, due) {
+                Some(previous) => previous,
+                None => db.get_pinned(&index_key)?.and_then(|due| due.first_chunk().copied()),
+            };
+            count = (count + u64::from(due.is_some())).saturating_sub(previous.is_some().into());
+            if let Some(previous) = previous.filter(|previous| Some(*previous) != due) {
+                batch.delete(message_key(previous));
+            }
+            if let Some(due) = due {
+                batch.put(&index_key, due);
+                batch.put(message_key(due), encoded);
+            } else {
+                let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
+                batch.put(numbered(TOMBSTONES, position), encoded);
+                batch.delete(&index_key);
+            }
+            if let Record::Hold(_, hold) = record {
+                for mark in hold.keys.split(|it| *it == b' ').filter(|it| is_transaction_mark(it)) {
+                    batch.put(
+                        transaction_key(&hold.lane.topic, mark),
+                        hold.accepted_ms.to_be_bytes(),
+                    );
+                }
+            }
+        }
+        db.write_without_wal(batch)?;
+        self.messages.store(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether a message with one of these marks has been in the queue.
+    pub(super) fn has_transaction(&self, topic: &[u8], marks: &[String]) -> anyhow::Result<bool> {
+        for mark in marks {
+            if self.db()?.get_pinned(transaction_key(topic, mark.as_bytes()))?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Reads [`MESSAGES`] by due time, or [`TOMBSTONES`]. The cursor starts as that one byte.
+    pub(super) fn read_page(&self, cursor: &mut Vec<u8>) -> anyhow::Result<Vec<Record>> {
+        let (mut entries, kind) = (self.db()?.raw_iterator(), cursor.first().copied());
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        entries.seek(&cursor);
+        while let Some((key, value)) = entries.item()
+            && key.first().copied() == kind
+            && bytes < PAGE_BYTES
+        {
+            let record = take_record(&mut Bytes::copy_from_slice(value));
+            page.push(record.ok_or_else(|| anyhow::anyhow!("a copy is corrupt"))?);
+            bytes += value.len();
+            cursor.clear();
+            cursor.extend(key.iter().chain(&[0]));
+            entries.next();
+        }
+        entries.status()?;
+        Ok(page)
+    }
+}
+
+impl Drop for Copies {
+    fn drop(&mut self) {
+        let database = self.database.take();
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn_blocking(move || drop(database));
+        }
+    }
+}
+
+impl Drop for DirGuard {
+    fn drop(&mut self) {
+        // What remains is deleted at the next start.
+        drop(std::fs::remove_dir_all(&self.0));
+    }
+}
+
+fn sortable(due_ms: EpochMs) -> [u8; 8] {
+    (due_ms.cast_unsigned() ^ 1 << 63).to_be_bytes()
+}
+
+fn numbered(kind: u8, number: u64) -> Vec<u8> {
+    [&[kind], &number.to_be_bytes()[..]].concat()
+}
+
+fn transaction_key(topic: &[u8], mark: &[u8]) -> Vec<u8> {
+    numbered(TRANSACTIONS, HistoryQuery::hashes_of(Some(topic), mark).last().unwrap_or_default())
+}
+
+fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES)?);
+    // Partitioned indexes and filters in the cache keep memory independent of the message count.
+    blocks.set_cache_index_and_filter_blocks(true);
+    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    blocks.set_partition_filters(true);
+    blocks.set_bloom_filter(10.0, false);
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.set_block_based_table_factory(&blocks);
+    options.set_compression_type(DBCompressionType::None);
+    options.set_write_buffer_size(MEMTABLE_BYTES);
+    options.set_memtable_whole_key_filtering(true);
+    options.set_memtable_prefix_bloom_ratio(0.02);
+    options.set_enable_blob_files(true);
+    options.set_min_blob_size(MIN_BLOB_BYTES);
+    options.set_enable_blob_gc(true);
+    options.set_max_open_files(MAX_OPEN_FILES);
+    options.set_table_cache_num_shard_bits(0);
+    options.set_bytes_per_sync(1 << 20);
+    options.set_log_level(LogLevel::Error);
+    options.set_keep_log_file_num(1);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    options.set_compaction_filter("transactions", move |_, key, value| {
+        let accepted_ms = value.first_chunk().filter(|_| key.first() == Some(&TRANSACTIONS));
+        let age_ms = accepted_ms.map(|it| clock.wall_ms().saturating_sub(i64::from_be_bytes(*it)));
+        if age_ms > Some(TRANSACTION_TTL_MS) { Decision::Remove } else { Decision::Keep }
+    });
+    Ok(options)
+}

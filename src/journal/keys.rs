@@ -1,0 +1,96 @@
+//! The keys that entries are encrypted with. They are derived from the secret of the proxy's ACL
+//! account, so standbys that share the account share the keys.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
+use aws_lc_rs::hmac;
+
+use crate::acl::{ProxyAccount, derive_key};
+use crate::config::Invalid;
+use crate::sync::Mutex;
+use crate::util::reload::{Reloadable, read_text, warn_if_world_readable};
+
+const PURPOSE: &str = "timerProxyJournal1";
+const MAX_SECRETS_FILE_BYTES: u64 = 16 << 10;
+/// The key id of entries that are not encrypted.
+pub(super) const PLAINTEXT: u32 = 0;
+
+#[derive(Clone)]
+pub(super) struct JournalKey {
+    pub(super) id: u32,
+    /// `None` without an account.
+    master: Option<hmac::Key>,
+}
+
+impl JournalKey {
+    fn new(material: &str) -> Self {
+        let master = hmac::Key::new(hmac::HMAC_SHA256, material.as_bytes());
+        let id = hmac::sign(&master, b"id").as_ref().first_chunk().copied().unwrap_or_default();
+        Self { id: u32::from_be_bytes(id).max(PLAINTEXT + 1), master: Some(master) }
+    }
+
+    /// The cipher for one entry. A key that is used once needs no nonce.
+    pub(super) fn cipher(&self, salt: &[u8; 16]) -> Option<LessSafeKey> {
+        let key = hmac::sign(self.master.as_ref()?, salt);
+        UnboundKey::new(&AES_256_GCM, key.as_ref()).ok().map(LessSafeKey::new)
+    }
+}
+
+/// With an account, plaintext entries count as entries with an unknown key.
+#[derive(Default)]
+pub(super) struct Keyring {
+    account: Option<Arc<ProxyAccount>>,
+    old_secrets: Option<Reloadable<Vec<JournalKey>>>,
+    /// The keys of the account's secrets since startup.
+    used: Mutex<BTreeMap<u32, JournalKey>>,
+}
+
+impl Keyring {
+    pub(super) fn new(
+        account: Option<Arc<ProxyAccount>>,
+        old_secrets_file: Option<&Path>,
+    ) -> Result<Self, Invalid> {
+        let read = |file: &Path| {
+            let (watched, file) = (file.to_owned(), file.to_owned());
+            let paths = move || vec![watched.clone()];
+            Reloadable::read("--journal-old-secrets", paths, move || read_secrets(&file))
+        };
+        let old_secrets = old_secrets_file.map(read).transpose()?;
+        Ok(Self { account, old_secrets, used: Mutex::default() })
+    }
+
+    /// May block on the disk.
+    pub(super) fn reload_if_changed(&self) {
+        self.old_secrets.iter().for_each(|secrets| _ = secrets.reload_if_changed());
+    }
+
+    pub(super) fn is_encrypting(&self) -> bool {
+        self.account.is_some()
+    }
+
+    pub(super) fn current(&self) -> JournalKey {
+        let Some(account) = &self.account else {
+            return JournalKey { id: PLAINTEXT, master: None };
+        };
+        let key = JournalKey::new(&account.derive_key(PURPOSE));
+        self.used.lock().entry(key.id).or_insert_with(|| key.clone());
+        key
+    }
+
+    pub(super) fn get(&self, id: u32) -> Option<JournalKey> {
+        let used = self.used.lock().get(&id).cloned();
+        let old = || self.old_secrets.as_ref()?.load().iter().find(|key| key.id == id).cloned();
+        used.or_else(|| Some(self.current()).filter(|key| key.id == id)).or_else(old)
+    }
+}
+
+fn read_secrets(file: &Path) -> Result<Arc<Vec<JournalKey>>, Invalid> {
+    let text = read_text(file, MAX_SECRETS_FILE_BYTES)
+        .map_err(|Invalid(why)| Invalid(format!("--journal-old-secrets {why}")))?;
+    warn_if_world_readable(file);
+    let secrets = text.trim_start_matches('\u{feff}').split_whitespace();
+    Ok(Arc::new(secrets.map(|secret| JournalKey::new(&derive_key(secret, PURPOSE))).collect()))
+}

@@ -1,0 +1,372 @@
+//! The changes that wait for one journal queue, the requests that wait for them, and the permit to
+//! deliver the queue's messages. The store adds changes and the queue's worker confirms them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::coverage::Coverage;
+use super::record::{put_hold, put_tombstone};
+use crate::clock::{EpochMs, since_boot};
+use crate::dispatch::permit::DeliveryPermit;
+use crate::store::{End, HistoryRecord, MessageKey, Replicated, ReplicatedCallback, StoredRecord};
+
+/// Beyond this, holds are dropped from memory and later read from the store.
+const MAX_BUFFERED_BYTES: usize = 64 << 20;
+/// How long the tombstone of a delivery waits to share an entry.
+const DELIVERY_LINGER: Duration = Duration::from_millis(10);
+
+/// The relation between the store's messages and the queue.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// None of them is in the queue, so they need no lease.
+    #[default]
+    Local,
+    Journaled,
+    /// `redirect --force`: they are delivered although the queue cannot be reached.
+    Forced,
+    /// This other proxy owns the queue, and its messages are being removed from the store.
+    Removing(Arc<str>),
+    Retired,
+}
+
+/// How far a record has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Confirmation {
+    /// As safe as the broker makes any message.
+    Replicated,
+    /// In the queue, but the broker responded with this code: 10, 11 or 12.
+    Unreplicated(i32),
+    Missing,
+}
+
+/// Must not block.
+pub(super) type ConfirmationCallback = Box<dyn FnOnce(Confirmation) + Send>;
+
+struct Waiter {
+    lsn: u64,
+    deadline: Duration,
+    callback: ConfirmationCallback,
+}
+
+struct Change {
+    number: u64,
+    records: Vec<u8>,
+    keys: Vec<MessageKey>,
+    since: Duration,
+    kind: ChangeKind,
+}
+
+enum ChangeKind {
+    /// One commit's records, so a producer's batch applies as a whole.
+    Holds {
+        first_lsn: u64,
+        rescheduled_ms: Option<EpochMs>,
+    },
+    Completion {
+        is_delivery: bool,
+        then: ReplicatedCallback,
+    },
+}
+
+/// The first changes, which stay in the outbox until they are confirmed.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) records: Vec<u8>,
+    pub(super) keys: Vec<MessageKey>,
+    pub(super) last_number: u64,
+    /// The new [`Coverage::end`].
+    pub(super) end: u64,
+}
+
+/// A valid entry by this process.
+pub(super) struct Acknowledgment {
+    pub(super) coverage: Coverage,
+    /// The changes up to this one are in the queue.
+    pub(super) last_number: u64,
+    /// `None` if the broker did not wait for its slave.
+    pub(super) code: Option<i32>,
+    /// When the lease expires; `None` during a release.
+    pub(super) lease: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(super) struct Outbox {
+    mode: Mode,
+    /// Counts changes of the mode.
+    pub(super) mode_changes: u64,
+    pub(super) permit: Arc<DeliveryPermit>,
+    lease: Option<Duration>,
+    changes: VecDeque<Change>,
+    last_number: u64,
+    buffered_bytes: usize,
+    /// Every record of this process from here on is in `changes`, or is confirmed.
+    buffered_from: u64,
+    /// After the last record that the store has reported.
+    stored_end: u64,
+    /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
+    rescheduled_ms: VecDeque<EpochMs>,
+    coverage: Coverage,
+    replicated: Coverage,
+    code: i32,
+    /// A request has timed out, so others do not wait until the queue responds again.
+    is_stalled: bool,
+    waiters: Vec<Waiter>,
+}
+
+impl Outbox {
+    pub(super) fn new(mode: Mode) -> Self {
+        let this = Self { mode, ..Self::default() };
+        this.update_permit();
+        this
+    }
+
+    pub(super) fn mode(&self) -> &Mode {
+        &self.mode
+    }
+
+    pub(super) fn stored_end(&self) -> u64 {
+        self.stored_end
+    }
+
+    /// The records before this position must be read from the store.
+    pub(super) fn buffered_from(&self) -> u64 {
+        self.buffered_from
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// How long the oldest change has been waiting.
+    pub(super) fn lag(&self) -> Duration {
+        self.changes.front().map_or(Duration::ZERO, |it| since_boot().saturating_sub(it.since))
+    }
+
+    /// Whether this process owns the queue and can confirm a change promptly.
+    pub(super) fn is_writable(&self) -> bool {
+        self.expiry().is_some_and(|expiry| since_boot() < expiry)
+    }
+
+    fn expiry(&self) -> Option<Duration> {
+        let is_caught_up = self.mode == Mode::Journaled && self.coverage.end >= self.buffered_from;
+        self.lease.filter(|_| is_caught_up)
+    }
+
+    /// The records that survive the loss of this machine, counting those that are about to.
+    pub(super) fn protected(&self) -> Coverage {
+        match self.mode {
+            Mode::Journaled if self.is_writable() && self.code == 0 && !self.is_stalled => {
+                Coverage { end: u64::MAX, ..self.replicated }
+            }
+            Mode::Journaled => self.replicated,
+            Mode::Removing(_) => Coverage { filled: u64::MAX, ..Coverage::default() },
+            Mode::Local | Mode::Forced | Mode::Retired => Coverage::default(),
+        }
+    }
+
+    fn update_permit(&self) {
+        let expiry = match self.mode {
+            Mode::Local | Mode::Forced | Mode::Retired => Duration::MAX,
+            Mode::Journaled | Mode::Removing(_) => self.expiry().unwrap_or_default(),
+        };
+        self.permit.set(expiry, self.rescheduled_ms.iter().copied().min().unwrap_or(EpochMs::MAX));
+    }
+
+    // === Called by the store ===
+
+    pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
+        let Some(last) = records.last() else { return };
+        self.stored_end = last.lsn.0 + 1;
+        if self.mode != Mode::Journaled || self.buffered_bytes > MAX_BUFFERED_BYTES {
+            return self.drop_holds();
+        }
+        let is_new = |it: &&StoredRecord<'_>| !is_loaded_copy(it);
+        let Some(first) = records.iter().find(is_new) else { return };
+        let len = records.iter().map(|it| it.hold.body.len() + it.hold.header.len() + 256).sum();
+        let (mut encoded, mut keys) = (Vec::with_capacity(len), Vec::with_capacity(records.len()));
+        for StoredRecord { id, hold, .. } in records.iter().filter(is_new) {
+            let key = MessageKey::of(*id, hold);
+            put_hold(&mut encoded, key, hold);
+            keys.push(key);
+        }
+        let rescheduled = records.iter().filter(|it| it.id.0 != it.lsn.0);
+        let rescheduled_ms = rescheduled.map(|it| it.hold.due_ms).min();
+        self.push(encoded, keys, ChangeKind::Holds { first_lsn: first.lsn.0, rescheduled_ms });
+        if let Some(due_ms) = rescheduled_ms {
+            self.rescheduled_ms.push_back(due_ms);
+            self.update_permit();
+        }
+    }
+
+    pub(super) fn add_completion(
+        &mut self,
+        (key, record): (MessageKey, HistoryRecord),
+        then: ReplicatedCallback,
+    ) {
+        if let Some(replicated) = self.completion_without_queue() {
+            return then(replicated);
+        }
+        let (mut encoded, is_delivery) =
+            (Vec::with_capacity(256), record.ending.end == End::Delivered);
+        put_tombstone(&mut encoded, key, &record);
+        self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, then });
+    }
+
+    fn completion_without_queue(&self) -> Option<Replicated> {
+        match &self.mode {
+            Mode::Journaled => None,
+            Mode::Local | Mode::Retired => Some(Replicated::Done),
+            Mode::Forced => Some(Replicated::Bypassed),
+            Mode::Removing(owner) => Some(Replicated::OwnerChanged(Arc::clone(owner))),
+        }
+    }
+
+    fn push(&mut self, records: Vec<u8>, keys: Vec<MessageKey>, kind: ChangeKind) {
+        self.last_number += 1;
+        self.buffered_bytes += records.len();
+        let (number, since) = (self.last_number, since_boot());
+        self.changes.push_back(Change { number, records, keys, since, kind });
+    }
+
+    /// Leaves all holds so far to be read from the store.
+    pub(super) fn drop_holds(&mut self) {
+        self.changes.retain(|change| matches!(change.kind, ChangeKind::Completion { .. }));
+        self.buffered_bytes = self.changes.iter().map(|change| change.records.len()).sum();
+        self.buffered_from = self.stored_end;
+        self.rescheduled_ms.clear();
+        self.update_permit();
+    }
+
+    // === Called by requests ===
+
+    /// Calls back once the record at `lsn` is in the queue, or at the deadline.
+    pub(super) fn wait_for(
+        &mut self,
+        lsn: u64,
+        deadline: Duration,
+        callback: ConfirmationCallback,
+    ) {
+        match self.confirmation(lsn) {
+            Some(confirmation) => callback(confirmation),
+            None if self.is_stalled => callback(Confirmation::Missing),
+            None => self.waiters.push(Waiter { lsn, deadline, callback }),
+        }
+    }
+
+    fn confirmation(&self, lsn: u64) -> Option<Confirmation> {
+        match self.mode {
+            Mode::Retired => Some(Confirmation::Replicated),
+            Mode::Forced | Mode::Removing(_) => Some(Confirmation::Missing),
+            Mode::Local => None,
+            Mode::Journaled if self.replicated.contains(lsn) => Some(Confirmation::Replicated),
+            Mode::Journaled => (self.code != 0 && self.coverage.contains(lsn))
+                .then_some(Confirmation::Unreplicated(self.code)),
+        }
+    }
+
+    fn notify_waiters(&mut self) {
+        for waiter in std::mem::take(&mut self.waiters) {
+            match self.confirmation(waiter.lsn) {
+                Some(confirmation) => (waiter.callback)(confirmation),
+                None => self.waiters.push(waiter),
+            }
+        }
+    }
+
+    pub(super) fn expire_waiters(&mut self, now: Duration) {
+        for waiter in self.waiters.extract_if(.., |waiter| waiter.deadline <= now) {
+            // An older record waits for the backfill, which says nothing about new ones.
+            self.is_stalled |= waiter.lsn >= self.coverage.end;
+            (waiter.callback)(Confirmation::Missing);
+        }
+    }
+
+    // === Called by the worker ===
+
+    /// Earlier processes have written the records before `log_end`.
+    pub(super) fn set_recovered_end(&mut self, log_end: u64) {
+        self.buffered_from = self.buffered_from.max(log_end);
+        self.stored_end = self.stored_end.max(log_end);
+    }
+
+    pub(super) fn set_mode(&mut self, mode: Mode) {
+        if mode == self.mode {
+            return;
+        }
+        (self.mode, self.lease, self.code) = (mode, None, 0);
+        (self.coverage, self.replicated) = Default::default();
+        self.mode_changes += 1;
+        if let Some(replicated) = self.completion_without_queue() {
+            for change in std::mem::take(&mut self.changes) {
+                if let ChangeKind::Completion { then, .. } = change.kind {
+                    then(replicated.clone());
+                }
+            }
+        }
+        self.drop_holds();
+        self.notify_waiters();
+    }
+
+    pub(super) fn revoke_lease(&mut self) {
+        self.lease = None;
+        self.update_permit();
+    }
+
+    /// When the first change should be appended.
+    pub(super) fn next_append(&self) -> Option<Duration> {
+        let first = self.changes.front()?;
+        let may_wait =
+            |it: &Change| matches!(it.kind, ChangeKind::Completion { is_delivery: true, .. });
+        Some(first.since + DELIVERY_LINGER * u32::from(self.changes.iter().all(may_wait)))
+    }
+
+    /// Copies changes until they exceed `max_bytes`, but at least one. `None` while records from
+    /// `end` on must be read from the store first.
+    pub(super) fn batch(&self, end: u64, max_bytes: usize) -> Option<Batch> {
+        if end < self.buffered_from {
+            return None;
+        }
+        let (mut batch, mut changes) = (Batch::default(), self.changes.iter().peekable());
+        batch.records.reserve(self.buffered_bytes.min(max_bytes));
+        while let Some(change) = changes.next_if(|change| {
+            batch.records.is_empty() || batch.records.len() + change.records.len() <= max_bytes
+        }) {
+            batch.records.extend_from_slice(&change.records);
+            batch.keys.extend_from_slice(&change.keys);
+            batch.last_number = change.number;
+        }
+        let first_remaining = changes.find_map(|change| match change.kind {
+            ChangeKind::Holds { first_lsn, .. } => Some(first_lsn),
+            ChangeKind::Completion { .. } => None,
+        });
+        batch.end = first_remaining.unwrap_or(self.stored_end).max(end);
+        Some(batch)
+    }
+
+    pub(super) fn confirm(&mut self, ack: &Acknowledgment) {
+        while let Some(change) = self.changes.pop_front_if(|it| it.number <= ack.last_number) {
+            self.buffered_bytes -= change.records.len();
+            match change.kind {
+                ChangeKind::Completion { then, .. } => then(Replicated::Done),
+                ChangeKind::Holds { rescheduled_ms: None, .. } => {}
+                ChangeKind::Holds { .. } => drop(self.rescheduled_ms.pop_front()),
+            }
+        }
+        if ack.coverage.start != self.replicated.start {
+            self.replicated = Coverage::default();
+        }
+        (self.coverage, self.lease, self.is_stalled) = (ack.coverage, ack.lease, false);
+        self.code = ack.code.unwrap_or(self.code);
+        if ack.code == Some(0) {
+            self.replicated = ack.coverage;
+        }
+        self.update_permit();
+        self.notify_waiters();
+    }
+}
+
+/// Whether the record was written by loading the queue, which therefore has it already.
+pub(super) fn is_loaded_copy(record: &StoredRecord<'_>) -> bool {
+    record.id.0 == record.lsn.0 && record.hold.journal_id().is_some()
+}

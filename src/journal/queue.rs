@@ -1,0 +1,205 @@
+//! The shared state of each journal queue, and the table in which the store finds it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use dashmap::DashMap;
+use futures_util::FutureExt;
+use tokio::sync::{Notify, oneshot};
+
+use super::connection::{BrokerFacts, topic_of};
+use super::copies::Copies;
+use super::outbox::{Confirmation, Mode, Outbox};
+use crate::api::journal::Role;
+use crate::clock::{EpochMs, since_boot};
+use crate::store::{
+    BrokerTotals, ChangeConfirmation, HistoryRecord, LaneKey, MessageKey, ReplicatedCallback,
+    Replicator, StoredRecord,
+};
+use crate::sync::Mutex;
+
+/// Queue 0 of one proxy's journal topic on one broker.
+pub(super) struct Queue {
+    /// The name of the proxy that accepts the queue's messages.
+    pub(super) journal: String,
+    pub(super) broker: String,
+    /// The value of [`LaneKey::broker`] for its messages in this store.
+    pub(super) lane_broker: String,
+    pub(super) outbox: Mutex<Outbox>,
+    /// Wakes the worker.
+    pub(super) wakeup: Notify,
+    pub(super) report: Mutex<Report>,
+    /// Set while this proxy follows or loads the queue.
+    pub(super) copies: ArcSwapOption<Copies>,
+    /// Operators' requests to the worker.
+    pub(super) wants_retire: AtomicBool,
+    pub(super) wants_compaction: AtomicBool,
+    pub(super) skips_unreadable: AtomicBool,
+}
+
+/// What the worker and the sampler report about a queue.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Report {
+    pub(super) role: Role,
+    /// The name of the proxy that wrote the last entry.
+    pub(super) owner: Option<String>,
+    pub(super) facts: Option<BrokerFacts>,
+    /// Why the worker makes no progress.
+    pub(super) problem: Option<String>,
+    /// The topic does not exist or was retired, so no other proxy has its messages.
+    pub(super) is_unused: bool,
+    pub(super) has_name_conflict: bool,
+    pub(super) load_problem: Option<String>,
+    /// Why compaction or the backfill is paused.
+    pub(super) rewrite_problem: Option<String>,
+    /// Entries had expired or were skipped when this proxy took the queue over.
+    pub(super) is_incomplete: bool,
+    /// The broker has deleted entries that a recovery would need.
+    pub(super) has_expired_base: bool,
+    pub(super) is_compacting: bool,
+    pub(super) compacted_ms: Option<EpochMs>,
+    pub(super) replay_bytes: u64,
+    /// A standby has read every entry that was stored before this time.
+    pub(super) caught_up_at: Option<Duration>,
+    pub(super) skew_ms: Option<i64>,
+    pub(super) invalid_entries: u64,
+    pub(super) overrides_version: u64,
+    /// The store's messages, of which the unprotected ones are selected.
+    pub(super) totals: BrokerTotals,
+    /// `replay_bytes` before `totals` was counted.
+    pub(super) sampled_replay_bytes: u64,
+}
+
+impl Queue {
+    pub(super) fn topic(&self) -> String {
+        topic_of(&self.journal)
+    }
+
+    pub(super) fn is_own(&self) -> bool {
+        self.lane_broker == self.broker
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.outbox.lock().mode().clone()
+    }
+
+    pub(super) fn role(&self) -> Role {
+        self.report.lock().role
+    }
+
+    /// Waits up to `wait` for the record at `lsn`.
+    pub(super) async fn confirm(&self, lsn: u64, wait: Duration) -> Confirmation {
+        let (sender, receiver) = oneshot::channel();
+        let callback = Box::new(move |confirmation| _ = sender.send(confirmation));
+        self.outbox.lock().wait_for(lsn, since_boot() + wait, callback);
+        receiver.await.unwrap_or(Confirmation::Missing)
+    }
+
+    /// Waits up to `wait` for the last record that the store has reported.
+    pub(super) async fn confirm_stored(&self, wait: Duration) -> Confirmation {
+        let last = self.outbox.lock().stored_end().saturating_sub(1);
+        self.confirm(last, wait).await
+    }
+
+    /// Why a request cannot be decided now.
+    pub(super) fn unavailable(&self) -> String {
+        let report = self.report.lock();
+        let cause = match (&report.problem, report.role, &report.owner) {
+            (Some(problem), ..) => problem.clone(),
+            (None, Role::Standby | Role::Removing, Some(owner)) => format!("{owner} owns it"),
+            (None, Role::Owner | Role::Loading, _) => "the broker has not responded".to_owned(),
+            (None, ..) => "this proxy is waiting for its lease".to_owned(),
+        };
+        format!("journal {} on {} is not writable: {cause}", self.journal, self.broker)
+    }
+}
+
+/// All queues, by [`Queue::lane_broker`].
+pub(super) struct Queues {
+    /// This proxy's name.
+    name: String,
+    wait: Duration,
+    by_lane: DashMap<String, Arc<Queue>>,
+}
+
+impl Queues {
+    pub(super) fn new(name: String, wait: Duration) -> Self {
+        Self { name, wait, by_lane: DashMap::new() }
+    }
+
+    pub(super) fn of_lane(&self, lane_broker: &str) -> Arc<Queue> {
+        if let Some(queue) = self.by_lane.get(lane_broker) {
+            return Arc::clone(&queue);
+        }
+        let (broker, journal) = LaneKey::split_broker(lane_broker);
+        let create = || Queue {
+            journal: journal.unwrap_or(&self.name).to_owned(),
+            broker: broker.to_owned(),
+            lane_broker: lane_broker.to_owned(),
+            outbox: Mutex::new(Outbox::new(Mode::Local)),
+            wakeup: Notify::new(),
+            report: Mutex::default(),
+            copies: ArcSwapOption::empty(),
+            wants_retire: false.into(),
+            wants_compaction: false.into(),
+            skips_unreadable: false.into(),
+        };
+        Arc::clone(&self.by_lane.entry(lane_broker.to_owned()).or_insert_with(|| create().into()))
+    }
+
+    pub(super) fn get(&self, journal: &str, broker: &str) -> Arc<Queue> {
+        match journal == self.name {
+            true => self.of_lane(broker),
+            false => self.of_lane(&LaneKey::taken_over(broker, journal)),
+        }
+    }
+
+    /// Sorted by journal and broker.
+    pub(super) fn all(&self) -> Vec<Arc<Queue>> {
+        let mut all: Vec<_> = self.by_lane.iter().map(|queue| Arc::clone(&queue)).collect();
+        all.sort_unstable_by(|a, b| (&a.journal, &a.broker).cmp(&(&b.journal, &b.broker)));
+        all
+    }
+}
+
+impl Replicator for Queues {
+    fn on_stored(&self, records: &[StoredRecord<'_>]) {
+        for run in records.chunk_by(|a, b| a.hold.lane.broker == b.hold.lane.broker) {
+            let queue = self.of_lane(&run[0].hold.lane.broker);
+            queue.outbox.lock().add_stored(run);
+            queue.wakeup.notify_one();
+        }
+    }
+
+    fn on_completion(
+        &self,
+        lane: &LaneKey,
+        completion: (MessageKey, HistoryRecord),
+        then: ReplicatedCallback,
+    ) {
+        let queue = self.of_lane(&lane.broker);
+        queue.outbox.lock().add_completion(completion, then);
+        queue.wakeup.notify_one();
+    }
+
+    fn begin_change(&self, lane: &LaneKey) -> Result<ChangeConfirmation, String> {
+        let (queue, wait) = (self.of_lane(&lane.broker), self.wait);
+        let outbox = queue.outbox.lock();
+        let needs_queue = matches!(outbox.mode(), Mode::Journaled | Mode::Removing(_));
+        let (is_blocked, mode_changes) =
+            (needs_queue && !outbox.is_writable(), outbox.mode_changes);
+        drop(outbox);
+        if is_blocked {
+            return Err(queue.unavailable());
+        }
+        let confirmation = async move {
+            let is_stored =
+                !needs_queue || queue.confirm_stored(wait).await != Confirmation::Missing;
+            let is_same_mode = queue.outbox.lock().mode_changes == mode_changes;
+            if is_stored && is_same_mode { Ok(()) } else { Err(queue.unavailable()) }
+        };
+        Ok(confirmation.boxed())
+    }
+}

@@ -1,0 +1,157 @@
+//! The records in an entry. Their format is independent of the timerlog's.
+//!
+//! ```text
+//! record:      u8 kind │ u32 length │ data
+//! 1 hold:      u64 id │ i64 due │ i64 accepted │ i32 queue │ u8 ordered
+//!              │ topic │ unique key │ keys │ client │ send header │ body
+//! 2 tombstone: u64 id │ u64 hash │ u64 the writer's local id │ i64 time │ i64 due │ i64 accepted
+//!              │ u8 state: 0 delivered, 1 cancelled, 2 possibly delivered, 3 transferred
+//!              │ i32 queue │ u64 offset + 1 │ u32 rejections │ topic │ client │ broker │ key hashes
+//! 3 overrides: JSON, as in steering.json
+//! ```
+//!
+//! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
+//! the same key.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::dispatch::overrides::Overrides;
+use crate::store::{
+    End, Ending, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey, TimerId,
+};
+
+const HOLD: u8 = 1;
+const TOMBSTONE: u8 = 2;
+const OVERRIDES: u8 = 3;
+/// Timer ids have 62 bits.
+const MAX_ID: u64 = 1 << 62;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Record {
+    /// The broker of its lane is empty.
+    Hold(MessageKey, Hold),
+    Tombstone(MessageKey, HistoryRecord),
+    Overrides(Overrides),
+}
+
+pub(super) fn put_hold(out: &mut Vec<u8>, key: MessageKey, hold: &Hold) {
+    put_record(out, HOLD, |out| {
+        out.put_u64(key.id.0);
+        out.put_i64(hold.due_ms);
+        out.put_i64(hold.accepted_ms);
+        out.put_i32(hold.lane.queue);
+        out.put_u8(hold.lane.ordered.into());
+        let Hold { lane, unique_key, keys, client, header, body, .. } = hold;
+        put_fields(out, [&lane.topic, unique_key, keys, client.as_bytes(), header, body]);
+    });
+}
+
+pub(super) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &HistoryRecord) {
+    let none = HistoryDetails::default();
+    let (ending, details) = (record.ending, record.details.as_ref().unwrap_or(&none));
+    put_record(out, TOMBSTONE, |out| {
+        [key.id.0, key.hash, ending.id.0].into_iter().for_each(|it| out.put_u64(it));
+        [ending.at_ms, details.due_ms, details.accepted_ms].iter().for_each(|it| out.put_i64(*it));
+        out.put_u8(match ending.end {
+            End::Delivered => 0,
+            End::Cancelled if details.transferred => 3,
+            End::Cancelled => 1 + u8::from(details.maybe_sent),
+        });
+        out.put_i32(details.queue);
+        out.put_u64(details.offset.map_or(0, |offset| offset.wrapping_add(1)));
+        out.put_u32(details.rejections);
+        let hashes: Vec<_> = record.keys.iter().flat_map(|hash| hash.to_be_bytes()).collect();
+        put_fields(out, [&details.topic, &details.client, &details.broker, &hashes[..]]);
+    });
+}
+
+pub(super) fn put_overrides(out: &mut Vec<u8>, overrides: &Overrides) {
+    // Maps with string keys always serialize, and writing to a `Vec` cannot fail.
+    put_record(out, OVERRIDES, |out| drop(serde_json::to_writer(out, overrides)));
+}
+
+fn put_record(out: &mut Vec<u8>, kind: u8, put_data: impl FnOnce(&mut Vec<u8>)) {
+    out.put_u8(kind);
+    out.put_u32(0);
+    let start = out.len();
+    put_data(out);
+    let len = (out.len() - start) as u32;
+    out[start - 4..start].copy_from_slice(&len.to_be_bytes());
+}
+
+fn put_fields<const N: usize>(out: &mut Vec<u8>, fields: [&[u8]; N]) {
+    for field in fields {
+        out.put_u32(field.len() as u32);
+        out.put_slice(field);
+    }
+}
+
+/// Returns each record with its encoding, or `None` if any is malformed.
+pub(super) fn decode_all(mut rest: Bytes) -> Option<Vec<(Record, Bytes)>> {
+    let mut records = Vec::new();
+    while !rest.is_empty() {
+        let start = rest.clone();
+        let record = take_record(&mut rest)?;
+        records.push((record, start.slice(..start.len() - rest.len())));
+    }
+    Some(records)
+}
+
+pub(super) fn take_record(rest: &mut Bytes) -> Option<Record> {
+    let (kind, mut data) = (rest.try_get_u8().ok()?, take_field(rest)?);
+    match kind {
+        HOLD => take_hold(&mut data),
+        TOMBSTONE => take_tombstone(&mut data),
+        OVERRIDES => serde_json::from_slice(&data).ok().map(Record::Overrides),
+        _ => None,
+    }
+}
+
+fn take_hold(rest: &mut Bytes) -> Option<Record> {
+    let id = take_id(rest)?;
+    let (due_ms, accepted_ms) = (rest.try_get_i64().ok()?, rest.try_get_i64().ok()?);
+    let (queue, ordered) = (rest.try_get_i32().ok()?, rest.try_get_u8().ok()? != 0);
+    let hold = Hold {
+        due_ms,
+        accepted_ms,
+        lane: LaneKey { broker: String::new(), topic: take_field(rest)?, queue, ordered },
+        unique_key: take_field(rest)?,
+        keys: take_field(rest)?,
+        client: String::from_utf8(take_field(rest)?.into()).ok()?,
+        header: take_field(rest)?,
+        body: take_field(rest)?,
+    };
+    Some(Record::Hold(MessageKey { id, ..MessageKey::of(id, &hold) }, hold))
+}
+
+fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
+    let key = MessageKey { id: take_id(rest)?, hash: rest.try_get_u64().ok()? };
+    let (id, at_ms) = (take_id(rest)?, rest.try_get_i64().ok()?);
+    let (due_ms, accepted_ms) = (rest.try_get_i64().ok()?, rest.try_get_i64().ok()?);
+    let state = rest.try_get_u8().ok().filter(|state| *state <= 3)?;
+    let details = HistoryDetails {
+        due_ms,
+        accepted_ms,
+        queue: rest.try_get_i32().ok()?,
+        offset: rest.try_get_u64().ok()?.checked_sub(1),
+        rejections: rest.try_get_u32().ok()?,
+        topic: take_field(rest)?,
+        client: take_field(rest)?,
+        broker: take_field(rest)?,
+        maybe_sent: state == 2,
+        transferred: state == 3,
+    };
+    let keys = take_field(rest)?.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).collect();
+    let ending =
+        Ending { id, at_ms, end: if state == 0 { End::Delivered } else { End::Cancelled } };
+    Some(Record::Tombstone(key, HistoryRecord { ending, keys, details: Some(details) }))
+}
+
+fn take_id(rest: &mut Bytes) -> Option<TimerId> {
+    rest.try_get_u64().ok().filter(|id| *id < MAX_ID).map(TimerId)
+}
+
+fn take_field(rest: &mut Bytes) -> Option<Bytes> {
+    let len = rest.try_get_u32().ok()? as usize;
+    (len <= rest.len()).then(|| rest.split_to(len))
+}

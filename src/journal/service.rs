@@ -1,0 +1,200 @@
+//! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use super::context::JournalContext;
+use super::outbox::{Confirmation, Mode};
+use super::queue::{Queue, Queues};
+use crate::api::journal::Role;
+use crate::clock::since_boot;
+use crate::dispatch::permit::PermitSource;
+use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
+use crate::store::{HoldCallback, LaneKey, Lsn, Outcome};
+
+/// How long a shutdown waits for the queues to be released.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a check-back waits for the copies to be current.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// An import may be many megabytes.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(crate) struct Journal {
+    pub(super) context: Arc<JournalContext>,
+    pub(super) queues: Arc<Queues>,
+    /// Set once every queue of this proxy's name has been claimed or has failed.
+    pub(super) has_started: AtomicBool,
+    pub(super) has_set_aside_files: AtomicBool,
+}
+
+impl Journal {
+    pub(super) fn new(context: Arc<JournalContext>, queues: Arc<Queues>) -> Self {
+        Self { context, queues, has_started: false.into(), has_set_aside_files: false.into() }
+    }
+
+    pub(crate) fn permits(&self) -> PermitSource {
+        let queues = Arc::clone(&self.queues);
+        Arc::new(move |lane| Arc::clone(&queues.of_lane(&lane.broker).outbox.lock().permit))
+    }
+
+    /// Delays the outcome of a hold until its record is in the journal, or `--journal-wait` is over.
+    pub(crate) fn confirm_hold(&self, broker: &str, callback: HoldCallback) -> HoldCallback {
+        let (queue, context) = (self.queues.of_lane(broker), Arc::clone(&self.context));
+        Box::new(move |outcome| {
+            let Outcome::Held(id) = outcome else { return callback(outcome) };
+            let deadline = since_boot() + context.settings.wait;
+            let respond = move |confirmation| {
+                let code = match confirmation {
+                    Confirmation::Replicated => return callback(Outcome::Held(id)),
+                    Confirmation::Unreplicated(code) => code,
+                    Confirmation::Missing => SLAVE_NOT_AVAILABLE,
+                };
+                context.parts.metrics.journal.unreplicated_holds.inc();
+                callback(Outcome::Unreplicated { id, code });
+            };
+            queue.outbox.lock().wait_for(id.0, deadline, Box::new(respond));
+        })
+    }
+
+    /// Waits up to `--journal-wait` for a record.
+    pub(crate) async fn confirm(&self, lane: &LaneKey, lsn: Lsn) -> Result<(), String> {
+        let queue = self.queues.of_lane(&lane.broker);
+        match queue.confirm(lsn.0, self.context.settings.wait).await {
+            Confirmation::Replicated => Ok(()),
+            Confirmation::Unreplicated(code) => {
+                Err(format!("the broker has not replicated the journal: code {code}"))
+            }
+            Confirmation::Missing => Err(queue.unavailable()),
+        }
+    }
+
+    /// Fails unless new messages for this broker are journaled at the moment.
+    pub(crate) fn check_writable(&self, broker: &str) -> Result<(), String> {
+        let queue = self.queues.of_lane(broker);
+        let is_writable = {
+            let outbox = queue.outbox.lock();
+            outbox.is_writable() || matches!(outbox.mode(), Mode::Retired | Mode::Forced)
+        };
+        if is_writable { Ok(()) } else { Err(queue.unavailable()) }
+    }
+
+    /// Waits until the messages that have been stored for these brokers are in the journal.
+    pub(crate) async fn flush(&self, brokers: impl Iterator<Item = &str>) -> Result<(), String> {
+        let flush = async |broker: &str| {
+            let queue = self.queues.of_lane(broker);
+            if queue.outbox.lock().is_empty() {
+                return self.check_writable(broker);
+            }
+            let is_stored = queue.confirm_stored(IMPORT_TIMEOUT).await != Confirmation::Missing;
+            if is_stored { Ok(()) } else { Err(queue.unavailable()) }
+        };
+        join_all(brokers.map(flush)).await.into_iter().collect()
+    }
+
+    /// Whether a queue that is not in this store has had a message with one of these marks.
+    pub(crate) async fn has_transaction(
+        &self,
+        broker: &str,
+        topic: &[u8],
+        marks: &[String],
+    ) -> Result<bool, String> {
+        let (started, deadline) = (since_boot(), Instant::now() + CATCH_UP_TIMEOUT);
+        for queue in self.queues_of(broker) {
+            let copies = loop {
+                // In this order: the worker drops the copies only when the store has them, or after
+                // it has cleared the time.
+                let (mode, copies) = (queue.mode(), queue.copies.load_full());
+                let is_current = queue.report.lock().caught_up_at >= Some(started);
+                let is_unchanged = copies.is_some() == queue.copies.load().is_some();
+                match mode {
+                    Mode::Journaled | Mode::Forced | Mode::Retired => break copies,
+                    Mode::Local if is_current && is_unchanged => break copies,
+                    _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                    _ => {
+                        let name = &queue.journal;
+                        return Err(format!("cannot tell yet whether {name} has held the message"));
+                    }
+                }
+            };
+            let Some(copies) = copies else { continue };
+            let (topic, marks) = (Bytes::copy_from_slice(topic), marks.to_vec());
+            let found = spawn_blocking(move || copies.has_transaction(&topic, &marks)).await;
+            if found.map_err(|err| err.to_string())?.map_err(|err| err.to_string())? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The queues on a broker that this proxy owns or follows.
+    pub(super) fn queues_of(&self, broker: &str) -> Vec<Arc<Queue>> {
+        let settings = &self.context.settings;
+        for name in settings.standby_for.iter().chain([&settings.name]) {
+            self.queues.get(name, broker);
+        }
+        self.queues.all().into_iter().filter(|queue| queue.broker == broker).collect()
+    }
+
+    /// Waits up to `--journal-wait` until the current overrides are in every owned queue.
+    pub(crate) async fn flush_overrides(&self) {
+        let version = self.context.parts.overrides.version();
+        let is_behind = |queue: &Queue| {
+            let report = queue.report.lock();
+            report.role.is_owner() && report.overrides_version < version
+        };
+        self.wake_all();
+        self.wait_while(self.context.settings.wait, is_behind).await;
+    }
+
+    /// Releases the owned queues. Call it after the last delivery, and before the store is closed.
+    pub(crate) async fn stop(&self) {
+        self.context.is_closing.store(true, Ordering::Release);
+        self.wake_all();
+        if !self.wait_while(STOP_TIMEOUT, |queue| queue.role().is_owner()).await {
+            tracing::warn!("cannot release the journal; the latest deliveries may be repeated");
+        }
+    }
+
+    /// Whether `/ready` must wait: new messages would not be journaled yet.
+    pub(crate) fn is_starting(&self) -> bool {
+        if self.has_started.load(Ordering::Acquire) {
+            return false;
+        }
+        let masters = self.context.parts.cluster.masters();
+        let is_starting = masters.keys().any(|broker| {
+            let queue = self.queues.of_lane(broker);
+            let report = queue.report.lock();
+            let has_failed = report.problem.is_some() && !report.has_name_conflict;
+            !matches!(report.role, Role::Owner | Role::Retired) && !has_failed
+        });
+        self.has_started.store(!is_starting && !masters.is_empty(), Ordering::Release);
+        is_starting
+    }
+
+    pub(super) fn wake_all(&self) {
+        self.queues.all().iter().for_each(|queue| queue.wakeup.notify_one());
+    }
+
+    /// Returns false if `condition` still holds for a queue after `limit`.
+    pub(super) async fn wait_while(
+        &self,
+        limit: Duration,
+        condition: impl Fn(&Queue) -> bool,
+    ) -> bool {
+        let deadline = Instant::now() + limit;
+        while self.queues.all().iter().any(|queue| condition(queue)) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+}

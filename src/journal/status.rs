@@ -1,0 +1,195 @@
+//! Reports the state of the queues to operators, metrics and peers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::outbox::Mode;
+use super::queue::{Queue, Report};
+use super::service::Journal;
+use crate::api::journal::{JournalQueue, JournalScope, Replication, Role};
+use crate::clock::since_boot;
+use crate::config::times::stamp;
+
+const DAY: Duration = Duration::from_hours(24);
+/// A standby that is further behind cannot take over in time.
+const MAX_LAG: Duration = Duration::from_secs(5);
+
+impl Journal {
+    /// Leaves out the queues of brokers that are gone, unless they have messages.
+    fn relevant_queues(&self) -> Vec<Arc<Queue>> {
+        let (mut queues, masters) = (self.queues.all(), self.context.parts.cluster.masters());
+        queues.retain(|queue| {
+            masters.contains_key(&queue.broker)
+                || queue.mode() != Mode::Local
+                || queue.report.lock().totals.messages > 0
+                || queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0)
+        });
+        queues
+    }
+
+    pub(crate) fn describe(&self) -> Vec<JournalQueue> {
+        self.relevant_queues().iter().map(|queue| self.describe_queue(queue)).collect()
+    }
+
+    fn describe_queue(&self, queue: &Queue) -> JournalQueue {
+        let report = queue.report.lock().clone();
+        let lag = match report.role {
+            Role::Standby => report.caught_up_at.map(|at| since_boot().saturating_sub(at)),
+            Role::Retired => None,
+            _ => Some(queue.outbox.lock().lag()).filter(|_| queue.mode() == Mode::Journaled),
+        };
+        let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
+        JournalQueue {
+            journal: queue.journal.clone(),
+            broker: queue.broker.clone(),
+            name: self.context.settings.name.clone(),
+            role: report.role,
+            owner: report
+                .owner
+                .clone()
+                .filter(|_| !report.is_unused && report.role != Role::Retired),
+            replication: report.facts.map(|facts| facts.replication),
+            lag_ms: lag.map(|lag| lag.as_millis().try_into().unwrap_or(u64::MAX)),
+            messages: report.totals.messages,
+            unprotected: if report.role == Role::Retired { 0 } else { report.totals.selected },
+            copies: queue.copies.load().as_ref().map_or(0, |copies| copies.len()),
+            replay_bytes: report.replay_bytes,
+            compaction_bytes_per_day: (report.totals.bytes as f64 * passes_per_day.unwrap_or(1.0))
+                as u64,
+            compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
+            compacting: report.is_compacting && report.role.is_owner(),
+            incomplete: report.is_incomplete,
+            problems: problems(queue, &report, lag),
+            proxy: None,
+        }
+    }
+
+    /// The problems of all queues, and what else needs attention.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for queue in self.describe() {
+            let JournalQueue { journal, broker, name, .. } = &queue;
+            let label = |problem| format!("{name}: journal {journal} on {broker}: {problem}");
+            warnings.extend(queue.problems.iter().map(label));
+            if queue.replication == Some(Replication::None) && journal == name {
+                warnings.push(format!("journal on {broker}: {}", Replication::NONE_WARNING));
+            }
+        }
+        if self.has_set_aside_files.load(Ordering::Acquire) {
+            warnings.push(format!(
+                "{} has messages that another proxy may have delivered or cancelled. They are not \
+                 delivered: restore those that are missing with `import --again`, then delete the \
+                 files",
+                self.context.set_aside_dir().display()
+            ));
+        }
+        warnings
+    }
+
+    pub(super) fn update_metrics(&self) {
+        let (metrics, relevant) = (&self.context.parts.metrics.journal, self.relevant_queues());
+        let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        metrics.set_aside.set(self.has_set_aside_files.load(Ordering::Acquire).into());
+        for queue in self.queues.all() {
+            let is_relevant = relevant.iter().any(|it| Arc::ptr_eq(it, &queue));
+            let state =
+                if is_relevant { self.describe_queue(&queue) } else { JournalQueue::default() };
+            let gauges = metrics.of(&queue.journal, &queue.broker);
+            gauges.owned.set(state.role.is_owner().into());
+            gauges.standby.set((state.role == Role::Standby && state.problems.is_empty()).into());
+            gauges.lag_seconds.set(state.lag_ms.unwrap_or(0) as f64 / 1_000.0);
+            gauges.unprotected.set(count(state.unprotected));
+            gauges.copies.set(count(state.copies));
+            gauges.replay_bytes.set(count(state.replay_bytes));
+            gauges.replicated.set((state.replication != Some(Replication::None)).into());
+            gauges.problems.set(count(state.problems.len() as u64));
+        }
+    }
+
+    /// Which journals a response of this proxy covers.
+    pub(super) fn scope(&self) -> JournalScope {
+        let name = self.context.settings.name.clone();
+        let mut scope = JournalScope { name, ..JournalScope::default() };
+        let mut partial = BTreeSet::new();
+        for queue in self.relevant_queues() {
+            let (role, is_unused) = {
+                let report = queue.report.lock();
+                (report.role, report.is_unused)
+            };
+            let has_copies = queue.copies.load().is_some();
+            let is_in_store = !has_copies && matches!(queue.mode(), Mode::Journaled | Mode::Forced);
+            let journal = queue.journal.clone();
+            if role == Role::Owner {
+                scope.owned.insert(journal);
+                continue;
+            }
+            partial.insert(journal.clone());
+            if is_unused || is_in_store || role == Role::Retired {
+                continue;
+            } else if queue.is_own() || queue.mode() != Mode::Local {
+                scope.changing.insert(journal);
+            } else {
+                scope.followed.insert(journal);
+            }
+        }
+        scope.owned.retain(|journal| !partial.contains(journal));
+        scope
+    }
+
+    /// The brokers whose due messages wait for a lease, with the reason.
+    pub(crate) fn blocked_brokers(&self) -> Vec<(String, String)> {
+        let queues = self.queues.all().into_iter();
+        let blocked = queues.filter(|it| !it.outbox.lock().permit.allows(i64::MIN));
+        blocked.map(|queue| (queue.broker.clone(), queue.unavailable())).collect()
+    }
+}
+
+/// Each says what is at risk.
+fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String> {
+    let consequence = match queue.mode() {
+        Mode::Local if queue.is_own() => "New messages are delivered, but are only on this disk",
+        Mode::Local => "This proxy cannot take over",
+        Mode::Journaled | Mode::Removing(_) => {
+            "Its messages are kept, but are not delivered or cancelled"
+        }
+        Mode::Forced => {
+            "Its messages are delivered without a lease, so a standby may duplicate them"
+        }
+        Mode::Retired => "It is retired",
+    };
+    let is_owner = report.role.is_owner();
+    let is_behind = report.role == Role::Standby && lag > Some(MAX_LAG);
+    [
+        report.problem.as_ref().map(|cause| format!("{cause}. {consequence}")),
+        report.load_problem.as_ref().filter(|_| is_owner).map(|cause| format!("loading is paused: {cause}")),
+        report.rewrite_problem.as_ref().filter(|_| is_owner).map(|cause| {
+            format!("compaction and backfill are paused, and old entries may expire: {cause}")
+        }),
+        (report.has_expired_base && is_owner).then(|| {
+            "the broker has deleted entries: older messages are unprotected until compaction \
+             completes; raise its fileReservedTime or free disk space"
+                .to_owned()
+        }),
+        report.is_incomplete.then(|| {
+            "entries had expired or were unreadable at the takeover, so messages may be missing; if \
+             the former owner's data directory exists, start a proxy on it"
+                .to_owned()
+        }),
+        (report.invalid_entries > 0).then(|| {
+            format!(
+                "{} foreign, forged or unreadable entries were skipped: check who writes to {}",
+                report.invalid_entries,
+                queue.topic()
+            )
+        }),
+        report.skew_ms.map(|ms| {
+            format!("the owner's clock differs by {ms:+} ms, which shifts deliveries after a takeover; run NTP")
+        }),
+        is_behind.then(|| "this standby is behind, so a takeover would be late".to_owned()),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}

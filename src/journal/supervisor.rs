@@ -1,0 +1,124 @@
+//! The journal's main task: starts a worker for each queue, times out waiting requests, and counts
+//! the messages of each queue.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep};
+
+use super::coverage::Coverage;
+use super::owner_state::OwnerState;
+use super::service::Journal;
+use super::worker::Worker;
+use crate::clock::since_boot;
+use crate::store::Lsn;
+use crate::util::reload::wait_for_next_poll;
+
+const TICK: Duration = Duration::from_millis(25);
+const METRICS_INTERVAL: Duration = Duration::from_millis(250);
+/// Counting scans every index, so it gets at most this fraction of the time.
+const SAMPLE_PAUSE_FACTOR: u32 = 50;
+const MIN_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Supervisor {
+    journal: Arc<Journal>,
+    /// The saved states of the queues that have no worker yet.
+    states: Vec<OwnerState>,
+    started: HashSet<String>,
+    tasks: JoinSet<()>,
+}
+
+impl Supervisor {
+    pub(super) fn new(journal: Arc<Journal>, states: Vec<OwnerState>) -> Self {
+        Self { journal, states, started: HashSet::new(), tasks: JoinSet::new() }
+    }
+
+    /// Returns only if a task panics.
+    pub(super) async fn run(mut self) -> anyhow::Result<()> {
+        self.tasks.spawn(sample(Arc::clone(&self.journal)));
+        self.tasks.spawn(watch_files(Arc::clone(&self.journal)));
+        let mut next_metrics = Duration::ZERO;
+        loop {
+            let (now, queues) = (since_boot(), self.journal.queues.all());
+            queues.iter().for_each(|queue| queue.outbox.lock().expire_waiters(now));
+            if now >= next_metrics {
+                next_metrics = now + METRICS_INTERVAL;
+                self.journal.update_metrics();
+            }
+            self.start_workers();
+            tokio::select! {
+                () = sleep(TICK) => {}
+                Some(ended) = self.tasks.join_next() => ended?,
+            }
+        }
+    }
+
+    fn start_workers(&mut self) {
+        let context = &self.journal.context;
+        let Some(log_end) = context.store().recovered_end() else { return };
+        let settings = &context.settings;
+        for broker in context.parts.cluster.masters().keys() {
+            for name in settings.standby_for.iter().chain([&settings.name]) {
+                self.journal.queues.get(name, broker);
+            }
+        }
+        for queue in self.journal.queues.all() {
+            if !self.started.contains(&queue.lane_broker) {
+                self.started.insert(queue.lane_broker.clone());
+                let is_its =
+                    |it: &mut OwnerState| it.journal == queue.journal && it.broker == queue.broker;
+                let state = self.states.extract_if(.., is_its).next();
+                self.tasks.spawn(Worker::new(Arc::clone(context), queue, state).run(log_end.0));
+            }
+        }
+    }
+}
+
+async fn sample(journal: Arc<Journal>) {
+    loop {
+        let (started, queues) = (Instant::now(), journal.queues.all());
+        let (mut protected, mut replay_bytes) = (HashMap::new(), Vec::new());
+        for queue in &queues {
+            let coverage = queue.outbox.lock().protected();
+            let report = queue.report.lock();
+            let coverage = if report.has_expired_base { Coverage::default() } else { coverage };
+            protected.insert(queue.lane_broker.clone(), coverage);
+            replay_bytes.push(report.replay_bytes);
+        }
+        let is_unprotected = move |broker: &str, lsn: Lsn| {
+            protected.get(broker).is_none_or(|it| !it.contains(lsn.0))
+        };
+        if let Ok(mut totals) = journal.context.store().totals_by_broker(is_unprotected).await {
+            for (queue, replay_bytes) in queues.iter().zip(replay_bytes) {
+                let mut report = queue.report.lock();
+                report.totals = totals.remove(&queue.lane_broker).unwrap_or_default();
+                report.sampled_replay_bytes = replay_bytes;
+            }
+            // Messages for a broker that the name servers do not list.
+            totals.keys().for_each(|broker| drop(journal.queues.of_lane(broker)));
+        }
+        sleep(
+            (started.elapsed() * SAMPLE_PAUSE_FACTOR)
+                .clamp(MIN_SAMPLE_INTERVAL, 60 * MIN_SAMPLE_INTERVAL),
+        )
+        .await;
+    }
+}
+
+async fn watch_files(journal: Arc<Journal>) {
+    loop {
+        let journal = Arc::clone(&journal);
+        let check = move || {
+            journal.context.keys.reload_if_changed();
+            let files = std::fs::read_dir(journal.context.set_aside_dir());
+            let has_files = files.is_ok_and(|mut files| files.next().is_some());
+            journal.has_set_aside_files.store(has_files, Ordering::Release);
+        };
+        // Cancellation during runtime shutdown is harmless.
+        drop(spawn_blocking(check).await);
+        wait_for_next_poll().await;
+    }
+}

@@ -1,0 +1,115 @@
+//! What a proxy knows about a queue from reading it. Does no I/O.
+//!
+//! The writer of the last valid entry owns the queue, and may deliver for one lease from the time
+//! at which it sent that entry. Another proxy waits for longer than that after it has read the
+//! entry, and then appends its own. If the owner was faster, that entry is misplaced.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::entry::{Entry, Unreadable, ValidEntry};
+use super::header::EntryHeader;
+
+/// Above the largest commit of the store, and the largest set of overrides.
+const MAX_RECORDS_BYTES: usize = 512 << 20;
+
+/// The margin covers clocks that run at different rates, and deliveries that are still in transit.
+pub(super) fn takeover_timeout(lease: Duration) -> Duration {
+    lease * 8 / 5
+}
+
+/// A valid entry without its records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct LastEntry {
+    pub(super) offset: u64,
+    pub(super) digest: u64,
+    pub(super) key_id: u32,
+    pub(super) header: EntryHeader,
+}
+
+/// The effect of a valid entry.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Observed {
+    /// A valid entry before it could not be read.
+    pub(super) follows_gap: bool,
+    /// Empty until the last part.
+    pub(super) records: Bytes,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct QueueView {
+    /// The offset to read or append next.
+    pub(super) next: u64,
+    pub(super) last: Option<LastEntry>,
+    /// An entry after `last` that may be valid.
+    pub(super) unreadable: Option<Unreadable>,
+    silent_since: Duration,
+    /// The number of parts so far, and their records.
+    parts: Option<(u32, Vec<u8>)>,
+}
+
+impl QueueView {
+    pub(super) fn at(next: u64, last: Option<LastEntry>, now: Duration) -> Self {
+        Self { next, last, silent_since: now, ..Self::default() }
+    }
+
+    pub(super) fn header(&self) -> Option<&EntryHeader> {
+        self.last.as_ref().map(|last| &last.header)
+    }
+
+    /// Processes the entry at [`Self::next`].
+    pub(super) fn observe(&mut self, entry: Entry, now: Duration) -> Option<Observed> {
+        self.next += 1;
+        match entry {
+            Entry::Valid(entry) => return Some(self.observe_valid(*entry, now)),
+            Entry::Unreadable(why) => (self.unreadable, self.silent_since) = (Some(why), now),
+            Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
+        }
+        None
+    }
+
+    fn observe_valid(&mut self, entry: ValidEntry, now: Duration) -> Observed {
+        let ValidEntry { key_id, digest, header, records } = entry;
+        let expected = self.header().map_or(header.base.sequence, |it| it.sequence.wrapping_add(1));
+        let follows_gap = header.sequence != expected;
+        let earlier = self.parts.take().filter(|(count, so_far)| {
+            !follows_gap && *count == header.part && so_far.len() < MAX_RECORDS_BYTES
+        });
+        let records = match (earlier, header.part) {
+            (Some((_, mut so_far)), _) => {
+                so_far.extend_from_slice(&records);
+                Some(so_far.into())
+            }
+            (None, 0) => Some(records),
+            (None, _) => None,
+        };
+        let records = match records {
+            Some(records) if !header.is_last_part => {
+                self.parts = Some((header.part + 1, records.into()));
+                Bytes::new()
+            }
+            records => records.unwrap_or_default(),
+        };
+        self.last = Some(LastEntry { offset: self.next - 1, digest, key_id, header });
+        (self.unreadable, self.silent_since) = (None, now);
+        Observed { follows_gap, records }
+    }
+
+    /// Starts the takeover timeout again, because the broker may have been down for the owner too.
+    pub(super) fn restart_timeout(&mut self, now: Duration) {
+        self.silent_since = now;
+    }
+
+    pub(super) fn silent_for(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.silent_since)
+    }
+
+    /// Whether every lease has expired. `own_lease` applies if no entry states a longer one.
+    pub(super) fn is_abandoned(&self, own_lease: Duration, now: Duration) -> bool {
+        let lease = self.header().map_or(own_lease, |it| it.lease().max(own_lease));
+        self.silent_for(now) >= takeover_timeout(lease)
+    }
+}

@@ -1,0 +1,267 @@
+//! The task of one queue. It reconnects after every error, and keeps its state meanwhile.
+//!
+//! ```text
+//!            claim: load the copies
+//! standby ──────────────────────────► resume ◄──► owner
+//!    ▲                                  │ another proxy has written
+//!    └─── remove the queue's messages ◄─┘
+//! ```
+
+mod append;
+mod load;
+mod owner;
+mod read;
+mod removal;
+mod resume;
+mod rewrite;
+mod standby;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context;
+use rand::rngs::StdRng;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::connection::Connection;
+use super::context::JournalContext;
+use super::entry::EntryCodec;
+use super::outbox::Mode;
+use super::owner_state::OwnerState;
+use super::queue::{Queue, Report};
+use super::view::QueueView;
+use crate::api::journal::{Replication, Role};
+use crate::clock::since_boot;
+use crate::metrics::journal::QueueMetrics;
+use crate::util::backoff::Backoff;
+use crate::util::random::new_rng;
+
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+/// How often a queue is read at its end. Long polls would expire on the broker's 5 s tick.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MISSING_TOPIC_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Worker {
+    context: Arc<JournalContext>,
+    queue: Arc<Queue>,
+    metrics: QueueMetrics,
+    codec: EntryCodec,
+    rng: StdRng,
+    view: QueueView,
+    /// Whether the view has been checked against the queue on this connection.
+    is_verified: bool,
+    /// Set while the store may have messages that are in the queue.
+    state: Option<OwnerState>,
+    saving: Option<JoinHandle<()>>,
+    /// Whether the saved state names this process.
+    is_process_saved: bool,
+    /// Another proxy may have a lease although the last entry is this directory's.
+    must_wait: bool,
+    is_handback_requested: bool,
+    replay: Option<standby::Replay>,
+    load: Option<load::Load>,
+    backoff: Backoff,
+}
+
+impl Worker {
+    pub(super) fn new(
+        context: Arc<JournalContext>,
+        queue: Arc<Queue>,
+        state: Option<OwnerState>,
+    ) -> Self {
+        let last = state.as_ref().map(|state| state.last.clone());
+        Self {
+            metrics: context.parts.metrics.journal.of(&queue.journal, &queue.broker),
+            codec: EntryCodec::new(&queue.topic(), &queue.broker),
+            rng: new_rng(),
+            view: QueueView::at(last.as_ref().map_or(0, |it| it.offset + 1), last, since_boot()),
+            is_verified: false,
+            state,
+            saving: None,
+            is_process_saved: false,
+            must_wait: false,
+            is_handback_requested: false,
+            replay: None,
+            load: None,
+            backoff: RECONNECT_BACKOFF,
+            context,
+            queue,
+        }
+    }
+
+    /// `log_end` is where the log ended at startup.
+    pub(super) async fn run(mut self, log_end: u64) {
+        self.queue.outbox.lock().set_recovered_end(log_end);
+        if let Some(state) = &mut self.state {
+            state.processes.iter_mut().for_each(|it| it.log_end = it.log_end.or(Some(log_end)));
+            // An error recurs, and is reported, before the first append.
+            drop(self.save().await);
+        }
+        while !self.is_done() {
+            let Err(err) = self.run_connection().await else { continue };
+            self.queue.outbox.lock().revoke_lease();
+            self.set_role(Role::Waiting);
+            let err = self.work_offline().await.err().unwrap_or(err);
+            self.set_problem(Some(format!("{err:#}")));
+            self.context.parts.cluster.request_refresh();
+            sleep(self.backoff.next()).await;
+        }
+        self.stop_load().await;
+        self.drop_replay();
+        let is_retired = self.queue.mode() == Mode::Retired;
+        self.set_role(if is_retired { Role::Retired } else { Role::Waiting });
+        let failure = self.context.store().poisoned().map(|_| {
+            "the store has failed, so this proxy has released its lease; restart it, on an empty \
+             directory if the disk is broken"
+        });
+        self.set_problem(failure.map(str::to_owned));
+    }
+
+    fn is_done(&self) -> bool {
+        self.context.is_finished() || self.queue.mode() == Mode::Retired
+    }
+
+    async fn run_connection(&mut self) -> anyhow::Result<()> {
+        let (parts, topic) = (&self.context.parts, self.queue.topic());
+        let connection = Connection::open(
+            (&parts.pool, &parts.cluster, &parts.clock),
+            (&topic, &self.queue.broker),
+            self.context.keys.is_encrypting(),
+        )
+        .await?;
+        let previous = self.report(|it| it.facts.replace(connection.facts));
+        if connection.facts.replication == Replication::None && previous != Some(connection.facts) {
+            tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
+        }
+        self.ensure_topic(&connection).await?;
+        self.view.restart_timeout(since_boot());
+        self.is_verified = false;
+        while !self.is_done() {
+            match self.state {
+                Some(_) => self.resume(&connection).await?,
+                None => self.stand_by(&connection).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A new leader may have a topic's entries without its configuration.
+    async fn ensure_topic(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        while !self.is_done() {
+            let (started, (_, max)) = (since_boot(), connection.bounds().await?);
+            if connection.has_topic(max).await? {
+                break;
+            }
+            let is_unused = max == 0 && self.view.last.is_none();
+            self.report(|it| (it.is_unused, it.caught_up_at) = (is_unused, Some(started)));
+            if self.queue.is_own() || !is_unused {
+                connection.create_topic().await?;
+                tracing::info!(
+                    broker = self.queue.broker,
+                    topic = self.queue.topic(),
+                    "topic created"
+                );
+                break;
+            }
+            self.set_problem(Some(format!(
+                "the topic {} does not exist: start a proxy with --journal --name {}, or correct \
+                 --standby-for",
+                self.queue.topic(),
+                self.queue.journal
+            )));
+            self.work_offline().await?;
+            sleep(MISSING_TOPIC_INTERVAL.min(self.context.settings.lease / 5)).await;
+        }
+        Ok(())
+    }
+
+    /// Applies the operator's requests that do not need the broker.
+    async fn work_offline(&mut self) -> anyhow::Result<()> {
+        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker);
+        if let Some(state) = &mut self.state {
+            if is_forced && self.queue.mode() != Mode::Forced {
+                state.needs_reset = true;
+                self.save().await?;
+            }
+            self.queue.outbox.lock().set_mode(if is_forced {
+                Mode::Forced
+            } else {
+                Mode::Journaled
+            });
+            self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
+        }
+        if self.queue.wants_retire.load(Ordering::Acquire) && (is_forced || self.state.is_none()) {
+            self.forget_queue(Mode::Retired).await?;
+        }
+        Ok(())
+    }
+
+    /// Records that none of the store's messages is in the queue.
+    async fn forget_queue(&mut self, mode: Mode) -> anyhow::Result<()> {
+        self.finish_saving().await;
+        if let Some(state) = &self.state {
+            self.context.store().sync().await?;
+            state.remove(&self.context.data_dir).await.context("cannot update journal/owned")?;
+        }
+        (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
+        self.view = QueueView::at(0, None, since_boot());
+        self.queue.outbox.lock().set_mode(mode);
+        Ok(())
+    }
+
+    /// Saves the state, after the completions that it implies.
+    fn save_task(&self) -> impl Future<Output = anyhow::Result<()>> + use<> {
+        let (context, mut state) = (Arc::clone(&self.context), self.state.clone());
+        if let Some((state, last)) = state.as_mut().zip(self.view.last.clone()) {
+            state.last = last;
+        }
+        async move {
+            let Some(state) = state else { return Ok(()) };
+            context.store().sync().await?;
+            state.save(&context.data_dir).await.context("cannot write to journal/owned")
+        }
+    }
+
+    async fn save(&mut self) -> anyhow::Result<()> {
+        self.finish_saving().await;
+        self.save_task().await
+    }
+
+    /// Returns false if the previous save is still running. After a failure, a restart merely reads
+    /// more entries.
+    fn save_in_background(&mut self) -> bool {
+        let is_idle = self.saving.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_idle {
+            let task = self.save_task();
+            self.saving = Some(tokio::spawn(async move { drop(task.await) }));
+        }
+        is_idle
+    }
+
+    async fn finish_saving(&mut self) {
+        if let Some(task) = self.saving.take() {
+            drop(task.await);
+        }
+    }
+
+    fn report<T>(&self, update: impl FnOnce(&mut Report) -> T) -> T {
+        update(&mut self.queue.report.lock())
+    }
+
+    fn set_role(&self, role: Role) {
+        self.report(|it| it.role = role);
+    }
+
+    /// Logs the problem when it changes.
+    fn set_problem(&self, problem: Option<String>) {
+        let previous = self.report(|it| std::mem::replace(&mut it.problem, problem.clone()));
+        let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+        match problem {
+            _ if problem == previous => {}
+            Some(cause) => tracing::warn!(journal, broker, cause, "the journal is not available"),
+            None => tracing::info!(journal, broker, "the journal is available again"),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Appends entries. One is in flight at a time, and each names the offset that it must get.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use bytes::Bytes;
+use rand::Rng;
+use tokio::time::{Instant, sleep};
+
+use super::Worker;
+use crate::clock::since_boot;
+use crate::journal::connection::Connection;
+use crate::journal::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
+use crate::journal::header::{Base, EntryHeader, EntryKind};
+use crate::journal::keys::JournalKey;
+
+/// Reading an entry costs a broker about as much as this many bytes.
+const MIN_ENTRY_COST: u64 = 1_024;
+/// How long a misplaced entry may take to become readable.
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A valid entry.
+pub(super) struct Appended {
+    pub(super) code: i32,
+    /// When it was sent, on the [`since_boot`] clock.
+    pub(super) sent: Duration,
+}
+
+impl Worker {
+    /// A base at the next entry.
+    pub(super) fn next_base(&self, key_id: u32) -> Base {
+        let last = self.view.header();
+        Base {
+            offset: self.view.next,
+            sequence: last.map_or(0, |it| it.sequence.wrapping_add(1)),
+            written: last.map_or(0, |it| it.written),
+            wall_ms: self.context.wall_ms(),
+            key_id,
+        }
+    }
+
+    /// Makes readers discard their copies and start at the next entry.
+    pub(super) fn start_generation(&mut self, header: &mut EntryHeader, key: &JournalKey) {
+        (header.generation, header.base) = (self.rng.random(), self.next_base(key.id));
+    }
+
+    /// Fills in the fields that describe the entry itself.
+    fn stamp(&self, header: &mut EntryHeader, records: &[u8]) {
+        let (last, settings) = (self.view.header(), &self.context.settings);
+        header.sequence = last.map_or(0, |it| it.sequence.wrapping_add(1));
+        header.changes = last.map_or(0, |it| it.changes).wrapping_add((!records.is_empty()).into());
+        header.written =
+            last.map_or(0, |it| it.written).wrapping_add(MIN_ENTRY_COST.max(records.len() as u64));
+        (header.process, header.wall_ms) = (self.context.process.id, self.context.wall_ms());
+        header.lease_ms = settings.lease.as_millis() as u32;
+        header.writer.clone_from(&settings.name);
+    }
+
+    /// Appends one entry. `None`: another entry that may be valid came first, and is the view's
+    /// next one.
+    pub(super) async fn append(
+        &mut self,
+        connection: &Connection,
+        (mut header, records): (EntryHeader, &[u8]),
+        key: &JournalKey,
+        wait: bool,
+    ) -> anyhow::Result<Option<Appended>> {
+        loop {
+            // The lease starts before the time in the header, so a successor never underestimates it.
+            let (sent, expected) = (since_boot(), self.view.next);
+            self.stamp(&mut header, records);
+            let body = self.codec.seal(expected, (&header, records), key, &mut self.rng);
+            let body = body.context("cannot encrypt an entry")?;
+            let digest = digest(&body);
+            self.metrics.written_bytes.inc_by(body.len() as u64);
+            let (code, offset) = connection.append(body, wait).await?;
+            if offset == expected {
+                // The records need not be assembled: they come from this proxy.
+                let entry = ValidEntry { key_id: key.id, digest, header, records: Bytes::new() };
+                self.view.observe(Entry::Valid(Box::new(entry)), since_boot());
+                return Ok(Some(Appended { code, sent }));
+            } else if offset < expected {
+                bail!("the queue has lost entries: it ends at offset {offset}, not {expected}");
+            } else if !self.skip_to(connection, offset + 1).await? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Reads up to `end`. Returns false at the first entry that may be valid.
+    async fn skip_to(&mut self, connection: &Connection, end: u64) -> anyhow::Result<bool> {
+        let mut deadline = Instant::now() + READ_BACK_TIMEOUT;
+        while self.view.next < end {
+            let page = self.read(connection).await?.context("the queue has lost entries")?;
+            if !page.entries.is_empty() {
+                deadline = Instant::now() + READ_BACK_TIMEOUT;
+            } else if Instant::now() < deadline {
+                sleep(Duration::from_millis(2)).await;
+            } else {
+                bail!("the broker does not return the entry at offset {}", self.view.next);
+            }
+            for entry in page.entries {
+                match entry {
+                    Entry::Valid(_) => return Ok(false),
+                    Entry::Unreadable(_) if !self.may_skip_unreadable() => return Ok(false),
+                    _ => self.note_entry(&entry),
+                }
+                self.view.observe(entry, since_boot());
+            }
+        }
+        Ok(true)
+    }
+
+    /// A claim has the key and version of the entry before it. So the writer of that entry can read
+    /// every claim, as long as it has the key.
+    pub(super) fn may_skip_unreadable(&self) -> bool {
+        let has_key = |id| self.context.keys.get(id).is_some();
+        self.state.is_some() && self.view.last.as_ref().is_some_and(|last| has_key(last.key_id))
+    }
+
+    /// The key that the current owner can read.
+    pub(super) fn owners_key(&self) -> JournalKey {
+        let keys = &self.context.keys;
+        let owners = self.view.last.as_ref().and_then(|last| keys.get(last.key_id));
+        owners.unwrap_or_else(|| keys.current())
+    }
+
+    /// The owner finds the request when its next entry is misplaced.
+    pub(super) async fn request_handback(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let Some(last) = self.view.header() else { return Ok(()) };
+        let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
+        self.stamp(&mut header, &[]);
+        let body = self.codec.seal(ANY_OFFSET, (&header, &[]), &self.owners_key(), &mut self.rng);
+        connection.append(body.context("cannot encrypt an entry")?, false).await.map(drop)
+    }
+}

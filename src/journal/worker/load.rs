@@ -1,0 +1,170 @@
+//! Moves a claimed queue's copies into the store. The earliest go first, so deliveries start at
+//! once, however many messages follow.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Worker;
+use crate::acl::Signer;
+use crate::clock::EpochMs;
+use crate::dispatch::overrides::Overrides;
+use crate::journal::context::JournalContext;
+use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES};
+use crate::journal::queue::Queue;
+use crate::journal::record::Record;
+use crate::store::{Hold, MessageKey, Outcome};
+use crate::timers::export_format::Origin;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) enum Load {
+    Running(AbortOnDropHandle<anyhow::Result<()>>),
+    /// The load is over once the queue's coverage reaches this position.
+    Stored(u64),
+}
+
+struct Loader {
+    context: Arc<JournalContext>,
+    queue: Arc<Queue>,
+    copies: Arc<Copies>,
+    /// The former owner may have delivered the messages that were due by then.
+    delivered_until_ms: EpochMs,
+}
+
+impl Worker {
+    pub(super) fn start_load(&mut self, delivered_until_ms: EpochMs) {
+        let Some(replay) = self.replay.take() else { return };
+        let (context, queue) = (Arc::clone(&self.context), Arc::clone(&self.queue));
+        let loader = Loader { context, queue, copies: replay.copies, delivered_until_ms };
+        let task = tokio::spawn(async move {
+            let result = loader.run(replay.overrides).await;
+            loader.queue.wakeup.notify_one();
+            result
+        });
+        self.load = Some(Load::Running(AbortOnDropHandle::new(task)));
+    }
+
+    /// On return, the load submits no further message.
+    pub(super) async fn stop_load(&mut self) {
+        if let Some(Load::Running(task)) = self.load.take() {
+            task.abort();
+            drop(task.await);
+        }
+    }
+
+    /// Records the end of the load. After an error, the queue is read again.
+    pub(super) async fn poll_load(&mut self) -> anyhow::Result<()> {
+        match self.load.take() {
+            Some(Load::Running(task)) if task.is_finished() => {
+                task.await?.context("cannot load the copies")?;
+                self.load = Some(Load::Stored(self.queue.outbox.lock().stored_end()));
+            }
+            unfinished => self.load = unfinished,
+        }
+        if let Some(Load::Stored(end)) = self.load
+            && self.view.header().is_some_and(|header| header.coverage.end >= end)
+            && let Some(state) = &mut self.state
+        {
+            (state.is_loaded, self.load) = (true, None);
+            self.drop_replay();
+            self.save().await?;
+        }
+        Ok(())
+    }
+}
+
+impl Loader {
+    async fn run(&self, overrides: Overrides) -> anyhow::Result<()> {
+        let (started, store) = (Instant::now(), self.context.store());
+        // A paused topic must stay paused.
+        while let Err(err) =
+            self.context.parts.overrides.merge(std::slice::from_ref(&overrides)).await
+        {
+            self.wait_after(&format!("cannot write steering.json: {err}")).await;
+        }
+        let (mut page, mut cursor) = self.read_page(vec![MESSAGES]).await?;
+        while !page.is_empty() {
+            let holds = page.into_iter().filter_map(|record| match record {
+                Record::Hold(key, hold) => Some(self.localize(key, hold)),
+                _ => None,
+            });
+            let (stored, next) =
+                tokio::join!(self.store_all(holds.collect()), self.read_page(cursor));
+            (page, cursor) = stored.and(next)?;
+        }
+        (page, cursor) = self.read_page(vec![TOMBSTONES]).await?;
+        while !page.is_empty() {
+            for record in page {
+                if let Record::Tombstone(key, record) = record {
+                    store.insert_history(&record.into_foreign(key));
+                }
+            }
+            // The history drops what exceeds its buffer.
+            store.flush_history().await;
+            (page, cursor) = self.read_page(cursor).await?;
+        }
+        store.sync().await?;
+        let (journal, broker, messages) =
+            (&self.queue.journal, &self.queue.broker, self.copies.len());
+        tracing::info!(journal, broker, messages, took = ?started.elapsed(), "journal loaded");
+        Ok(())
+    }
+
+    async fn read_page(&self, mut cursor: Vec<u8>) -> anyhow::Result<(Vec<Record>, Vec<u8>)> {
+        let copies = Arc::clone(&self.copies);
+        spawn_blocking(move || Ok((copies.read_page(&mut cursor)?, cursor))).await?
+    }
+
+    fn localize(&self, key: MessageKey, mut hold: Hold) -> Hold {
+        hold.lane.broker.clone_from(&self.queue.lane_broker);
+        hold.set_original_id(Some(key.id));
+        Origin::ensure_mark(&mut hold, key.id);
+        hold.set_journal_id(Some(key.id));
+        if hold.due_ms <= self.delivered_until_ms {
+            hold.set_maybe_sent();
+        }
+        if !self.context.keys.is_encrypting() {
+            // Anyone could have written the entry, and the proxy may get an account later.
+            hold.header = Signer::without_grant(hold.header);
+        }
+        hold
+    }
+
+    /// Retries the messages that the store rejects for lack of memory or disk space.
+    async fn store_all(&self, mut holds: Vec<Hold>) -> anyhow::Result<()> {
+        while !holds.is_empty() {
+            let submit = |hold: &Hold| {
+                let (sender, outcome) = oneshot::channel();
+                self.context.store().submit(hold.clone(), Box::new(|it| drop(sender.send(it))));
+                outcome
+            };
+            let (outcomes, mut rejection): (Vec<_>, _) = (holds.iter().map(submit).collect(), None);
+            for (hold, outcome) in std::mem::take(&mut holds).into_iter().zip(outcomes) {
+                match outcome.await {
+                    Ok(Outcome::Refused(cause)) => {
+                        holds.push(hold);
+                        rejection = Some(cause);
+                    }
+                    Ok(_) => {}
+                    Err(_) => bail!("the store has closed"),
+                }
+            }
+            if let Some(cause) = rejection {
+                self.wait_after(&cause.to_string()).await;
+            }
+        }
+        self.queue.report.lock().load_problem = None;
+        Ok(())
+    }
+
+    async fn wait_after(&self, cause: &str) {
+        self.queue.report.lock().load_problem = Some(cause.to_owned());
+        sleep(RETRY_INTERVAL).await;
+    }
+}

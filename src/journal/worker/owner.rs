@@ -1,0 +1,279 @@
+//! The owner's loop: appends changes and heartbeats, and releases the queue.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Worker;
+use super::load::Load;
+use super::rewrite::Rewriter;
+use crate::api::journal::Role;
+use crate::clock::since_boot;
+use crate::journal::connection::Connection;
+use crate::journal::coverage::Coverage;
+use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::outbox::{Acknowledgment, Batch, Mode};
+use crate::journal::record::put_overrides;
+
+const HEARTBEATS_PER_LEASE: u32 = 5;
+/// How often the position is saved while records are appended, and while none are.
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_SAVE_INTERVAL: Duration = Duration::from_secs(600);
+/// How long a release waits for deliveries in flight.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the loop checks on work that does not wake it.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The state of one period of ownership on one connection.
+#[derive(Default)]
+struct Session {
+    rewriter: Rewriter,
+    next_heartbeat: Duration,
+    /// The last entry waited so long for a slave that the lease needs one that does not.
+    was_slow: bool,
+    /// The kind of the final entry, and when to stop waiting for deliveries.
+    release: Option<(EntryKind, Duration)>,
+    overrides_version: Option<u64>,
+    /// When the position was saved, and [`EntryHeader::changes`] at that time.
+    saved: (Duration, u64),
+}
+
+impl Worker {
+    /// Returns after a release, or when another entry that may be valid has come first.
+    pub(super) async fn own(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let (process, was_retired) = (
+            &self.context.process,
+            self.view.header().is_some_and(|it| it.kind == EntryKind::Retire),
+        );
+        if let Some(state) = &mut self.state {
+            state.needs_reset |= was_retired;
+            state.add_process(process);
+        }
+        if !self.is_process_saved {
+            self.save().await?;
+            self.is_process_saved = true;
+        }
+        self.queue.outbox.lock().set_mode(Mode::Journaled);
+        self.report(|it| (it.is_compacting, it.rewrite_problem) = (false, None));
+        let mut session = Session::default();
+        while self.step(connection, &mut session).await? {}
+        self.queue.outbox.lock().revoke_lease();
+        self.set_role(Role::Waiting);
+        Ok(())
+    }
+
+    /// Appends once, or waits. Returns whether this proxy still owns the queue.
+    async fn step(
+        &mut self,
+        connection: &Connection,
+        session: &mut Session,
+    ) -> anyhow::Result<bool> {
+        self.poll_load().await?;
+        let Some((state, last)) = self.state.as_ref().zip(self.view.header()) else {
+            return Ok(false);
+        };
+        let mut header = EntryHeader { kind: EntryKind::Data, ..last.clone() };
+        if state.needs_reset && state.is_loaded {
+            return self.reset(connection, session, header).await;
+        }
+        if session.release.is_none() {
+            session.release = self.begin_release(&header);
+        }
+        let now = since_boot();
+        let next_change = self.queue.outbox.lock().next_append();
+        if let Some((kind, deadline)) = session.release
+            && (now >= deadline || self.is_drained())
+        {
+            return self.release(connection, session, EntryHeader { kind, ..header }).await;
+        }
+        if self.poll_rewriter(connection, &mut session.rewriter, &header) {
+            // A pass includes the overrides.
+            session.overrides_version = None;
+        }
+        let overrides = &self.context.parts.overrides;
+        let is_caught_up = header.coverage.end >= self.queue.outbox.lock().buffered_from();
+        let is_urgent = session.overrides_version != Some(overrides.version())
+            || (is_caught_up && matches!(self.load, Some(Load::Stored(_))));
+        let next_change = next_change.filter(|_| is_caught_up);
+        let due = [Some(session.next_heartbeat), next_change, session.rewriter.next_append()];
+        let due = due.into_iter().flatten().min().filter(|_| !is_urgent).unwrap_or_default();
+        if now < due {
+            let is_busy =
+                session.rewriter.is_listing() || session.release.is_some() || self.load.is_some();
+            let limit = if is_busy { BUSY_POLL_INTERVAL } else { Duration::MAX };
+            drop(timeout((due - now).min(limit), self.queue.wakeup.notified()).await);
+            return Ok(true);
+        }
+        let mut batch = Batch::default();
+        if !session.was_slow {
+            batch = self.collect(connection, session, &mut header);
+        }
+        self.append_all(connection, session, header, &batch).await
+    }
+
+    /// Takes the waiting changes, and updates the header to include them.
+    fn collect(
+        &self,
+        connection: &Connection,
+        session: &mut Session,
+        header: &mut EntryHeader,
+    ) -> Batch {
+        let (part_bytes, overrides) = (connection.facts.part_bytes, &self.context.parts.overrides);
+        let batch = self.queue.outbox.lock().batch(header.coverage.end, part_bytes);
+        let mut batch = batch.unwrap_or(Batch { end: header.coverage.end, ..Batch::default() });
+        header.coverage.end = batch.end;
+        let version = overrides.version();
+        if session.overrides_version.replace(version) != Some(version) {
+            put_overrides(&mut batch.records, &overrides.current());
+        }
+        session.rewriter.fill(&mut batch, header, part_bytes, self.context.settings.rate);
+        batch
+    }
+
+    /// Appends the records in as many parts as they need. Only the last part changes the state.
+    async fn append_all(
+        &mut self,
+        connection: &Connection,
+        session: &mut Session,
+        last_header: EntryHeader,
+        batch: &Batch,
+    ) -> anyhow::Result<bool> {
+        let (key, lease) = (self.context.keys.current(), self.context.settings.lease);
+        let count = batch.records.len().div_ceil(connection.facts.part_bytes).max(1);
+        let parts = batch.records.chunks(connection.facts.part_bytes).chain([&[][..]]).take(count);
+        let (wait, previous) = (!session.was_slow, self.view.header().cloned().unwrap_or_default());
+        for (index, records) in parts.enumerate() {
+            let is_last_part = index + 1 == count;
+            let state = if is_last_part { &last_header } else { &previous };
+            let (kind, part) = (last_header.kind, index as u32);
+            let header = EntryHeader { kind, part, is_last_part, ..state.clone() };
+            let Some(appended) = self.append(connection, (header, records), &key, wait).await?
+            else {
+                return Ok(false);
+            };
+            self.queue.outbox.lock().confirm(&Acknowledgment {
+                coverage: state.coverage,
+                last_number: if is_last_part { batch.last_number } else { 0 },
+                code: wait.then_some(appended.code),
+                lease: session.release.is_none().then_some(appended.sent + lease),
+            });
+            session.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
+            session.was_slow = wait && since_boot() >= session.next_heartbeat;
+        }
+        self.after_append(session, &previous);
+        Ok(true)
+    }
+
+    fn after_append(&mut self, session: &mut Session, previous: &EntryHeader) {
+        let Some(header) = self.view.header() else { return };
+        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
+        let is_compacted = header.base != previous.base;
+        let had_problem = self.report(|it| {
+            it.role = if is_loaded { Role::Owner } else { Role::Loading };
+            it.overrides_version = session.overrides_version.unwrap_or_default();
+            (it.replay_bytes, it.compacted_ms) = (header.replay_bytes(), Some(header.base.wall_ms));
+            it.is_compacting = session.rewriter.is_compacting();
+            it.has_expired_base &= !is_compacted;
+            if it.owner.as_ref() != Some(&header.writer) {
+                it.owner = Some(header.writer.clone());
+            }
+            it.problem.is_some()
+        });
+        if is_compacted && header.generation == previous.generation {
+            self.metrics.compactions.inc();
+            let (journal, broker, bytes) =
+                (&self.queue.journal, &self.queue.broker, header.replay_bytes());
+            tracing::info!(journal, broker, bytes, "journal compacted");
+        }
+        let (now, changes) = (since_boot(), header.changes);
+        let interval = if changes == session.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
+        if now >= session.saved.0 + interval && self.save_in_background() {
+            session.saved = (now, changes);
+        }
+        if had_problem {
+            self.set_problem(None);
+        }
+        self.backoff.reset();
+        self.must_wait = false;
+    }
+
+    /// Declares the queue empty, so that the backfill writes every pending message again.
+    async fn reset(
+        &mut self,
+        connection: &Connection,
+        session: &mut Session,
+        mut header: EntryHeader,
+    ) -> anyhow::Result<bool> {
+        self.start_generation(&mut header, &self.context.keys.current());
+        header.coverage = {
+            let mut outbox = self.queue.outbox.lock();
+            outbox.drop_holds();
+            Coverage::starting_at(outbox.stored_end())
+        };
+        *session = Session::default();
+        let is_owner = self.append_all(connection, session, header, &Batch::default()).await?;
+        if is_owner {
+            self.queue.skips_unreadable.store(false, Ordering::Release);
+            self.state.iter_mut().for_each(|state| state.needs_reset = false);
+            self.save().await?;
+        }
+        Ok(is_owner)
+    }
+
+    /// Stops deliveries if there is a reason to release the queue.
+    fn begin_release(&mut self, header: &EntryHeader) -> Option<(EntryKind, Duration)> {
+        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
+        let kind = if self.context.is_finished() {
+            EntryKind::Release
+        } else if is_loaded && self.queue.wants_retire.load(Ordering::Acquire) {
+            EntryKind::Retire
+        } else if is_loaded && self.is_handback_requested && header.coverage.is_backfilled() {
+            tracing::info!(
+                journal = self.queue.journal,
+                broker = self.queue.broker,
+                "handing the journal back"
+            );
+            EntryKind::Release
+        } else {
+            return None;
+        };
+        self.is_handback_requested = false;
+        self.queue.outbox.lock().revoke_lease();
+        Some((kind, since_boot() + RELEASE_TIMEOUT))
+    }
+
+    fn is_drained(&self) -> bool {
+        let outbox = self.queue.outbox.lock();
+        !outbox.permit.has_attempts() && outbox.is_empty()
+    }
+
+    async fn release(
+        &mut self,
+        connection: &Connection,
+        session: &mut Session,
+        mut header: EntryHeader,
+    ) -> anyhow::Result<bool> {
+        let is_retiring = header.kind == EntryKind::Retire;
+        if is_retiring {
+            self.start_generation(&mut header, &self.context.keys.current());
+        }
+        if !self.append_all(connection, session, header, &Batch::default()).await? {
+            return Ok(false);
+        }
+        if is_retiring {
+            self.forget_queue(Mode::Retired).await?;
+            tracing::info!(
+                journal = self.queue.journal,
+                broker = self.queue.broker,
+                "journal retired"
+            );
+        } else {
+            // If no other proxy claims the queue, this one resumes after the takeover timeout.
+            self.must_wait = true;
+            // This fails if the store has failed, and a restart then reads more entries.
+            drop(self.save().await);
+        }
+        Ok(false)
+    }
+}

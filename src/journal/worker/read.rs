@@ -1,0 +1,172 @@
+//! Reads a queue's entries.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use tokio::time::{Instant, sleep};
+
+use super::Worker;
+use crate::journal::connection::Connection;
+use crate::journal::entry::{Entry, Unreadable, digest};
+use crate::journal::keys::PLAINTEXT;
+use crate::journal::view::LastEntry;
+
+/// The most that brokers return.
+const PULL_COUNT: u64 = 32;
+/// A broker indexes an entry shortly after it has acknowledged it.
+const INDEX_LAG: Duration = Duration::from_secs(1);
+const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The search for the last valid entry ends after this many unreadable ones.
+const MAX_UNREADABLE: usize = 64;
+
+/// The entries from the view's next offset on.
+pub(super) struct EntryPage {
+    pub(super) entries: Vec<Entry>,
+    pub(super) is_last: bool,
+}
+
+/// The end of a queue.
+pub(super) struct QueueTail {
+    pub(super) min: u64,
+    pub(super) max: u64,
+    pub(super) last: Option<LastEntry>,
+    /// An entry after `last`.
+    pub(super) unreadable: Option<Unreadable>,
+}
+
+impl QueueTail {
+    /// Whether the queue still has every pending message.
+    pub(super) fn is_complete(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| last.header.base.offset >= self.min)
+    }
+}
+
+impl Worker {
+    /// `None` if the queue no longer has the view's next offset.
+    pub(super) async fn read(&self, connection: &Connection) -> anyhow::Result<Option<EntryPage>> {
+        let (next, deadline) = (self.view.next, Instant::now() + INDEX_LAG);
+        loop {
+            let pulled = connection.pull(next, PULL_COUNT).await?;
+            if !pulled.bodies.is_empty() || next == pulled.max {
+                let is_last = next + pulled.bodies.len() as u64 >= pulled.max;
+                let open = |(at, body)| self.codec.open(at, body, &self.context.keys);
+                let entries = (next..).zip(&pulled.bodies).map(open).collect();
+                return Ok(Some(EntryPage { entries, is_last }));
+            } else if next < pulled.min || (next > pulled.max && Instant::now() >= deadline) {
+                return Ok(None);
+            } else if Instant::now() >= deadline {
+                bail!("the broker does not return the entry at offset {next}");
+            }
+            sleep(INDEX_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
+    pub(super) async fn verify_view(&mut self, connection: &Connection) -> anyhow::Result<bool> {
+        let Some(last) = &self.view.last else { return Ok(false) };
+        let deadline = Instant::now() + INDEX_LAG;
+        let is_intact = loop {
+            let pulled = connection.pull(last.offset, 1).await?;
+            match pulled.bodies.first() {
+                Some(body) => break digest(body) == last.digest,
+                None if last.offset < pulled.min || Instant::now() >= deadline => break false,
+                None => sleep(INDEX_POLL_INTERVAL * 10).await,
+            }
+        };
+        if is_intact {
+            // The entries after it were not valid, but may have been replaced by valid ones.
+            (self.view.next, self.view.unreadable) = (last.offset + 1, None);
+        }
+        Ok(is_intact)
+    }
+
+    /// Searches backwards for the last valid entry.
+    pub(super) async fn read_tail(&self, connection: &Connection) -> anyhow::Result<QueueTail> {
+        let (min, max) = connection.bounds().await?;
+        let mut tail = QueueTail { min, max, last: None, unreadable: None };
+        let (mut end, mut count, mut unreadable) = (max, 1, 0);
+        while end > tail.min && unreadable < MAX_UNREADABLE {
+            let (start, mut bodies) = (end.saturating_sub(count).max(tail.min), Vec::new());
+            while start + (bodies.len() as u64) < end && start >= tail.min {
+                let next = start + bodies.len() as u64;
+                let pulled = connection.pull(next, end - next).await?;
+                if pulled.bodies.is_empty() && pulled.min <= next {
+                    bail!("the broker does not return the entry at offset {next}");
+                }
+                tail.min = tail.min.max(pulled.min);
+                bodies.extend(pulled.bodies);
+            }
+            if start < tail.min {
+                continue;
+            }
+            for (index, body) in bodies.iter().enumerate().rev() {
+                let offset = start + index as u64;
+                match self.codec.open(offset, body, &self.context.keys) {
+                    Entry::Valid(entry) => {
+                        let (digest, key_id, header) = (entry.digest, entry.key_id, entry.header);
+                        tail.last = Some(LastEntry { offset, digest, key_id, header });
+                        return Ok(tail);
+                    }
+                    Entry::Unreadable(why) => {
+                        tail.unreadable.get_or_insert(why);
+                        unreadable += 1;
+                    }
+                    Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
+                }
+            }
+            (end, count) = (start, (count * 2).min(PULL_COUNT));
+        }
+        Ok(tail)
+    }
+
+    /// Counts an entry that is skipped, and notes a handback request.
+    pub(super) fn note_entry(&mut self, entry: &Entry) {
+        match entry {
+            Entry::HandbackRequest(owner) => {
+                self.is_handback_requested |= !self.queue.is_own()
+                    && self.state.as_ref().is_some_and(|state| state.owner() == *owner);
+            }
+            Entry::Invalid | Entry::Unreadable(_) => self.count_invalid(),
+            Entry::Valid(_) | Entry::Misplaced => {}
+        }
+    }
+
+    pub(super) fn count_invalid(&self) {
+        self.metrics.invalid_entries.inc();
+        let count = self.report(|it| {
+            it.invalid_entries += 1;
+            it.invalid_entries
+        });
+        if count.is_power_of_two() {
+            let (topic, broker, offset) = (self.queue.topic(), &self.queue.broker, self.view.next);
+            tracing::warn!(topic, broker, offset, count, "skipping a foreign or unreadable entry");
+        }
+    }
+
+    pub(super) fn explain(&self, unreadable: Unreadable) -> String {
+        let cause = match unreadable {
+            Unreadable::Version(version) => {
+                format!("are from a newer release (version {version}): upgrade this proxy")
+            }
+            Unreadable::Key(PLAINTEXT) => "are not encrypted, and so are not trusted with \
+                --access-key: start their writer with the same account, which rewrites them"
+                .to_owned(),
+            Unreadable::Key(_) if !self.context.keys.is_encrypting() => {
+                "are encrypted: set the --access-key and --secret-key-file of their writer"
+                    .to_owned()
+            }
+            Unreadable::Key(id) => format!(
+                "have the unknown key {id:08x}: add their writer's secret to --journal-old-secrets"
+            ),
+        };
+        format!("some entries {cause}. {}", self.force_hint())
+    }
+
+    pub(super) fn force_hint(&self) -> String {
+        format!(
+            "To go on without them, run `journal --force-takeover {}`, which can lose messages or \
+             restore cancelled ones",
+            self.queue.journal
+        )
+    }
+}

@@ -1,0 +1,179 @@
+//! Removes a queue's messages from the store after another proxy has taken them over. Messages that
+//! never reached the queue stay. If that is unknown for a message, it is saved to a file first.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
+use rand::Rng;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::Worker;
+use crate::api::journal::Role;
+use crate::config::times::stamp;
+use crate::journal::connection::Connection;
+use crate::journal::coverage::{Coverage, Journaled};
+use crate::journal::outbox::Mode;
+use crate::journal::twins::cancel_twins;
+use crate::store::{
+    BrokerSelection, Changed, End, Found, Held, Identity, Lsn, MessagePage, PageOrder,
+};
+use crate::timers::write_backup;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What the queue knows about this directory's messages.
+#[derive(Debug, Clone, Copy)]
+enum Knowledge {
+    /// It was started anew, and has never had them.
+    Unrelated,
+    /// `is_complete`: it still has every pending message.
+    Covers { coverage: Coverage, is_complete: bool },
+    /// It may have had them, but does not remember this directory.
+    Forgotten,
+}
+
+impl Knowledge {
+    fn classify(self, lsn: Lsn, held: &Held) -> Journaled {
+        match self {
+            Self::Unrelated => Journaled::No,
+            Self::Forgotten => Journaled::Unknown,
+            Self::Covers { coverage, is_complete } => {
+                match coverage.classify(held.id.0, lsn.0, held.hold.journal_id().is_some()) {
+                    Journaled::Yes if !is_complete => Journaled::Unknown,
+                    journaled => journaled,
+                }
+            }
+        }
+    }
+
+    /// Whether [`Journaled::Unknown`] is more than a rare exception.
+    fn needs_bodies(self) -> bool {
+        matches!(self, Self::Forgotten | Self::Covers { is_complete: false, .. })
+    }
+}
+
+#[derive(Default)]
+struct Counts {
+    removed: usize,
+    set_aside: usize,
+    kept: usize,
+}
+
+impl Worker {
+    /// Returns when the store has none of the queue's messages, or the worker is done.
+    pub(super) async fn give_up(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let tail = self.read_tail(connection).await?;
+        let Some(state) = &self.state else { return Ok(()) };
+        let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
+        let knowledge = match latest.coverage_of(state.owner()) {
+            _ if latest.lineage != state.last.header.lineage => Knowledge::Unrelated,
+            Some(coverage) => Knowledge::Covers {
+                coverage: coverage.before(state.log_limit()),
+                is_complete: tail.is_complete() && (state.is_loaded || !state.needs_reset),
+            },
+            None => Knowledge::Forgotten,
+        };
+        // Later messages of this directory's proxy were never sent to the queue.
+        let limit = state.log_limit();
+        let owner: Arc<str> = latest.writer.as_str().into();
+        self.queue.outbox.lock().set_mode(Mode::Removing(Arc::clone(&owner)));
+        self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
+        self.stop_load().await;
+        self.drop_replay();
+        let mut counts = Counts::default();
+        while !self.is_done() {
+            let result = async {
+                self.remove_all((knowledge, limit), &owner, &mut counts).await?;
+                self.context.store().flush_history().await;
+                self.forget_queue(Mode::Local).await
+            };
+            let Err(err) = result.await else { break };
+            self.set_problem(Some(format!("cannot remove the messages of {owner}: {err:#}")));
+            sleep(RETRY_INTERVAL).await;
+        }
+        let Counts { removed, set_aside, kept } = counts;
+        let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+        tracing::info!(
+            journal, broker, %owner, removed, set_aside, kept,
+            "the journal is ahead of this data directory; removed the messages that it covers"
+        );
+        Ok(())
+    }
+
+    async fn remove_all(
+        &mut self,
+        (knowledge, limit): (Knowledge, u64),
+        owner: &str,
+        counts: &mut Counts,
+    ) -> anyhow::Result<()> {
+        let (context, mut after, mut busy) = (Arc::clone(&self.context), None, 0);
+        let store = context.store();
+        store.sync().await?;
+        counts.kept = 0;
+        loop {
+            let selection = BrokerSelection {
+                broker: self.queue.lane_broker.clone(),
+                order: PageOrder::Due(after),
+                with_bodies: knowledge.needs_bodies(),
+            };
+            let MessagePage { messages, next } = store.list_by_broker(selection).await?;
+            let (mut removed, mut unknown, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+            for (lsn, held) in messages {
+                let journaled =
+                    if held.id.0 >= limit { Journaled::No } else { knowledge.classify(lsn, &held) };
+                unknown.extend((journaled == Journaled::Unknown).then(|| held.clone()));
+                if journaled == Journaled::No { &mut kept } else { &mut removed }
+                    .push(Found { lsn, held });
+            }
+            counts.set_aside += unknown.len();
+            self.set_aside(unknown, knowledge.needs_bodies()).await?;
+            let discards = removed.iter().map(|found| {
+                let mut identity = Identity::of(&found.held);
+                identity.set_transferred(owner);
+                store.discard(found, identity.completion(End::Cancelled, context.wall_ms()).1)
+            });
+            let outcomes = try_join_all(discards).await?;
+            let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
+            (busy, counts.removed) = (busy + missed, counts.removed + outcomes.len() - missed);
+            counts.kept += kept.len();
+            cancel_twins(&context, kept).await;
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+        // Such a message has just completed, or is withdrawn and may be put back.
+        ensure!(busy == 0, "{busy} are being changed or are in an unresolved handoff");
+        Ok(())
+    }
+
+    async fn set_aside(&mut self, mut messages: Vec<Held>, has_bodies: bool) -> anyhow::Result<()> {
+        if messages.is_empty() {
+            return Ok(());
+        }
+        for held in messages.iter_mut().filter(|_| !has_bodies) {
+            *held = self
+                .context
+                .store()
+                .find_with_body(held.id)
+                .await?
+                .context("a message has moved")?;
+        }
+        let time = stamp(self.context.wall_ms()).replace(':', "-");
+        let name = format!("{}-{time}-{:04x}.jsonl", self.queue.journal, self.rng.random::<u16>());
+        let path = self.context.set_aside_dir().join(name);
+        tracing::warn!(
+            file = %path.display(),
+            messages = messages.len(),
+            "cannot tell whether the journal's new owner has these messages; they are set aside"
+        );
+        let account = self.context.parts.timers.settings.account.clone();
+        let write = move || {
+            write_backup(&path, account.as_deref(), messages.into_iter().map(|it| Ok(Some(it))))
+        };
+        spawn_blocking(write).await?.context("cannot write to journal/set-aside")
+    }
+}

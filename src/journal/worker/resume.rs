@@ -1,0 +1,176 @@
+//! Finds out whether this directory still owns its queue, after a restart, a reconnect or a release.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::bail;
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{POLL_INTERVAL, Worker};
+use crate::clock::since_boot;
+use crate::journal::connection::Connection;
+use crate::journal::entry::Entry;
+use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::record::{Record, decode_all};
+use crate::journal::view::QueueView;
+use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
+
+/// If the key index is not ready by then, the messages are loaded from the queue instead.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Tombstones = HashMap<TimerId, (MessageKey, HistoryRecord)>;
+
+impl Worker {
+    /// Returns when the queue has been owned and released, or has been given up.
+    pub(super) async fn resume(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let was_interrupted = self.load.is_none() && self.state.iter().any(|it| !it.is_loaded);
+        if was_interrupted || !(self.is_verified || self.relocate(connection).await?) {
+            return self.give_up(connection).await;
+        }
+        self.is_verified = true;
+        while !self.is_done() {
+            let Some(page) = self.read(connection).await? else {
+                self.is_verified = false;
+                return Ok(());
+            };
+            if !self.apply_own_entries(page.entries).await? {
+                return self.give_up(connection).await;
+            } else if !page.is_last {
+                continue;
+            }
+            if let Some(why) = self.view.unreadable.filter(|_| !self.may_skip_unreadable()) {
+                self.skip_or_fail(&self.explain(why))?;
+            }
+            if self.may_resume() {
+                return self.own(connection).await;
+            }
+            self.set_problem(None);
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Goes on without some entries if the operator has asked for that.
+    fn skip_or_fail(&mut self, cause: &str) -> anyhow::Result<()> {
+        if !self.queue.skips_unreadable.load(Ordering::Acquire) {
+            bail!("{cause}");
+        }
+        self.must_wait = true;
+        self.state.iter_mut().for_each(|state| state.needs_reset = true);
+        Ok(())
+    }
+
+    fn is_own_entry(&self, header: &EntryHeader) -> bool {
+        self.state.as_ref().is_some_and(|state| state.writer_of(header).is_some())
+    }
+
+    fn may_resume(&self) -> bool {
+        let (own, header) = (&self.context.process, self.view.header());
+        let writer = self.state.as_ref().zip(header).and_then(|(state, it)| state.writer_of(it));
+        let has_ended = writer.zip(header).is_some_and(|(writer, header)| {
+            writer.id == own.id
+                || header.kind != EntryKind::Data
+                || (writer.lock.is_some() && writer.lock == own.lock)
+        });
+        (has_ended && !self.must_wait)
+            || self.view.is_abandoned(self.context.settings.lease, since_boot())
+    }
+
+    /// Positions the view in the queue. Returns false if the queue is ahead of this directory.
+    async fn relocate(&mut self, connection: &Connection) -> anyhow::Result<bool> {
+        if self.verify_view(connection).await? {
+            return Ok(true);
+        }
+        let tail = self.read_tail(connection).await?;
+        let Some(known) = self.view.last.take() else { return Ok(false) };
+        self.view = QueueView::at(tail.max, Some(known.clone()), since_boot());
+        self.must_wait = true;
+        if let Some(why) = tail.unreadable {
+            self.skip_or_fail(&self.explain(why))?;
+        }
+        if let Some(last) = &tail.last {
+            let (header, known) = (&last.header, &known.header);
+            let is_own = self.is_own_entry(header);
+            let is_older = header.lineage == known.lineage && header.sequence < known.sequence;
+            if is_own && header.changes == known.changes {
+                // Only heartbeats differ.
+                self.view = QueueView::at(last.offset + 1, Some(last.clone()), since_boot());
+                return Ok(true);
+            } else if !is_older && (!is_own || tail.is_complete()) {
+                return Ok(false);
+            }
+        }
+        tracing::warn!(
+            journal = self.queue.journal,
+            broker = self.queue.broker,
+            "the broker has lost or deleted journal entries; writing the pending messages again"
+        );
+        self.state.iter_mut().for_each(|state| state.needs_reset = true);
+        Ok(true)
+    }
+
+    /// Returns false at another writer's entry, or if the store cannot follow the entries.
+    async fn apply_own_entries(&mut self, entries: Vec<Entry>) -> anyhow::Result<bool> {
+        let mut tombstones = Tombstones::new();
+        let mut result = Ok(true);
+        for entry in entries {
+            let mut is_earlier_process = false;
+            if let Entry::Valid(valid) = &entry {
+                let header = &valid.header;
+                let expected = self.view.header().map(|it| it.sequence.wrapping_add(1));
+                let skipped = self.view.unreadable.filter(|_| expected != Some(header.sequence));
+                if !self.is_own_entry(header) {
+                    return Ok(false);
+                } else if let Some(Err(err)) =
+                    skipped.map(|it| self.skip_or_fail(&self.explain(it)))
+                {
+                    result = Err(err);
+                    break;
+                }
+                is_earlier_process = header.process != self.context.process.id;
+            }
+            self.note_entry(&entry);
+            let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
+            if observed.follows_gap {
+                self.state.iter_mut().for_each(|state| state.needs_reset = true);
+            }
+            let records = is_earlier_process.then(|| decode_all(observed.records)).flatten();
+            for (record, _) in records.into_iter().flatten() {
+                if let Record::Tombstone(key, record) = record {
+                    tombstones.insert(record.ending.id, (key, record));
+                }
+            }
+        }
+        if self.complete_all(tombstones).await.is_err() {
+            // The store may have messages that the queue has completed.
+            self.state.iter_mut().for_each(|state| state.is_loaded = false);
+            return Ok(false);
+        }
+        result
+    }
+
+    /// A completion reaches the queue before the disk, so a crash can leave it unrecorded.
+    async fn complete_all(&self, mut tombstones: Tombstones) -> anyhow::Result<()> {
+        if tombstones.is_empty() {
+            return Ok(());
+        }
+        let (store, deadline) = (self.context.store(), Instant::now() + LOOKUP_TIMEOUT);
+        let ids: Vec<_> = tombstones.keys().copied().map(Some).collect();
+        let records = loop {
+            match store.find_all(None, &[], &ids, usize::MAX / 2).await {
+                Err(LookupError::NotReady | LookupError::Busy) if Instant::now() < deadline => {
+                    sleep(POLL_INTERVAL).await;
+                }
+                result => break result?,
+            }
+        };
+        let discards = records.iter().filter_map(|(_, found)| {
+            let (key, record) = tombstones.remove(&found.held.id)?;
+            let is_same = key == MessageKey::of(found.held.id, &found.held.hold);
+            is_same.then(|| store.discard(found, record))
+        });
+        Ok(try_join_all(discards).await.map(drop)?)
+    }
+}

@@ -1,0 +1,270 @@
+//! Appends pending messages that are read from the store, between the live changes.
+//!
+//! - A catch-up appends the records that the outbox has not kept. Live changes wait for it.
+//! - A backfill appends those from before the claim.
+//! - A compaction pass appends all of them, and then moves the base to its first entry.
+//!
+//! A page is listed in the background. It is appended after every change that was stored before the
+//! listing ended, and without the messages that have changed since it began. So it never restores
+//! a completed message, and never misses one that was rescheduled across its cursor.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use futures_util::FutureExt;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Worker;
+use crate::clock::since_boot;
+use crate::journal::connection::Connection;
+use crate::journal::context::JournalContext;
+use crate::journal::header::{Base, EntryHeader};
+use crate::journal::outbox::{Batch, is_loaded_copy};
+use crate::journal::record::put_hold;
+use crate::store::{
+    BrokerSelection, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, StoredRecord,
+};
+
+/// A pass starts when a replay would read this many times the pending bytes, plus the slack.
+const MAX_REPLAY_FACTOR: u64 = 3;
+const REPLAY_SLACK_BYTES: u64 = 64 << 20;
+/// A page below this size is appended whatever the broker's disk usage.
+const NEGLIGIBLE_BYTES: usize = 1 << 20;
+/// How often the queue's first offset is checked, in leases.
+const EXPIRY_CHECK_LEASES: u32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// With the position at which it is complete.
+    CatchUp(u64),
+    Backfill(u64),
+    Compaction,
+}
+
+struct Page {
+    purpose: Purpose,
+    messages: VecDeque<(Lsn, Held)>,
+    next: Option<Place>,
+    /// The page waits until the queue has the records before this position.
+    stored_end: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Rewriter {
+    listing: Option<(Purpose, AbortOnDropHandle<anyhow::Result<MessagePage>>)>,
+    page: Option<Page>,
+    /// The messages with a change in the queue since the listing began.
+    changed: HashSet<MessageKey>,
+    /// The base and the cursor of the current pass.
+    pass: Option<(Base, Option<Place>)>,
+    /// Enforces the rate limit, and the delay after a failed listing.
+    not_before: Duration,
+    expiry_check: Option<AbortOnDropHandle<anyhow::Result<(u64, u64)>>>,
+    next_expiry_check: Duration,
+}
+
+impl Rewriter {
+    pub(super) fn is_listing(&self) -> bool {
+        self.listing.is_some()
+    }
+
+    pub(super) fn is_compacting(&self) -> bool {
+        self.pass.is_some()
+    }
+
+    pub(super) fn next_append(&self) -> Option<Duration> {
+        self.page.as_ref().map(|_| self.not_before)
+    }
+
+    /// Adds messages of the page to the batch, and their progress to the header.
+    pub(super) fn fill(
+        &mut self,
+        batch: &mut Batch,
+        header: &mut EntryHeader,
+        part_bytes: usize,
+        rate: u64,
+    ) {
+        if self.listing.is_some() || self.page.is_some() {
+            self.changed.extend(&batch.keys);
+        }
+        let now = since_boot();
+        let Some(page) = self.page.as_mut().filter(|_| now >= self.not_before) else { return };
+        let is_catch_up = matches!(page.purpose, Purpose::CatchUp(_));
+        if !is_catch_up && header.coverage.end < page.stored_end {
+            return;
+        }
+        // Producers wait for a batch with live changes, so it gets only a little more.
+        let start = batch.records.len();
+        let budget = if start == 0 { part_bytes * 3 / 4 } else { part_bytes / 8 };
+        while batch.records.len() - start <= budget
+            && let Some((lsn, Held { id, hold })) = page.messages.pop_front()
+        {
+            let key = MessageKey::of(id, &hold);
+            let is_in_queue = is_catch_up && is_loaded_copy(&StoredRecord { lsn, id, hold: &hold });
+            if !is_in_queue && !self.changed.contains(&key) {
+                put_hold(&mut batch.records, key, &hold);
+            }
+        }
+        if !is_catch_up {
+            let bytes = (batch.records.len() - start) as f64;
+            self.not_before = now + Duration::from_secs_f64(bytes / rate as f64);
+        }
+        let next_lsn = page.messages.front().map(|(lsn, _)| lsn.0);
+        let position = |end| next_lsn.or(page.next.map(|(_, lsn)| lsn.0 + 1)).unwrap_or(end);
+        match (page.purpose, &mut self.pass) {
+            (Purpose::CatchUp(end), _) => header.coverage.end = position(end),
+            (Purpose::Backfill(end), _) => header.coverage.filled = position(end),
+            (Purpose::Compaction, Some((base, cursor))) if next_lsn.is_none() => match page.next {
+                Some(next) => *cursor = Some(next),
+                None => (header.base, self.pass) = (*base, None),
+            },
+            (Purpose::Compaction, _) => {}
+        }
+        if next_lsn.is_none() {
+            (self.page, self.changed) = (None, HashSet::new());
+        }
+    }
+}
+
+impl Worker {
+    /// Starts and collects listings. Returns whether a pass starts with the next entry.
+    pub(super) fn poll_rewriter(
+        &self,
+        connection: &Connection,
+        rewriter: &mut Rewriter,
+        header: &EntryHeader,
+    ) -> bool {
+        let (now, coverage) = (since_boot(), header.coverage);
+        let buffered_from = self.queue.outbox.lock().buffered_from();
+        self.check_expiry(connection, rewriter, header);
+        let purpose = rewriter
+            .page
+            .as_ref()
+            .map(|it| it.purpose)
+            .or(rewriter.listing.as_ref().map(|it| it.0));
+        if coverage.end < buffered_from
+            && purpose.is_some_and(|it| !matches!(it, Purpose::CatchUp(_)))
+        {
+            (rewriter.listing, rewriter.page, rewriter.not_before) = (None, None, now);
+        }
+        self.collect_listing(rewriter);
+        if rewriter.listing.is_some() || rewriter.page.is_some() {
+            return false;
+        }
+        let mut starts_pass = false;
+        let (purpose, order) = if coverage.end < buffered_from {
+            (Purpose::CatchUp(buffered_from), PageOrder::Lsn(coverage.end..buffered_from))
+        } else if !coverage.is_backfilled() {
+            (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
+        } else if let Some((_, cursor)) = rewriter.pass {
+            (Purpose::Compaction, PageOrder::Due(cursor))
+        } else if self.needs_pass(connection, header) {
+            rewriter.pass = Some((self.next_base(self.context.keys.current().id), None));
+            starts_pass = true;
+            (Purpose::Compaction, PageOrder::Due(None))
+        } else {
+            return false;
+        };
+        let selection =
+            BrokerSelection { broker: self.queue.lane_broker.clone(), order, with_bodies: true };
+        let is_catch_up = matches!(purpose, Purpose::CatchUp(_));
+        if is_catch_up {
+            rewriter.not_before = rewriter.not_before.min(now + super::POLL_INTERVAL);
+        }
+        let (delay, guard) =
+            (rewriter.not_before.saturating_sub(now), (!is_catch_up).then(|| connection.clone()));
+        let task = tokio::spawn(list(Arc::clone(&self.context), selection, delay, guard));
+        (rewriter.listing, rewriter.changed) =
+            (Some((purpose, AbortOnDropHandle::new(task))), HashSet::new());
+        starts_pass
+    }
+
+    fn collect_listing(&self, rewriter: &mut Rewriter) {
+        let Some((purpose, task)) = rewriter.listing.take_if(|(_, task)| task.is_finished()) else {
+            return;
+        };
+        let problem = match tokio::task::unconstrained(task).now_or_never() {
+            Some(Ok(Ok(MessagePage { messages, next }))) => {
+                let stored_end = self.queue.outbox.lock().stored_end();
+                rewriter.page = Some(Page { purpose, messages: messages.into(), next, stored_end });
+                None
+            }
+            Some(Ok(Err(err))) => Some(format!("{err:#}")),
+            _ => Some("the listing was interrupted".to_owned()),
+        };
+        if problem.is_some() {
+            rewriter.not_before = since_boot() + self.context.settings.lease;
+        }
+        let previous =
+            self.report(|it| std::mem::replace(&mut it.rewrite_problem, problem.clone()));
+        if let Some(cause) = problem.filter(|_| previous.is_none()) {
+            let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+            tracing::warn!(journal, broker, cause, "cannot write pending messages to the journal");
+        }
+    }
+
+    fn check_expiry(&self, connection: &Connection, rewriter: &mut Rewriter, header: &EntryHeader) {
+        if let Some(task) = rewriter.expiry_check.take_if(|task| task.is_finished())
+            && let Some(Ok(Ok((min, _)))) = tokio::task::unconstrained(task).now_or_never()
+        {
+            self.report(|it| it.has_expired_base = header.base.offset < min);
+            rewriter.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
+                (rewriter.listing, rewriter.page) = (None, None);
+            });
+        }
+        if since_boot() >= rewriter.next_expiry_check {
+            rewriter.next_expiry_check =
+                since_boot() + self.context.settings.lease * EXPIRY_CHECK_LEASES;
+            let connection = connection.clone();
+            let task = tokio::spawn(async move { connection.bounds().await });
+            rewriter.expiry_check = Some(AbortOnDropHandle::new(task));
+        }
+    }
+
+    fn needs_pass(&self, connection: &Connection, header: &EntryHeader) -> bool {
+        if self.state.as_ref().is_none_or(|state| !state.is_loaded) {
+            return false;
+        }
+        let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
+        let is_due = self.report(|it| {
+            let max_bytes = MAX_REPLAY_FACTOR * it.totals.bytes + REPLAY_SLACK_BYTES;
+            it.has_expired_base || it.sampled_replay_bytes.min(header.replay_bytes()) > max_bytes
+        });
+        self.queue.wants_compaction.swap(false, Ordering::AcqRel)
+            || is_due
+            || age >= connection.facts.compaction_period()
+            || header.base.key_id != self.view.last.as_ref().map_or(0, |last| last.key_id)
+    }
+}
+
+/// Lists a page after `delay`. With `guard`, fails unless that broker has room for it.
+async fn list(
+    context: Arc<JournalContext>,
+    selection: BrokerSelection,
+    delay: Duration,
+    guard: Option<Connection>,
+) -> anyhow::Result<MessagePage> {
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
+    let page = context.store().list_by_broker(selection).await?;
+    let bytes: usize =
+        page.messages.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
+    let max_percent = context.settings.max_disk_percent;
+    if let Some(connection) = guard.filter(|_| bytes > NEGLIGIBLE_BYTES && max_percent < 100) {
+        let usage = connection.disk_usage().await?;
+        let percent = 100.0
+            * usage.context(
+                "the broker does not report its disk usage; --journal-max-disk 100 skips the check",
+            )?;
+        ensure!(
+            percent < f64::from(max_percent),
+            "the broker's disk is {percent:.0}% full, and --journal-max-disk is {max_percent}: free \
+             space there"
+        );
+    }
+    Ok(page)
+}

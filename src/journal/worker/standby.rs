@@ -1,0 +1,339 @@
+//! Follows a queue that this directory does not own, and claims it when its owner is gone.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use rand::Rng;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::{POLL_INTERVAL, Worker};
+use crate::api::journal::Role;
+use crate::clock::{EpochMs, since_boot};
+use crate::dispatch::overrides::Overrides;
+use crate::journal::connection::Connection;
+use crate::journal::copies::Copies;
+use crate::journal::coverage::Coverage;
+use crate::journal::entry::{Entry, Unreadable};
+use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::outbox::Mode;
+use crate::journal::owner_state::OwnerState;
+use crate::journal::record::{Record, decode_all};
+use crate::journal::view::QueueView;
+use crate::shutdown::Stage;
+use crate::store::HoldError;
+
+const MAX_SKEW_MS: i64 = 100;
+/// Skew is reported once this many consecutive entries show it.
+const SKEW_SAMPLES: u32 = 5;
+
+/// The copies, and how far they can be trusted.
+pub(super) struct Replay {
+    pub(super) copies: Arc<Copies>,
+    pub(super) overrides: Overrides,
+    generation: Option<u64>,
+    /// The broker had deleted the entries before this offset. Holds may be missing.
+    expired_before: Option<u64>,
+    /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
+    gap: Option<(u64, Option<Unreadable>)>,
+}
+
+impl Replay {
+    fn is_complete(&self) -> bool {
+        self.expired_before.is_none() && self.gap.is_none()
+    }
+
+    /// Whether starting again at this entry's base gives a better result.
+    fn is_superseded_by(&self, header: &EntryHeader) -> bool {
+        let missing_before = self.expired_before.max(self.gap.map(|(offset, _)| offset));
+        self.generation != Some(header.generation)
+            || missing_before.is_some_and(|offset| header.base.offset >= offset)
+    }
+}
+
+/// The owner's activity, as seen between two reads at the end of the queue.
+#[derive(Default)]
+struct OwnerWatch {
+    /// The wall time before the previous read, and the last sequence number after it.
+    previous: Option<(EpochMs, u64)>,
+    is_alive: bool,
+    skewed_entries: u32,
+    next_request: Duration,
+}
+
+impl Worker {
+    /// Returns when this proxy has claimed the queue, or is done.
+    pub(super) async fn stand_by(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        if self.replay.is_none() || !self.verify_view(connection).await? {
+            self.start_replay(connection).await?;
+        }
+        self.set_role(Role::Standby);
+        let mut watch = OwnerWatch::default();
+        while !self.is_done() {
+            let (started, started_ms) = (since_boot(), self.context.wall_ms());
+            let Some(is_last) = self.copy_page(connection).await? else {
+                self.start_replay(connection).await?;
+                continue;
+            };
+            if !is_last {
+                continue;
+            }
+            self.backoff.reset();
+            self.watch_owner(&mut watch, started_ms);
+            let is_unused = self.view.unreadable.is_none()
+                && self.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
+            self.report(|it| (it.caught_up_at, it.is_unused) = (Some(started), is_unused));
+            if is_unused && self.queue.wants_retire.load(Ordering::Acquire) {
+                return self.forget_queue(Mode::Retired).await;
+            }
+            let obstacle = self.obstacle();
+            self.set_problem(obstacle.clone().or_else(|| self.name_conflict(&watch)));
+            if obstacle.is_none() && self.context.parts.stopping.stage() == Stage::Running {
+                if self.may_claim() {
+                    match self.claim(connection).await? {
+                        true => return Ok(()),
+                        false => continue,
+                    }
+                } else if self.is_owned_by_standby() && started >= watch.next_request {
+                    watch.next_request = started + self.context.settings.lease;
+                    self.request_handback(connection).await?;
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Discards the copies, and positions the view at the start of the last complete pass.
+    async fn start_replay(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let tail = self.read_tail(connection).await?;
+        if let Some(replay) = &mut self.replay
+            && replay.copies.len() > 0
+            && tail.last.is_none()
+        {
+            // These may be the only copies, but they may also be outdated.
+            (replay.gap, replay.generation) = (Some((tail.max, tail.unreadable)), None);
+            self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
+            return Ok(());
+        }
+        self.drop_replay();
+        let dir = self.context.copies_dir().join(format!("{:016x}", self.rng.random::<u64>()));
+        let clock = Arc::clone(&self.context.parts.clock);
+        let copies = spawn_blocking(move || Copies::create(dir, clock)).await?;
+        let copies = Arc::new(copies.context("cannot create a database in journal/copies")?);
+        let header = tail.last.as_ref().map(|last| &last.header);
+        let start = header.map_or(tail.max, |header| header.base.offset.max(tail.min));
+        self.view = QueueView::at(start, None, since_boot());
+        self.view.unreadable = tail.unreadable.filter(|_| header.is_none());
+        self.queue.copies.store(Some(Arc::clone(&copies)));
+        self.replay = Some(Replay {
+            copies,
+            overrides: Overrides::default(),
+            generation: header.map(|header| header.generation),
+            expired_before: Some(tail.min).filter(|min| *min > 0 && !tail.is_complete()),
+            gap: None,
+        });
+        Ok(())
+    }
+
+    pub(super) fn drop_replay(&mut self) {
+        self.replay = None;
+        self.report(|it| it.caught_up_at = None);
+        self.queue.copies.store(None);
+    }
+
+    /// Returns whether the page was the last, or `None` if the replay must start again.
+    async fn copy_page(&mut self, connection: &Connection) -> anyhow::Result<Option<bool>> {
+        let rejection = self.context.store().rejection();
+        if let Some(low @ HoldError::LowSpace { .. }) = rejection {
+            ensure!(self.view.header().is_none(), "cannot keep copies: {low}");
+        }
+        let Some(page) = self.read(connection).await? else { return Ok(None) };
+        page.entries.iter().for_each(|entry| self.note_entry(entry));
+        let Some(replay) = &mut self.replay else { return Ok(None) };
+        let unreadable = replay.gap.and_then(|(_, why)| why).or(self.view.unreadable);
+        if matches!(unreadable, Some(Unreadable::Key(id)) if self.context.keys.get(id).is_some()) {
+            self.drop_replay();
+            return Ok(None);
+        }
+        let mut records = Vec::new();
+        for entry in page.entries {
+            if matches!(&entry, Entry::Valid(it) if replay.is_superseded_by(&it.header)) {
+                self.drop_replay();
+                return Ok(None);
+            }
+            let (skipped, is_first) = (self.view.unreadable, self.view.last.is_none());
+            let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
+            let is_expiry = is_first && skipped.is_none() && replay.expired_before.is_some();
+            let decoded = decode_all(observed.records);
+            if observed.follows_gap && !is_expiry {
+                replay.gap = Some((self.view.next - 1, skipped));
+            } else if decoded.is_none() {
+                replay.gap = Some((self.view.next, None));
+            }
+            records.extend(decoded.into_iter().flatten());
+        }
+        for (record, _) in &records {
+            if let Record::Overrides(overrides) = record {
+                replay.overrides.merge(overrides);
+            }
+        }
+        let copies = Arc::clone(&replay.copies);
+        if !records.is_empty()
+            && let Err(err) = spawn_blocking(move || copies.apply(&records)).await?
+        {
+            self.drop_replay();
+            return Err(err.context("cannot write to journal/copies"));
+        }
+        let owner = self.view.header().map(|it| (it.writer.clone(), it.replay_bytes()));
+        self.report(|it| {
+            (it.replay_bytes, it.owner) =
+                (owner.as_ref().map_or(0, |it| it.1), owner.map(|it| it.0))
+        });
+        Ok(Some(page.is_last))
+    }
+
+    /// A new entry was written between the previous read and this one, which bounds the skew.
+    fn watch_owner(&self, watch: &mut OwnerWatch, started_ms: EpochMs) {
+        let Some(header) = self.view.header() else { return };
+        let previous = watch.previous.replace((started_ms, header.sequence));
+        if let Some((earliest_ms, _)) = previous.filter(|(_, seen)| *seen != header.sequence) {
+            let possible_ms = header.wall_ms.max(earliest_ms).min(self.context.wall_ms());
+            let skew_ms = header.wall_ms.saturating_sub(possible_ms);
+            let is_skewed = skew_ms.saturating_abs() > MAX_SKEW_MS;
+            watch.skewed_entries = if is_skewed { watch.skewed_entries + 1 } else { 0 };
+            watch.is_alive = true;
+            self.report(|it| {
+                it.skew_ms = (watch.skewed_entries >= SKEW_SAMPLES).then_some(skew_ms)
+            });
+        }
+    }
+
+    fn name_conflict(&self, watch: &OwnerWatch) -> Option<String> {
+        let name = &self.context.settings.name;
+        let has_same_name = self.view.header().is_some_and(|it| it.writer == *name);
+        let is_conflict = watch.is_alive && has_same_name && !self.may_claim();
+        self.report(|it| it.has_name_conflict = is_conflict);
+        is_conflict.then(|| {
+            format!(
+                "another running proxy is also named {name}, and owns this journal: give one of \
+                 them another --name and an empty --data-dir"
+            )
+        })
+    }
+
+    /// Why this proxy must not take the queue over.
+    fn obstacle(&self) -> Option<String> {
+        let replay = self.replay.as_ref()?;
+        if let Some(rejection) =
+            self.context.store().rejection().filter(|_| replay.copies.len() > 0)
+        {
+            return Some(format!("cannot take over: {rejection}"));
+        } else if self.queue.skips_unreadable.load(Ordering::Acquire) {
+            return None;
+        }
+        let cause = match (replay.gap, self.view.unreadable) {
+            (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
+            (Some(_), None) => format!(
+                "the broker has lost entries, or they are corrupt; a running owner writes them \
+                 again. {}",
+                self.force_hint()
+            ),
+            (None, None) => return None,
+        };
+        Some(format!("cannot take over: {cause}"))
+    }
+
+    fn may_claim(&self) -> bool {
+        let is_own = self.queue.is_own();
+        let is_abandoned = self.view.is_abandoned(self.context.settings.lease, since_boot());
+        let is_complete = self.replay.as_ref().is_some_and(Replay::is_complete);
+        if self.view.unreadable.is_some() || !is_complete {
+            let has_copies = self.replay.as_ref().is_some_and(|it| it.copies.len() > 0);
+            return is_abandoned && (is_own || has_copies);
+        }
+        match self.view.header() {
+            None => is_own,
+            Some(header) => match header.kind {
+                EntryKind::Retire => is_own,
+                EntryKind::Release if is_own => true,
+                // The response to this process's last claim was lost.
+                _ => is_abandoned || header.process == self.context.process.id,
+            },
+        }
+    }
+
+    fn is_owned_by_standby(&self) -> bool {
+        let is_other = |it: &EntryHeader| it.writer != self.context.settings.name;
+        self.queue.is_own() && self.view.header().is_some_and(is_other)
+    }
+
+    /// Returns false if another entry came first.
+    async fn claim(&mut self, connection: &Connection) -> anyhow::Result<bool> {
+        let previous = self.view.header().cloned();
+        let is_complete =
+            self.view.unreadable.is_none() && self.replay.as_ref().is_some_and(Replay::is_complete);
+        let (owner, key) = (self.rng.random(), self.owners_key());
+        let coverage = Coverage::starting_at(self.queue.outbox.lock().stored_end());
+        let mut header = match &previous {
+            Some(previous) => previous.claimed_by(owner, coverage),
+            None => {
+                EntryHeader { lineage: self.rng.random(), owner, coverage, ..Default::default() }
+            }
+        };
+        (header.part, header.is_last_part) = (0, true);
+        if previous.as_ref().is_none_or(|previous| previous.kind == EntryKind::Retire) {
+            self.start_generation(&mut header, &key);
+        }
+        if !is_complete {
+            // A former owner may have the only copy of a message, and must not just remove it.
+            header.former_owners.clear();
+        }
+        if self.append(connection, (header, &[]), &key, true).await?.is_none() {
+            return Ok(false);
+        }
+        self.state = self.view.last.clone().map(|last| OwnerState {
+            proxy: self.context.settings.name.clone(),
+            journal: self.queue.journal.clone(),
+            broker: self.queue.broker.clone(),
+            processes: vec![self.context.process.clone()],
+            last,
+            is_loaded: false,
+            needs_reset: !is_complete,
+        });
+        if let Err(err) = self.save().await {
+            self.state = None;
+            return Err(err);
+        }
+        (self.is_verified, self.is_process_saved) = (true, true);
+        self.queue.outbox.lock().set_mode(Mode::Journaled);
+        self.queue.skips_unreadable.store(false, Ordering::Release);
+        self.report(|it| {
+            (it.is_unused, it.has_name_conflict, it.skew_ms) = (false, false, None);
+            it.is_incomplete |= !is_complete;
+        });
+        self.log_claim(previous.as_ref(), is_complete);
+        self.start_load(previous.map_or(EpochMs::MIN, |it| it.delivered_until_ms()));
+        Ok(true)
+    }
+
+    fn log_claim(&self, previous: Option<&EntryHeader>, is_complete: bool) {
+        let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+        let messages = self.replay.as_ref().map_or(0, |replay| replay.copies.len());
+        if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
+            self.metrics.takeovers.inc();
+            tracing::info!(journal, broker, from = previous.writer, messages, "journal taken over");
+        }
+        if !is_complete {
+            tracing::error!(
+                journal,
+                broker,
+                messages,
+                "the journal is incomplete, so messages may be missing; if the former owner's data \
+                 directory exists, start a proxy on it"
+            );
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The store operations that only a journal needs.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::cancel_reschedule::Changed;
+use super::error::{HoldError, OpenError};
+use super::handle::Store;
+use super::log::lock_and_format;
+use super::message::{LaneKey, Lsn};
+use super::query::history::HistoryRecord;
+use super::query::list::by_broker::{BrokerSelection, BrokerTotals};
+use super::query::list::with_bodies::MessagePage;
+use super::query::{Found, LookupError};
+use super::queues::to_writer::{CommitQueue, DurableCallback};
+use super::replication::ChangeConfirmation;
+use crate::disk::Disk;
+
+impl Store {
+    /// Raises the directory's format, so that releases without a journal refuse to open it.
+    pub(crate) fn mark_journaled(&self, dir: &Path) -> Result<(), OpenError> {
+        lock_and_format::mark_journaled(dir, &Disk::default())
+    }
+
+    /// Every record from this position on was written by this process. `None` during recovery.
+    pub(crate) fn recovered_end(&self) -> Option<Lsn> {
+        self.shared.recovered_end.get().copied()
+    }
+
+    /// See [`super::Replicator::begin_change`]. `None` without a journal.
+    pub(crate) fn begin_change(
+        &self,
+        lane: &LaneKey,
+    ) -> Result<Option<ChangeConfirmation>, String> {
+        self.shared.replicator.as_ref().map(|it| it.begin_change(lane)).transpose()
+    }
+
+    /// Lists a page of the pending messages with one value of [`LaneKey::broker`].
+    pub(crate) async fn list_by_broker(
+        &self,
+        selection: BrokerSelection,
+    ) -> Result<MessagePage, LookupError> {
+        self.shared.finder.list_by_broker(&self.shared.queue, selection).await
+    }
+
+    /// Counts the pending messages by [`LaneKey::broker`], and those for which `select` is true.
+    pub(crate) async fn totals_by_broker(
+        &self,
+        select: impl Fn(&str, Lsn) -> bool + Send + 'static,
+    ) -> Result<BTreeMap<String, BrokerTotals>, LookupError> {
+        self.shared.finder.totals_by_broker(&self.shared.queue, select).await
+    }
+
+    /// Completes a message without telling the journal. The request is queued when this returns.
+    pub(crate) fn discard(
+        &self,
+        found: &Found,
+        record: HistoryRecord,
+    ) -> BoxFuture<'static, Result<Changed, HoldError>> {
+        let history = Arc::clone(&self.shared.history);
+        let complete = move |queue: &CommitQueue, due, _, reply: DurableCallback| {
+            let on_durable = move |outcome: Result<(), HoldError>| {
+                if outcome.is_ok() {
+                    history.insert(&record);
+                }
+                reply(outcome);
+            };
+            queue.complete_durably(due, Box::new(on_durable));
+        };
+        let hold = &found.held.hold;
+        let target = (found.held.id, (hold.due_ms, found.lsn));
+        self.withdraw_then(target, hold.lane.topic.clone(), false, complete).boxed()
+    }
+
+    /// Adds the completion of a message at another proxy to the history.
+    pub(crate) fn insert_history(&self, record: &HistoryRecord) {
+        self.shared.history.insert(record);
+    }
+}

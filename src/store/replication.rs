@@ -1,0 +1,54 @@
+//! The interface through which a journal follows the store's changes.
+//!
+//! Holds and reschedules are reported after their sync. Completions are reported before they are
+//! written. So every message that is pending in the journal is also pending in the store.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use super::key_marks::MessageKey;
+use super::message::{Hold, LaneKey, Lsn, TimerId};
+use super::query::history::HistoryRecord;
+
+/// A synced HOLD or RESCHEDULE record.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoredRecord<'a> {
+    pub(crate) lsn: Lsn,
+    pub(crate) id: TimerId,
+    pub(crate) hold: &'a Hold,
+}
+
+/// What became of a completion in the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Replicated {
+    /// It is in the journal, or the message is not.
+    Done,
+    /// The journal was bypassed and may still have the message.
+    Bypassed,
+    /// The proxy with this name has taken the message over.
+    OwnerChanged(Arc<str>),
+}
+
+/// Writes a completion to the store. Must not block.
+pub(crate) type ReplicatedCallback = Box<dyn FnOnce(Replicated) + Send>;
+
+/// Resolves once the changes that were stored before its first poll are in the journal.
+pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
+
+/// No method may block.
+pub(crate) trait Replicator: Send + Sync {
+    /// Called in log order, before the records are acknowledged or can be delivered.
+    fn on_stored(&self, records: &[StoredRecord<'_>]);
+
+    /// The message stays pending on disk until `then` is called.
+    fn on_completion(
+        &self,
+        lane: &LaneKey,
+        completion: (MessageKey, HistoryRecord),
+        then: ReplicatedCallback,
+    );
+
+    /// Fails with the reason if this proxy may not change the lane's messages at the moment.
+    fn begin_change(&self, lane: &LaneKey) -> Result<ChangeConfirmation, String>;
+}
