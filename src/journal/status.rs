@@ -38,7 +38,8 @@ impl Journal {
         let lag = match report.role {
             Role::Standby => report.caught_up_at.map(|at| since_boot().saturating_sub(at)),
             Role::Retired => None,
-            _ => Some(queue.outbox.lock().lag()).filter(|_| queue.mode() == Mode::Journaled),
+            _ if queue.mode() == Mode::Journaled => Some(queue.outbox.lock().lag()),
+            _ => None,
         };
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
         JournalQueue {
