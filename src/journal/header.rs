@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! u64 lineage │ u64 generation │ u64 owner │ u64 process │ u64 sequence │ u64 changes │ u64 written
-//! i64 wall time │ u32 lease ms │ u8 kind │ u32 part │ u8 is last part │ u8 + n writer's name
+//! i64 wall time │ u32 lease ms │ u8 kind │ u32 part │ u8 flags │ u8 + n writer's name
 //! base: u64 offset │ u64 sequence │ u64 written │ i64 wall time │ u32 key id
 //! coverage: u64 filled │ u64 start │ u64 end
 //! u8 count of former owners, each: u64 owner │ coverage
 //! ```
 //!
-//! Integers in entries are big-endian.
+//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling.
 
 use std::time::Duration;
 
@@ -71,6 +71,8 @@ pub(super) struct EntryHeader {
     /// Records that exceed one entry are split into parts, and apply with the last.
     pub(super) part: u32,
     pub(super) is_last_part: bool,
+    /// The generation is new, and its backfill is incomplete: a successor may miss messages.
+    pub(super) is_refilling: bool,
     /// The writer's `--name`.
     pub(super) writer: String,
     pub(super) base: Base,
@@ -117,7 +119,7 @@ impl EntryHeader {
         out.put_u32(self.lease_ms);
         out.put_u8(self.kind as u8);
         out.put_u32(self.part);
-        out.put_u8(self.is_last_part.into());
+        out.put_u8(u8::from(self.is_last_part) | u8::from(self.is_refilling) << 1);
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
         put_u64s(out, [self.base.offset, self.base.sequence, self.base.written]);
@@ -139,7 +141,7 @@ impl EntryHeader {
         let lease_ms = rest.try_get_u32().ok().filter(|ms| *ms <= MAX_LEASE_MS)?;
         let kind =
             *[Data, Release, Retire, HandbackRequest].get(rest.try_get_u8().ok()? as usize)?;
-        let (part, is_last_part) = (rest.try_get_u32().ok()?, rest.try_get_u8().ok()? != 0);
+        let (part, flags) = (rest.try_get_u32().ok()?, rest.try_get_u8().ok()?);
         let name_len = usize::from(rest.try_get_u8().ok()?);
         let writer = parse_name(std::str::from_utf8(rest.get(..name_len)?).ok()?).ok()?;
         rest.advance(name_len);
@@ -167,7 +169,8 @@ impl EntryHeader {
             lease_ms,
             kind,
             part,
-            is_last_part,
+            is_last_part: flags & 1 != 0,
+            is_refilling: flags & 2 != 0,
             writer,
             base,
             coverage,

@@ -46,6 +46,9 @@ pub(super) struct QueueView {
     pub(super) last: Option<LastEntry>,
     /// An entry after `last` that may be valid.
     pub(super) unreadable: Option<Unreadable>,
+    /// The sequence number of the first valid entry, if it is known. The first entry of a
+    /// compaction pass still states the previous base.
+    pub(super) first_sequence: Option<u64>,
     silent_since: Duration,
     /// The number of parts so far, and their records.
     parts: Option<(u32, Vec<u8>)>,
@@ -73,7 +76,8 @@ impl QueueView {
 
     fn observe_valid(&mut self, entry: ValidEntry, now: Duration) -> Observed {
         let ValidEntry { key_id, digest, header, records } = entry;
-        let expected = self.header().map_or(header.base.sequence, |it| it.sequence.wrapping_add(1));
+        let first = self.first_sequence.unwrap_or(header.base.sequence);
+        let expected = self.header().map_or(first, |it| it.sequence.wrapping_add(1));
         let follows_gap = header.sequence != expected;
         let earlier = self.parts.take().filter(|(count, so_far)| {
             !follows_gap && *count == header.part && so_far.len() < MAX_RECORDS_BYTES

@@ -42,6 +42,7 @@ impl Worker {
     /// Makes readers discard their copies and start at the next entry.
     pub(super) fn start_generation(&mut self, header: &mut EntryHeader, key: &JournalKey) {
         (header.generation, header.base) = (self.rng.random(), self.next_base(key.id));
+        header.is_refilling = header.kind != EntryKind::Retire;
     }
 
     /// Fills in the fields that describe the entry itself.
@@ -53,6 +54,7 @@ impl Worker {
             last.map_or(0, |it| it.written).wrapping_add(MIN_ENTRY_COST.max(records.len() as u64));
         (header.process, header.wall_ms) = (self.context.process.id, self.context.wall_ms());
         header.lease_ms = settings.lease.as_millis() as u32;
+        header.is_refilling &= !header.coverage.is_backfilled();
         header.writer.clone_from(&settings.name);
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Replay {
     pub(super) copies: Arc<Copies>,
     pub(super) overrides: Overrides,
     generation: Option<u64>,
+    /// The offset of the first entry that was read.
+    start: u64,
     /// The broker had deleted the entries before this offset. Holds may be missing.
     expired_before: Option<u64>,
     /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
@@ -49,7 +51,7 @@ impl Replay {
     fn is_superseded_by(&self, header: &EntryHeader) -> bool {
         let missing_before = self.expired_before.max(self.gap.map(|(offset, _)| offset));
         self.generation != Some(header.generation)
-            || missing_before.is_some_and(|offset| header.base.offset >= offset)
+            || missing_before.is_some_and(|offset| header.base.offset >= offset.max(self.start + 1))
     }
 }
 
@@ -127,11 +129,13 @@ impl Worker {
         let start = header.map_or(tail.max, |header| header.base.offset.max(tail.min));
         self.view = QueueView::at(start, None, since_boot());
         self.view.unreadable = tail.unreadable.filter(|_| header.is_none());
+        self.view.first_sequence = header.map(|header| header.base.sequence);
         self.queue.copies.store(Some(Arc::clone(&copies)));
         self.replay = Some(Replay {
             copies,
             overrides: Overrides::default(),
             generation: header.map(|header| header.generation),
+            start,
             expired_before: Some(tail.min).filter(|min| *min > 0 && !tail.is_complete()),
             gap: None,
         });
@@ -273,8 +277,8 @@ impl Worker {
     /// Returns false if another entry came first.
     async fn claim(&mut self, connection: &Connection) -> anyhow::Result<bool> {
         let previous = self.view.header().cloned();
-        let is_complete =
-            self.view.unreadable.is_none() && self.replay.as_ref().is_some_and(Replay::is_complete);
+        let has_gap = self.view.unreadable.is_some() || self.replay.iter().any(|it| it.gap.is_some());
+        let is_complete = !has_gap && self.replay.as_ref().is_some_and(Replay::is_complete);
         let (owner, key) = (self.rng.random(), self.owners_key());
         let coverage = Coverage::starting_at(self.queue.outbox.lock().stored_end());
         let mut header = match &previous {
@@ -283,7 +287,7 @@ impl Worker {
                 EntryHeader { lineage: self.rng.random(), owner, coverage, ..Default::default() }
             }
         };
-        (header.part, header.is_last_part) = (0, true);
+        (header.part, header.is_last_part, header.is_refilling) = (0, true, false);
         if previous.as_ref().is_none_or(|previous| previous.kind == EntryKind::Retire) {
             self.start_generation(&mut header, &key);
         }
@@ -301,7 +305,8 @@ impl Worker {
             processes: vec![self.context.process.clone()],
             last,
             is_loaded: false,
-            needs_reset: !is_complete,
+            // Expired entries need only a compaction pass, which keeps the rest protected.
+            needs_reset: has_gap,
         });
         if let Err(err) = self.save().await {
             self.state = None;
@@ -310,6 +315,7 @@ impl Worker {
         (self.is_verified, self.is_process_saved) = (true, true);
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.skips_unreadable.store(false, Ordering::Release);
+        let is_complete = is_complete && previous.as_ref().is_none_or(|it| !it.is_refilling);
         self.report(|it| {
             (it.is_unused, it.has_name_conflict, it.skew_ms) = (false, false, None);
             it.is_incomplete |= !is_complete;
