@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# The long forms (about an hour): the public items beside those of the last release, a store that crashes 2,000 times in a
+# The long forms (about 80 minutes): the public items beside those of the last release, a store that crashes 2,000 times in a
 # row, a proxy that is killed 200 times under load, feature combinations against stock brokers and for 30 minutes against the
-# model broker, two proxies for 10 minutes, and what ten million far messages and a full near level cost, with a start after
+# model broker, two proxies for 10 minutes, lost machines with the journal,
+# and what ten million far messages and a full near level cost, with a start after
 # kill -9. Seeds are printed.
 set -euo pipefail
 shopt -s extglob
@@ -28,6 +29,10 @@ main() {
     ROCKETMQ_TIMER_PROXY_TEST_SECONDS=1800 cargo test --locked --test combination random:: -- --nocapture
     say "Running two proxies with evacuations, pauses and kills for 10 minutes"
     ROCKETMQ_TIMER_PROXY_TEST_SECONDS=600 cargo test --locked --test combination pair::seeded:: -- --nocapture
+    say "Running two standbys with random outages for 10 minutes"
+    ROCKETMQ_TIMER_PROXY_TEST_SECONDS=600 cargo test --locked --test combination journal::seeded:: -- --nocapture
+    say "Losing 20 machines in front of a stock SYNC_MASTER pair, and 20 in front of a DLedger group"
+    tests/run.sh --test combination journal::stock:: -- --ignored --nocapture
     say "Holding 10,000,000 far messages and 4,000,000 near ones"
     cargo run --locked --release -- bench pending --pending 10000000 --near 4000000 --body 100B --data-dir "$CARGO_TARGET_DIR"
     say "OK"

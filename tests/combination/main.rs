@@ -10,7 +10,7 @@
 //! To cover a new feature, add a `scenario::Step` or a field of `Setup` or `Send`, execute it in
 //! `runner`, record what its response promises in the `ledger`, and give it a weight in
 //! `generator`. Documented limits belong in `contract`. Features that involve a second proxy belong
-//! in `pair`, which has its own steps.
+//! in `pair`, which has its own steps. `journal` runs proxies that lose their machines.
 //!
 //! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
 //!
@@ -47,6 +47,7 @@ mod interop {
     pub(crate) mod child_guard;
     pub(crate) mod cluster;
 }
+mod journal;
 mod ledger;
 mod model;
 mod pair;

@@ -4,6 +4,7 @@
 mod acl;
 mod broker;
 mod namesrv;
+mod queues;
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -12,6 +13,7 @@ use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use self::broker::Broker;
+pub(crate) use self::broker::{BrokerOptions, COMMITTED};
 use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::now_ms;
@@ -106,6 +108,34 @@ impl Model {
         let mut state = self.state();
         state.faults.clear();
         state.stalled.drain(..).for_each(|socket| socket.close());
+    }
+
+    pub(crate) fn configure(&self, change: impl FnOnce(&mut BrokerOptions)) {
+        change(&mut self.state().broker.options);
+    }
+
+    /// Appends a message to queue 0. `body` gets its offset.
+    pub(crate) fn append(&self, topic: &str, body: impl FnOnce(u64) -> Vec<u8>) {
+        let broker = &mut self.state().broker;
+        let body = body(broker.queues.get(topic, 0).records.len() as u64).into();
+        broker.append(Record { topic: topic.into(), body, ..Record::default() });
+    }
+
+    /// The offset of the next message in queue 0.
+    pub(crate) fn end_offset(&self, topic: &str) -> usize {
+        self.state().broker.queues.get(topic, 0).records.len()
+    }
+
+    /// Deletes the messages of queue 0 before `offset`, as retention does.
+    pub(crate) fn expire(&self, topic: &str, offset: usize) {
+        self.state().broker.queues.get(topic, 0).min = offset;
+    }
+
+    /// Loses the messages of queue 0 from `offset` on, as a failover to a lagging slave does.
+    pub(crate) fn truncate(&self, topic: &str, offset: usize) {
+        let mut state = self.state();
+        state.broker.queues.get(topic, 0).records.truncate(offset);
+        state.connections.drain(..).for_each(|socket| socket.close());
     }
 
     pub(crate) fn set_changed_secrets(&self, accounts: &[Account]) {

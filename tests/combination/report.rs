@@ -68,6 +68,14 @@ impl Report {
         *self.coverage.entry(event.into()).or_default() += 1;
     }
 
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.violations.extend(other.violations);
+        self.trace.extend(other.trace);
+        for (event, count) in other.coverage {
+            *self.coverage.entry(event).or_default() += count;
+        }
+    }
+
     /// Prints the violations and saves the trace.
     pub(crate) fn publish(&mut self, name: &str, setup: impl Debug) {
         let mut text = format!("FAILED {name}: {setup:?}\n");

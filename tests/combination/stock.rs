@@ -16,6 +16,9 @@ use crate::runner::{TIMEOUT, run};
 use crate::scenario::{AclMode, QUEUES, Release, Setup};
 use crate::wire::{Packet, Record, request, response};
 
+/// Held while a stock cluster runs.
+pub(crate) static ONE_CLUSTER: Mutex<()> = Mutex::new(());
+
 #[test]
 fn broker_4_9_7() {
     let setup = Setup::default();
@@ -43,7 +46,6 @@ fn broker_5_3_3() {
 }
 
 fn check(name: &str, start: fn() -> Cluster, setups: &[Setup]) {
-    static ONE_CLUSTER: Mutex<()> = Mutex::new(());
     let _guard = ONE_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     let full = crate::variable::<String>("PAIRWISE").is_some_and(|value| value == "full");
     let (cluster, scenarios) = (start(), pairwise::scenarios(name, setups, full));
@@ -82,25 +84,30 @@ impl Backend for Cluster {
     }
 
     fn read_topic(&self, topic: &str) -> Vec<Record> {
-        let (mut client, mut records) = (connect(&self.broker), Vec::new());
-        for queue in 0..QUEUES {
-            let start = records.len();
-            loop {
-                let pulled = pull(&mut client, topic, queue, records.len() - start);
-                match pulled.code {
-                    response::OK => records.extend(Record::decode_all(pulled.body)),
-                    response::END_OF_QUEUE | response::NO_TOPIC => break,
-                    response::BUSY | response::PULL_AGAIN => {}
-                    _ => panic!("cannot read {topic}: {pulled:?}"),
-                }
-            }
-        }
-        records
+        read_topic(&self.broker, topic)
     }
 
     fn model(&self) -> Option<&Model> {
         None
     }
+}
+
+/// Reads the first [`QUEUES`] queues of a topic from a stock broker.
+pub(crate) fn read_topic(broker: &str, topic: &str) -> Vec<Record> {
+    let (mut client, mut records) = (connect(broker), Vec::new());
+    for queue in 0..QUEUES {
+        let start = records.len();
+        loop {
+            let pulled = pull(&mut client, topic, queue, records.len() - start);
+            match pulled.code {
+                response::OK => records.extend(Record::decode_all(pulled.body)),
+                response::END_OF_QUEUE | response::NO_TOPIC => break,
+                response::BUSY | response::PULL_AGAIN => {}
+                _ => panic!("cannot read {topic}: {pulled:?}"),
+            }
+        }
+    }
+    records
 }
 
 fn connect(address: &str) -> Client {

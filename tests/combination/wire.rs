@@ -18,6 +18,8 @@ pub(crate) mod request {
     pub(crate) const CREATE_TOPIC: i32 = 17;
     pub(crate) const CONFIG: i32 = 26;
     pub(crate) const RUNTIME_INFO: i32 = 28;
+    pub(crate) const MAX_OFFSET: i32 = 30;
+    pub(crate) const MIN_OFFSET: i32 = 31;
     pub(crate) const VIEW: i32 = 33;
     pub(crate) const HEARTBEAT: i32 = 34;
     pub(crate) const END_TRANSACTION: i32 = 37;
@@ -38,11 +40,14 @@ pub(crate) mod response {
     pub(crate) const BUSY: i32 = 2;
     pub(crate) const UNSUPPORTED: i32 = 3;
     pub(crate) const UNCONFIRMED: i32 = 10;
+    pub(crate) const NO_SLAVE: i32 = 11;
+    pub(crate) const SLAVE_TIMEOUT: i32 = 12;
     pub(crate) const ILLEGAL: i32 = 13;
     pub(crate) const FORBIDDEN: i32 = 16;
     pub(crate) const NO_TOPIC: i32 = 17;
     pub(crate) const END_OF_QUEUE: i32 = 19;
     pub(crate) const PULL_AGAIN: i32 = 20;
+    pub(crate) const OFFSET_MOVED: i32 = 21;
     pub(crate) const NOT_FOUND: i32 = 22;
 }
 

@@ -277,7 +277,8 @@ impl Worker {
     /// Returns false if another entry came first.
     async fn claim(&mut self, connection: &Connection) -> anyhow::Result<bool> {
         let previous = self.view.header().cloned();
-        let has_gap = self.view.unreadable.is_some() || self.replay.iter().any(|it| it.gap.is_some());
+        let has_gap =
+            self.view.unreadable.is_some() || self.replay.iter().any(|it| it.gap.is_some());
         let is_complete = !has_gap && self.replay.as_ref().is_some_and(Replay::is_complete);
         let (owner, key) = (self.rng.random(), self.owners_key());
         let coverage = Coverage::starting_at(self.queue.outbox.lock().stored_end());

@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 
 use super::namesrv::CLUSTER;
+use super::queues::Queues;
 use crate::child_guard::now_ms;
 use crate::scenario::{QUEUES, Release, Setup};
-use crate::wire::response::{
-    END_OF_QUEUE, ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED,
-};
+use crate::wire::response::{ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED};
 use crate::wire::{COMMIT, ONE_WAY, Packet, ROLLBACK, Record, decode_properties, request};
 
 const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
@@ -23,12 +22,28 @@ const MAX_FUTILE_CHECKS: i64 = 3;
 /// All records take the same space, so a replacement broker reuses every offset.
 const RECORD_SIZE: usize = 4096;
 const TRANSACTION_BITS: i32 = 12;
-const COMMITTED: i32 = 8;
+pub(crate) const COMMITTED: i32 = 8;
+
+/// What a test may change while the broker runs.
+#[derive(Clone)]
+pub(crate) struct BrokerOptions {
+    pub(crate) role: &'static str,
+    /// By request 17, or by a send.
+    pub(crate) creates_topics: bool,
+    pub(crate) disk_usage: f64,
+    /// The code for a stored message: 0, or 10 to 12.
+    pub(crate) stored_code: i32,
+}
+
+const DEFAULT_OPTIONS: BrokerOptions =
+    BrokerOptions { role: "SYNC_MASTER", creates_topics: true, disk_usage: 0.3, stored_code: OK };
 
 pub(super) struct Broker {
     setup: Setup,
     port: u16,
+    pub(super) options: BrokerOptions,
     pub(super) log: Vec<Record>,
+    pub(super) queues: Queues,
     pub(super) topics: BTreeSet<String>,
     /// Due times and records of the broker's own delayed messages.
     timers: Vec<(i64, Record)>,
@@ -39,7 +54,8 @@ pub(super) struct Broker {
 impl Broker {
     pub(super) fn new(setup: Setup, port: u16, topics: &[String]) -> Self {
         let topics = topics.iter().cloned().chain([DEFAULT_TOPIC.into()]).collect();
-        Self { setup, port, log: Vec::new(), topics, timers: Vec::new(), open: Vec::new() }
+        let (log, queues, timers, open) = Default::default();
+        Self { setup, port, options: DEFAULT_OPTIONS, log, queues, topics, timers, open }
     }
 
     /// `None` where a stock broker sends no response.
@@ -51,17 +67,27 @@ impl Broker {
                 Some(record) => Packet::new(OK, &[]).with_body(record.encode()),
                 None => Packet::error(ERROR, "can not find message by the offset"),
             },
-            request::QUERY => self.find(request, NOT_FOUND, |one| one.key() == request.get("key")),
-            request::PULL => self.find(request, END_OF_QUEUE, |one| {
-                request.get("queueId").parse() == Ok(one.queue)
-                    && request.get("queueOffset").parse() == Ok(one.queue_offset)
-            }),
+            request::QUERY => self.query(request),
+            request::PULL if !self.topics.contains(request.get("topic")) => {
+                Packet::error(NO_TOPIC, "topic not exist")
+            }
+            request::PULL | request::MIN_OFFSET | request::MAX_OFFSET => {
+                self.queues.read(request, &self.log)
+            }
+            request::CREATE_TOPIC if self.options.creates_topics => {
+                self.topics.insert(request.get("topic").into());
+                Packet::new(OK, &[])
+            }
             request::CONFIG => Packet::new(OK, &[]).with_body(format!(
-                "aclEnable={}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n",
+                "aclEnable={}\nbrokerRole={}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n",
                 self.setup.broker_acl,
+                self.options.role,
                 LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
             )),
-            request::RUNTIME_INFO => Packet::new(OK, &[]).with_body(r#"{"table":{}}"#),
+            request::RUNTIME_INFO => Packet::new(OK, &[]).with_body(format!(
+                r#"{{"table":{{"commitLogDiskRatio":"{}"}}}}"#,
+                self.options.disk_usage
+            )),
             code => Packet::error(UNSUPPORTED, format!("request type {code} not supported")),
         })
     }
@@ -74,7 +100,7 @@ impl Broker {
             return Packet::error(FORBIDDEN, "Sending message to this topic is forbidden.");
         }
         // The topic is created before the queue is checked.
-        if request.send_field("defaultTopic") == DEFAULT_TOPIC {
+        if request.send_field("defaultTopic") == DEFAULT_TOPIC && self.options.creates_topics {
             self.topics.insert(record.topic.clone());
         }
         let queue = record.queue;
@@ -98,7 +124,8 @@ impl Broker {
         };
         let ids: Vec<_> = stored.iter().map(|record| self.message_id(record)).collect();
         let (queue, offset) = (queue.to_string(), stored[0].queue_offset.to_string());
-        Packet::new(OK, &[("msgId", &ids.join(",")), ("queueId", &queue), ("queueOffset", &offset)])
+        let ext = [("msgId", &*ids.join(",")), ("queueId", &queue), ("queueOffset", &offset)];
+        Packet::new(self.options.stored_code, &ext)
     }
 
     /// Stores a message, or schedules it. Scheduling a half message overwrites its real topic.
@@ -125,9 +152,10 @@ impl Broker {
         stored
     }
 
-    fn append(&mut self, mut record: Record) -> Record {
-        let in_queue = |one: &&Record| one.queue == record.queue && one.topic == record.topic;
-        record.queue_offset = self.log.iter().filter(in_queue).count() as i64;
+    pub(super) fn append(&mut self, mut record: Record) -> Record {
+        let queue = &mut self.queues.get(&record.topic, record.queue).records;
+        record.queue_offset = queue.len() as i64;
+        queue.push(self.log.len());
         record.log_offset = (self.log.len() * RECORD_SIZE) as i64;
         record.stored_ms = now_ms();
         let given_up = record.get("REAL_TOPIC") == HALF_TOPIC
@@ -205,10 +233,11 @@ impl Broker {
         self.timers.iter().map(|(_, record)| record.key().into()).collect()
     }
 
-    fn find(&self, request: &Packet, miss: i32, wanted: impl Fn(&Record) -> bool) -> Packet {
-        match self.log.iter().find(|one| one.topic == request.get("topic") && wanted(one)) {
+    fn query(&self, request: &Packet) -> Packet {
+        let (topic, key) = (request.get("topic"), request.get("key"));
+        match self.log.iter().find(|one| one.topic == topic && one.key() == key) {
             Some(record) => Packet::new(OK, &[]).with_body(record.encode()),
-            None => Packet::error(miss, "can not find message"),
+            None => Packet::error(NOT_FOUND, "can not find message"),
         }
     }
 

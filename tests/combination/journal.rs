@@ -1,0 +1,211 @@
+//! Proxies with `--journal` in front of one broker.
+//!
+//! ```text
+//! producers ─► proxy a ─┬─► broker: Orders, RTP_JOURNAL_a, RTP_JOURNAL_b
+//!           ─► proxy b ─┘
+//! ```
+//!
+//! `seeded` injects random faults under load, `stock` loses machines in front of replicated stock
+//! brokers, and `directed` covers bad input. A [`Producer`] records what each response promises,
+//! and `audit` checks that at the end.
+
+mod audit;
+mod directed;
+mod producer;
+mod seeded;
+mod stock;
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use self::producer::Producer;
+use crate::child_guard::{free_ports, now_ms, poll_until};
+use crate::process::{ProxyProcess, Settings};
+use crate::proxy::create_store;
+use crate::raw_http::{self, Response};
+use crate::runner::TIMEOUT;
+
+/// An index into [`Group::members`].
+type Side = usize;
+const A: Side = 0;
+const B: Side = 1;
+const NAMES: [&str; 2] = ["a", "b"];
+
+const TOPIC: &str = "Orders";
+/// The producer group, and a key of every message.
+const GROUP: &str = "shop";
+const SHORT_LEASE: Duration = Duration::from_secs(2);
+
+/// A proxy's addresses, which stay the same when its machine is replaced.
+#[derive(Clone)]
+struct Endpoint {
+    namesrv: String,
+    admin: String,
+}
+
+impl Endpoint {
+    /// Calls `/api/v1/{path}`. Status 0 means no response.
+    fn api(&self, method: &str, path: &str, body: &str) -> Response {
+        raw_http::request(&self.admin, method, &format!("/api/v1/{path}"), body).unwrap_or_default()
+    }
+}
+
+struct Member {
+    endpoint: Endpoint,
+    settings: Settings,
+    process: Option<ProxyProcess>,
+    dir: TempDir,
+}
+
+struct Group {
+    members: [Member; 2],
+    lease: Duration,
+    /// The times at which a delivery may go unrecorded, and so be repeated.
+    faults: Vec<Range<i64>>,
+    /// Whether a proxy has come back with changes that it had not journaled.
+    has_returning_directory: bool,
+    /// They make restarts quick, but limit the size of a message.
+    has_small_segments: bool,
+    stores: u64,
+}
+
+impl Group {
+    /// Two proxies with journals, not started yet.
+    fn new(namesrv: &str, lease: Duration) -> Self {
+        let members = NAMES.map(|name| {
+            let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
+            let [listen, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)));
+            let endpoint = Endpoint { namesrv: listen.clone(), admin: admin.clone() };
+            let (name, lease) =
+                (format!("--name={name}"), format!("--journal-lease={}ms", lease.as_millis()));
+            let mut settings = Settings { listen, admin, ..Settings::new(namesrv, dir.path()) }
+                .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
+            settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
+            Member { endpoint, settings, process: None, dir }
+        });
+        Self {
+            members,
+            lease,
+            faults: Vec::new(),
+            has_returning_directory: false,
+            has_small_segments: true,
+            stores: 0,
+        }
+    }
+
+    /// Makes the proxies peers and each other's standby, and starts them.
+    fn start_pair(&mut self) {
+        for (side, other) in [(A, B), (B, A)] {
+            let peers = format!("--peers={}", self.members[other].endpoint.admin);
+            self.flags(side).extend([peers, format!("--standby-for={}", NAMES[other])]);
+            self.start(side);
+        }
+        self.await_pair();
+    }
+
+    fn flags(&mut self, side: Side) -> &mut Vec<String> {
+        &mut self.members[side].settings.flags
+    }
+
+    fn data_dir(&self, side: Side) -> PathBuf {
+        self.members[side].settings.data_dir.clone()
+    }
+
+    fn process(&self, side: Side) -> &ProxyProcess {
+        self.members[side].process.as_ref().expect("the proxy is running")
+    }
+
+    /// Starts a proxy if it is down.
+    fn start(&mut self, side: Side) {
+        if self.has_small_segments && !self.data_dir(side).exists() {
+            self.stores += 1;
+            create_store(&self.data_dir(side), self.stores);
+        }
+        let Member { process, settings, .. } = &mut self.members[side];
+        process.get_or_insert_with(|| ProxyProcess::start(settings.clone()));
+    }
+
+    /// kill -9.
+    fn crash(&mut self, side: Side) {
+        let start = now_ms();
+        self.members[side].process = None;
+        self.note_fault(start);
+        self.has_returning_directory = true;
+    }
+
+    /// kill -9, and the directory is deleted.
+    fn lose(&mut self, side: Side) {
+        let has_returning_directory = self.has_returning_directory;
+        self.crash(side);
+        self.has_returning_directory = has_returning_directory;
+        std::fs::remove_dir_all(self.data_dir(side)).unwrap();
+    }
+
+    fn stop(&mut self, side: Side) {
+        let mut process = self.members[side].process.take().expect("the proxy is running");
+        process.terminate();
+        let status = process.exit_within(TIMEOUT);
+        assert!(status.success(), "{status}");
+    }
+
+    /// Records a fault that ends now. The documented bound on duplicates starts a lease earlier.
+    fn note_fault(&mut self, start_ms: i64) {
+        /// A request that was written before a kill may wait this long in the broker.
+        const IN_TRANSIT_MS: i64 = 1_000;
+        self.faults.push(start_ms - self.lease.as_millis() as i64..now_ms() + IN_TRANSIT_MS);
+    }
+
+    fn producer(&self) -> Producer {
+        Producer::new(self.members.each_ref().map(|member| member.endpoint.clone()))
+    }
+
+    fn api(&self, at: Side, method: &str, path: &str, body: &str) -> Response {
+        self.members[at].endpoint.api(method, path, body)
+    }
+
+    /// What the proxy `at` itself reports about the journal of `of`.
+    fn journal(&self, at: Side, of: Side) -> Value {
+        let request = raw_http::encode("GET", "/api/v1/journal", "x-timer-proxy-peer: 1\r\n", "");
+        let text = raw_http::exchange(&self.members[at].endpoint.admin, &request, TIMEOUT);
+        let body = text.as_deref().and_then(Response::parse).unwrap_or_default().json();
+        let mut journals = body["journals"].as_array().into_iter().flatten();
+        journals.find(|it| it["journal"] == NAMES[of]).cloned().unwrap_or_default()
+    }
+
+    #[track_caller]
+    fn await_journal(&self, at: Side, of: Side, condition: impl Fn(&Value) -> bool) -> Value {
+        let caller = std::panic::Location::caller();
+        let describe = || format!("the state at {caller}; it is {}", self.journal(at, of));
+        poll_until(TIMEOUT, describe, || Some(self.journal(at, of)).filter(&condition))
+    }
+
+    #[track_caller]
+    fn await_owner(&self, at: Side, of: Side) -> Value {
+        self.await_journal(at, of, |it| it["role"] == "owner")
+    }
+
+    #[track_caller]
+    fn await_problem(&self, at: Side, of: Side, text: &str) -> Value {
+        self.await_journal(at, of, |it| it["problems"].to_string().contains(text))
+    }
+
+    /// Waits until each proxy owns its journal and follows the other's.
+    fn await_pair(&self) {
+        for (side, other) in [(A, B), (B, A)] {
+            self.await_owner(side, side);
+            self.await_journal(other, side, |it| it["role"] == "standby" && it["lagMs"].is_u64());
+        }
+    }
+
+    fn logs(&self) -> String {
+        let log = |(name, member): (&&str, &Member)| {
+            let text = std::fs::read_to_string(&member.settings.log).unwrap_or_default();
+            format!("=== proxy {name} ===\n{text}")
+        };
+        NAMES.iter().zip(&self.members).map(log).collect()
+    }
+}

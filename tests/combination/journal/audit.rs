@@ -1,0 +1,104 @@
+//! Compares what a broker has received with what the responses promised.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::Group;
+use super::producer::{Producer, Promise, SentMessage};
+use crate::child_guard::now_ms;
+use crate::model::COMMITTED;
+use crate::report::{Report, Violation};
+use crate::runner::TIMEOUT;
+use crate::scenario::{HOUR, Kind};
+use crate::wire::Record;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+type Deliveries = BTreeMap<String, Vec<Record>>;
+
+impl Group {
+    /// Waits until the running proxies have delivered everything, and checks the deliveries.
+    pub(super) fn audit(&self, mut producer: Producer, read: impl Fn() -> Vec<Record>) -> Report {
+        let running: Vec<_> = (0..2).filter(|at| self.members[*at].process.is_some()).collect();
+        for index in 0..producer.messages.len() {
+            let message = &producer.messages[index];
+            if message.promise == Promise::Arrives && message.earliest_ms > now_ms() + HOUR / 2 {
+                producer.reschedule(running[0], index, 100);
+            }
+        }
+        // A broker sends its check-backs to a producer that has registered.
+        producer.disconnect();
+        let deadline = Instant::now() + TIMEOUT;
+        let deliveries = loop {
+            running.iter().for_each(|at| _ = producer.connect(*at));
+            let is_idle = running.iter().all(|at| self.is_idle(*at));
+            let mut deliveries = Deliveries::new();
+            read()
+                .into_iter()
+                .for_each(|it| deliveries.entry(it.key().into()).or_default().push(it));
+            let is_missing = |it: &SentMessage| {
+                it.promise == Promise::Arrives && !deliveries.contains_key(it.record.key())
+            };
+            if is_idle && !producer.messages.iter().any(is_missing) {
+                break deliveries;
+            } else if Instant::now() > deadline {
+                let status = self.api(running[0], "GET", "status", "").body;
+                producer.report.add(Violation::Stuck, format!("not finished: {status}"));
+                break deliveries;
+            }
+            sleep(POLL_INTERVAL);
+        };
+        let mut report = Report { proxy_log: self.logs(), ..producer.report };
+        for message in &producer.messages {
+            let copies = deliveries.get(message.record.key()).map_or(&[][..], Vec::as_slice);
+            self.check(message, copies, &mut report);
+        }
+        if report.proxy_log.contains("panicked") {
+            report.add(Violation::Panic, "see the log");
+        }
+        report
+    }
+
+    /// Whether no message is pending that a test could wait for.
+    fn is_idle(&self, at: usize) -> bool {
+        let listed = self.api(at, "GET", "timers?to=30m&limit=1", "").json();
+        listed["messages"].as_array().is_some_and(Vec::is_empty)
+    }
+
+    fn check(&self, message: &SentMessage, copies: &[Record], report: &mut Report) {
+        let SentMessage { record, kind, earliest_ms, promise, .. } = message;
+        let times: Vec<_> = copies.iter().map(|it| it.stored_ms).collect();
+        let details = format!("{} ({kind:?}), due {earliest_ms}, stored {times:?}", record.key());
+        match (promise, copies) {
+            (Promise::Arrives, []) => report.add(Violation::Lost, &details),
+            (Promise::Arrives, _) => report.count(format!("delivered: {kind:?}")),
+            (Promise::Open, _) => {}
+            (_, []) => report.count(format!("withheld: {promise:?}")),
+            _ => report.add(Violation::ForbiddenEffect, format!("{promise:?}: {details}")),
+        }
+        if times.iter().any(|time| time < earliest_ms) {
+            report.add(Violation::Early, &details);
+        }
+        let content = |it: &Record| (it.body.clone(), it.queue, it.get("KEYS").to_owned());
+        if copies.iter().any(|copy| content(copy) != content(record)) {
+            report.add(Violation::Altered, &details);
+        }
+        // A broker commits an overdue transaction as often as it is told to. A commit that was on
+        // disk but not journaled is held again by the proxy that gets the check-back.
+        let is_repeated_commit = *kind == Kind::Half
+            && (self.has_returning_directory
+                || copies.iter().all(|it| it.sys_flag & COMMITTED != 0));
+        for repeated in &times[..times.len().saturating_sub(1)] {
+            match self.faults.iter().find(|fault| fault.contains(repeated)) {
+                Some(fault) => {
+                    let before_ms = fault.start + self.lease.as_millis() as i64 - repeated;
+                    let limit_ms = (before_ms.max(1) as u64).next_multiple_of(100);
+                    report.count(format!("duplicates: up to {limit_ms} ms before a fault"));
+                }
+                None if is_repeated_commit => report.count("duplicates: repeated commit"),
+                None => report.add(Violation::Duplicate, &details),
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Directed scenarios against the model broker.
+
+mod bad_input;
+mod lifecycle;
+mod takeover;
+
+use super::producer::{Index, Producer};
+use super::{A, Group, SHORT_LEASE, Side, TOPIC};
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::model::Model;
+use crate::runner::TIMEOUT;
+use crate::scenario::{HOUR, Kind, Setup};
+use crate::wire::response::OK;
+
+const JOURNAL_A: &str = "RTP_JOURNAL_a";
+
+/// The fields drop in this order.
+struct Test {
+    producer: Producer,
+    group: Group,
+    broker: Model,
+}
+
+impl Test {
+    fn new(setup: Setup) -> Self {
+        let broker = Model::start(setup);
+        broker.create_topic(TOPIC);
+        let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
+        // A busy machine must not turn a code 0 into 11.
+        (0..2).for_each(|side| group.flags(side).push("--journal-wait=2s".into()));
+        Self { producer: group.producer(), group, broker }
+    }
+
+    fn single() -> Self {
+        let mut this = Self::new(Setup::default());
+        this.start_owner();
+        this
+    }
+
+    fn with_large_messages() -> Self {
+        let mut this = Self::new(Setup::default());
+        this.group.has_small_segments = false;
+        this.start_owner();
+        this
+    }
+
+    fn pair() -> Self {
+        let mut this = Self::new(Setup::default());
+        this.group.start_pair();
+        this
+    }
+
+    fn start_owner(&mut self) {
+        self.group.start(A);
+        self.group.await_owner(A, A);
+        self.producer.disconnect();
+    }
+
+    /// Loses the machine of `a`, and recovers on an empty directory.
+    fn replace_machine(&mut self) {
+        self.group.lose(A);
+        self.start_owner();
+    }
+
+    /// Sends a message that is due in an hour, and checks the response code.
+    #[track_caller]
+    fn send(&mut self, at: Side, code: i32) -> Index {
+        let index = self.producer.send(at, Kind::Single, HOUR);
+        let response = &self.producer.messages[index].response;
+        assert_eq!(response.code, code, "{response:?}");
+        index
+    }
+
+    #[track_caller]
+    fn hold(&mut self) -> Index {
+        self.send(A, OK)
+    }
+
+    fn state(&self, at: Side, index: Index) -> String {
+        let path = format!("timers/{}", self.producer.messages[index].id);
+        let lookup = || Some(self.group.api(at, "GET", &path, "")).filter(|it| it.status != 503);
+        let found = poll_until(TIMEOUT, || "a lookup".into(), lookup).json();
+        found["messages"][0]["state"].as_str().unwrap_or_default().into()
+    }
+
+    fn deliveries(&self, index: Index) -> usize {
+        let key = self.producer.messages[index].record.key();
+        self.broker.read_topic(TOPIC).iter().filter(|it| it.key() == key).count()
+    }
+
+    #[track_caller]
+    fn deliver(&mut self, at: Side, index: Index) {
+        assert_eq!(self.deliveries(index), 0);
+        self.producer.reschedule(at, index, 1);
+        let is_done = || self.deliveries(index) > 0 && self.state(at, index) == "delivered";
+        poll_until(TIMEOUT, || "a delivery".into(), || is_done().then_some(()));
+    }
+
+    /// Delivers what is pending. No message may arrive twice.
+    fn finish(mut self) {
+        self.group.faults.clear();
+        self.group.has_returning_directory = false;
+        let report = self.group.audit(self.producer, || self.broker.read_topic(TOPIC));
+        assert!(report.violations.is_empty(), "{:#?}\n{}", report.violations, report.proxy_log);
+    }
+}

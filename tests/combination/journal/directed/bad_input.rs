@@ -1,0 +1,227 @@
+//! Misconfigured brokers and proxies, old directories, and entries that cannot be trusted.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::{JOURNAL_A, Test};
+use crate::accounts::Account;
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::journal::producer::{By, Promise};
+use crate::journal::{A, B, Side};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Kind, Setup};
+use crate::wire::response::NO_SLAVE;
+
+fn copy_dir(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+}
+
+/// The start of an entry that claims to belong at `offset`.
+fn entry_prefix(version: u16, offset: u64) -> Vec<u8> {
+    [&b"RTPJ"[..], &version.to_be_bytes(), &offset.to_be_bytes()].concat()
+}
+
+#[test]
+fn missing_topic_and_asynchronous_broker_are_reported() {
+    let mut test = Test::new(Setup::default());
+    test.broker.configure(|it| (it.creates_topics, it.role) = (false, "ASYNC_MASTER"));
+    test.group.start(A);
+    let state = test.group.await_problem(A, A, "mqadmin updateTopic");
+    assert!(state["problems"].to_string().contains("only on this disk"), "{state}");
+    assert_eq!(state["replication"], "none");
+    assert!(test.group.api(A, "GET", "status", "").body.contains("does not replicate"));
+    let [delivered, backfilled] = [(); 2].map(|()| test.send(A, NO_SLAVE));
+    test.deliver(A, delivered);
+    test.group.await_journal(A, A, |it| it["unprotected"] == 1);
+
+    test.broker.create_topic(JOURNAL_A);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["unprotected"] == 0);
+    test.replace_machine();
+    test.deliver(A, backfilled);
+    test.finish();
+}
+
+#[test]
+fn second_proxy_with_the_same_name_and_a_copied_directory_yields() {
+    let mut test = Test::single();
+    let [cancelled, _] = [(); 2].map(|()| test.hold());
+    test.group.stop(A);
+    copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
+    test.start_owner();
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+
+    *test.group.flags(B) = test.group.flags(A).clone();
+    test.group.start(B);
+    test.group.await_problem(B, A, "another running proxy is also named a");
+    test.group.await_journal(B, A, |it| it["messages"] == 0);
+    let own = test.producer.send(B, Kind::Single, 3_000);
+    assert_eq!(test.producer.messages[own].response.code, NO_SLAVE);
+    test.producer.messages[own].promise = Promise::Arrives;
+    assert_eq!(test.group.journal(A, A)["role"], "owner");
+    test.finish();
+}
+
+#[test]
+fn stale_directory_repeats_nothing_and_misses_nothing() {
+    let mut test = Test::single();
+    let [delivered, cancelled, _] = [(); 3].map(|()| test.hold());
+    test.group.stop(A);
+    let (live, backup) = (test.group.data_dir(A), test.group.members[A].dir.path().join("backup"));
+    copy_dir(&live, &backup);
+    test.start_owner();
+    test.deliver(A, delivered);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.hold();
+
+    test.group.lose(A);
+    std::fs::rename(backup, live).unwrap();
+    test.start_owner();
+    test.group.await_journal(A, A, |it| it["messages"] == 2);
+    assert!(test.group.logs().contains("the journal is ahead of this data directory"));
+    // It gets the same position in the log as the previous one.
+    test.hold();
+    test.replace_machine();
+    test.finish();
+}
+
+#[test]
+fn foreign_and_replayed_entries_have_no_effect() {
+    let mut test = Test::pair();
+    let [cancelled, _] = [(); 2].map(|()| test.hold());
+    let earlier = test.broker.read_topic(JOURNAL_A);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    for entry in earlier {
+        test.broker.append(JOURNAL_A, |_| entry.body.to_vec());
+        test.broker.append(JOURNAL_A, |at| [&entry_prefix(1, at), &entry.body[14..]].concat());
+    }
+    test.broker.append(JOURNAL_A, |_| b"another program's message".to_vec());
+    test.group.await_problem(B, A, "foreign, forged or unreadable entries were skipped");
+    test.hold();
+    test.group.lose(A);
+    assert_eq!(test.group.await_owner(B, A)["incomplete"], serde_json::Value::Null);
+    test.group.await_journal(B, A, |it| it["messages"] == 2);
+    test.finish();
+}
+
+#[test]
+fn newer_entry_blocks_a_recovery_until_it_is_forced() {
+    let mut test = Test::single();
+    test.hold();
+    test.group.lose(A);
+    test.broker.append(JOURNAL_A, |at| entry_prefix(2, at));
+    test.group.start(A);
+    let state = test.group.await_problem(A, A, "newer release (version 2)");
+    assert_eq!((&state["role"], &state["messages"]), (&"standby".into(), &0.into()));
+    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    assert_eq!(test.group.await_owner(A, A)["incomplete"], true);
+    test.finish();
+}
+
+#[test]
+fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
+    let mut test = Test::single();
+    let expired = test.hold();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    test.hold();
+    test.group.crash(A);
+    test.broker.expire(JOURNAL_A, offset);
+    let (live, old) = (test.group.data_dir(A), test.group.members[A].dir.path().join("old"));
+    std::fs::rename(&live, &old).unwrap();
+    test.start_owner();
+    test.group.await_problem(A, A, "messages may be missing");
+    assert!(!test.group.api(A, "GET", "status", "").body.contains("no accepted message was lost"));
+
+    test.group.lose(A);
+    std::fs::rename(old, &live).unwrap();
+    test.start_owner();
+    let is_reported = || test.group.api(A, "GET", "status", "").body.contains("set-aside");
+    poll_until(TIMEOUT, || "a warning".into(), || is_reported().then_some(()));
+    let files = std::fs::read_dir(live.join("journal/set-aside")).unwrap();
+    let text: String =
+        files.map(|it| std::fs::read_to_string(it.unwrap().path()).unwrap()).collect();
+    assert!(text.contains(test.producer.messages[expired].record.key()), "{text}");
+    test.producer.messages[expired].promise = Promise::Open;
+    test.finish();
+}
+
+#[test]
+fn running_owner_rewrites_what_the_broker_lost_or_deleted() {
+    let mut test = Test::pair();
+    let cancelled = test.hold();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    test.hold();
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.broker.truncate(JOURNAL_A, offset);
+    let has_noticed = || test.group.logs().contains("writing the pending messages again");
+    poll_until(TIMEOUT, || "a reset".into(), || has_noticed().then_some(()));
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["unprotected"] == 0);
+    test.producer.disconnect();
+    test.hold();
+
+    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A) - 1);
+    let is_compacted = || test.group.logs().contains("journal compacted");
+    poll_until(TIMEOUT, || "a compaction".into(), || is_compacted().then_some(()));
+    test.group.lose(B);
+    test.replace_machine();
+    test.group.await_owner(A, B);
+    test.group.await_journal(A, A, |it| it["messages"] == 2 && it["incomplete"].is_null());
+    test.finish();
+}
+
+fn use_account(test: &mut Test, side: Side, account: Account) {
+    let file = test.group.members[side].dir.path().join("secret");
+    std::fs::write(&file, account.secret()).unwrap();
+    let flags = test.group.flags(side);
+    flags.retain(|it| !it.starts_with("--access-key") && !it.starts_with("--secret-key-file"));
+    flags.push(format!("--access-key={}", account.key()));
+    flags.push(format!("--secret-key-file={}", file.display()));
+}
+
+#[test]
+fn entries_are_encrypted_and_need_their_secret() {
+    let mut test = Test::new(Setup { broker_acl: true, ..Setup::default() });
+    test.group.flags(A).push("--acl=probe".into());
+    test.group.start(A);
+    test.group.await_problem(A, A, "set --access-key and --secret-key-file");
+    test.group.stop(A);
+    use_account(&mut test, A, Account::Proxy);
+    test.start_owner();
+    test.producer.body = Some(b"a confidential body".to_vec());
+    let [first, _] = [(); 2].map(|()| test.hold());
+    for entry in test.broker.read_topic(JOURNAL_A) {
+        assert!(!String::from_utf8_lossy(&entry.body).contains("confidential"));
+    }
+    test.replace_machine();
+    test.deliver(A, first);
+
+    test.group.lose(A);
+    use_account(&mut test, A, Account::Operator);
+    let old_secrets = test.group.members[A].dir.path().join("old-secrets");
+    std::fs::write(&old_secrets, "").unwrap();
+    test.group.flags(A).push(format!("--journal-old-secrets={}", old_secrets.display()));
+    test.group.start(A);
+    test.group.await_problem(A, A, "add their writer's secret to --journal-old-secrets");
+    std::fs::write(&old_secrets, Account::Proxy.secret()).unwrap();
+    let is_compacted = || test.group.logs().contains("journal compacted");
+    poll_until(TIMEOUT, || "a compaction".into(), || is_compacted().then_some(()));
+
+    std::fs::write(&old_secrets, "").unwrap();
+    test.replace_machine();
+    test.finish();
+}
+
+#[test]
+fn plaintext_entries_never_gain_the_signature_of_an_account() {
+    let mut test = Test::single();
+    let unauthenticated = test.hold();
+    test.group.lose(A);
+    use_account(&mut test, A, Account::Proxy);
+    test.group.start(A);
+    test.group.await_problem(A, A, "are not encrypted");
+    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    test.group.await_owner(A, A);
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 0);
+    test.producer.messages[unauthenticated].promise = Promise::Cancelled;
+    test.finish();
+}

@@ -1,0 +1,104 @@
+//! Enabling, compacting and retiring a journal, and moving messages in and out of it.
+
+use super::{JOURNAL_A, Test};
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::journal::producer::By;
+use crate::journal::{A, B};
+use crate::runner::TIMEOUT;
+use crate::scenario::Setup;
+use crate::wire::response::OK;
+
+/// Returns the flags that it has removed.
+fn remove_journal_flags(test: &mut Test) -> Vec<String> {
+    let is_journal_flag = |it: &mut String| {
+        ["--journal", "--name", "--standby"].iter().any(|flag| it.starts_with(flag))
+    };
+    test.group.flags(A).extract_if(.., is_journal_flag).collect()
+}
+
+fn startup_error(test: &Test) -> String {
+    let output = test.group.members[A].settings.command().output().unwrap();
+    assert!(!output.status.success());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn enabling_protects_earlier_messages_and_disabling_needs_a_retire() {
+    let mut test = Test::new(Setup::default());
+    let journal_flags = remove_journal_flags(&mut test);
+    test.group.start(A);
+    test.hold();
+    assert!(!test.broker.has_topic(JOURNAL_A) && !test.group.data_dir(A).join("journal").exists());
+    test.group.stop(A);
+    test.group.flags(A).extend(journal_flags);
+    test.group.start_pair();
+    test.group.await_journal(B, A, |it| it["copies"] == 1);
+
+    test.group.stop(B);
+    test.group.await_owner(A, B);
+    test.group.stop(A);
+    let journal_flags = remove_journal_flags(&mut test);
+    assert!(startup_error(&test).contains("`journal --retire a`"));
+    test.group.flags(A).extend(["--journal".into(), "--name=c".into()]);
+    assert!(startup_error(&test).contains("belongs to the proxy named a"));
+    remove_journal_flags(&mut test);
+    test.group.flags(A).extend(journal_flags);
+    [A, B].into_iter().for_each(|side| test.group.start(side));
+    test.group.await_pair();
+
+    assert_eq!(test.group.api(B, "POST", "journal/retire?name=a", "").status, 409);
+    assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 200);
+    test.group.await_journal(B, A, |it| it["copies"] == 0 && it["owner"].is_null());
+    test.group.stop(A);
+    remove_journal_flags(&mut test);
+    test.group.start(A);
+    test.finish();
+}
+
+#[test]
+fn compaction_waits_for_disk_space_and_shortens_the_replay() {
+    let mut test = Test::with_large_messages();
+    test.producer.body = Some(vec![7; 400_000]);
+    let messages = [(); 8].map(|()| test.hold());
+    for cancelled in &messages[..4] {
+        assert_eq!(test.producer.cancel(A, By::Id, *cancelled), "never");
+    }
+    let replay_bytes = |state: &serde_json::Value| state["replayBytes"].as_u64().unwrap();
+    let (offset, before) = (test.broker.end_offset(JOURNAL_A), test.group.journal(A, A));
+    assert!(replay_bytes(&before) > 3_200_000, "{before}");
+    test.broker.configure(|it| it.disk_usage = 0.82);
+    assert_eq!(test.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
+    test.group.await_problem(A, A, "the broker's disk is 82% full");
+    let entries = test.broker.read_topic(JOURNAL_A);
+    assert!(entries[offset..].iter().all(|it| it.body.len() < 2_000));
+
+    test.broker.configure(|it| it.disk_usage = 0.5);
+    test.group.await_journal(A, A, |it| replay_bytes(it) < 2_400_000);
+    test.broker.expire(JOURNAL_A, offset);
+    test.replace_machine();
+    test.group.await_journal(A, A, |it| it["messages"] == 4 && it["incomplete"].is_null());
+    test.finish();
+}
+
+#[test]
+fn evacuated_and_imported_messages_follow_their_new_journal() {
+    let mut test = Test::pair();
+    let [cancelled, _] = [(); 2].map(|()| test.hold());
+    test.send(B, OK);
+    let export = test.group.api(A, "GET", "export", "").body;
+    let evacuate = format!("evacuate?to={}", test.group.members[B].endpoint.admin);
+    let is_empty =
+        || (test.group.api(A, "POST", &evacuate, "").json()["pending"] == 0).then_some(());
+    poll_until(TIMEOUT, || "the evacuation".into(), is_empty);
+
+    [A, B].into_iter().for_each(|side| test.group.lose(side));
+    [A, B].into_iter().for_each(|side| test.group.start(side));
+    test.group.await_pair();
+    test.group.await_journal(B, B, |it| it["messages"] == 3);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    let imported = test.group.api(B, "POST", "import", &export);
+    assert_eq!(imported.status, 200, "{imported:?}");
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2, "{imported:?}");
+    test.finish();
+}

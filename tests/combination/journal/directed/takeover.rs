@@ -1,0 +1,132 @@
+//! Recovery on an empty disk, takeover by a standby, and handback.
+
+use rustix::process::Signal;
+
+use super::Test;
+use crate::child_guard::poll_until;
+use crate::journal::producer::By;
+use crate::journal::{A, B, TOPIC};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Decision, Fault, HOUR, Kind};
+use crate::wire::request::{END_TRANSACTION, SEND};
+use crate::wire::response::{BUSY, NO_SLAVE, OK, SLAVE_TIMEOUT};
+
+#[test]
+fn empty_disk_recovers_messages_history_and_pauses() {
+    let mut test = Test::with_large_messages();
+    let [delivered, cancelled, by_id, by_handle, paused] = [(); 5].map(|()| test.hold());
+    test.producer.send(A, Kind::Batch, HOUR);
+    // Four entries.
+    test.producer.body = Some((0..3_500_000_u32).map(|it| (it % 251) as u8).collect());
+    let large = test.producer.send(A, Kind::Single, HOUR);
+    test.group.await_journal(A, A, |it| it["messages"] == 9 && it["unprotected"] == 0);
+    test.deliver(A, delivered);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    let pause = format!("pauses?topic={TOPIC}");
+    assert_eq!(test.group.api(A, "PUT", &pause, r#"{"for": "1h"}"#).status, 200);
+    assert_eq!(test.producer.reschedule(A, paused, 1), "moved");
+
+    test.replace_machine();
+    assert_eq!([delivered, cancelled].map(|it| test.state(A, it)), ["delivered", "cancelled"]);
+    assert_eq!(test.producer.cancel(A, By::Id, by_id), "never");
+    assert_eq!(test.producer.cancel(A, By::RecallHandle, by_handle), "never");
+    assert_eq!(test.producer.cancel(A, By::UniqueKey, delivered), "delivered");
+    assert!(test.group.api(A, "GET", "topics", "").body.contains("paused"));
+    assert_eq!(test.deliveries(paused), 0);
+
+    // The recovered messages are protected too.
+    test.replace_machine();
+    assert_eq!(test.group.api(A, "DELETE", &pause, "").status, 200);
+    test.deliver(A, large);
+    test.finish();
+}
+
+#[test]
+fn standby_takes_over_and_hands_back() {
+    let mut test = Test::pair();
+    let [delivered, by_id, by_handle, later] = [(); 4].map(|()| test.hold());
+    test.group.await_journal(B, A, |it| it["copies"] == 4);
+    assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 4);
+
+    test.group.crash(A);
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, by_id), "never");
+    assert_eq!(test.producer.cancel(B, By::RecallHandle, by_handle), "never");
+    test.deliver(B, delivered);
+
+    // Its directory still has all four.
+    test.group.start(A);
+    test.group.await_pair();
+    test.group.await_journal(A, A, |it| it["messages"] == 1);
+    test.group.await_journal(B, A, |it| it["messages"] == 0 && it["copies"] == 1);
+    assert_eq!([delivered, by_id].map(|it| test.state(A, it)), ["delivered", "cancelled"]);
+    test.deliver(B, later);
+    test.finish();
+}
+
+#[test]
+fn suspended_owner_delivers_nothing_that_its_standby_took() {
+    let mut test = Test::pair();
+    let messages = [(); 2].map(|()| test.producer.send(A, Kind::Single, 2_000));
+    test.group.process(A).signal(Signal::STOP);
+    let is_delivered = || messages.iter().all(|it| test.deliveries(*it) == 1).then_some(());
+    poll_until(TIMEOUT, || "the standby's deliveries".into(), is_delivered);
+    test.group.process(A).signal(Signal::CONT);
+    test.group.await_pair();
+    test.finish();
+}
+
+#[test]
+fn check_back_after_a_loss_does_not_restore_a_cancelled_transaction() {
+    let mut test = Test::pair();
+    test.broker.inject(&[END_TRANSACTION], Fault::Reject(BUSY));
+    let [kept, cancelled] = [(); 2].map(|()| test.producer.send(A, Kind::Half, HOUR));
+    for index in [kept, cancelled] {
+        test.producer.end(Some(A), index, Decision::Commit);
+    }
+    test.group.await_journal(B, A, |it| it["copies"] == 2);
+    assert_eq!(test.producer.cancel(A, By::UniqueKey, cancelled), "never");
+    test.group.lose(A);
+    test.broker.heal();
+    test.producer.connect(B).unwrap();
+    let is_closed = || test.broker.open_halves().is_empty().then_some(());
+    poll_until(TIMEOUT, || "the rollbacks".into(), is_closed);
+    test.group.await_owner(B, A);
+    assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
+    test.finish();
+}
+
+#[test]
+fn unreplicated_entries_keep_their_code_and_the_half_message() {
+    let mut test = Test::single();
+    let half = test.producer.send(A, Kind::Half, HOUR);
+    test.broker.configure(|it| it.stored_code = SLAVE_TIMEOUT);
+    test.send(A, SLAVE_TIMEOUT);
+    test.producer.end(Some(A), half, Decision::Commit);
+    test.group.await_journal(A, A, |it| it["unprotected"] == 2);
+    assert_eq!(test.broker.open_halves().len(), 1);
+
+    test.broker.configure(|it| it.stored_code = OK);
+    test.group.await_journal(A, A, |it| it["unprotected"] == 0);
+    let is_closed = || test.broker.open_halves().is_empty().then_some(());
+    poll_until(TIMEOUT, || "the rollback".into(), is_closed);
+    test.finish();
+}
+
+#[test]
+fn unwritable_journal_decides_no_cancel_and_catches_up() {
+    let mut test = Test::single();
+    let first = test.hold();
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    let unprotected = test.send(A, NO_SLAVE);
+    assert_eq!(test.producer.try_cancel(A, By::Id, first), "undecided");
+    test.group.await_problem(A, A, "are not delivered or cancelled");
+    test.group.await_journal(A, A, |it| it["unprotected"] == 1);
+
+    test.broker.heal();
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["unprotected"] == 0);
+    test.replace_machine();
+    assert_eq!(test.producer.cancel(A, By::Id, first), "never");
+    test.deliver(A, unprotected);
+    test.finish();
+}

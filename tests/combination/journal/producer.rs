@@ -1,0 +1,292 @@
+//! A producer that sends, cancels and reschedules through either proxy, and records what the
+//! responses promise.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::{Endpoint, GROUP, Group, Side, TOPIC};
+use crate::accounts::Sender;
+use crate::child_guard::{now_ms, poll_until};
+use crate::client::{CLIENT_TIMEOUT, Client, Transaction, Transactions, broker_address};
+use crate::producer::{record, send_request};
+use crate::report::{Report, Violation};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Decision, Kind, Message, Property, QUEUES, Send};
+use crate::wire::response::{BUSY, OK};
+use crate::wire::{Packet, Record, offset_of, request};
+
+/// An index into [`Producer::messages`].
+pub(super) type Index = usize;
+
+/// How a message is named in a cancel.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum By {
+    Id,
+    UniqueKey,
+    RecallHandle,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Promise {
+    Arrives,
+    /// No response, a code other than 0, or an undecided cancel.
+    Open,
+    Cancelled,
+    RolledBack,
+}
+
+#[derive(Debug)]
+pub(super) struct SentMessage {
+    pub(super) record: Record,
+    pub(super) kind: Kind,
+    pub(super) response: Packet,
+    pub(super) id: String,
+    pub(super) earliest_ms: i64,
+    pub(super) promise: Promise,
+}
+
+pub(super) struct Producer {
+    endpoints: [Endpoint; 2],
+    clients: [Option<Client>; 2],
+    transactions: Transactions,
+    /// Replaces the generated body.
+    pub(super) body: Option<Vec<u8>>,
+    pub(super) messages: Vec<SentMessage>,
+    pub(super) report: Report,
+}
+
+impl Producer {
+    pub(super) fn new(endpoints: [Endpoint; 2]) -> Self {
+        let (clients, transactions, body, messages, report) = Default::default();
+        Self { endpoints, clients, transactions, body, messages, report }
+    }
+
+    fn trace(&mut self, line: String) {
+        self.report.trace.push((now_ms(), line));
+    }
+
+    /// Connects unless it is connected, and so receives check-backs.
+    pub(super) fn connect(&mut self, at: Side) -> Option<&mut Client> {
+        if !self.clients[at].as_ref().is_some_and(Client::is_open) {
+            let address = broker_address(&self.endpoints[at].namesrv, TOPIC)?;
+            self.clients[at] = Client::producer(&address, GROUP, self.transactions.clone());
+        }
+        self.clients[at].as_mut()
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        self.clients = Default::default();
+    }
+
+    /// Code -1 means no response.
+    fn call(&mut self, at: Side, request: Packet) -> Packet {
+        let request = Sender::Publisher.sign(request);
+        let response = self.connect(at).and_then(|client| client.call(request, CLIENT_TIMEOUT));
+        response.unwrap_or_else(|| Packet::new(-1, &[]))
+    }
+
+    /// Returns the index of the first message. A batch has three.
+    pub(super) fn send(&mut self, at: Side, kind: Kind, delay_ms: i64) -> Index {
+        static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
+        let (message, now) = (Message::Delayed(Property::StartDeliverTime, delay_ms), now_ms());
+        let (count, first) = (if kind == Kind::Batch { 3 } else { 1 }, self.messages.len());
+        let first_id = NEXT_ID.fetch_add(count, Ordering::Relaxed);
+        let send = Send { queue: first_id as i32 % QUEUES, ..Send::new(kind, &[]) };
+        let create = |id| {
+            let record = record(GROUP, TOPIC, &send, id, message, now);
+            Record { body: self.body.clone().map_or(record.body, Into::into), ..record }
+        };
+        let records: Vec<_> = (first_id..first_id + count).map(create).collect();
+        let response = self.call(at, send_request(GROUP, &send, &records));
+        let (code, ids) = (response.code, response.get("msgId"));
+        self.trace(format!("{at}: {kind:?} {} +{delay_ms} -> {code} {ids}", records[0].key()));
+        self.report.count(format!("send: code {code}"));
+        for (index, record) in records.into_iter().enumerate() {
+            self.messages.push(SentMessage {
+                id: ids.split(',').nth(index).filter(|_| kind != Kind::Half).unwrap_or("").into(),
+                promise: if code == OK { Promise::Arrives } else { Promise::Open },
+                earliest_ms: now + delay_ms,
+                response: response.clone(),
+                record,
+                kind,
+            });
+        }
+        first
+    }
+
+    /// Decides a transaction. Without `at`, only check-backs learn the decision. A half message
+    /// that was not acknowledged is rolled back.
+    pub(super) fn end(&mut self, at: Option<Side>, index: Index, decision: Decision) {
+        let SentMessage { record, response, promise, .. } = &mut self.messages[index];
+        let decision = if response.code == OK { decision } else { Decision::Rollback };
+        if decision == Decision::Rollback {
+            *promise = Promise::RolledBack;
+        }
+        let (key, mut transaction) =
+            (record.key().to_owned(), Transaction::new(GROUP, Sender::Publisher, decision));
+        let request = at.filter(|_| response.code == OK).map(|at| {
+            let log_offset = offset_of(response.get("msgId")).to_string();
+            (at, transaction.report(&key, &log_offset, response.get("queueOffset")))
+        });
+        self.transactions.lock().unwrap().insert(key.clone(), transaction);
+        let code = request.map_or(-1, |(at, request)| self.call(at, request).code);
+        self.trace(format!("{at:?}: {decision:?} {key} -> {code}"));
+    }
+
+    /// Repeats a change while it is undecided, as a user does.
+    fn decide(&mut self, mut attempt: impl FnMut(&mut Self) -> String) -> String {
+        let decided = || Some(attempt(self)).filter(|outcome| outcome != "undecided");
+        poll_until(TIMEOUT, || "a decision".into(), decided)
+    }
+
+    pub(super) fn cancel(&mut self, at: Side, by: By, index: Index) -> String {
+        self.decide(|this| this.try_cancel(at, by, index))
+    }
+
+    pub(super) fn reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
+        self.decide(|this| this.try_reschedule(at, index, delay_ms))
+    }
+
+    /// Returns the API's outcome, or `unknown` for a 404.
+    pub(super) fn try_cancel(&mut self, at: Side, by: By, index: Index) -> String {
+        let message = &self.messages[index];
+        let (handle, key) = (message.response.get("recallHandle"), message.record.key());
+        let outcome = match by {
+            By::RecallHandle if !handle.is_empty() => {
+                let ext = [("producerGroup", GROUP), ("topic", TOPIC), ("recallHandle", handle)];
+                match self.call(at, Packet::new(request::RECALL, &ext)).code {
+                    OK => "never".into(),
+                    BUSY | -1 => "undecided".into(),
+                    _ => "maybe".into(),
+                }
+            }
+            By::Id if !message.id.is_empty() => self.change(at, "DELETE", &message.id, ""),
+            _ => self.change(at, "DELETE", key, ""),
+        };
+        self.check_outcome(&format!("cancel by {by:?}"), at, index, &outcome);
+        let promise = &mut self.messages[index].promise;
+        match &*outcome {
+            "never" => *promise = Promise::Cancelled,
+            "maybe" | "undecided" if *promise == Promise::Arrives => *promise = Promise::Open,
+            _ => {}
+        }
+        outcome
+    }
+
+    fn try_reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
+        let (key, due_ms) = (self.messages[index].record.key(), now_ms() + delay_ms);
+        let outcome = self.change(at, "PATCH", key, &format!(r#"{{"due": "{delay_ms}ms"}}"#));
+        self.check_outcome(&format!("reschedule by {delay_ms}"), at, index, &outcome);
+        let earliest_ms = &mut self.messages[index].earliest_ms;
+        *earliest_ms = if outcome == "moved" { due_ms } else { due_ms.min(*earliest_ms) };
+        outcome
+    }
+
+    fn change(&self, at: Side, method: &str, name: &str, body: &str) -> String {
+        let response = self.endpoints[at].api(method, &format!("timers/{name}"), body);
+        let json = response.json();
+        let rows = json["messages"].as_array().into_iter().flatten();
+        let mut outcomes: Vec<_> = rows.filter_map(|row| row["outcome"].as_str()).collect();
+        outcomes.dedup();
+        match (response.status, &outcomes[..]) {
+            (200, [outcome]) if json["complete"] != false => outcome,
+            (200, _) if json["complete"] == false => "undecided",
+            // The copies of a repeated commit differ.
+            (200, _) => "maybe",
+            (404, _) => "unknown",
+            (0 | 503, _) => "undecided",
+            _ => panic!("{method} {name}: {response:?}"),
+        }
+        .into()
+    }
+
+    /// An acknowledged message that is not due yet is neither unknown nor delivered.
+    fn check_outcome(&mut self, what: &str, at: Side, index: Index, outcome: &str) {
+        let SentMessage { record, kind, earliest_ms, promise, .. } = &self.messages[index];
+        let line = format!("{at}: {what} of {} -> {outcome}", record.key());
+        let is_held = *promise == Promise::Arrives && *kind != Kind::Half;
+        if is_held && (outcome == "unknown" || (outcome == "delivered" && now_ms() < *earliest_ms))
+        {
+            self.report.add(Violation::WrongResponse, &line);
+        }
+        self.trace(line);
+        self.report.count(format!("{}: {outcome}", what.split(' ').next().unwrap()));
+    }
+
+    fn random_step(&mut self, rng: &mut StdRng, max_delay_ms: i64) {
+        let (at, delay_ms) = (rng.random_range(0..2), rng.random_range(200..max_delay_ms));
+        let count = self.messages.len();
+        let recent = (count > 0).then(|| rng.random_range(count.saturating_sub(150)..count));
+        if self.connect(at).is_none() {
+            return;
+        }
+        match (rng.random_range(0..20), recent) {
+            (0..4, Some(index)) => {
+                let by = [By::Id, By::UniqueKey, By::RecallHandle][rng.random_range(0..3)];
+                self.try_cancel(at, by, index);
+            }
+            (4..6, Some(index)) => drop(self.try_reschedule(at, index, delay_ms)),
+            (6..10, _) => {
+                let index = self.send(at, Kind::Half, delay_ms);
+                let is_committed = rng.random_ratio(4, 5);
+                let decision = if is_committed { Decision::Commit } else { Decision::Rollback };
+                self.end(rng.random_ratio(4, 5).then_some(at), index, decision);
+            }
+            (10, _) => drop(self.send(at, Kind::Batch, delay_ms)),
+            _ => drop(self.send(at, Kind::Single, delay_ms)),
+        }
+    }
+}
+
+/// The traffic during a test.
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    pub(super) seed: u64,
+    pub(super) producers: u64,
+    /// Between two requests of a producer.
+    pub(super) interval: Duration,
+    pub(super) max_delay_ms: i64,
+}
+
+impl Group {
+    /// Runs `faults` under load. Returns one producer with the messages of all.
+    pub(super) fn under_load(&mut self, load: Load, faults: impl FnOnce(&mut Self)) -> Producer {
+        /// Ends the load even if `faults` panics.
+        struct StopOnDrop<'a>(&'a AtomicBool);
+        impl Drop for StopOnDrop<'_> {
+            fn drop(&mut self) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+        let (is_over, mut all) = (&AtomicBool::new(false), self.producer());
+        scope(|scope| {
+            let start = |number| {
+                let transactions = all.transactions.clone();
+                let mut producer = Producer { transactions, ..self.producer() };
+                let mut rng = StdRng::seed_from_u64(load.seed * 100 + number);
+                scope.spawn(move || {
+                    while !is_over.load(Ordering::Relaxed) {
+                        producer.random_step(&mut rng, load.max_delay_ms);
+                        sleep(load.interval);
+                    }
+                    producer
+                })
+            };
+            let (threads, stop): (Vec<_>, _) =
+                ((0..load.producers).map(start).collect(), StopOnDrop(is_over));
+            faults(self);
+            drop(stop);
+            for Producer { messages, report, .. } in
+                threads.into_iter().map(|it| it.join().unwrap())
+            {
+                all.messages.extend(messages);
+                all.report.merge(report);
+            }
+        });
+        all
+    }
+}

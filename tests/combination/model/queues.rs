@@ -1,0 +1,55 @@
+//! The consume queues of the model broker, and the requests that read them.
+
+use std::collections::BTreeMap;
+
+use crate::wire::response::{END_OF_QUEUE, OFFSET_MOVED, OK};
+use crate::wire::{Packet, Record, request};
+
+/// A stock broker returns at least one message, and more only up to this size.
+const MAX_PULL_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+pub(super) struct Queues(BTreeMap<(String, i32), Queue>);
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// Indexes into the commit log.
+    pub(super) records: Vec<usize>,
+    /// The records before this offset have expired.
+    pub(super) min: usize,
+}
+
+impl Queues {
+    pub(super) fn get(&mut self, topic: &str, queue: i32) -> &mut Queue {
+        self.0.entry((topic.into(), queue)).or_default()
+    }
+
+    /// Responds to a pull, or to a request for the first or last offset.
+    pub(super) fn read(&mut self, request: &Packet, log: &[Record]) -> Packet {
+        let number = |name| request.get(name).parse::<usize>().unwrap_or(0);
+        let Queue { records, min } = self.get(request.get("topic"), number("queueId") as i32);
+        let (first, end) = (min.to_string(), records.len().to_string());
+        match request.code {
+            request::MIN_OFFSET => return Packet::new(OK, &[("offset", &first)]),
+            request::MAX_OFFSET => return Packet::new(OK, &[("offset", &end)]),
+            _ => {}
+        }
+        let (offset, mut body) = (number("queueOffset"), Vec::new());
+        let mut next = offset.clamp(*min, records.len());
+        let code = if next != offset {
+            OFFSET_MOVED
+        } else if offset == records.len() {
+            END_OF_QUEUE
+        } else {
+            let end = records.len().min(offset + number("maxMsgNums").max(1));
+            while next < end && body.len() < MAX_PULL_BYTES {
+                body.extend(log[records[next]].encode());
+                next += 1;
+            }
+            OK
+        };
+        let next = next.to_string();
+        let ext = [("minOffset", &*first), ("maxOffset", &end), ("nextBeginOffset", &next)];
+        Packet::new(code, &ext).with_body(body)
+    }
+}
