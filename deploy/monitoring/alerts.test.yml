@@ -49,7 +49,9 @@ tests:
             exp_annotations:
               summary: "b is down: its clients cannot send through it, and its messages are not delivered"
               description: >-
-                Restart the proxy on the same data directory. See docs/guide/troubleshooting.md.
+                Restart the proxy on the same data directory. With --journal, a standby delivers its
+                messages meanwhile, and a lost directory can be replaced with an empty one. See
+                docs/guide/troubleshooting.md.
   - name: two proxies vanish from service discovery, and one of them held messages
     interval: 30s
     input_series:
@@ -73,7 +75,9 @@ tests:
             exp_annotations:
               summary: "full is down: its clients cannot send through it, and its messages are not delivered"
               description: >-
-                Restart the proxy on the same data directory. See docs/guide/troubleshooting.md.
+                Restart the proxy on the same data directory. With --journal, a standby delivers its
+                messages meanwhile, and a lost directory can be replaced with an empty one. See
+                docs/guide/troubleshooting.md.
   - name: a certificate is about to expire, and another proxy has none
     interval: 1h
     input_series:
@@ -139,3 +143,162 @@ tests:
                 This proxy does not deliver them until the handoff is resolved. Restart the target
                 proxy, or use `rocketmq-timer-proxy handoff` if it is permanently lost. See
                 docs/guide/troubleshooting.md.
+  - name: a standby takes over, and has no standby itself until the former owner returns
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="a", journal="a", broker="m"}'
+        values: "1 1 stale _x12 1x5"
+      - series: 'rocketmq_timer_proxy_journal_standby{instance="a", journal="a", broker="m"}'
+        values: "0 0 stale _x12 0x5"
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="b", journal="a", broker="m"}'
+        values: "0 0 0 1x11 0x5"
+      - series: 'rocketmq_timer_proxy_journal_standby{instance="b", journal="a", broker="m"}'
+        values: "1 1 1 0x11 1x5"
+      - series: 'rocketmq_timer_proxy_journal_copies{instance="b", journal="a", broker="m"}'
+        values: "7 7 7 0x11 7x5"
+      - series: 'rocketmq_timer_proxy_journal_unprotected{instance="b", journal="a", broker="m"}'
+        values: "0x20"
+      - series: 'rocketmq_timer_proxy_journal_problems{instance="b", journal="a", broker="m"}'
+        values: "0x20"
+    alert_rule_test:
+      - { alertname: TimerProxyJournalNoOwner, eval_time: 2m30s, exp_alerts: [] }
+      - { alertname: TimerProxyJournalNoOwner, eval_time: 4m, exp_alerts: [] }
+      - { alertname: TimerProxyJournalNoStandby, eval_time: 12m, exp_alerts: [] }
+      - alertname: TimerProxyJournalNoStandby
+        eval_time: 14m
+        exp_alerts:
+          - exp_labels: { severity: ticket, journal: a, broker: m }
+            exp_annotations:
+              summary: "journal a on m has no healthy standby"
+              description: >-
+                If its owner fails, its messages are late until that proxy runs again. Start the
+                standby, or fix the problem that `rocketmq-timer-proxy journal` shows for it. See
+                docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalNoStandby, eval_time: 16m, exp_alerts: [] }
+  - name: a single proxy needs no standby, and a retired journal needs no owner
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="a", journal="a", broker="m"}'
+        values: "0 1x20"
+      - series: 'rocketmq_timer_proxy_journal_standby{instance="a", journal="a", broker="m"}'
+        values: "1 0x20"
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="b", journal="retired", broker="m"}'
+        values: "0x20"
+      - series: 'rocketmq_timer_proxy_journal_standby{instance="b", journal="retired", broker="m"}'
+        values: "1x20"
+      - series: 'rocketmq_timer_proxy_journal_copies{instance="b", journal="retired", broker="m"}'
+        values: "0x20"
+      - series: 'rocketmq_timer_proxy_journal_unprotected{instance="b", journal="retired", broker="m"}'
+        values: "0x20"
+      - series: 'rocketmq_timer_proxy_journal_problems{instance="b", journal="retired", broker="m"}'
+        values: "0x20"
+    alert_rule_test:
+      - { alertname: TimerProxyJournalNoStandby, eval_time: 15m, exp_alerts: [] }
+      - { alertname: TimerProxyJournalNoOwner, eval_time: 15m, exp_alerts: [] }
+  - name: the owner is gone, and unreadable entries block the takeover
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="b", journal="a", broker="m"}'
+        values: "0x10"
+      - series: 'rocketmq_timer_proxy_journal_copies{instance="b", journal="a", broker="m"}'
+        values: "7x10"
+      - series: 'rocketmq_timer_proxy_journal_unprotected{instance="b", journal="a", broker="m"}'
+        values: "0x10"
+      - series: 'rocketmq_timer_proxy_journal_problems{instance="b", journal="a", broker="m"}'
+        values: "1x10"
+      - series: 'rocketmq_timer_proxy_journal_invalid_entries_total{instance="b", journal="a", broker="m"}'
+        values: "0 0 3x70"
+    alert_rule_test:
+      - alertname: TimerProxyJournalNoOwner
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: page, journal: a, broker: m }
+            exp_annotations:
+              summary: "journal a on m has no owner, so its messages are not delivered"
+              description: >-
+                Usually the broker is down, or a takeover is blocked; `rocketmq-timer-proxy journal`
+                shows the cause. If the broker is lost for good, use `redirect --force`. See
+                docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalProblems, eval_time: 4m, exp_alerts: [] }
+      - alertname: TimerProxyJournalProblems
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: b, journal: a, broker: m }
+            exp_annotations:
+              summary: "b: journal a on m has problems (1)"
+              description: >-
+                `rocketmq-timer-proxy journal` describes each problem and what is at risk. See
+                docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalInvalidEntries, eval_time: 1m, exp_alerts: [] }
+      - alertname: TimerProxyJournalInvalidEntries
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: b, journal: a, broker: m }
+            exp_annotations:
+              summary: "b: journal a on m has foreign, forged or unreadable entries"
+              description: >-
+                They were skipped. Check who writes to the topic, and that all proxies have the same
+                release and secrets. See docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalInvalidEntries, eval_time: 70m, exp_alerts: [] }
+  - name: a journal stalls and recovers
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_journal_unprotected{instance="a", journal="a", broker="m"}'
+        values: "0 40x6 0"
+      - series: 'rocketmq_timer_proxy_journal_lag_seconds{instance="a", journal="a", broker="m"}'
+        values: "0 30x6 0"
+      - series: 'rocketmq_timer_proxy_journal_lag_seconds{instance="b", journal="a", broker="m"}'
+        values: "0.1x8"
+    alert_rule_test:
+      - { alertname: TimerProxyJournalLag, eval_time: 2m, exp_alerts: [] }
+      - alertname: TimerProxyJournalLag
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, journal: a, broker: m }
+            exp_annotations:
+              summary: "a: journal a on m is 30s behind"
+              description: >-
+                An owner cannot append in time, or a standby would take over late. Check the broker,
+                the network and the proxy's disk. See docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalUnprotected, eval_time: 5m, exp_alerts: [] }
+      - alertname: TimerProxyJournalUnprotected
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a, journal: a, broker: m }
+            exp_annotations:
+              summary: "a: journal a on m lacks messages, which depend on this proxy's disk (40)"
+              description: >-
+                Keep the data directory until this ends. Check the broker and its slave, and run
+                `rocketmq-timer-proxy journal`. This is expected for a while after --journal is
+                enabled. See docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalUnprotected, eval_time: 8m, exp_alerts: [] }
+  - name: a broker does not replicate, and a stale directory sets messages aside
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_journal_replicated{instance="a", journal="a", broker="m"}'
+        values: "0x6"
+      - series: 'rocketmq_timer_proxy_journal_replicated{instance="b", journal="a", broker="m"}'
+        values: "0x6"
+      - series: 'rocketmq_timer_proxy_journal_set_aside{instance="a"}'
+        values: "0 1 0"
+    alert_rule_test:
+      - alertname: TimerProxyJournalNotReplicated
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: ticket, broker: m }
+            exp_annotations:
+              summary: "m does not replicate the journal synchronously"
+              description: >-
+                Messages survive the loss of a proxy or of this broker, but not of both. Run it as a
+                SYNC_MASTER with a slave, or with DLedger. See docs/guide/troubleshooting.md.
+      - alertname: TimerProxyJournalSetAside
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: "a: messages were set aside and are not delivered"
+              description: >-
+                Another proxy may have delivered or cancelled them. Restore those that are missing
+                from journal/set-aside/ with `import --again`, then delete the files. See
+                docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalSetAside, eval_time: 2m, exp_alerts: [] }

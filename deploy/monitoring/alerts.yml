@@ -16,7 +16,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down: its clients cannot send through it, and its messages are not delivered"
           description: >-
-            Restart the proxy on the same data directory. See docs/guide/troubleshooting.md.
+            Restart the proxy on the same data directory. With --journal, a standby delivers its
+            messages meanwhile, and a lost directory can be replaced with an empty one. See
+            docs/guide/troubleshooting.md.
       - alert: TimerProxyMessagesLate
         expr: >-
           max by (instance, topic) (rocketmq_timer_proxy_topic_oldest_overdue_seconds) > 60
@@ -112,3 +114,91 @@ groups:
           description: >-
             Clients get the last known routes. Check that the name servers in --namesrv are
             reachable and that the brokers are running. See docs/guide/troubleshooting.md.
+  # These never fire without --journal.
+  - name: rocketmq-timer-proxy-journal
+    rules:
+      - alert: TimerProxyJournalNoOwner
+        # A retired journal, or one on a removed broker, has no owner either, but nothing is at risk.
+        expr: >-
+          max by (job, journal, broker) (rocketmq_timer_proxy_journal_owned) == 0
+          and max by (job, journal, broker) (
+            rocketmq_timer_proxy_journal_copies
+            + rocketmq_timer_proxy_journal_unprotected
+            + rocketmq_timer_proxy_journal_problems
+          ) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "journal {{ $labels.journal }} on {{ $labels.broker }} has no owner, so its messages are not delivered"
+          description: >-
+            Usually the broker is down, or a takeover is blocked; `rocketmq-timer-proxy journal`
+            shows the cause. If the broker is lost for good, use `redirect --force`. See
+            docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalUnprotected
+        expr: rocketmq_timer_proxy_journal_unprotected > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }}: journal {{ $labels.journal }} on {{ $labels.broker }} lacks messages, which depend on this proxy's disk ({{ $value }})"
+          description: >-
+            Keep the data directory until this ends. Check the broker and its slave, and run
+            `rocketmq-timer-proxy journal`. This is expected for a while after --journal is enabled.
+            See docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalLag
+        expr: rocketmq_timer_proxy_journal_lag_seconds > 5
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: journal {{ $labels.journal }} on {{ $labels.broker }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            An owner cannot append in time, or a standby would take over late. Check the broker, the
+            network and the proxy's disk. See docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalNoStandby
+        # Only for queues that two proxies have reported within a day, so a single proxy is exempt.
+        expr: >-
+          max by (job, journal, broker) (rocketmq_timer_proxy_journal_standby) == 0
+          and max by (job, journal, broker) (rocketmq_timer_proxy_journal_owned) == 1
+          and count by (job, journal, broker) (last_over_time(rocketmq_timer_proxy_journal_standby[1d])) > 1
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "journal {{ $labels.journal }} on {{ $labels.broker }} has no healthy standby"
+          description: >-
+            If its owner fails, its messages are late until that proxy runs again. Start the
+            standby, or fix the problem that `rocketmq-timer-proxy journal` shows for it. See
+            docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalNotReplicated
+        expr: min by (job, broker) (rocketmq_timer_proxy_journal_replicated) == 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.broker }} does not replicate the journal synchronously"
+          description: >-
+            Messages survive the loss of a proxy or of this broker, but not of both. Run it as a
+            SYNC_MASTER with a slave, or with DLedger. See docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalProblems
+        expr: rocketmq_timer_proxy_journal_problems > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: journal {{ $labels.journal }} on {{ $labels.broker }} has problems ({{ $value }})"
+          description: >-
+            `rocketmq-timer-proxy journal` describes each problem and what is at risk. See
+            docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalInvalidEntries
+        expr: increase(rocketmq_timer_proxy_journal_invalid_entries_total[1h]) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: journal {{ $labels.journal }} on {{ $labels.broker }} has foreign, forged or unreadable entries"
+          description: >-
+            They were skipped. Check who writes to the topic, and that all proxies have the same
+            release and secrets. See docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalSetAside
+        expr: rocketmq_timer_proxy_journal_set_aside == 1
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }}: messages were set aside and are not delivered"
+          description: >-
+            Another proxy may have delivered or cancelled them. Restore those that are missing from
+            journal/set-aside/ with `import --again`, then delete the files. See
+            docs/guide/troubleshooting.md.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::child_guard::poll_until;
 use crate::driver::Send;
 use crate::harness::{self, assert_held};
+use crate::proxy::ProxyProcess;
 
 /// Per-topic metrics are sampled only every few seconds.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +34,12 @@ fn alerts_and_dashboard_use_only_exported_metrics() {
         assert!(output.status.success(), "promtool {subcommand} rules {file}: {stdout}");
     }
     let harness = harness::lock();
-    let (proxy, topic) = (harness.proxy(), harness.topic("Monitored", 1));
+    // The metrics of journal queues have no series without a journal.
+    let flags = ["--journal", "--name", "monitored"];
+    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &flags);
+    let is_owner = || (proxy.metric("journal_owned") > 0).then_some(());
+    poll_until(METRICS_TIMEOUT, || "an owned journal".to_owned(), is_owner);
+    let topic = harness.topic("Monitored", 1);
     let send = Send::new(&topic, "x").property("TIMER_DELAY_SEC", 3_600);
     assert_held(&harness.producer(&proxy.namesrv).must_send(&send), &proxy);
     // Per-topic metrics appear only after a message is held.
