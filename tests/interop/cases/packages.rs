@@ -1,12 +1,20 @@
 //! Validates the packages, systemd unit and container manifests with each platform's tools.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use serde_json::Value;
+
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
+const COMPOSE_FILES: [&str; 2] = ["container/compose.yml", "container/compose-journal.yml"];
+const KUBERNETES_FILES: [&str; 3] =
+    ["kubernetes/sidecar.yml", "kubernetes/tier.yml", "kubernetes/journal.yml"];
+
+type Variables = BTreeMap<String, String>;
 
 fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy")
@@ -105,16 +113,120 @@ fn notifies_systemd_when_ready_and_when_stopping() {
     assert!(proxy.wait().unwrap().success());
 }
 
+fn kubernetes_validate() -> PathBuf {
+    std::env::var_os("ROCKETMQ_TIMER_PROXY_TEST_KUBERNETES_VALIDATE")
+        .expect("run this test through tests/run.sh, which provides kubernetes-validate")
+        .into()
+}
+
 #[test]
 fn compose_and_kubernetes_manifests_are_valid() {
-    let dir = deploy();
-    let compose = dir.join("container/compose.yml");
-    run(Command::new("docker-compose").arg("--file").arg(compose).args(["config", "--quiet"]));
-    let validate = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_KUBERNETES_VALIDATE")
-        .expect("run this test through tests/run.sh, which provides kubernetes-validate");
-    for file in ["sidecar.yml", "tier.yml"] {
-        let file = dir.join("kubernetes").join(file);
+    for file in COMPOSE_FILES {
+        let file = deploy().join(file);
+        run(Command::new("docker-compose").arg("--file").arg(file).args(["config", "--quiet"]));
+    }
+    for file in KUBERNETES_FILES {
+        let file = deploy().join(file);
         // The first Kubernetes release with native sidecars enabled by default.
-        run(Command::new(&validate).args(["--strict", "-k", "1.29"]).arg(file));
+        run(Command::new(kubernetes_validate()).args(["--strict", "-k", "1.29"]).arg(file));
+    }
+}
+
+/// The documents of a YAML file, read by the Python installation of kubernetes-validate.
+fn read_yaml(file: &str) -> Vec<Value> {
+    let script =
+        "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
+    let python = kubernetes_validate().with_file_name("python");
+    let json = run(Command::new(python).args(["-c", script]).arg(deploy().join(file)));
+    serde_json::from_str(&json).unwrap()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn string(value: &Value) -> String {
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).to_owned()
+}
+
+/// Asserts that the proxy accepts the arguments and variables, and returns its log. It cannot read
+/// its certificate, so it exits before it binds or contacts an example's addresses.
+fn assert_accepted(file: &str, args: &[String], variables: &Variables) -> String {
+    let mut command = Command::new(BINARY);
+    command.args(args).env_clear().envs(variables);
+    command.args(["--tls=required", "--tls-cert=/dev/null/tls", "--tls-key=/dev/null/tls"]);
+    let output = command.output().unwrap();
+    let log = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{file}: {log}");
+    assert!(log.contains("effective configuration"), "{file}: {log}");
+    assert!(!log.contains("matches no flag"), "{file}: {log}");
+    log
+}
+
+fn assert_is_one_of_a_pair(log: &str, name: &str, pair: &str) {
+    for (flag, value) in [("journal", "true"), ("name", name), ("standby-for", pair)] {
+        assert!(log.contains(&format!("--{flag}={value:?}")), "--{flag}: {log}");
+    }
+}
+
+#[test]
+fn proxy_accepts_the_settings_of_the_systemd_pair() {
+    for name in ["a", "b"] {
+        let file = format!("systemd/proxy-{name}.default");
+        let text = std::fs::read_to_string(deploy().join(&file)).unwrap();
+        let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let pairs = lines.map(|line| line.split_once('=').unwrap());
+        let variables: Variables = pairs.map(|(key, it)| (key.to_owned(), it.to_owned())).collect();
+        let log = assert_accepted(&file, &["serve".to_owned()], &variables);
+        assert_is_one_of_a_pair(&log, name, "a,b");
+    }
+}
+
+#[test]
+fn proxy_accepts_the_settings_of_the_compose_files() {
+    let check = |file: &str, service: &str| {
+        let documents = read_yaml(file);
+        let environment = documents[0]["services"][service]["environment"].as_object().unwrap();
+        let variables: Variables =
+            environment.iter().map(|(name, value)| (name.clone(), string(value))).collect();
+        assert_accepted(file, &["serve".to_owned()], &variables)
+    };
+    let [single, pair] = COMPOSE_FILES;
+    check(single, "timer-proxy");
+    assert_is_one_of_a_pair(&check(pair, "proxy-a"), "a", "a,b");
+    assert_is_one_of_a_pair(&check(pair, "proxy-b"), "b", "a,b");
+}
+
+/// A container's variables in the pod `timer-proxy-0`, with `$(NAME)` expanded.
+fn pod_variables(container: &Value) -> Variables {
+    let mut variables = Variables::new();
+    for variable in items(&container["env"]) {
+        let mut value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+            Some("metadata.name") => "timer-proxy-0".to_owned(),
+            Some("metadata.namespace") => "default".to_owned(),
+            _ => string(&variable["value"]),
+        };
+        for (name, earlier) in &variables {
+            value = value.replace(&format!("$({name})"), earlier);
+        }
+        variables.insert(string(&variable["name"]), value);
+    }
+    variables
+}
+
+#[test]
+fn proxy_accepts_the_settings_of_the_kubernetes_manifests() {
+    for file in KUBERNETES_FILES {
+        let documents = read_yaml(file);
+        let set = documents.iter().find(|it| it["kind"] == "StatefulSet").unwrap();
+        let pod = &set["spec"]["template"]["spec"];
+        let mut containers = items(&pod["initContainers"]).chain(items(&pod["containers"]));
+        let proxy = containers.find(|it| it["name"] == "timer-proxy").unwrap();
+        let args: Vec<_> = items(&proxy["args"]).map(string).collect();
+        let log = assert_accepted(file, &args, &pod_variables(proxy));
+        // Only a journal can replace a persistent volume.
+        if set["spec"]["volumeClaimTemplates"].is_null() {
+            assert_is_one_of_a_pair(&log, "timer-proxy-0", "timer-proxy-0,timer-proxy-1");
+        }
     }
 }
