@@ -7,7 +7,7 @@ mod protocol;
 mod seeds;
 
 use crate::remoting::header;
-use crate::{acl, session, store};
+use crate::{acl, journal, session, store};
 
 /// A parser with the properties that must hold for any input.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 10] = [
+pub const TARGETS: [Target; 11] = [
     Target { name: "frames", run: session::fuzz::frames, seeds: seeds::streams },
     Target { name: "json-header", run: header::fuzz::json, seeds: seeds::json_headers },
     Target { name: "binary-header", run: header::fuzz::binary, seeds: seeds::binary_headers },
@@ -32,6 +32,7 @@ pub const TARGETS: [Target; 10] = [
     Target { name: "import-lines", run: protocol::import_line, seeds: seeds::import_lines },
     Target { name: "log-records", run: store::fuzz_log::segment, seeds: seeds::segments },
     Target { name: "slot-files", run: store::fuzz_slots::file, seeds: seeds::slot_files },
+    Target { name: "journal-entries", run: journal::fuzz::entry, seeds: seeds::journal_entries },
 ];
 
 #[cfg(test)]

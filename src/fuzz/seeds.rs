@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::intercept::hold;
+use crate::journal;
 use crate::remoting::command::Command;
 use crate::remoting::frame::{Frame, SerializeType};
 use crate::remoting::send::Send;
@@ -93,4 +94,10 @@ pub(super) fn segments() -> Vec<Vec<u8>> {
 
 pub(super) fn slot_files() -> Vec<Vec<u8>> {
     holds().chunks(3).map(store::fuzz_slots::encode).collect()
+}
+
+pub(super) fn journal_entries() -> Vec<Vec<u8>> {
+    let mut entries = files("src/journal/tests/samples", "plaintext.bin");
+    entries.extend(holds().chunks(2).map(|holds| journal::fuzz::encode(holds).unwrap().into()));
+    entries
 }

@@ -22,8 +22,8 @@ use super::keys::{JournalKey, Keyring, PLAINTEXT};
 
 const MAGIC: &[u8; 4] = b"RTPJ";
 const VERSION: u16 = 1;
-const PREFIX_LEN: usize = 34;
-const TAG_LEN: usize = 16;
+pub(super) const PREFIX_LEN: usize = 34;
+pub(super) const TAG_LEN: usize = 16;
 /// The expected offset of a handback request.
 pub(super) const ANY_OFFSET: u64 = u64::MAX;
 /// An entry that no reader counts as invalid. Sending it makes a broker create the topic.
