@@ -1,0 +1,111 @@
+//! [`Copies`]: a standby's database of pending messages, tombstones and transaction marks.
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::clock::ManualClock;
+use crate::dispatch::overrides::Overrides;
+use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES};
+
+fn create() -> (TempDir, Copies) {
+    let dir = tempfile::tempdir().unwrap();
+    let copies = Copies::create(dir.path().join("db"), Arc::new(ManualClock::new(NOW_MS))).unwrap();
+    (dir, copies)
+}
+
+fn due(number: u64, due_ms: i64) -> Record {
+    Record::Hold(key(number), Hold { due_ms, ..hold(number) })
+}
+
+fn cancelled(number: u64) -> Record {
+    Record::Tombstone(key(number), completion(End::Cancelled))
+}
+
+fn apply(copies: &Copies, records: &[Record]) {
+    copies.apply(&decode_all(encode_records(records)).unwrap()).unwrap();
+}
+
+fn pages(copies: &Copies, kind: u8) -> Vec<Vec<Record>> {
+    let mut cursor = vec![kind];
+    let pages = std::iter::repeat_with(|| copies.read_page(&mut cursor).unwrap());
+    pages.take(10).take_while(|page| !page.is_empty()).collect()
+}
+
+#[test]
+fn messages_are_read_by_due_time() {
+    let (_dir, copies) = create();
+    let sorted = [due(5, i64::MIN), due(4, -1), due(2, 0), due(3, 0), due(1, i64::MAX)];
+    apply(&copies, &[4, 2, 0, 3, 1].map(|index| sorted[index].clone()));
+    assert_eq!((copies.len(), pages(&copies, MESSAGES).concat()), (5, sorted.into()));
+}
+
+#[test]
+fn the_last_record_of_a_key_wins_however_the_records_are_batched() {
+    let records = [
+        due(1, 100),
+        due(2, 200),
+        due(3, 300),
+        due(1, 400),
+        due(3, 300),
+        cancelled(2),
+        cancelled(2),
+        cancelled(9),
+        Record::Overrides(Overrides::default()),
+        cancelled(4),
+        due(4, 500),
+        due(5, 50),
+        due(5, 60),
+        cancelled(5),
+    ];
+    for size in [1, 2, 3, records.len()] {
+        let (_dir, copies) = create();
+        records.chunks(size).for_each(|batch| apply(&copies, batch));
+        assert_eq!(pages(&copies, MESSAGES).concat(), [due(3, 300), due(1, 400), due(4, 500)]);
+        assert_eq!(pages(&copies, TOMBSTONES).concat(), [2, 2, 9, 4, 5].map(cancelled));
+        assert_eq!(copies.len(), 3, "batches of {size}");
+    }
+}
+
+/// A copied directory issues the same ids again.
+#[test]
+fn messages_with_the_same_id_are_kept_apart() {
+    let (_dir, copies) = create();
+    let other = Record::Hold(MessageKey::of(TimerId(1), &hold(2)), hold(2));
+    apply(&copies, &[Record::Hold(key(1), hold(1)), other.clone()]);
+    assert_eq!(copies.len(), 2);
+    apply(&copies, &[cancelled(1)]);
+    assert_eq!(pages(&copies, MESSAGES).concat(), [other]);
+}
+
+#[test]
+fn pages_are_bounded_and_return_each_message_once() {
+    let (_dir, copies) = create();
+    let large = |number| Hold { body: vec![number as u8; 1 << 20].into(), ..hold(number) };
+    let records: Vec<_> = (0..6).map(|number| Record::Hold(key(number), large(number))).collect();
+    apply(&copies, &records);
+    let pages = pages(&copies, MESSAGES);
+    assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [4, 2]);
+    assert!(pages.concat() == records, "the messages differ");
+}
+
+#[test]
+fn a_transaction_mark_outlives_its_message_and_is_bound_to_its_topic() {
+    let (_dir, copies) = create();
+    let has = |topic: &str, mark: &str| {
+        copies.has_transaction(topic.as_bytes(), &["\u{1}t00".to_owned(), mark.to_owned()]).unwrap()
+    };
+    let committed = Hold { keys: "order-1 \u{1}tab \u{1}tab@7".into(), ..hold(1) };
+    apply(&copies, &[Record::Hold(key(1), committed)]);
+    apply(&copies, &[cancelled(1)]);
+    assert!(has("orders", "\u{1}tab") && has("orders", "\u{1}tab@7"));
+    assert!(!has("mails", "\u{1}tab") && !has("orders", "\u{1}tab@8") && !has("orders", "order-1"));
+}
+
+#[test]
+fn dropping_the_copies_deletes_their_files() {
+    let (dir, copies) = create();
+    apply(&copies, &[due(1, 100)]);
+    assert!(dir.path().join("db").is_dir());
+    drop(copies);
+    assert!(!dir.path().join("db").exists());
+}

@@ -1,0 +1,309 @@
+//! [`Outbox`]: batches, confirmations, timeouts, the buffer limit and the permit.
+
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use super::*;
+use crate::clock::since_boot;
+use crate::journal::outbox::Confirmation::{self, Missing, Unreplicated};
+use crate::journal::outbox::{Acknowledgment, Batch, Mode, Outbox};
+use crate::store::{Lsn, Replicated, StoredRecord};
+
+const DEADLINE: Duration = Duration::from_secs(10);
+const FOREVER: Option<Duration> = Some(Duration::MAX);
+const REPLICATED: Option<Confirmation> = Some(Confirmation::Replicated);
+
+fn removing() -> Mode {
+    Mode::Removing("b".into())
+}
+
+/// The outbox of an owner with a lease and an empty log.
+fn owner() -> Outbox {
+    let mut outbox = Outbox::new(Mode::Journaled);
+    outbox.confirm(&ack(&Batch::default(), Some(0)));
+    outbox
+}
+
+fn ack(batch: &Batch, code: Option<i32>) -> Acknowledgment {
+    let coverage = Coverage { end: batch.end, ..Coverage::default() };
+    Acknowledgment { coverage, last_number: batch.last_number, code, lease: FOREVER }
+}
+
+/// Confirms all waiting changes.
+fn flush(outbox: &mut Outbox, code: Option<i32>) {
+    let batch = outbox.batch(outbox.buffered_from(), usize::MAX).unwrap();
+    outbox.confirm(&ack(&batch, code));
+}
+
+fn store_record(outbox: &mut Outbox, lsn: u64, id: u64, hold: &Hold) {
+    outbox.add_stored(&[StoredRecord { lsn: Lsn(lsn), id: TimerId(id), hold }]);
+}
+
+fn store(outbox: &mut Outbox, lsn: u64) {
+    store_record(outbox, lsn, lsn, &hold(lsn));
+}
+
+fn wait(outbox: &mut Outbox, lsn: u64) -> Receiver<Confirmation> {
+    let (sender, receiver) = channel();
+    outbox.wait_for(lsn, DEADLINE, Box::new(move |it| _ = sender.send(it)));
+    receiver
+}
+
+fn complete(outbox: &mut Outbox, id: u64, end: End) -> Receiver<Replicated> {
+    let (sender, receiver) = channel();
+    outbox.add_completion((key(id), completion(end)), Box::new(move |it| drop(sender.send(it))));
+    receiver
+}
+
+fn result<T>(receiver: &Receiver<T>) -> Option<T> {
+    receiver.try_recv().ok()
+}
+
+#[test]
+fn a_batch_has_the_changes_in_order_until_it_is_confirmed() {
+    let mut outbox = owner();
+    store(&mut outbox, 10);
+    complete(&mut outbox, 10, End::Cancelled);
+    store(&mut outbox, 20);
+    let expected = vec![
+        Record::Hold(key(10), hold(10)),
+        Record::Tombstone(key(10), completion(End::Cancelled)),
+        Record::Hold(key(20), hold(20)),
+    ];
+    for _attempt in 0..2 {
+        let batch = outbox.batch(0, usize::MAX).unwrap();
+        assert_eq!((batch.keys, batch.end), (vec![key(10), key(10), key(20)], 21));
+        assert_eq!(decode(batch.records.into()).unwrap(), expected);
+    }
+    flush(&mut outbox, Some(0));
+    assert!(outbox.is_empty());
+}
+
+#[test]
+fn a_batch_never_splits_a_commit_and_covers_only_its_own_records() {
+    let (mut outbox, holds) = (owner(), [10, 20].map(|lsn| (lsn, hold(lsn))));
+    let commit = holds.each_ref().map(|(lsn, hold)| StoredRecord {
+        lsn: Lsn(*lsn),
+        id: TimerId(*lsn),
+        hold,
+    });
+    outbox.add_stored(&commit);
+    let cancel = complete(&mut outbox, 10, End::Cancelled);
+    store(&mut outbox, 30);
+    let waiters = [20, 30].map(|lsn| wait(&mut outbox, lsn));
+    let batch = outbox.batch(0, 1).unwrap();
+    assert_eq!((&batch.keys, batch.end), (&vec![key(10), key(20)], 30));
+
+    outbox.confirm(&ack(&batch, Some(0)));
+    assert_eq!(waiters.each_ref().map(result), [REPLICATED, None]);
+    assert_eq!(result(&cancel), None);
+    flush(&mut outbox, Some(0));
+    assert_eq!((result(&waiters[1]), result(&cancel)), (REPLICATED, Some(Replicated::Done)));
+}
+
+#[test]
+fn a_record_stored_during_an_append_waits_for_the_next() {
+    let mut outbox = owner();
+    store(&mut outbox, 10);
+    let in_flight = outbox.batch(0, usize::MAX).unwrap();
+    store(&mut outbox, 11);
+    outbox.confirm(&ack(&in_flight, Some(0)));
+    assert_eq!([10, 11].map(|lsn| result(&wait(&mut outbox, lsn))), [REPLICATED, None]);
+    assert_eq!(outbox.batch(in_flight.end, usize::MAX).unwrap().keys, [key(11)]);
+}
+
+#[test]
+fn codes_10_to_12_reach_the_producer_until_a_later_entry_is_replicated() {
+    for code in 10..=12 {
+        let mut outbox = owner();
+        store(&mut outbox, 10);
+        flush(&mut outbox, Some(0));
+        store(&mut outbox, 20);
+        let waiter = wait(&mut outbox, 20);
+        flush(&mut outbox, Some(code));
+        assert_eq!(result(&waiter), Some(Unreplicated(code)));
+        assert_eq!(result(&wait(&mut outbox, 10)), REPLICATED);
+        assert_eq!([10, 20].map(|lsn| outbox.protected().contains(lsn)), [true, false]);
+
+        flush(&mut outbox, None);
+        assert_eq!(result(&wait(&mut outbox, 20)), Some(Unreplicated(code)));
+        flush(&mut outbox, Some(0));
+        assert_eq!(result(&wait(&mut outbox, 20)), REPLICATED);
+        assert!(outbox.protected().contains(20));
+    }
+}
+
+#[test]
+fn an_entry_that_did_not_wait_for_the_slave_confirms_no_hold() {
+    let mut outbox = owner();
+    store(&mut outbox, 10);
+    let waiter = wait(&mut outbox, 10);
+    flush(&mut outbox, None);
+    assert_eq!(result(&waiter), None);
+    flush(&mut outbox, Some(0));
+    assert_eq!(result(&waiter), REPLICATED);
+}
+
+#[test]
+fn after_a_timeout_requests_do_not_wait_until_the_queue_responds() {
+    let mut outbox = owner();
+    store(&mut outbox, 10);
+    let waiter = wait(&mut outbox, 10);
+    outbox.expire_waiters(DEADLINE - Duration::from_millis(1));
+    assert_eq!(result(&waiter), None);
+    outbox.expire_waiters(DEADLINE);
+    assert_eq!(result(&waiter), Some(Missing));
+    store(&mut outbox, 20);
+    assert_eq!(result(&wait(&mut outbox, 20)), Some(Missing));
+    assert!(!outbox.protected().contains(10));
+    assert_eq!(outbox.batch(0, usize::MAX).unwrap().keys, [key(10), key(20)]);
+
+    flush(&mut outbox, Some(0));
+    store(&mut outbox, 30);
+    assert_eq!([10, 30].map(|lsn| result(&wait(&mut outbox, lsn))), [REPLICATED, None]);
+}
+
+#[test]
+fn a_timeout_during_the_backfill_does_not_affect_new_records() {
+    let (mut outbox, coverage) = (Outbox::new(Mode::Journaled), Coverage::starting_at(100));
+    outbox.set_recovered_end(100);
+    outbox.confirm(&Acknowledgment { coverage, last_number: 0, code: Some(0), lease: FOREVER });
+    let old = wait(&mut outbox, 50);
+    outbox.expire_waiters(DEADLINE);
+    store(&mut outbox, 100);
+    assert_eq!((result(&old), result(&wait(&mut outbox, 100))), (Some(Missing), None));
+}
+
+#[test]
+fn a_reset_forgets_what_was_replicated() {
+    let mut outbox = owner();
+    store(&mut outbox, 10);
+    flush(&mut outbox, Some(0));
+    let coverage = Coverage::starting_at(outbox.stored_end());
+    outbox.confirm(&Acknowledgment { coverage, last_number: 0, code: Some(11), lease: FOREVER });
+    assert_eq!(result(&wait(&mut outbox, 10)), None);
+}
+
+#[test]
+fn an_overflow_drops_holds_but_keeps_completions_and_stops_deliveries() {
+    let mut outbox = owner();
+    let cancel = complete(&mut outbox, 1, End::Cancelled);
+    let large = Hold { body: vec![0; 33 << 20].into(), ..hold(0) };
+    store_record(&mut outbox, 10, 10, &large);
+    store_record(&mut outbox, 20, 20, &large);
+    assert_eq!((outbox.buffered_from(), outbox.permit.allows(NOW_MS)), (0, true));
+    store(&mut outbox, 30);
+    store(&mut outbox, 40);
+    let waiter = wait(&mut outbox, 30);
+    assert_eq!((outbox.buffered_from(), outbox.permit.allows(NOW_MS)), (31, false));
+    assert!(outbox.batch(30, usize::MAX).is_none());
+
+    outbox.confirm(&ack(&Batch { end: 30, ..Batch::default() }, Some(0)));
+    assert_eq!((result(&waiter), outbox.is_writable()), (None, false));
+    outbox.confirm(&ack(&Batch { end: 31, ..Batch::default() }, Some(0)));
+    assert_eq!((result(&waiter), outbox.permit.allows(NOW_MS)), (REPLICATED, true));
+    assert_eq!(outbox.batch(31, usize::MAX).unwrap().keys, [key(1), key(40)]);
+    assert_eq!(result(&cancel), None);
+}
+
+#[test]
+fn the_records_of_an_earlier_process_come_before_any_delivery() {
+    let mut outbox = Outbox::new(Mode::Journaled);
+    outbox.set_recovered_end(100);
+    for (end, is_caught_up) in [(99, false), (100, true)] {
+        outbox.confirm(&ack(&Batch { end, ..Batch::default() }, Some(0)));
+        assert_eq!(outbox.permit.allows(NOW_MS), is_caught_up);
+        assert_eq!(outbox.batch(end, usize::MAX).is_some(), is_caught_up);
+    }
+}
+
+#[test]
+fn the_permit_needs_an_unexpired_lease() {
+    let mut outbox = Outbox::new(Mode::Journaled);
+    assert!(!outbox.permit.allows(NOW_MS));
+    let later = since_boot() + Duration::from_hours(1);
+    for (lease, is_allowed) in
+        [(Some(later), true), (Some(since_boot()), false), (FOREVER, true), (None, false)]
+    {
+        outbox.confirm(&Acknowledgment { lease, ..ack(&Batch::default(), Some(0)) });
+        assert_eq!((outbox.permit.allows(NOW_MS), outbox.is_writable()), (is_allowed, is_allowed));
+    }
+    flush(&mut outbox, Some(0));
+    outbox.revoke_lease();
+    assert_eq!((outbox.permit.allows(NOW_MS), outbox.is_writable()), (false, false));
+}
+
+#[test]
+fn an_unconfirmed_reschedule_stops_deliveries_at_its_due_time() {
+    let mut outbox = owner();
+    let allowed = |outbox: &Outbox| [99, 100, 199, 200].map(|ms| outbox.permit.allows(ms));
+    store_record(&mut outbox, 5, 5, &Hold { due_ms: 0, ..hold(5) });
+    store_record(&mut outbox, 10, 1, &Hold { due_ms: 100, ..hold(1) });
+    let in_flight = outbox.batch(0, usize::MAX).unwrap();
+    store_record(&mut outbox, 20, 2, &Hold { due_ms: 200, ..hold(2) });
+    assert_eq!(allowed(&outbox), [true, false, false, false]);
+    outbox.confirm(&ack(&in_flight, Some(0)));
+    assert_eq!(allowed(&outbox), [true, true, true, false]);
+    flush(&mut outbox, Some(0));
+    assert_eq!(allowed(&outbox), [true; 4]);
+}
+
+#[test]
+fn a_loaded_message_is_appended_again_only_when_it_is_rescheduled() {
+    let (mut outbox, mut loaded) = (owner(), hold(1));
+    loaded.set_journal_id(Some(TimerId(1)));
+    store_record(&mut outbox, 10, 10, &loaded);
+    let batch = outbox.batch(0, usize::MAX).unwrap();
+    assert_eq!((batch.records.len(), batch.end), (0, 11));
+    store_record(&mut outbox, 20, 10, &loaded);
+    assert_eq!(outbox.batch(11, usize::MAX).unwrap().keys, [key(1)]);
+}
+
+#[test]
+fn leaving_the_queue_settles_waiting_and_later_requests() {
+    for (mode, confirmation, replicated, may_deliver) in [
+        (Mode::Local, None, Replicated::Done, true),
+        (Mode::Retired, REPLICATED, Replicated::Done, true),
+        (Mode::Forced, Some(Missing), Replicated::Bypassed, true),
+        (removing(), Some(Missing), Replicated::OwnerChanged("b".into()), false),
+    ] {
+        let mut outbox = owner();
+        store(&mut outbox, 10);
+        let before = (wait(&mut outbox, 10), complete(&mut outbox, 1, End::Cancelled));
+        outbox.set_mode(mode.clone());
+        store(&mut outbox, 20);
+        let after = (wait(&mut outbox, 20), complete(&mut outbox, 2, End::Cancelled));
+        for (hold, cancel) in [before, after] {
+            assert_eq!(result(&hold), confirmation, "{mode:?}");
+            assert_eq!(result(&cancel).as_ref(), Some(&replicated), "{mode:?}");
+        }
+        assert_eq!(outbox.permit.allows(NOW_MS), may_deliver, "{mode:?}");
+        assert!(outbox.is_empty() && !outbox.is_writable(), "{mode:?}");
+    }
+}
+
+#[test]
+fn a_change_of_mode_ends_the_lease_but_a_repetition_does_not() {
+    let mut outbox = owner();
+    store(&mut outbox, 10);
+    flush(&mut outbox, Some(0));
+    outbox.set_mode(Mode::Journaled);
+    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (0, true));
+    outbox.set_mode(removing());
+    outbox.set_mode(Mode::Journaled);
+    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (2, false));
+    assert_eq!(result(&wait(&mut outbox, 10)), None);
+}
+
+#[test]
+fn only_the_tombstones_of_deliveries_wait_for_more_changes() {
+    let mut outbox = owner();
+    assert_eq!(outbox.next_append(), None);
+    complete(&mut outbox, 1, End::Delivered);
+    let lingering = outbox.next_append().unwrap();
+    complete(&mut outbox, 2, End::Delivered);
+    assert_eq!(outbox.next_append(), Some(lingering));
+    complete(&mut outbox, 3, End::Cancelled);
+    let urgent = outbox.next_append().unwrap();
+    assert!(urgent < lingering && urgent <= since_boot(), "{urgent:?} {lingering:?}");
+}

@@ -1,0 +1,101 @@
+//! The encoding of holds, tombstones and overrides.
+
+use super::*;
+use crate::dispatch::overrides::{Override, Overrides};
+
+fn one_of_each_kind() -> [Record; 3] {
+    let mut overrides = Overrides::default();
+    overrides.set("orders", Override::Rate(Some(5)), NOW_MS);
+    [
+        Record::Hold(key(1), hold(1)),
+        Record::Tombstone(key(2), completion(End::Delivered)),
+        Record::Overrides(overrides),
+    ]
+}
+
+fn round_trip(record: Record) -> Option<Record> {
+    decode(encode_records(&[record]))?.pop()
+}
+
+#[test]
+fn records_decode_in_order_with_their_own_bytes() {
+    let records = one_of_each_kind();
+    let expected = records.clone().map(|it| (it.clone(), encode_records(&[it])));
+    assert_eq!(decode_all(encode_records(&records)), Some(expected.into()));
+    assert_eq!(decode_all(Bytes::new()), Some(Vec::new()));
+}
+
+#[test]
+fn a_hold_with_empty_fields_and_extreme_numbers_round_trips() {
+    let hold = Hold {
+        due_ms: i64::MAX,
+        accepted_ms: i64::MIN,
+        lane: LaneKey { broker: String::new(), topic: Bytes::new(), queue: -1, ordered: false },
+        unique_key: Bytes::new(),
+        keys: Bytes::new(),
+        client: String::new(),
+        header: Bytes::new(),
+        body: Bytes::new(),
+    };
+    let record = Record::Hold(MessageKey::of(TimerId((1 << 62) - 1), &hold), hold);
+    assert_eq!(round_trip(record.clone()), Some(record));
+}
+
+#[test]
+fn a_hold_cannot_name_its_broker() {
+    let mut sent = hold(1);
+    sent.lane.broker = "broker-b".to_owned();
+    assert_eq!(round_trip(Record::Hold(key(1), sent)), Some(Record::Hold(key(1), hold(1))));
+}
+
+#[test]
+fn a_message_keeps_its_key_when_it_is_taken_over_and_rescheduled() {
+    let mut loaded = Hold { due_ms: NOW_MS + 1, ..hold(1) };
+    loaded.set_journal_id(Some(TimerId(1)));
+    let written = Record::Hold(MessageKey::of(TimerId(900), &loaded), loaded.clone());
+    assert_eq!(round_trip(written), Some(Record::Hold(key(1), loaded)));
+}
+
+#[test]
+fn every_tombstone_state_round_trips() {
+    for record in completions().map(|it| Record::Tombstone(key(1), it)) {
+        assert_eq!(round_trip(record.clone()), Some(record));
+    }
+}
+
+#[test]
+fn a_truncated_record_invalidates_the_earlier_ones() {
+    let first = encode_records(&[Record::Hold(key(9), hold(9))]);
+    for record in one_of_each_kind() {
+        let encoded = encode_records(&[record]);
+        for len in 1..encoded.len() {
+            let mut cut = encoded[..len].to_vec();
+            assert_eq!(decode([&first[..], &cut].concat().into()), None, "{len}");
+            if let Some(data_len) = len.checked_sub(5) {
+                cut[1..5].copy_from_slice(&(data_len as u32).to_be_bytes());
+                assert_eq!(decode(cut.into()), None, "{len}, with a matching length field");
+            }
+        }
+    }
+}
+
+#[test]
+fn values_out_of_range_are_rejected() {
+    let [hold, tombstone, overrides] = one_of_each_kind().map(|it| encode_records(&[it]));
+    let client = memchr::memmem::find(&hold, b"10.0.0.9").unwrap();
+    for (what, encoded, index, byte) in [
+        ("kind 0", &hold, 0, 0),
+        ("kind 4", &hold, 0, 4),
+        ("length", &hold, 1, 0xff),
+        ("id of 63 bits", &hold, 5, 0x40),
+        ("client that is not UTF-8", &hold, client, 0xff),
+        ("id of 63 bits", &tombstone, 5, 0x40),
+        ("local id of 63 bits", &tombstone, 21, 0x40),
+        ("state", &tombstone, 53, 4),
+        ("JSON", &overrides, 5, b'x'),
+    ] {
+        let mut changed = encoded.to_vec();
+        changed[index] = byte;
+        assert_eq!(decode(changed.into()), None, "{what}");
+    }
+}

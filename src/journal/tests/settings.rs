@@ -1,0 +1,61 @@
+//! The journal's flags: names, and combinations with other flags.
+
+use crate::config::adoption::Mode;
+use crate::config::journal::{parse_name, parse_names};
+use crate::config::{Flush, Settings};
+
+type Change = fn(&mut Settings);
+
+/// Each setting that rules out a journal, and how the error names it.
+const CONFLICTS: [(Change, &str); 6] = [
+    (|it| it.journal.name.clear(), "requires --name"),
+    (|it| it.config.flush = Flush::Async, "requires --flush sync"),
+    (|it| it.config.failover_after = "30s".parse().unwrap(), "with --failover-after"),
+    (|it| it.config.failover_after = "orders=30s".parse().unwrap(), "with --failover-after"),
+    (|it| it.adoption.mode = Mode::Observe, "with --mode observe"),
+    (|it| it.config.adopt_store = true, "with --adopt-store"),
+];
+
+fn check(is_enabled: bool, change: Change) -> Result<(), String> {
+    let mut settings = Settings::new("127.0.0.1:9876").unwrap();
+    (settings.journal.is_enabled, settings.journal.name) = (is_enabled, "a".to_owned());
+    change(&mut settings);
+    settings.journal.check(&settings.config, &settings.adoption).map_err(|err| err.to_string())
+}
+
+#[test]
+fn conflicting_flags_are_rejected_only_with_a_journal() {
+    assert_eq!(check(true, |_| {}), Ok(()));
+    assert_eq!(check(true, |it| it.config.failover_after = "off".parse().unwrap()), Ok(()));
+    for (change, expected) in CONFLICTS {
+        let error = check(true, change).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(check(false, change), Ok(()), "{expected}");
+    }
+}
+
+#[test]
+fn a_standby_needs_a_journal() {
+    let standby: Change = |it| it.journal.standby_for = vec!["b".to_owned()];
+    assert_eq!(check(true, standby), Ok(()));
+    assert_eq!(check(false, standby).unwrap_err(), "--standby-for requires --journal");
+}
+
+#[test]
+fn a_name_is_safe_in_a_topic_and_in_a_path() {
+    for name in ["a", "Proxy_0-b", &"n".repeat(64)] {
+        assert_eq!(parse_name(name).unwrap(), name);
+    }
+    for name in ["", "a b", "a.b", "a/b", "a%b", "a\u{1}b", "é", &"n".repeat(65)] {
+        assert!(parse_name(name).is_err(), "{name:?}");
+    }
+}
+
+#[test]
+fn a_list_has_at_most_16_valid_names() {
+    assert_eq!(parse_names(" a, b,,").unwrap(), ["a", "b"]);
+    assert!(parse_names("a,b/c").is_err());
+    let list = |count| (0..count).map(|number| format!("p{number},")).collect::<String>();
+    assert_eq!(parse_names(&list(16)).unwrap().len(), 16);
+    assert!(parse_names(&list(17)).is_err());
+}
