@@ -148,7 +148,7 @@ impl Outbox {
         self.expiry().is_some_and(|expiry| since_boot() < expiry)
     }
 
-    fn expiry(&self) -> Option<Duration> {
+    pub(super) fn expiry(&self) -> Option<Duration> {
         let is_caught_up = self.mode == Mode::Journaled && self.coverage.end >= self.buffered_from;
         self.lease.filter(|_| is_caught_up)
     }

@@ -8,6 +8,7 @@ mod outbox;
 mod owner_state;
 mod records;
 mod settings;
+mod simulation;
 mod view;
 
 use std::path::PathBuf;
