@@ -94,6 +94,11 @@ function showStatus(status) {
   say("#unanswered", status.unanswered ? `Incomplete: no response from ${status.unanswered.join(", ")}.` : "");
   const is_bad = status.refuses || status.closed.length || status.missing.length || status.unanswered || status.oldestMs || status.parked > 0 || status.inDoubt > 0;
   find("#status").className = is_bad ? "late" : "well";
+  const journals = status.journals ?? [];
+  const fields = ["journal", "broker", "name", "role", "owner", "replication", "lagMs", "unprotected", "problems"];
+  const row = (/** @type {any} */ it) => make("tr", fields.map((field) => make("td", [String(it[field] ?? "")])));
+  find("#journals").hidden = journals.length === 0;
+  find("#journals tbody").replaceChildren(...journals.map(row));
   find("#causes").hidden = status.causes.length === 0;
   find("#causes ul").replaceChildren(...status.causes.map(causeLine));
 }
