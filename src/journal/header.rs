@@ -71,7 +71,7 @@ pub(super) struct EntryHeader {
     /// Records that exceed one entry are split into parts, and apply with the last.
     pub(super) part: u32,
     pub(super) is_last_part: bool,
-    /// The generation is new, and its backfill is incomplete: a successor may miss messages.
+    /// The broker has lost entries, and the owner is writing all pending messages again.
     pub(super) is_refilling: bool,
     /// The writer's `--name`.
     pub(super) writer: String,

@@ -106,6 +106,8 @@ pub(super) struct Outbox {
     stored_end: u64,
     /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
     rescheduled_ms: VecDeque<EpochMs>,
+    /// A successor assumes that no later message was sent, even if the wall clock has jumped.
+    due_limit_ms: Option<EpochMs>,
     coverage: Coverage,
     replicated: Coverage,
     code: i32,
@@ -170,7 +172,9 @@ impl Outbox {
             Mode::Local | Mode::Forced | Mode::Retired => Duration::MAX,
             Mode::Journaled | Mode::Removing(_) => self.expiry().unwrap_or_default(),
         };
-        self.permit.set(expiry, self.rescheduled_ms.iter().copied().min().unwrap_or(EpochMs::MAX));
+        let limit_ms = self.due_limit_ms.filter(|_| self.mode == Mode::Journaled);
+        let blocked_from_ms = self.rescheduled_ms.iter().copied().chain(limit_ms).min();
+        self.permit.set(expiry, blocked_from_ms.unwrap_or(EpochMs::MAX));
     }
 
     // === Called by the store ===
@@ -342,6 +346,11 @@ impl Outbox {
         });
         batch.end = first_remaining.unwrap_or(self.stored_end).max(end);
         Some(batch)
+    }
+
+    /// Takes effect with the next confirmation.
+    pub(super) fn limit_due_times(&mut self, until_ms: EpochMs) {
+        self.due_limit_ms = Some(until_ms);
     }
 
     pub(super) fn confirm(&mut self, ack: &Acknowledgment) {

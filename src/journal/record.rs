@@ -23,8 +23,6 @@ use crate::store::{
 const HOLD: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const OVERRIDES: u8 = 3;
-/// Timer ids have 62 bits.
-const MAX_ID: u64 = 1 << 62;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
@@ -148,7 +146,7 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
 }
 
 fn take_id(rest: &mut Bytes) -> Option<TimerId> {
-    rest.try_get_u64().ok().filter(|id| *id < MAX_ID).map(TimerId)
+    rest.try_get_u64().ok().map(TimerId).filter(|id| *id < TimerId::LIMIT)
 }
 
 fn take_field(rest: &mut Bytes) -> Option<Bytes> {

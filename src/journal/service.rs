@@ -114,7 +114,8 @@ impl Journal {
                 let is_current = queue.report.lock().caught_up_at >= Some(started);
                 let is_unchanged = copies.is_some() == queue.copies.load().is_some();
                 match mode {
-                    Mode::Journaled | Mode::Forced | Mode::Retired => break copies,
+                    Mode::Journaled if queue.outbox.lock().is_writable() => break copies,
+                    Mode::Forced | Mode::Retired => break copies,
                     Mode::Local if is_current && is_unchanged => break copies,
                     _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                     _ => {

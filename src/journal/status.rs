@@ -174,8 +174,8 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
                 .to_owned()
         }),
         report.is_incomplete.then(|| {
-            "entries were expired, unreadable or not yet written at the takeover, so messages may be \
-             missing; if the former owner's data directory exists, start a proxy on it"
+            "entries had expired or were unreadable at the takeover, so messages may be missing; if \
+             the former owner's data directory exists, start a proxy on it"
                 .to_owned()
         }),
         (report.invalid_entries > 0).then(|| {

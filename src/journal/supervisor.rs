@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::coverage::Coverage;
 use super::owner_state::OwnerState;
@@ -19,9 +19,9 @@ use crate::util::reload::wait_for_next_poll;
 
 const TICK: Duration = Duration::from_millis(25);
 const METRICS_INTERVAL: Duration = Duration::from_millis(250);
-/// Counting scans every index, so it gets at most this fraction of the time.
-const SAMPLE_PAUSE_FACTOR: u32 = 50;
-const MIN_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Counting scans every index, so the pause after it is a second for this many messages.
+const SAMPLED_PER_SECOND: u64 = 50_000;
+const MAX_SAMPLE_SECONDS: u64 = 60;
 
 pub(super) struct Supervisor {
     journal: Arc<Journal>,
@@ -79,7 +79,7 @@ impl Supervisor {
 
 async fn sample(journal: Arc<Journal>) {
     loop {
-        let (started, queues) = (Instant::now(), journal.queues.all());
+        let (queues, mut messages) = (journal.queues.all(), 0);
         let (mut protected, mut replay_bytes) = (HashMap::new(), Vec::new());
         for queue in &queues {
             let coverage = queue.outbox.lock().protected();
@@ -92,6 +92,7 @@ async fn sample(journal: Arc<Journal>) {
             protected.get(broker).is_none_or(|it| !it.contains(lsn.0))
         };
         if let Ok(mut totals) = journal.context.store().totals_by_broker(is_unprotected).await {
+            messages = totals.values().map(|it| it.messages).sum();
             for (queue, replay_bytes) in queues.iter().zip(replay_bytes) {
                 let mut report = queue.report.lock();
                 report.totals = totals.remove(&queue.lane_broker).unwrap_or_default();
@@ -100,11 +101,8 @@ async fn sample(journal: Arc<Journal>) {
             // Messages for a broker that the name servers do not list.
             totals.keys().for_each(|broker| drop(journal.queues.of_lane(broker)));
         }
-        sleep(
-            (started.elapsed() * SAMPLE_PAUSE_FACTOR)
-                .clamp(MIN_SAMPLE_INTERVAL, 60 * MIN_SAMPLE_INTERVAL),
-        )
-        .await;
+        sleep(Duration::from_secs((messages / SAMPLED_PER_SECOND).clamp(1, MAX_SAMPLE_SECONDS)))
+            .await;
     }
 }
 

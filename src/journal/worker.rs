@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use super::connection::Connection;
 use super::context::JournalContext;
 use super::entry::EntryCodec;
+use super::header::Base;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
 use super::queue::{Queue, Report};
@@ -60,6 +61,10 @@ pub(super) struct Worker {
     /// Another proxy may have a lease although the last entry is this directory's.
     must_wait: bool,
     is_handback_requested: bool,
+    /// The first entry of this process's refill.
+    refill_base: Option<Base>,
+    /// A copy of this directory has journaled its own records from this log position on.
+    diverged_at: Option<u64>,
     replay: Option<standby::Replay>,
     load: Option<load::Load>,
     backoff: Backoff,
@@ -83,6 +88,8 @@ impl Worker {
             is_process_saved: false,
             must_wait: false,
             is_handback_requested: false,
+            refill_base: None,
+            diverged_at: None,
             replay: None,
             load: None,
             backoff: RECONNECT_BACKOFF,
@@ -206,6 +213,7 @@ impl Worker {
             state.remove(&self.context.data_dir).await.context("cannot update journal/owned")?;
         }
         (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
+        (self.refill_base, self.diverged_at) = (None, None);
         self.view = QueueView::at(0, None, since_boot());
         self.queue.outbox.lock().set_mode(mode);
         Ok(())

@@ -39,6 +39,9 @@ impl MessageKey {
 }
 
 impl TimerId {
+    /// Message ids have 62 bits for it.
+    pub(crate) const LIMIT: Self = Self(1 << 62);
+
     /// Whether this id is unique across stores.
     pub(crate) fn is_unique(self) -> bool {
         self.0 >= FIRST_UNIQUE_ID
@@ -107,5 +110,5 @@ pub(super) fn original_id(word: &[u8]) -> Option<TimerId> {
 
 fn parse_id(word: &[u8], prefix: &[u8]) -> Option<TimerId> {
     let digits = std::str::from_utf8(word.strip_prefix(prefix)?).ok()?;
-    u64::from_str_radix(digits, 16).ok().map(TimerId)
+    u64::from_str_radix(digits, 16).ok().map(TimerId).filter(|id| *id < TimerId::LIMIT)
 }

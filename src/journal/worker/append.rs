@@ -42,7 +42,7 @@ impl Worker {
     /// Makes readers discard their copies and start at the next entry.
     pub(super) fn start_generation(&mut self, header: &mut EntryHeader, key: &JournalKey) {
         (header.generation, header.base) = (self.rng.random(), self.next_base(key.id));
-        header.is_refilling = header.kind != EntryKind::Retire;
+        header.is_refilling = false;
     }
 
     /// Fills in the fields that describe the entry itself.
@@ -54,7 +54,6 @@ impl Worker {
             last.map_or(0, |it| it.written).wrapping_add(MIN_ENTRY_COST.max(records.len() as u64));
         (header.process, header.wall_ms) = (self.context.process.id, self.context.wall_ms());
         header.lease_ms = settings.lease.as_millis() as u32;
-        header.is_refilling &= !header.coverage.is_backfilled();
         header.writer.clone_from(&settings.name);
     }
 
@@ -103,8 +102,7 @@ impl Worker {
             }
             for entry in page.entries {
                 match entry {
-                    Entry::Valid(_) => return Ok(false),
-                    Entry::Unreadable(_) if !self.may_skip_unreadable() => return Ok(false),
+                    Entry::Valid(_) | Entry::Unreadable(_) => return Ok(false),
                     _ => self.note_entry(&entry),
                 }
                 self.view.observe(entry, since_boot());
@@ -113,8 +111,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// A claim has the key and version of the entry before it. So the writer of that entry can read
-    /// every claim, as long as it has the key.
+    /// Unless it is forced, a claim has the key and version of the entry before it. So the writer of
+    /// that entry can read it, as long as it has the key.
     pub(super) fn may_skip_unreadable(&self) -> bool {
         let has_key = |id| self.context.keys.get(id).is_some();
         self.state.is_some() && self.view.last.as_ref().is_some_and(|last| has_key(last.key_id))

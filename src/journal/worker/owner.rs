@@ -9,10 +9,10 @@ use super::Worker;
 use super::load::Load;
 use super::rewrite::Rewriter;
 use crate::api::journal::Role;
-use crate::clock::since_boot;
+use crate::clock::{EpochMs, since_boot};
 use crate::journal::connection::Connection;
 use crate::journal::coverage::Coverage;
-use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::record::put_overrides;
 
@@ -74,8 +74,13 @@ impl Worker {
             return Ok(false);
         };
         let mut header = EntryHeader { kind: EntryKind::Data, ..last.clone() };
-        if state.needs_reset && state.is_loaded {
-            return self.reset(connection, session, header).await;
+        let was_interrupted = header.is_refilling && self.refill_base.is_none();
+        if (state.needs_reset || was_interrupted) && state.is_loaded {
+            return self.start_refill(connection, session, header).await;
+        }
+        let is_refilled = header.is_refilling && header.coverage.is_backfilled();
+        if let Some(base) = self.refill_base.filter(|_| is_refilled) {
+            (header.base, header.is_refilling) = (base, false);
         }
         if session.release.is_none() {
             session.release = self.begin_release(&header);
@@ -93,7 +98,8 @@ impl Worker {
         }
         let overrides = &self.context.parts.overrides;
         let is_caught_up = header.coverage.end >= self.queue.outbox.lock().buffered_from();
-        let is_urgent = session.overrides_version != Some(overrides.version())
+        let is_urgent = is_refilled
+            || session.overrides_version != Some(overrides.version())
             || (is_caught_up && matches!(self.load, Some(Load::Stored(_))));
         let next_change = next_change.filter(|_| is_caught_up);
         let due = [Some(session.next_heartbeat), next_change, session.rewriter.next_append()];
@@ -152,12 +158,16 @@ impl Worker {
             else {
                 return Ok(false);
             };
-            self.queue.outbox.lock().confirm(&Acknowledgment {
+            let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
+            let mut outbox = self.queue.outbox.lock();
+            outbox.limit_due_times(until_ms);
+            outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
                 last_number: if is_last_part { batch.last_number } else { 0 },
                 code: wait.then_some(appended.code),
                 lease: session.release.is_none().then_some(appended.sent + lease),
             });
+            drop(outbox);
             session.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
             session.was_slow = wait && since_boot() >= session.next_heartbeat;
         }
@@ -198,22 +208,29 @@ impl Worker {
         self.must_wait = false;
     }
 
-    /// Declares the queue empty, so that the backfill writes every pending message again.
-    async fn reset(
+    /// Makes the backfill write every pending message again. The old entries remain the base until
+    /// it is complete: they may lack tombstones, but they are all that a successor would have.
+    async fn start_refill(
         &mut self,
         connection: &Connection,
         session: &mut Session,
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
-        self.start_generation(&mut header, &self.context.keys.current());
+        let key = self.context.keys.current();
+        if header.base.offset >= self.view.next {
+            self.start_generation(&mut header, &key);
+        }
+        header.is_refilling = true;
         header.coverage = {
             let mut outbox = self.queue.outbox.lock();
             outbox.drop_holds();
             Coverage::starting_at(outbox.stored_end())
         };
-        *session = Session::default();
+        (*session, self.refill_base) = (Session::default(), None);
+        let base = self.next_base(key.id);
         let is_owner = self.append_all(connection, session, header, &Batch::default()).await?;
         if is_owner {
+            self.refill_base = Some(Base { offset: self.view.next - 1, ..base });
             self.queue.skips_unreadable.store(false, Ordering::Release);
             self.state.iter_mut().for_each(|state| state.needs_reset = false);
             self.save().await?;

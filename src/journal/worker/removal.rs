@@ -30,7 +30,8 @@ enum Knowledge {
     /// It was started anew, and has never had them.
     Unrelated,
     /// `is_complete`: it still has every pending message.
-    Covers { coverage: Coverage, is_complete: bool },
+    /// `diverged_at`: from there on, the coverage may describe a copy of the directory.
+    Covers { coverage: Coverage, is_complete: bool, diverged_at: u64 },
     /// It may have had them, but does not remember this directory.
     Forgotten,
 }
@@ -40,9 +41,9 @@ impl Knowledge {
         match self {
             Self::Unrelated => Journaled::No,
             Self::Forgotten => Journaled::Unknown,
-            Self::Covers { coverage, is_complete } => {
+            Self::Covers { coverage, is_complete, diverged_at } => {
                 match coverage.classify(held.id.0, lsn.0, held.hold.journal_id().is_some()) {
-                    Journaled::Yes if !is_complete => Journaled::Unknown,
+                    Journaled::Yes if !is_complete || lsn.0 >= diverged_at => Journaled::Unknown,
                     journaled => journaled,
                 }
             }
@@ -72,7 +73,10 @@ impl Worker {
             _ if latest.lineage != state.last.header.lineage => Knowledge::Unrelated,
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
-                is_complete: tail.is_complete() && (state.is_loaded || !state.needs_reset),
+                diverged_at: self.diverged_at.unwrap_or(u64::MAX),
+                is_complete: tail.is_complete()
+                    && !latest.is_refilling
+                    && (state.is_loaded || !state.needs_reset),
             },
             None => Knowledge::Forgotten,
         };

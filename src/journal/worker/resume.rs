@@ -14,11 +14,14 @@ use crate::journal::connection::Connection;
 use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::record::{Record, decode_all};
-use crate::journal::view::QueueView;
+use crate::journal::view::{LastEntry, QueueView};
 use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
 
 /// If the key index is not ready by then, the messages are loaded from the queue instead.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+const UNREADABLE_WRITER: &str = "entries with an unknown key or version are being written; this \
+    proxy resumes when they stop. Give all proxies the same release and secrets";
 
 type Tombstones = HashMap<TimerId, (MessageKey, HistoryRecord)>;
 
@@ -46,7 +49,7 @@ impl Worker {
             if self.may_resume() {
                 return self.own(connection).await;
             }
-            self.set_problem(None);
+            self.set_problem(self.view.unreadable.map(|_| UNREADABLE_WRITER.to_owned()));
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -66,6 +69,15 @@ impl Worker {
         self.state.as_ref().is_some_and(|state| state.writer_of(header).is_some())
     }
 
+    /// Call it with the first entry that this directory has not written.
+    fn note_divergence(&mut self, header: &EntryHeader) {
+        let is_by_copy = self.state.as_ref().is_some_and(|state| {
+            header.owner == state.owner()
+                && state.processes.iter().all(|it| it.id != header.process)
+        });
+        self.diverged_at = self.view.header().filter(|_| is_by_copy).map(|it| it.coverage.end);
+    }
+
     fn may_resume(&self) -> bool {
         let (own, header) = (&self.context.process, self.view.header());
         let writer = self.state.as_ref().zip(header).and_then(|(state, it)| state.writer_of(it));
@@ -74,7 +86,8 @@ impl Worker {
                 || header.kind != EntryKind::Data
                 || (writer.lock.is_some() && writer.lock == own.lock)
         });
-        (has_ended && !self.must_wait)
+        // An unreadable entry may be a forced claim.
+        (has_ended && !self.must_wait && self.view.unreadable.is_none())
             || self.view.is_abandoned(self.context.settings.lease, since_boot())
     }
 
@@ -93,13 +106,19 @@ impl Worker {
         if let Some(last) = &tail.last {
             let (header, known) = (&last.header, &known.header);
             let is_own = self.is_own_entry(header);
-            let is_older = header.lineage == known.lineage && header.sequence < known.sequence;
+            let is_older = header.lineage == known.lineage
+                && header.sequence < known.sequence
+                && (is_own || known.former_owners.iter().any(|(id, _)| *id == header.owner));
             if is_own && header.changes == known.changes {
                 // Only heartbeats differ.
                 self.view = QueueView::at(last.offset + 1, Some(last.clone()), since_boot());
                 return Ok(true);
             } else if !is_older && (!is_own || tail.is_complete()) {
+                self.note_divergence(header);
                 return Ok(false);
+            }
+            if let Some(LastEntry { header: known, .. }) = &mut self.view.last {
+                (known.generation, known.base) = (header.generation, header.base);
             }
         }
         tracing::warn!(
@@ -122,6 +141,7 @@ impl Worker {
                 let expected = self.view.header().map(|it| it.sequence.wrapping_add(1));
                 let skipped = self.view.unreadable.filter(|_| expected != Some(header.sequence));
                 if !self.is_own_entry(header) {
+                    self.note_divergence(header);
                     return Ok(false);
                 } else if let Some(Err(err)) =
                     skipped.map(|it| self.skip_or_fail(&self.explain(it)))

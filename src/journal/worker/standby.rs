@@ -34,8 +34,8 @@ pub(super) struct Replay {
     pub(super) copies: Arc<Copies>,
     pub(super) overrides: Overrides,
     generation: Option<u64>,
-    /// The offset of the first entry that was read.
-    start: u64,
+    /// The offset of the base when the replay started.
+    base_offset: Option<u64>,
     /// The broker had deleted the entries before this offset. Holds may be missing.
     expired_before: Option<u64>,
     /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
@@ -51,7 +51,8 @@ impl Replay {
     fn is_superseded_by(&self, header: &EntryHeader) -> bool {
         let missing_before = self.expired_before.max(self.gap.map(|(offset, _)| offset));
         self.generation != Some(header.generation)
-            || missing_before.is_some_and(|offset| header.base.offset >= offset.max(self.start + 1))
+            || (missing_before.is_some_and(|offset| header.base.offset >= offset)
+                && self.base_offset != Some(header.base.offset))
     }
 }
 
@@ -135,7 +136,7 @@ impl Worker {
             copies,
             overrides: Overrides::default(),
             generation: header.map(|header| header.generation),
-            start,
+            base_offset: header.map(|header| header.base.offset),
             expired_before: Some(tail.min).filter(|min| *min > 0 && !tail.is_complete()),
             gap: None,
         });
@@ -169,10 +170,12 @@ impl Worker {
                 return Ok(None);
             }
             let (skipped, is_first) = (self.view.unreadable, self.view.last.is_none());
+            let starts_refill = matches!(&entry, Entry::Valid(it) if it.header.is_refilling)
+                && self.view.header().is_some_and(|it| !it.is_refilling);
             let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
             let is_expiry = is_first && skipped.is_none() && replay.expired_before.is_some();
             let decoded = decode_all(observed.records);
-            if observed.follows_gap && !is_expiry {
+            if starts_refill || (observed.follows_gap && !is_expiry) {
                 replay.gap = Some((self.view.next - 1, skipped));
             } else if decoded.is_none() {
                 replay.gap = Some((self.view.next, None));
@@ -316,7 +319,6 @@ impl Worker {
         (self.is_verified, self.is_process_saved) = (true, true);
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.skips_unreadable.store(false, Ordering::Release);
-        let is_complete = is_complete && previous.as_ref().is_none_or(|it| !it.is_refilling);
         self.report(|it| {
             (it.is_unused, it.has_name_conflict, it.skew_ms) = (false, false, None);
             it.is_incomplete |= !is_complete;

@@ -10,8 +10,10 @@ use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Promise};
 use crate::journal::{A, B, Side};
 use crate::runner::TIMEOUT;
-use crate::scenario::{Kind, Setup};
-use crate::wire::response::NO_SLAVE;
+use crate::scenario::{Fault, Kind, Setup};
+use crate::wire::Record;
+use crate::wire::request::SEND;
+use crate::wire::response::{BUSY, NO_SLAVE, OK};
 
 fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
@@ -137,10 +139,7 @@ fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
     test.start_owner();
     let is_reported = || test.group.api(A, "GET", "status", "").body.contains("set-aside");
     poll_until(TIMEOUT, || "a warning".into(), || is_reported().then_some(()));
-    let files = std::fs::read_dir(live.join("journal/set-aside")).unwrap();
-    let text: String =
-        files.map(|it| std::fs::read_to_string(it.unwrap().path()).unwrap()).collect();
-    assert!(text.contains(test.producer.messages[expired].record.key()), "{text}");
+    assert!(set_aside(&test).contains(test.producer.messages[expired].record.key()));
     test.producer.messages[expired].promise = Promise::Open;
     test.finish();
 }
@@ -153,20 +152,84 @@ fn running_owner_rewrites_what_the_broker_lost_or_deleted() {
     test.hold();
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.broker.truncate(JOURNAL_A, offset);
-    let has_noticed = || test.group.logs().contains("writing the pending messages again");
-    poll_until(TIMEOUT, || "a reset".into(), || has_noticed().then_some(()));
+    await_compactions(&test, 1);
+    assert!(test.group.logs().contains("writing the pending messages again"));
     test.group.await_journal(A, A, |it| it["role"] == "owner" && it["unprotected"] == 0);
     test.producer.disconnect();
     test.hold();
 
     test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A) - 1);
-    let is_compacted = || test.group.logs().contains("journal compacted");
-    poll_until(TIMEOUT, || "a compaction".into(), || is_compacted().then_some(()));
+    await_compactions(&test, 2);
     test.group.lose(B);
     test.replace_machine();
-    test.group.await_owner(A, B);
     test.group.await_journal(A, A, |it| it["messages"] == 2 && it["incomplete"].is_null());
+    test.group.start(B);
+    test.group.await_pair();
     test.finish();
+}
+
+#[test]
+fn loss_during_a_refill_keeps_the_old_entries_and_needs_an_operator() {
+    let mut test = Test::with_large_messages();
+    test.producer.body = Some(vec![7; 600_000]);
+    test.hold();
+    test.hold();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    test.producer.body = None;
+    let lost = test.hold();
+    test.broker.configure(|it| it.disk_usage = 0.82);
+    test.broker.truncate(JOURNAL_A, offset);
+    test.group.await_problem(A, A, "the broker's disk is 82% full");
+
+    test.group.lose(A);
+    test.broker.configure(|it| it.disk_usage = 0.5);
+    test.group.start(A);
+    assert_eq!(test.group.await_problem(A, A, "the broker has lost entries")["copies"], 2);
+    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    test.group.await_journal(A, A, |it| it["messages"] == 2 && it["unprotected"] == 0);
+    test.producer.messages[lost].promise = Promise::Open;
+    test.finish();
+}
+
+#[test]
+fn copy_that_takes_over_does_not_delete_the_unjournaled_messages_of_the_original() {
+    let mut test = Test::single();
+    test.hold();
+    test.group.stop(A);
+    copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
+    test.start_owner();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    let unjournaled = test.send(A, NO_SLAVE);
+    test.group.crash(A);
+    test.broker.heal();
+
+    // Without the original's later heartbeats, the copy resumes and reuses its log positions.
+    const KIND_OFFSET: usize = 102;
+    let is_release = |it: &Record| it.body.get(KIND_OFFSET) == Some(&1);
+    let release = test.broker.read_topic(JOURNAL_A)[..offset].iter().rposition(is_release);
+    test.broker.truncate(JOURNAL_A, release.unwrap() + 1);
+    *test.group.flags(B) = test.group.flags(A).clone();
+    test.group.start(B);
+    test.group.await_owner(B, A);
+    test.send(B, OK);
+    test.send(B, OK);
+    test.group.lose(B);
+    test.start_owner();
+    let key = test.producer.messages[unjournaled].record.key();
+    assert!(set_aside(&test).contains(key));
+    test.finish();
+}
+
+/// A refill counts as one.
+fn await_compactions(test: &Test, count: usize) {
+    let is_done = || test.group.logs().matches("journal compacted").count() >= count;
+    poll_until(TIMEOUT, || format!("{count} compactions"), || is_done().then_some(()));
+}
+
+fn set_aside(test: &Test) -> String {
+    let files = std::fs::read_dir(test.group.data_dir(A).join("journal/set-aside")).unwrap();
+    files.map(|it| std::fs::read_to_string(it.unwrap().path()).unwrap()).collect()
 }
 
 fn use_account(test: &mut Test, side: Side, account: Account) {
@@ -203,8 +266,7 @@ fn entries_are_encrypted_and_need_their_secret() {
     test.group.start(A);
     test.group.await_problem(A, A, "add their writer's secret to --journal-old-secrets");
     std::fs::write(&old_secrets, Account::Proxy.secret()).unwrap();
-    let is_compacted = || test.group.logs().contains("journal compacted");
-    poll_until(TIMEOUT, || "a compaction".into(), || is_compacted().then_some(()));
+    await_compactions(&test, 1);
 
     std::fs::write(&old_secrets, "").unwrap();
     test.replace_machine();
