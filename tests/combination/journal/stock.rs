@@ -5,12 +5,14 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::producer::Load;
-use super::{Group, SHORT_LEASE, TOPIC};
+use super::{A, Group, TOPIC};
 use crate::child_guard::poll_until;
 use crate::client::broker_address;
 use crate::cluster::replicated::ReplicaGroup;
 use crate::runner::TIMEOUT;
+use crate::scenario::Kind;
 use crate::stock::{ONE_CLUSTER, read_topic};
+use crate::wire::response::OK;
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 /// A machine is lost once it has this many pending messages.
@@ -18,28 +20,39 @@ const PENDING: u64 = 100;
 
 #[test]
 fn two_losses_on_a_sync_master() {
-    lose_machines("sync", ReplicaGroup::master_and_slave, 2, SHORT_LEASE);
+    lose_machines("sync", ReplicaGroup::master_and_slave, 2);
 }
 
 #[test]
 #[ignore = "takes five minutes"]
 fn twenty_losses_on_a_sync_master() {
-    lose_machines("sync", ReplicaGroup::master_and_slave, 20, DEFAULT_LEASE);
+    lose_machines("sync", ReplicaGroup::master_and_slave, 20);
 }
 
 #[test]
 #[ignore = "takes five minutes"]
 fn twenty_losses_on_a_dledger_group() {
-    lose_machines("dledger", ReplicaGroup::dledger, 20, DEFAULT_LEASE);
+    lose_machines("dledger", ReplicaGroup::dledger, 20);
 }
 
-fn lose_machines(name: &str, start: fn(&[&str]) -> ReplicaGroup, losses: usize, lease: Duration) {
+fn lose_machines(name: &str, start: fn(&[&str]) -> ReplicaGroup, losses: usize) {
     let _guard = ONE_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     let cluster = start(&[TOPIC]);
-    let mut group = Group::new(&cluster.namesrv, lease);
+    let mut group = Group::new(&cluster.namesrv, DEFAULT_LEASE);
     group.start_pair();
-    assert_eq!(group.journal(0, 0)["replication"], name);
-    let (interval, max_delay_ms) = (Duration::from_millis(10), lease.as_millis() as i64 * 4);
+    assert_eq!(group.journal(A, A)["replication"], name);
+    // A slave connects some seconds after it has registered.
+    let mut probe = group.producer();
+    poll_until(
+        TIMEOUT,
+        || "a replicated send".into(),
+        || {
+            let index = probe.send(A, Kind::Single, 1_000);
+            (probe.messages[index].response.code == OK).then_some(())
+        },
+    );
+    drop(probe);
+    let (interval, max_delay_ms) = (Duration::from_millis(10), 15_000);
     let (load, mut slowest) =
         (Load { seed: 1, producers: 4, interval, max_delay_ms }, Duration::ZERO);
     let producer = group.under_load(load, |group| {
