@@ -56,6 +56,7 @@ pub fn run(options: Options) -> anyhow::Result<ExitCode> {
 
 /// Like [`run`], for `scenarios` instead of [`Options::parts`].
 pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Result<ExitCode> {
+    scenarios.iter().try_for_each(|it| it.check(&options))?;
     let messages = scenarios.iter().map(|it| it.peak_messages(&options)).max().unwrap_or(0);
     let scratch =
         Arc::new(BenchResources::new(&options.data_dir, options.required_disk_bytes(messages))?);

@@ -29,10 +29,15 @@ pub(super) struct TempTopic {
 }
 
 impl TempTopic {
+    /// Refers to a topic on the cluster's first master, without creating it.
+    pub(super) fn named(target: &Target, name: String) -> anyhow::Result<Self> {
+        let namesrv = target.namesrv;
+        Ok(Self { name, broker: blocking_client::find_master(namesrv)?, namesrv })
+    }
+
     /// Creates the topic on the cluster's first master.
     pub(super) fn create(target: &Target, name: String) -> anyhow::Result<Self> {
-        let namesrv = target.namesrv;
-        let topic = Self { name, broker: blocking_client::find_master(namesrv)?, namesrv };
+        let topic = Self::named(target, name)?;
         let queues = QUEUES.to_string();
         let ext = [
             ("topic", topic.name.as_str()),

@@ -16,6 +16,7 @@ use super::process::{ProxyProcess, cpu_us, memory_mib};
 use super::report::Sample;
 use super::stub_broker::StubBroker;
 use crate::clock::{Clock, SystemClock};
+use crate::journal;
 use crate::sync::Mutex;
 
 /// The proxy's name in reports.
@@ -132,6 +133,14 @@ impl BenchContext {
         Ok(topic)
     }
 
+    /// Returns a new proxy name, whose journal topic is deleted at the end of the benchmark.
+    pub(super) fn reserve_journal(&self, target: &Target) -> anyhow::Result<String> {
+        let name = topic_name();
+        let topic = TempTopic::named(target, journal::topic_of(&name))?;
+        self.topics.lock().push((target.name.clone(), topic));
+        Ok(name)
+    }
+
     /// Deletes the topics created on targets. Their messages remain in the brokers' files.
     pub(super) fn delete_topics(&self) {
         let topics = std::mem::take(&mut *self.topics.lock());
@@ -145,7 +154,7 @@ impl BenchContext {
                 .and_then(|last| cluster::delete(&created, &last));
             if let Err(error) = deleted {
                 note!(
-                    "cannot delete the topics rocketmq-timer-proxy-bench-* on {}: {error:#}",
+                    "cannot delete the topics *rocketmq-timer-proxy-bench-* on {}: {error:#}",
                     target.name
                 );
             }
@@ -180,6 +189,11 @@ impl Testbed {
             ArrivalSink::Cluster(topics) => &topics[0].name,
         };
         Workload::delayed(self.broker, topic, body, &self.ledger)
+    }
+
+    /// Sends through `proxy`, which must be in front of this testbed's cluster, and measures it.
+    pub(super) fn through(self, proxy: &ProxyProcess) -> Self {
+        Self { broker: proxy.broker, process: Some(proxy.process.id), ..self }
     }
 
     pub(super) fn start_cpu_timer(&mut self) {

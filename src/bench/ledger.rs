@@ -89,6 +89,16 @@ impl TimingLedger {
         self.arrived.load(Ordering::Acquire)
     }
 
+    /// The number of messages that arrived before they were due.
+    pub(super) fn early_count(&self) -> usize {
+        self.lateness(|_| true).0.iter().filter(|late| **late < 0).count()
+    }
+
+    /// The number of repeated arrivals.
+    pub(super) fn duplicate_count(&self) -> usize {
+        self.duplicates.load(Ordering::Relaxed)
+    }
+
     /// The number of accepted messages that have not arrived. This is not accepted minus arrived: a
     /// send that was not confirmed in time may still arrive.
     pub(super) fn missing_count(&self) -> usize {
@@ -141,12 +151,11 @@ impl TimingLedger {
 
     /// Adds the counts of accepted, early, missing, duplicate and rejected messages.
     pub(super) fn add_counts(&self, sample: Sample) -> Sample {
-        let late = self.lateness(|_| true);
         sample
             .counted("messages", self.accepted_count())
-            .counted("early", late.0.iter().filter(|late| **late < 0).count())
+            .counted("early", self.early_count())
             .counted("missing", self.missing_count())
-            .counted("twice", self.duplicates.load(Ordering::Relaxed))
+            .counted("twice", self.duplicate_count())
             .counted("refused", self.rejected_count())
     }
 }

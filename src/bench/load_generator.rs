@@ -22,6 +22,8 @@ use crate::disk::run_parallel;
 pub(super) const QUEUES: usize = 8;
 /// Gives every opaque exactly ten digits, so that it can be overwritten in place.
 pub(super) const FIRST_OPAQUE: usize = 1_000_000_000;
+/// A unique key is this prefix and a ten-digit message number.
+pub(super) const UNIQUE_KEY_PREFIX: &str = "7F0000010A2B63947C6B1A";
 
 /// The destination and the format of the generated messages.
 pub(super) struct Workload<'a> {
@@ -207,6 +209,11 @@ impl<'a> Workload<'a> {
 
 fn join_thread(thread: thread::ScopedJoinHandle<'_, anyhow::Result<()>>) -> anyhow::Result<()> {
     thread.join().map_err(|_| anyhow!("a load generator thread panicked"))?
+}
+
+/// The message number of the first generated unique key in `text`.
+pub(super) fn number_in_unique_key(text: &[u8]) -> Option<usize> {
+    json_integer(text, UNIQUE_KEY_PREFIX.as_bytes())?.try_into().ok()
 }
 
 /// Parses the unsigned integer after `key` in a JSON header that has no whitespace.

@@ -7,6 +7,7 @@ mod cold_read;
 mod disk;
 mod export_import;
 mod hold;
+mod journal;
 mod mixed_bursts;
 mod orders;
 mod pending;
@@ -27,6 +28,7 @@ pub(crate) enum Scenario {
     Mixed,
     Orders,
     Reclaim,
+    Journal,
 }
 
 impl From<Part> for Scenario {
@@ -38,7 +40,7 @@ impl From<Part> for Scenario {
 impl Scenario {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let parts = Part::ALL.into_iter().map(|(_, _, part)| Self::Part(part));
-        parts.chain([Self::Mixed, Self::Orders, Self::Reclaim])
+        parts.chain([Self::Mixed, Self::Orders, Self::Reclaim, Self::Journal])
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -47,6 +49,7 @@ impl Scenario {
             Self::Mixed => "mixed",
             Self::Orders => "orders",
             Self::Reclaim => "reclaim",
+            Self::Journal => "journal",
         }
     }
 
@@ -56,6 +59,15 @@ impl Scenario {
             Self::Mixed => "bursts from mixed clients, and the lateness of another topic meanwhile",
             Self::Orders => "order timeouts from 32 synchronous senders, 90% cancelled by key",
             Self::Reclaim => "disk space after cancelling 95% of the pending messages",
+            Self::Journal => "hold rate, standby lag and takeover with --journal; needs a --target",
+        }
+    }
+
+    /// Fails if the options lack something that it needs.
+    pub(super) fn check(self, options: &Options) -> anyhow::Result<()> {
+        match self {
+            Self::Journal => journal::check_target(options).map(drop),
+            _ => Ok(()),
         }
     }
 
@@ -68,6 +80,8 @@ impl Scenario {
             Self::Part(Part::Pending) | Self::Reclaim => options.pending + options.near,
             Self::Part(Part::Relay) => 0,
             Self::Orders => orders::SCALE * options.messages,
+            // The owner's store, and the standby's copies and store.
+            Self::Journal => (3 * options.pending).max(options.max_slice_messages() / 6),
         }
     }
 }
@@ -78,6 +92,7 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
         Scenario::Mixed => mixed_bursts::measure(bench),
         Scenario::Orders => orders::measure(bench),
         Scenario::Reclaim => reclaim::measure(bench),
+        Scenario::Journal => journal::measure(bench),
         Scenario::Part(Part::Disk) => disk::measure(bench),
         Scenario::Part(Part::Hold) => hold::measure(bench),
         Scenario::Part(Part::Steady) => steady_load::measure(bench),

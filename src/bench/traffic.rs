@@ -9,6 +9,8 @@ pub(super) enum Traffic {
     Uniform,
     /// Like `Uniform`, all to one queue.
     OneQueue,
+    /// Like `Uniform`, with the longest stock delay level (2 h) instead of a due time.
+    DelayLevel,
     /// Interleaved groups, versions, languages, field orders, signatures and resent messages.
     MixedClients,
     /// One in this many messages is marked as compressed, at random.

@@ -92,3 +92,16 @@ fn optional_scenarios_count_correctly() {
         );
     }
 }
+
+#[test]
+fn the_journal_scenario_says_which_cluster_it_needs() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
+        .args(["bench", "journal", "--quick", "--data-dir"])
+        .arg(dir.path())
+        .output()
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("one SYNC_MASTER broker and its slave"), "{stderr}");
+}

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use bytes::Bytes;
 
-use super::{FIRST_OPAQUE, QUEUES, Workload};
+use super::{FIRST_OPAQUE, QUEUES, UNIQUE_KEY_PREFIX, Workload};
 use crate::bench::traffic::{Traffic, is_for_other_topic};
 use crate::clock::EpochMs;
 use crate::remoting::code::request::{SEND_MESSAGE, SEND_MESSAGE_V2};
@@ -45,7 +45,7 @@ impl SendTemplates {
     pub(super) fn new(load: &Workload<'_>) -> anyhow::Result<Self> {
         use Variant::{Compressed, Cpp, Go, Java, OldJava, Order, OtherGroup, Resent};
         let variants = match load.traffic {
-            Traffic::Uniform | Traffic::OneQueue => vec![Java],
+            Traffic::Uniform | Traffic::OneQueue | Traffic::DelayLevel => vec![Java],
             Traffic::MixedClients => vec![Java, OtherGroup, OldJava, Go(3), Go(7), Cpp, Resent],
             Traffic::Compressed(interval) => [vec![Compressed], vec![Java; interval - 1]].concat(),
             Traffic::Orders { .. } => ORDER_SIZES.map(|eighths| Order { eighths }).to_vec(),
@@ -80,7 +80,7 @@ struct SendTemplate {
     queue_at: usize,
     /// The digits of the topic and of the key, for orders.
     order_at: Option<(usize, usize)>,
-    /// `None` for messages without a delay.
+    /// `None` for messages without a due time.
     due_at: Option<usize>,
     body_at: usize,
     clock_offset_ms: i64,
@@ -105,10 +105,10 @@ impl SendTemplate {
         };
         Ok(Self {
             opaque_at: after("\"opaque\":")?,
-            number_at: after("7C6B1A")?,
+            number_at: after(UNIQUE_KEY_PREFIX)?,
             queue_at: after(&format!("\"{}\":\"", SendField::QueueId.key(command.header.code)))?,
             order_at,
-            due_at: load.delayed.then(|| after("TIMER_DELIVER_MS\\u0001")).transpose()?,
+            due_at: has_due_time(load).then(|| after("TIMER_DELIVER_MS\\u0001")).transpose()?,
             body_at: frame.len() - command.body.len(),
             clock_offset_ms: load.clock_offset.as_millis() as i64,
             first_number: load.first_number,
@@ -138,21 +138,27 @@ impl SendTemplate {
     }
 }
 
+fn has_due_time(load: &Workload<'_>) -> bool {
+    load.delayed && load.traffic != Traffic::DelayLevel
+}
+
 fn properties(load: &Workload<'_>, variant: Variant) -> String {
     let keys = match variant {
         Variant::Order { .. } => format!("order-{NUMBER_PLACEHOLDER}"),
         _ => "order-4711 user-17".to_owned(),
     };
     let mut properties = format!(
-        "KEYS\u{1}{keys}\u{2}UNIQ_KEY\u{1}7F0000010A2B63947C6B1A{NUMBER_PLACEHOLDER}\u{2}\
+        "KEYS\u{1}{keys}\u{2}UNIQ_KEY\u{1}{UNIQUE_KEY_PREFIX}{NUMBER_PLACEHOLDER}\u{2}\
          WAIT\u{1}true\u{2}TAGS\u{1}created"
     );
     if let Variant::Resent = variant {
         properties.push_str("\u{2}BORN_TIMESTAMP\u{1}1600000000123");
     }
-    if load.delayed {
+    if has_due_time(load) {
         // Supported by this proxy and by brokers since 5.0.
         properties.push_str(&format!("\u{2}TIMER_DELIVER_MS\u{1}{DUE_PLACEHOLDER}"));
+    } else if load.delayed {
+        properties.push_str("\u{2}DELAY\u{1}18");
     }
     properties
 }
@@ -255,6 +261,14 @@ mod tests {
             headers.insert((command.header.version, first_field, send.properties().len()));
         }
         assert_eq!(headers.len(), 7);
+    }
+
+    #[test]
+    fn a_delay_level_replaces_the_due_time() {
+        let command = render(Traffic::DelayLevel, 4_711);
+        let send = Send::of(&command.header).unwrap();
+        assert_eq!(send.properties().get("DELAY"), Some(&b"18"[..]));
+        assert_eq!(send.properties().get("TIMER_DELIVER_MS"), None);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use anyhow::ensure;
 
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::ledger::TimingLedger;
-use crate::bench::load_generator::Workload;
+use crate::bench::load_generator::{UNIQUE_KEY_PREFIX, Workload};
 use crate::bench::options::Shape;
 use crate::bench::process::ProxyProcess;
 use crate::bench::report::Sample;
@@ -30,7 +30,7 @@ const SEND_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The unique key that the load generator gives to message `id`.
 fn unique_key(id: usize) -> String {
-    format!("7F0000010A2B63947C6B1A{id:010}")
+    format!("{UNIQUE_KEY_PREFIX}{id:010}")
 }
 
 /// Adds the admin API figures, unless the binary lacks the endpoints or there are too few messages.

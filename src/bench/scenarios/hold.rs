@@ -1,9 +1,11 @@
 //! Throughput and latency of delayed sends, with a fixed number of sends in flight.
 
 use super::{alternate, batches};
-use crate::bench::environment::{BenchContext, Subject};
-use crate::bench::options::{Part, Shape};
+use crate::bench::environment::{BenchContext, Subject, Testbed};
+use crate::bench::load_generator::Workload;
+use crate::bench::options::{Options, Part, Shape};
 use crate::bench::report::{Case, Sample};
+use crate::bench::traffic::Traffic;
 use crate::clock::{Clock, SystemClock};
 use crate::config::units::Millis;
 
@@ -17,8 +19,7 @@ const SHAPES: [Shape; 4] = [
 
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let options = &bench.options;
-    let shapes = options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec());
-    let cases = shapes.into_iter().map(|shape| {
+    let cases = shapes(options).into_iter().map(|shape| {
         let case = format!("{shape} in flight, due in {}", Millis::from(options.delay));
         let slice = |subject: &Subject| run_slice(bench, subject, shape);
         alternate(Part::Hold, case, options.runs, &bench.subjects(), slice)
@@ -26,13 +27,26 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     cases.chain(batches::measure(bench)).collect()
 }
 
+pub(super) fn shapes(options: &Options) -> Vec<Shape> {
+    options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec())
+}
+
 fn run_slice(bench: &BenchContext, subject: &Subject, shape: Shape) -> anyhow::Result<Sample> {
-    let mut testbed = bench.testbed(subject, bench.options.max_slice_messages())?;
+    let testbed = bench.testbed(subject, bench.options.max_slice_messages())?;
+    measure_rate(bench, testbed, shape, Traffic::Uniform)
+}
+
+/// Sends delayed messages for one slice. Only responses with code 0 count as accepted.
+pub(super) fn measure_rate(
+    bench: &BenchContext,
+    mut testbed: Testbed,
+    shape: Shape,
+    traffic: Traffic,
+) -> anyhow::Result<Sample> {
     let clock = SystemClock::new();
     let due = clock.wall_ms() + bench.options.delay.as_millis() as i64;
     testbed.start_cpu_timer();
-    testbed
-        .workload(bench.options.body)
+    Workload { traffic, ..testbed.workload(bench.options.body) }
         .run_closed_loop(shape, |_| (clock.monotonic() < bench.options.slice).then_some(due))?;
     let took = clock.monotonic().as_secs_f64();
     let (accepted, latencies) = (testbed.ledger.accepted_count(), testbed.ledger.response_times());

@@ -121,7 +121,7 @@ fn send_delayed(
 }
 
 /// A deterministic pseudo-random delay between an hour and a year.
-fn far_delay(id: usize) -> EpochMs {
+pub(super) fn far_delay(id: usize) -> EpochMs {
     let scattered = (id as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 1;
     HOUR_MS + scattered as i64 % (YEAR_MS - HOUR_MS)
 }

@@ -44,7 +44,8 @@ pub(crate) struct BenchArgs {
     /// scenarios; repeatable. NAME labels its column, and PID is the local process whose CPU time
     /// is measured. Delays use TIMER_DELIVER_MS, which needs a 5.x broker or a proxy. Topics named
     /// rocketmq-timer-proxy-bench-... are created on its first broker and deleted afterwards.
-    /// Lateness is computed from the broker's store time.
+    /// Lateness is computed from the broker's store time. The journal scenario needs exactly one
+    /// target, a SYNC_MASTER broker with its slave, and starts its own proxies in front of it.
     #[arg(long = "target", value_name = "[NAME=]IP:PORT[@PID]")]
     targets: Vec<Target>,
 
@@ -68,13 +69,13 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=100))]
     runs: Option<u16>,
 
-    /// Duration of each run in the disk, hold, steady and relay scenarios, 50ms to 10m [default:
-    /// 1500ms, or 300ms with --quick].
+    /// Duration of each run in the disk, hold, steady, relay and journal scenarios, 50ms to 10m
+    /// [default: 1500ms, or 300ms with --quick].
     #[arg(long, value_name = "DURATION", value_parser = duration_within(("50ms", "10m")))]
     slice: Option<Duration>,
 
     /// Number of connections and of sends in flight per connection [default: 1x1,1x32,4x64,4x512
-    /// for the hold scenario and 1x1,4x16 for relay].
+    /// for the hold and journal scenarios and 1x1,4x16 for relay].
     #[arg(long, value_name = "CONNECTIONSxWINDOW,...", value_delimiter = ',')]
     shapes: Option<Vec<Shape>>,
 
@@ -92,8 +93,9 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", value_parser = count(1..=10_000_000))]
     messages: Option<usize>,
 
-    /// Number of messages in the pending and reclaim scenarios. Lookup, cancel, export and import
-    /// are measured only with 200000 or more [default: 200000, or 20000 with --quick].
+    /// Number of messages in the pending, reclaim and journal scenarios; journal also measures a
+    /// takeover with a tenth of them. Lookup, cancel, export and import are measured only with
+    /// 200000 or more [default: 200000, or 20000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=100_000_000))]
     pending: Option<usize>,
 

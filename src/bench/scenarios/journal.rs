@@ -1,0 +1,143 @@
+//! The cost of the journal on a replicated cluster: hold rate, a standby's lag, and takeover.
+//!
+//! The proxies run in front of the `--target` cluster, because the stub broker stores nothing.
+
+mod replicated_cluster;
+mod takeover;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure};
+
+use self::replicated_cluster::ReplicatedCluster;
+pub(super) use self::replicated_cluster::check_target;
+use super::{Scenario, alternate, hold};
+use crate::api::journal::Role;
+use crate::bench::environment::{BenchContext, PROXY};
+use crate::bench::ledger::SortedTimes;
+use crate::bench::options::Shape;
+use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::traffic::Traffic;
+use crate::clock::{Clock, SystemClock};
+
+const WARM_UP_SHAPE: Shape = Shape { connections: 4, window: 64 };
+const LAG_HOLDS_PER_SEC: usize = 5_000;
+const LAG_CONNECTIONS: usize = 4;
+/// A lag run lasts this many slices, so that its p99 has enough samples.
+const LAG_SLICES: f64 = 3.0;
+/// The smaller takeover has `--pending` divided by this.
+const BACKLOG_RATIO: usize = 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What holds the delayed messages.
+#[derive(Debug, Clone, Copy)]
+enum Holder {
+    StockLevels,
+    ProxyWithoutJournal,
+    ProxyWithJournal,
+}
+
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let (options, cluster) = (&bench.options, ReplicatedCluster::connect(bench)?);
+    let holders = [
+        ("stock levels".to_owned(), Holder::StockLevels),
+        ("proxy, journal off".to_owned(), Holder::ProxyWithoutJournal),
+        (PROXY.to_owned(), Holder::ProxyWithJournal),
+    ];
+    note!("journal: warming the brokers up");
+    for holder in [Holder::StockLevels, Holder::ProxyWithJournal].repeat(options.runs) {
+        measure_holds(&cluster, holder, WARM_UP_SHAPE)?;
+    }
+    let mut cases = Vec::new();
+    for shape in hold::shapes(options) {
+        let slice = |holder: &Holder| measure_holds(&cluster, *holder, shape);
+        let case = format!("{shape} in flight");
+        cases.push(alternate(Scenario::Journal, case, options.runs, &holders, slice)?);
+    }
+    let proxy = [(PROXY.to_owned(), ())];
+    let case = format!("standby at {} holds a second", format_count(LAG_HOLDS_PER_SEC));
+    cases.push(alternate(Scenario::Journal, case, options.runs, &proxy, |()| {
+        measure_lag(&cluster)
+    })?);
+    for (size, pending) in
+        [("small", options.pending.div_ceil(BACKLOG_RATIO)), ("large", options.pending)]
+    {
+        let case = format!("{size} takeover, {} pending", format_count(pending));
+        let slice = |(): &()| takeover::measure(&cluster, pending);
+        cases.push(alternate(Scenario::Journal, case, 1, &proxy, slice)?);
+    }
+    Ok(cases)
+}
+
+fn measure_holds(
+    cluster: &ReplicatedCluster<'_>,
+    holder: Holder,
+    shape: Shape,
+) -> anyhow::Result<Sample> {
+    let bench = cluster.bench;
+    let testbed = cluster.testbed(bench.options.max_slice_messages())?;
+    let proxy = match holder {
+        Holder::StockLevels => {
+            return hold::measure_rate(bench, testbed, shape, Traffic::DelayLevel);
+        }
+        Holder::ProxyWithoutJournal => cluster.start_proxy("owner", &[])?,
+        Holder::ProxyWithJournal => cluster.start_owner()?.proxy,
+    };
+    hold::measure_rate(bench, testbed.through(&proxy), shape, Traffic::Uniform)
+}
+
+fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
+    let options = &cluster.bench.options;
+    let messages = (options.slice.as_secs_f64() * LAG_SLICES * LAG_HOLDS_PER_SEC as f64) as usize;
+    let testbed = cluster.testbed(messages)?;
+    let owner = cluster.start_owner()?;
+    let mut standby = cluster.start_standby(&owner)?;
+    let testbed = testbed.through(&owner.proxy);
+    let (clock, mut caught_up_at) = (SystemClock::new(), Duration::ZERO);
+    let read_lag_ns = || {
+        let (queue, now) = (standby.queue()?, clock.monotonic());
+        ensure!(!queue.role.is_owner(), "the standby took over from a running owner");
+        // A standby reports no lag while it reconnects or starts its replay again.
+        let lag = queue.lag_ms.filter(|_| queue.role == Role::Standby).map(Duration::from_millis);
+        let lag = lag.unwrap_or(now.saturating_sub(caught_up_at));
+        caught_up_at = now.saturating_sub(lag);
+        Ok(lag.as_nanos() as i64)
+    };
+    let (took, lags) = sample_during(read_lag_ns, || {
+        let (load, delay_ms) = (testbed.workload(options.body), options.delay.as_millis() as i64);
+        load.run_fixed_rate(LAG_CONNECTIONS, LAG_HOLDS_PER_SEC, || delay_ms)?;
+        Ok(clock.monotonic())
+    })?;
+    let (lags, ledger) = (SortedTimes::new(lags.into_iter()), &testbed.ledger);
+    Ok(Sample::default()
+        .measured("lag_most_ms", lags.quantile_ms(1.0))
+        .measured("lag_p99_ms", lags.quantile_ms(0.99))
+        .measured("accepted_per_s", ledger.accepted_count() as f64 / took.as_secs_f64())
+        .measured("answer_p99_ms", ledger.response_times().quantile_ms(0.99))
+        .counted("messages", ledger.accepted_count())
+        .counted("refused", ledger.rejected_count()))
+}
+
+/// Calls `read` periodically on another thread while `work` runs, and at least once.
+fn sample_during<T, V: Send>(
+    mut read: impl FnMut() -> anyhow::Result<V> + Send,
+    work: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<(T, Vec<V>)> {
+    let stopped = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let sampler = scope.spawn(|| {
+            let mut values = vec![read()?];
+            while !stopped.load(Ordering::Relaxed) {
+                thread::sleep(POLL_INTERVAL);
+                values.push(read()?);
+            }
+            anyhow::Ok(values)
+        });
+        let result = work();
+        stopped.store(true, Ordering::Relaxed);
+        let values = sampler.join().map_err(|_| anyhow!("the sampling thread panicked"))?;
+        Ok((result?, values?))
+    })
+}

@@ -1,0 +1,111 @@
+//! Kills an owner that has a backlog, and measures its standby's takeover.
+//!
+//! A few probe messages become due just after the kill. The broker's store time of the first one is
+//! the standby's first delivery.
+
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::replicated_cluster::{JournalProxy, ReplicatedCluster};
+use super::sample_during;
+use crate::api::journal::Role;
+use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
+use crate::bench::environment::Testbed;
+use crate::bench::ledger::TimingLedger;
+use crate::bench::load_generator::{Workload, number_in_unique_key};
+use crate::bench::options::Shape;
+use crate::bench::process::{ProxyProcess, memory_mib};
+use crate::bench::report::Sample;
+use crate::bench::scenarios::pending::far_delay;
+use crate::clock::{Clock, EpochMs, SystemClock};
+
+const SHAPE: Shape = Shape { connections: 4, window: 256 };
+const PROBES: usize = 100;
+const PROBE_DELAY_MS: EpochMs = 3_000;
+/// The owner is killed this long before the probes are due.
+const KILL_MARGIN_MS: EpochMs = 500;
+/// Stop waiting if no probe arrives for this long after loading.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const NANOS_PER_SEC: f64 = 1e9;
+
+pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow::Result<Sample> {
+    let (backlog, probes) = (cluster.testbed(pending)?, cluster.testbed(PROBES)?);
+    let owner = cluster.start_owner()?;
+    let mut standby = cluster.start_standby(&owner)?;
+    let (backlog, probes) = (backlog.through(&owner.proxy), probes.through(&owner.proxy));
+    let (body, standby_id) = (cluster.bench.options.body, standby.proxy.process.id);
+    let read_memory = || memory_mib(standby_id).context("the standby has exited");
+
+    let ((catch_up_secs, due_ms), memory_before) = sample_during(read_memory, || {
+        let catch_up_secs = fill(&backlog, body, &mut standby)?;
+        Ok((catch_up_secs, send_probes(&probes, body, pending)?))
+    })?;
+    ensure!(!standby.queue()?.role.is_owner(), "the standby took over from a running owner");
+    let killed_ns = probes.ledger.now();
+    drop(owner);
+    ensure!(
+        SystemClock::new().wall_ms() < due_ms,
+        "the probe messages were due before the owner had exited; the machine is too busy"
+    );
+    let (loaded_ns, memory_during) = sample_during(read_memory, || {
+        standby.await_queue("the standby to load the journal", |it| it.role == Role::Owner)?;
+        Ok(probes.ledger.now())
+    })?;
+
+    probes.await_arrivals(IDLE_TIMEOUT)?;
+    record_held_messages(&standby.proxy, &backlog.ledger)?;
+    let since_kill = |at_ns: i64| (at_ns - killed_ns) as f64 / NANOS_PER_SEC;
+    let first_delivery = probes.ledger.arrivals().min_max().map(|(first, _)| since_kill(first));
+    let total = |count: fn(&TimingLedger) -> usize| count(&backlog.ledger) + count(&probes.ledger);
+    Ok(Sample::default()
+        .measured_opt("first_delivery_s", first_delivery)
+        .measured("loaded_s", since_kill(loaded_ns))
+        .measured_opt("memory_before_mib", memory_before.into_iter().reduce(f64::max))
+        .measured_opt("memory_during_mib", memory_during.into_iter().reduce(f64::max))
+        .measured("catch_up_s", catch_up_secs)
+        .counted("messages", total(TimingLedger::accepted_count))
+        .counted("early", probes.ledger.early_count())
+        .counted("missing", total(TimingLedger::missing_count))
+        .counted("twice", total(TimingLedger::duplicate_count))
+        .counted("refused", total(TimingLedger::rejected_count)))
+}
+
+/// Sends the backlog at full speed. Returns the seconds that the standby then needs to catch up.
+fn fill(backlog: &Testbed, body: usize, standby: &mut JournalProxy) -> anyhow::Result<f64> {
+    let start_ms = SystemClock::new().wall_ms();
+    backlog.workload(body).run_closed_loop(SHAPE, |id| Some(start_ms + far_delay(id)))?;
+    let clock = SystemClock::new();
+    standby.await_queue("the standby to catch up", |queue| {
+        let lag = queue.lag_ms.map(Duration::from_millis);
+        lag.is_some_and(|lag| lag < clock.monotonic())
+    })?;
+    Ok(clock.monotonic().as_secs_f64())
+}
+
+/// Returns the due time of the probes, shortly before it.
+fn send_probes(probes: &Testbed, body: usize, first_number: usize) -> anyhow::Result<EpochMs> {
+    let clock = SystemClock::new();
+    let due_ms = clock.wall_ms() + PROBE_DELAY_MS;
+    Workload { first_number, ..probes.workload(body) }.run_closed_loop(SHAPE, |_| Some(due_ms))?;
+    ensure!(probes.ledger.accepted_count() > 0, "the owner accepted no probe message");
+    let remaining_ms = due_ms - KILL_MARGIN_MS - clock.wall_ms();
+    thread::sleep(Duration::from_millis(remaining_ms.try_into().unwrap_or(0)));
+    Ok(due_ms)
+}
+
+/// Exports the proxy's messages and records each as arrived. Comparing counts would not do: a send
+/// with an error response may be stored, and would hide a lost message.
+fn record_held_messages(proxy: &ProxyProcess, ledger: &TimingLedger) -> anyhow::Result<()> {
+    let (mut http, mut after) = (AdminConn::open(proxy.admin)?, String::new());
+    loop {
+        let path = format!("/api/v1/export?limit=5000{after}");
+        let (page, now) = (http.retry_unavailable("GET", &path, "", MAX_RETRIES)?, ledger.now());
+        for id in page.split(|byte| *byte == b'\n').filter_map(number_in_unique_key) {
+            ledger.record_arrival(id, now);
+        }
+        let Some(next) = &http.next_cursor else { return Ok(()) };
+        after = format!("&after={next}");
+    }
+}
