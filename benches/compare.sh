@@ -5,6 +5,7 @@ shopt -s extglob
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 # What a broker is run with that has a machine to itself: all compilers, and a heap that does not hold it up.
+# shellcheck disable=SC2034 # cluster.sh reads it
 JVM_PACE=(-Xms1g -Xmx2g)
 for part in report cache install jars processes cluster; do
     # shellcheck source=/dev/null
@@ -22,16 +23,19 @@ readonly BUSY=5 STOLEN=3
 
 usage() {
     cat <<-TEXT
-		Usage: benches/compare.sh [--quick] [--out FILE]
+		Usage: benches/compare.sh [--quick] [--only journal] [--binary FILE] [--out FILE]
 
 		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
-		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. Takes
-		25 minutes on 2 cores once everything is built and fetched. Waits up to 10 minutes until nothing else uses the machine; if
-		something always does, or other guests of its host do while it measures, it says so and leaves the report as it is.
+		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. The journal
+		is measured on a stock $OLD SYNC_MASTER with a slave. Takes 30 minutes on 2 cores once everything is built and
+		fetched. Waits up to 10 minutes until nothing else uses the machine; if something always does, or other guests of its
+		host do while it measures, it says so and leaves the report as it is.
 
-		  --quick     small sizes, 4 minutes, whatever else runs: to see that it works, not for its figures
-		  --out FILE  another file for the report
-		  --help      this text
+		  --quick         small sizes, 5 minutes, whatever else runs: to see that it works, not for its figures
+		  --only journal  measure only the journal, and write its JSON report to --out, which is then required
+		  --binary FILE   measure this release build instead of building one
+		  --out FILE      another file for the report
+		  --help          this text
 
 		Data is written to, and removed from, $CACHE
 		(ROCKETMQ_TIMER_PROXY_CACHE names another place), which must be on a disk.
@@ -50,6 +54,22 @@ main() {
     await_quiet
     local stolen all
     stolen=$(ticks 8) all=$(ticks)
+    [[ -n $ONLY ]] || measure_unreplicated
+    measure_journal
+    stolen=$((100 * ($(ticks 8) - stolen) / ($(ticks) - all)))
+    ((stolen <= STOLEN)) || [[ -n $QUICK ]] || not_quiet "$stolen % of its time went to other guests of its host meanwhile"
+    if [[ -n $ONLY ]]; then
+        cp "$SCRATCH/$ONLY.json" "$OUT"
+    else
+        jq --slurp --raw-output --from-file "$ROOT/benches/report.jq" \
+            "$SCRATCH"/{disk,orders,hold,steady,storm,mixed,relay,journal}.json >"$OUT"
+    fi
+    say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
+}
+
+# measure_unreplicated: every scenario but the journal. Stops its brokers and proxies afterwards.
+measure_unreplicated() {
+    local pid
     # Before anything else runs on this machine.
     measure disk disk pending "${PENDING[@]}"
     measure orders orders reclaim "${ORDERS[@]}"
@@ -62,15 +82,25 @@ main() {
     measure storm storm "${STORM[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure mixed mixed "${MIXED[@]}" --target "$BOTH_NAME=$BOTH_AT" --target "$UNBATCHED_NAME=$UNBATCHED_AT"
     measure relay relay "${RELAY[@]}" --target "$OLD_NAME=$OLD_AT" --target "$BOTH_NAME=$BOTH_AT"
-    stolen=$((100 * ($(ticks 8) - stolen) / ($(ticks) - all)))
-    ((stolen <= STOLEN)) || [[ -n $QUICK ]] || not_quiet "$stolen % of its time went to other guests of its host meanwhile"
-    jq --slurp --raw-output --from-file "$ROOT/benches/report.jq" \
-        "$SCRATCH"/{disk,orders,hold,steady,storm,mixed,relay}.json >"$OUT"
-    say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
+    for pid in "${STARTED_PIDS[@]}"; do
+        stop_process "$pid" KILL
+    done
+    STARTED_PIDS=()
+}
+
+measure_journal() {
+    say "Starting a stock SYNC_MASTER and its slave"
+    start_stock "$OLD" pair PAIR_AT brokerRole=SYNC_MASTER
+    local port namesrv=${PAIR_AT%@*}
+    free_ports port 4
+    start_broker "$OLD" "$SCRATCH/pair-slave" "$((port + 2))" "${namesrv#*:}" pair-broker brokerId=1 brokerRole=SLAVE
+    # The master has already registered the broker name, so wait for the slave's address.
+    await_registration "${namesrv#*:}" "127.0.0.1:$((port + 2))" "${STARTED_PIDS[-1]}" "$SCRATCH/pair-slave"
+    measure journal journal "${JOURNAL[@]}" --target "$OLD_NAME pair=$PAIR_AT"
 }
 
 parse_options() {
-    OUT=$ROOT/docs/reference/benchmarks.md QUICK=''
+    OUT='' QUICK='' ONLY='' BINARY=''
     PENDING=(--runs 3 --pending 1000000)
     ORDERS=(--messages 50000 --pending 1000000)
     WARM=(--slice 4s --messages 20000)
@@ -79,7 +109,8 @@ parse_options() {
     # Enough that a proxy in front of a stock broker falls behind, and sends batches.
     STORM=(--runs 3 --messages 200000)
     MIXED=(--runs 2 --messages 100000)
-    RELAY=(--runs 3 --slice 1s --shapes 1x1,4x16,4x64)
+    RELAY=(--runs 3 --slice 1s --shapes '1x1,4x16,4x64')
+    JOURNAL=(--runs 3 --slice 3s --pending 1000000)
     while (($#)); do
         case $1 in
             --quick)
@@ -91,7 +122,18 @@ parse_options() {
                 STEADY=(--quick)
                 STORM=(--quick)
                 MIXED=(--quick)
-                RELAY=(--quick --shapes 1x1,4x16,4x64)
+                RELAY=(--quick --shapes '1x1,4x16,4x64')
+                JOURNAL=(--quick)
+                ;;
+            --only)
+                [[ ${2:-} == journal ]] || usage_error "--only accepts only journal"
+                ONLY=$2
+                shift
+                ;;
+            --binary)
+                [[ -f ${2:-} && -x $2 ]] || usage_error "--binary needs an executable file"
+                BINARY=$2
+                shift
                 ;;
             --out)
                 (($# > 1)) || usage_error "--out needs a file"
@@ -106,6 +148,8 @@ parse_options() {
         esac
         shift
     done
+    [[ -z $ONLY || -n $OUT ]] || usage_error "--only needs --out"
+    OUT=${OUT:-$ROOT/docs/reference/benchmarks.md}
 }
 
 # finish STATUS: on any way out.
@@ -143,19 +187,24 @@ await_quiet() {
 
 prepare() {
     prepare_cache
-    install_needed
+    install_java
     command -v jq >/dev/null || apt_install jq
+    [[ -n $BINARY ]] || build_proxy
+    fetch_jars "$OLD"
+    [[ -n $ONLY ]] || fetch_jars "$NEW-broker"
+    # On a disk, which the usual place for such folders may not be.
+    TMPDIR=$CACHE scratch_dir SCRATCH
+    mkdir "$SCRATCH"/{old,new,sync,pair}-{namesrv,broker} "$SCRATCH"/{proxy,unbatched,pair-slave}
+    PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
+    if [[ -n $BINARY ]]; then cp "$BINARY" "$PROXY_BINARY"; else take_binary "$PROXY_BINARY"; fi
+    BEGAN_MS=$(now_ms)
+}
+
+build_proxy() {
+    install_compilers
     claim_target
     quietly "$CACHE/logs/build.log" "Building the proxy (the first time: a few minutes)" \
         cargo build --release --locked --manifest-path "$ROOT/Cargo.toml" --bin rocketmq-timer-proxy || exit 1
-    fetch_jars "$OLD"
-    fetch_jars "$NEW-broker"
-    # On a disk, which the usual place for such folders may not be.
-    TMPDIR=$CACHE scratch_dir SCRATCH
-    mkdir "$SCRATCH"/{old,new,sync}-{namesrv,broker} "$SCRATCH"/{proxy,unbatched}
-    PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
-    take_binary "$PROXY_BINARY"
-    BEGAN_MS=$(now_ms)
 }
 
 # start_all: sets the *_AT variables, each an address and the process whose CPU time counts.

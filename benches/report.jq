@@ -32,6 +32,19 @@ def slower_relay:
     .relay[] | select(.subject == "proxy + 4.9.7") | select(.figures.sends_per_s.ratio | . != null and . < 0.98)
     | "- Plain sends, \(.case | split(",")[0]): \(.figures.sends_per_s.ratio | short) times the rate of a direct connection.";
 
+# The tables of the journal scenario.
+def journal:
+    "Delayed sends accepted per second on a stock 4.9.7 `SYNC_MASTER` with one slave. Here \"proxy\" has `--journal`, and \"stock levels\" sends delay level 18 directly to the master. Only code 0 counts.", "",
+    (map(select(.case | endswith(" in flight")) | .case |= rtrimstr(" in flight")) | table("In flight"; "accepted_per_s")),
+    (.[] | select(.case | startswith("standby")) | .figures
+        | "At \(.accepted_per_s.median | short) holds per second, a standby lags by \(.lag_p99_ms.median | short) ms at p99 and by \(.lag_most_ms.median | short) ms at most.", ""),
+    "Takeover by a standby. Times start at `kill -9` of the owner and include the wait for its lease to expire. Memory is the standby's peak.", "",
+    "| Takeover | First delivery, s | All loaded, s | Memory before, MiB | Memory during, MiB |", "|---|---|---|---|---|",
+    (.[] | select(.case | contains(" takeover"))
+        | [.figures | .first_delivery_s, .loaded_s, .memory_before_mib, .memory_during_mib | .median | short] as $cells
+        | "| \(.case | sub(" takeover"; "")) | \($cells | join(" | ")) |"),
+    "";
+
 (map(.parts) | add) as $parts
 # Every report counts early and lost messages; a run with any writes no page.
 | (map(.bars[]) | distinct) as $bars
@@ -45,6 +58,7 @@ def slower_relay:
   ($parts.mixed | table("Burst"; "last_after_s")),
   "Order timeouts accepted per second, with 32 senders on one connection and mixed sizes:", "",
   ($parts.orders | table("Workload"; "accepted_per_s")),
+  ($parts.journal // empty | journal),
   "### Targets", "",
   "Targets were set before the measurement.", "",
   ($bars | map(select(.target)) | verdicts("Target"; "met"; "missed")),
@@ -59,6 +73,6 @@ def slower_relay:
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
   "- \"proxy\" is version \(.version) with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
-  "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders and disk space are measured once. Bodies have 1 KiB unless stated.",
+  "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders, takeovers and disk space are measured once. Bodies have 1 KiB unless stated.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
   (.notes[] | "- Note: \(.)")
