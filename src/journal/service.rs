@@ -85,6 +85,13 @@ impl Journal {
         if is_writable { Ok(()) } else { Err(queue.unavailable()) }
     }
 
+    /// Like [`Self::check_writable`], but accepts a queue that this proxy has been unable to claim.
+    pub(crate) fn check_not_recovering(&self, broker: &str) -> Result<(), String> {
+        let queue = self.queues.of_lane(broker);
+        let is_blocked = queue.mode() == Mode::Local && queue.report.lock().problem.is_some();
+        if is_blocked { Ok(()) } else { self.check_writable(broker) }
+    }
+
     /// Waits until the messages that have been stored for these brokers are in the journal.
     pub(crate) async fn flush(&self, brokers: impl Iterator<Item = &str>) -> Result<(), String> {
         let flush = async |broker: &str| {

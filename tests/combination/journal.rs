@@ -27,6 +27,7 @@ use crate::child_guard::{free_ports, now_ms, poll_until};
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::create_store;
 use crate::raw_http::{self, Response};
+use crate::report::Report;
 use crate::runner::TIMEOUT;
 
 /// An index into [`Group::members`].
@@ -207,5 +208,15 @@ impl Group {
             format!("=== proxy {name} ===\n{text}")
         };
         NAMES.iter().zip(&self.members).map(log).collect()
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let name = std::thread::current().name().unwrap_or("journal").replace("::", "-");
+            let mut report = Report { proxy_log: self.logs(), ..Report::default() };
+            report.publish(&name, self.lease);
+        }
     }
 }

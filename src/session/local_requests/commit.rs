@@ -60,6 +60,8 @@ const MAX_RETRIED_BYTES: usize = 4_096;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 /// The response timeout of a retry, which no client waits for.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this long, a commit is held even if the journal cannot be written.
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default `fileReservedTime`, after which a broker has deleted the half message.
 const RETRY_PERIOD: Duration = Duration::from_secs(72 * 3_600);
 
@@ -111,6 +113,8 @@ struct Commit {
     is_held: bool,
     /// Its record, until the journal has replicated it.
     unreplicated: Option<Box<Found>>,
+    /// When the first attempt failed.
+    open_since: Option<Instant>,
 }
 
 /// Where a committed message is held.
@@ -161,8 +165,14 @@ impl LocalRequests {
         let admission = Arc::clone(&origin.admission);
         let key = key_of(request, &admission.broker.name);
         let _lock = self.commits.locks.acquire(key.clone()).await;
-        let mut commit =
-            Commit { request: request.clone(), admission, key, is_held: false, unreplicated: None };
+        let mut commit = Commit {
+            request: request.clone(),
+            admission,
+            key,
+            is_held: false,
+            unreplicated: None,
+            open_since: None,
+        };
         match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
@@ -205,6 +215,7 @@ impl LocalRequests {
 
     async fn retry(&self, mut commit: Commit, open: OpenCommit) {
         let (mut backoff, started) = (RETRY_BACKOFF, Instant::now());
+        commit.open_since = Some(started);
         let cause = loop {
             sleep(backoff.next()).await;
             let _lock = self.commits.locks.acquire(commit.key.clone()).await;
@@ -249,7 +260,7 @@ impl LocalRequests {
         address: &str,
         timeout: Duration,
     ) -> Result<(), CommitError> {
-        let Commit { request, admission, key, is_held, unreplicated } = commit;
+        let Commit { request, admission, key, is_held, unreplicated, open_since } = commit;
         let client = self.parts.pool.client(address).await.map_err(CommitError::retry)?;
         let grant = admission.read_grant(request);
         let half = fetch_half(&client, request, grant, timeout).await?;
@@ -257,7 +268,7 @@ impl LocalRequests {
             && admission.scope(real_topic(&half)) == HoldScope::Held
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);
         if is_delayed && !*is_held && ext_number(request, "commitOrRollback") == Some(COMMIT) {
-            let holding = self.hold_once(&half, request, admission).await?;
+            let holding = self.hold_once(&half, request, admission, *open_since).await?;
             *is_held = holding.is_some();
             if let Some(Holding::Here(record)) = holding {
                 *unreplicated = record;
@@ -295,6 +306,7 @@ impl LocalRequests {
         half: &BrokerMessage,
         request: &Command,
         admission: &Admission,
+        open_since: Option<Instant>,
     ) -> Result<Option<Holding>, CommitError> {
         let admitted = match admission.admit(request, AdmissionAction::Commit).await {
             Err(rejection) if rejection.is_denial() => {
@@ -308,8 +320,10 @@ impl LocalRequests {
         }
         let marks = TransactionMarks::of(half, &admission.broker.name, is_check_back(request));
         let unconfirmed = &self.commits.unconfirmed;
+        let (journal, may_be_repeated) =
+            (self.parts.journal.as_ref(), is_check_back(request) || open_since.is_some());
         // Before the store, into which a takeover moves the journal's messages.
-        if let Some(journal) = self.parts.journal.as_ref().filter(|_| is_check_back(request)) {
+        if let Some(journal) = journal.filter(|_| may_be_repeated) {
             let found =
                 journal.has_transaction(&admission.broker.name, real_topic(half), &marks.searched);
             if found.await.map_err(CommitError::Retry)? {
@@ -329,6 +343,12 @@ impl LocalRequests {
         let Some(message) = committed_message(half, now_ms, &self.parts.policy) else {
             return Ok(None);
         };
+        // Another proxy that gets a check-back would not find an unjournaled message.
+        if let Some(journal) = journal
+            && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)
+        {
+            journal.check_not_recovering(&admission.broker.name).map_err(CommitError::Retry)?;
+        }
         match admitted {
             Ok(it) => self.hold(&message, marks, it.signer, now_ms, admission).await.map(Some),
             Err(_) if message.due_ms <= now_ms => Ok(None),

@@ -93,7 +93,8 @@ impl Group {
             match self.faults.iter().find(|fault| fault.contains(repeated)) {
                 Some(fault) => {
                     let before_ms = fault.start + self.lease.as_millis() as i64 - repeated;
-                    let limit_ms = (before_ms.max(1) as u64).next_multiple_of(100);
+                    let limit_ms =
+                        [100, 1_000, 5_000].into_iter().find(|it| before_ms <= *it).unwrap();
                     report.count(format!("duplicates: up to {limit_ms} ms before a fault"));
                 }
                 None if is_repeated_commit => report.count("duplicates: repeated commit"),

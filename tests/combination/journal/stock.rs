@@ -16,7 +16,7 @@ use crate::wire::response::OK;
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 /// A machine is lost once it has this many pending messages.
-const PENDING: u64 = 100;
+const PENDING: u64 = 25;
 
 #[test]
 fn two_losses_on_a_sync_master() {

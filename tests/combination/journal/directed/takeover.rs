@@ -97,6 +97,24 @@ fn check_back_after_a_loss_does_not_restore_a_cancelled_transaction() {
 }
 
 #[test]
+fn commit_at_a_proxy_that_is_still_recovering_is_held_once() {
+    let mut test = Test::pair();
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    // Keeps the journal from being handed back.
+    test.group.process(B).signal(Signal::STOP);
+    test.group.start(A);
+    let half = test.producer.send(A, Kind::Half, HOUR);
+    test.producer.end(Some(A), half, Decision::Commit);
+    test.group.process(B).signal(Signal::CONT);
+    test.producer.connect(B).unwrap();
+    let is_closed = || test.broker.open_halves().is_empty().then_some(());
+    poll_until(TIMEOUT, || "the rollback".into(), is_closed);
+    test.group.await_pair();
+    test.finish();
+}
+
+#[test]
 fn unreplicated_entries_keep_their_code_and_the_half_message() {
     let mut test = Test::single();
     let half = test.producer.send(A, Kind::Half, HOUR);
