@@ -193,7 +193,7 @@ impl Merge for Topics {
                 add(&mut own.pending, other.pending);
                 add(&mut own.overdue, other.overdue);
                 add(&mut own.parked, other.parked);
-                own.per_second += other.per_second;
+                own.per_second = ((own.per_second + other.per_second) * 10.0).round() / 10.0;
                 combine(&mut own.oldest_ms, other.oldest_ms, Ord::min);
                 combine(&mut own.next_due, other.next_due, Ord::min);
                 combine(&mut own.limit, other.limit, Ord::max);

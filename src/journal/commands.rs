@@ -31,10 +31,15 @@ impl Journal {
             let has_no_master = self.context.parts.cluster.master(&queue.broker).is_none();
             let is_free = report.is_unused || (has_no_master && queue.mode() == Mode::Local);
             if !matches!(report.role, Role::Owner | Role::Retired | Role::Forced) && !is_free {
-                return Err(format!(
-                    "{}. Retire it at its owner; for a broker that is gone, run `redirect --force` first",
-                    queue.unavailable()
-                ));
+                return Err(match report.owner.filter(|_| report.problem.is_none()) {
+                    Some(owner) if report.role == Role::Standby => {
+                        format!("{owner} owns the journal {name}: retire it there")
+                    }
+                    _ => format!(
+                        "{}. For a broker that is gone, run `redirect --force` first",
+                        queue.unavailable()
+                    ),
+                });
             }
             if let Some(totals) = totals.get(&queue.lane_broker).filter(|_| !queue.is_own()) {
                 return Err(format!(

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use aws_lc_rs::hmac;
 
-use crate::acl::{ProxyAccount, derive_key};
+use crate::acl::{ProxyAccount, Signer, derive_key};
 use crate::config::Invalid;
+use crate::store::Hold;
 use crate::sync::Mutex;
 use crate::util::reload::{Reloadable, read_text, warn_if_world_readable};
 
@@ -69,6 +70,15 @@ impl Keyring {
 
     pub(super) fn is_encrypting(&self) -> bool {
         self.account.is_some()
+    }
+
+    /// Removes the right to the proxy's signature from a message of an unencrypted journal: anyone
+    /// could have written it, and the proxy may get an account later.
+    pub(super) fn authenticated(&self, mut hold: Hold) -> Hold {
+        if !self.is_encrypting() {
+            hold.header = Signer::without_grant(hold.header);
+        }
+        hold
     }
 
     pub(super) fn current(&self) -> JournalKey {

@@ -136,6 +136,11 @@ impl Outbox {
         self.buffered_from
     }
 
+    /// The broker's code for the last entry that waited for replication.
+    pub(super) fn code(&self) -> i32 {
+        self.code
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }

@@ -20,6 +20,9 @@ use crate::store::{
 };
 use crate::sync::Mutex;
 
+const FORCED: &str = "the new time applies at this proxy, but during a forced redirect it is not \
+    journaled: after a takeover, the message would have its old due time";
+
 /// Queue 0 of one proxy's journal topic on one broker.
 pub(super) struct Queue {
     /// The name of the proxy that accepts the queue's messages.
@@ -188,6 +191,7 @@ impl Replicator for Queues {
         let (queue, wait) = (self.of_lane(&lane.broker), self.wait);
         let outbox = queue.outbox.lock();
         let needs_queue = matches!(outbox.mode(), Mode::Journaled | Mode::Removing(_));
+        let is_forced = *outbox.mode() == Mode::Forced;
         let (is_blocked, mode_changes) =
             (needs_queue && !outbox.is_writable(), outbox.mode_changes);
         drop(outbox);
@@ -195,6 +199,9 @@ impl Replicator for Queues {
             return Err(queue.unavailable());
         }
         let confirmation = async move {
+            if is_forced {
+                return Err(FORCED.to_owned());
+            }
             let is_stored =
                 !needs_queue || queue.confirm_stored(wait).await != Confirmation::Missing;
             let is_same_mode = queue.outbox.lock().mode_changes == mode_changes;

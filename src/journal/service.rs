@@ -124,7 +124,8 @@ impl Journal {
                     Mode::Journaled if queue.outbox.lock().is_writable() => break copies,
                     Mode::Forced | Mode::Retired => break copies,
                     Mode::Local if is_current && is_unchanged => break copies,
-                    _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                    // Waiting for a handback would release both proxies at the same instant.
+                    Mode::Local if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                     _ => {
                         let name = &queue.journal;
                         return Err(format!("cannot tell yet whether {name} has held the message"));

@@ -161,6 +161,7 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
         Mode::Retired => "It is retired",
     };
     let is_owner = report.role.is_owner();
+    let code = queue.outbox.lock().code();
     let is_behind = report.role == Role::Standby && lag > Some(MAX_LAG);
     [
         report.problem.as_ref().map(|cause| format!("{cause}. {consequence}")),
@@ -173,8 +174,14 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
              completes; raise its fileReservedTime or free disk space"
                 .to_owned()
         }),
+        (code != 0 && is_owner).then(|| {
+            format!(
+                "the broker responds with code {code}: its slave is down or slow, or its disk is. \
+                 New messages would not survive the loss of both the master and this proxy"
+            )
+        }),
         report.is_incomplete.then(|| {
-            "entries had expired or were unreadable at the takeover, so messages may be missing; if \
+            "entries had expired, or were lost or unreadable, at a takeover, so messages may be missing; if \
              the former owner's data directory exists, start a proxy on it"
                 .to_owned()
         }),

@@ -9,6 +9,7 @@
 
 mod append;
 mod load;
+mod old_copies;
 mod owner;
 mod read;
 mod removal;
@@ -66,6 +67,7 @@ pub(super) struct Worker {
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
     replay: Option<standby::Replay>,
+    old_copies: Option<old_copies::OldCopies>,
     load: Option<load::Load>,
     backoff: Backoff,
 }
@@ -91,6 +93,7 @@ impl Worker {
             refill_base: None,
             diverged_at: None,
             replay: None,
+            old_copies: None,
             load: None,
             backoff: RECONNECT_BACKOFF,
             context,

@@ -36,6 +36,12 @@ impl MessageKey {
             hash: xxh3_64_with_seed(&hold.unique_key, seed),
         }
     }
+
+    /// The local id of the message's completion at another proxy. It is in the upper half, which no
+    /// log reaches.
+    pub(crate) fn foreign_id(self) -> TimerId {
+        TimerId((self.hash ^ self.id.0) >> 3 | 1 << 61)
+    }
 }
 
 impl TimerId {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
-use crate::store::{ChangeError, Changed, Found, HistoryQuery, LookupError};
+use crate::store::{ChangeError, Changed, Found, HistoryQuery, LookupError, MessageKey};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How many operations are started before yielding to other tasks.
@@ -177,6 +177,10 @@ impl TimerService {
         {
             ended.entry(entry.ending.id).and_modify(|timer| timer.complete(entry));
         }
+        let is_transferred = |it: &Timer| matches!(it.state, TimerState::Transferred(_));
+        let transferred =
+            ended.extract_if(|_, it| is_transferred(it)).map(|(_, it)| &mut **it).collect();
+        self.resolve_returned(transferred).await?;
         ended.retain(|_, timer| timer.history.is_none());
         if ended.is_empty() {
             return Ok(());
@@ -187,6 +191,25 @@ impl TimerService {
                 && timer.record.as_ref().is_some_and(|record| record.lsn < newest.lsn)
             {
                 (timer.record, timer.state) = (Some(newest), TimerState::Changing);
+            }
+        }
+        Ok(())
+    }
+
+    /// A journal that this proxy has taken over again may say what became of a transferred message.
+    async fn resolve_returned(&self, timers: Vec<&mut Timer>) -> Result<(), LookupError> {
+        let mut transferred = HashMap::new();
+        for timer in timers {
+            let Some(Found { held, .. }) = &timer.record else { continue };
+            transferred.insert(MessageKey::of(held.id, &held.hold).foreign_id(), timer);
+        }
+        if transferred.is_empty() {
+            return Ok(());
+        }
+        let query = HistoryQuery::ids(transferred.keys().copied());
+        for entry in self.store.query_history(query, usize::MAX).await? {
+            if let Some(timer) = transferred.get_mut(&entry.ending.id) {
+                (timer.state, timer.history) = (TimerState::of(&entry), Some(entry.into()));
             }
         }
         Ok(())

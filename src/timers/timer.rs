@@ -48,8 +48,8 @@ impl TimerState {
         Some(match self {
             Self::Held | Self::Rescheduled | Self::Cancelled | Self::Delivered => return None,
             Self::MaybeDelivered => {
-                "it may have been delivered: an attempt got no response, or it was due when the \
-                 proxy restarted".into()
+                "it may have been delivered: an attempt got no response, it was due when the \
+                 proxy restarted or took it over, or a forced redirect bypasses the journal".into()
             }
             Self::Transferred(to) => format!("transferred to the proxy at {to}: send requests there"),
             Self::Ended => "it was delivered, cancelled or transferred; the history entry has expired or was lost in a crash".into(),

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Worker;
-use crate::acl::Signer;
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::context::JournalContext;
@@ -129,11 +128,7 @@ impl Loader {
         if hold.due_ms <= self.delivered_until_ms {
             hold.set_maybe_sent();
         }
-        if !self.context.keys.is_encrypting() {
-            // Anyone could have written the entry, and the proxy may get an account later.
-            hold.header = Signer::without_grant(hold.header);
-        }
-        hold
+        self.context.keys.authenticated(hold)
     }
 
     /// Retries the messages that the store rejects for lack of memory or disk space.

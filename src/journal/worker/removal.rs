@@ -154,7 +154,11 @@ impl Worker {
         Ok(())
     }
 
-    async fn set_aside(&mut self, mut messages: Vec<Held>, has_bodies: bool) -> anyhow::Result<()> {
+    pub(super) async fn set_aside(
+        &mut self,
+        mut messages: Vec<Held>,
+        has_bodies: bool,
+    ) -> anyhow::Result<()> {
         if messages.is_empty() {
             return Ok(());
         }

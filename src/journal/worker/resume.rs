@@ -23,6 +23,11 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const UNREADABLE_WRITER: &str = "entries with an unknown key or version are being written; this \
     proxy resumes when they stop. Give all proxies the same release and secrets";
 
+const RUNNING_ORIGINAL: &str = "this data directory is a copy of one that a running proxy uses: \
+    stop this proxy, or give it another --name and an empty --data-dir";
+const AWAITING_REFILL: &str = "the journal lacks entries, so this disk may have the only copy of a \
+    message; they are written again after the takeover timeout";
+
 type Tombstones = HashMap<TimerId, (MessageKey, HistoryRecord)>;
 
 impl Worker {
@@ -33,6 +38,7 @@ impl Worker {
             return self.give_up(connection).await;
         }
         self.is_verified = true;
+        let mut first_sequence = None;
         while !self.is_done() {
             let Some(page) = self.read(connection).await? else {
                 self.is_verified = false;
@@ -49,10 +55,24 @@ impl Worker {
             if self.may_resume() {
                 return self.own(connection).await;
             }
-            self.set_problem(self.view.unreadable.map(|_| UNREADABLE_WRITER.to_owned()));
+            let sequence = self.view.header().map(|it| it.sequence);
+            self.explain_wait(*first_sequence.get_or_insert(sequence) != sequence);
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// `is_copy`: a process that this directory knows is still writing.
+    fn explain_wait(&self, is_copy: bool) {
+        let problem = if is_copy {
+            Some(RUNNING_ORIGINAL)
+        } else if self.view.unreadable.is_some() {
+            Some(UNREADABLE_WRITER)
+        } else {
+            self.state.as_ref().filter(|state| state.needs_reset).map(|_| AWAITING_REFILL)
+        };
+        self.report(|it| it.has_name_conflict = is_copy);
+        self.set_problem(problem.map(str::to_owned));
     }
 
     /// Goes on without some entries if the operator has asked for that.

@@ -43,7 +43,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    fn is_complete(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.expired_before.is_none() && self.gap.is_none()
     }
 
@@ -84,6 +84,7 @@ impl Worker {
                 continue;
             }
             self.backoff.reset();
+            self.resolve_old_copies().await?;
             self.watch_owner(&mut watch, started_ms);
             let is_unused = self.view.unreadable.is_none()
                 && self.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
@@ -121,6 +122,7 @@ impl Worker {
             self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
             return Ok(());
         }
+        self.keep_old_copies();
         self.drop_replay();
         let dir = self.context.copies_dir().join(format!("{:016x}", self.rng.random::<u64>()));
         let clock = Arc::clone(&self.context.parts.clock);
@@ -166,7 +168,6 @@ impl Worker {
         let mut records = Vec::new();
         for entry in page.entries {
             if matches!(&entry, Entry::Valid(it) if replay.is_superseded_by(&it.header)) {
-                self.drop_replay();
                 return Ok(None);
             }
             let (skipped, is_first) = (self.view.unreadable, self.view.last.is_none());
@@ -279,6 +280,7 @@ impl Worker {
 
     /// Returns false if another entry came first.
     async fn claim(&mut self, connection: &Connection) -> anyhow::Result<bool> {
+        self.set_old_copies_aside().await?;
         let previous = self.view.header().cloned();
         let has_gap =
             self.view.unreadable.is_some() || self.replay.iter().any(|it| it.gap.is_some());

@@ -4,6 +4,8 @@ mod bad_input;
 mod lifecycle;
 mod takeover;
 
+use serde_json::Value;
+
 use super::producer::{Index, Producer};
 use super::{A, Group, SHORT_LEASE, Side, TOPIC};
 use crate::backend::Backend;
@@ -95,6 +97,15 @@ impl Test {
         self.producer.reschedule(at, index, 1);
         let is_done = || self.deliveries(index) > 0 && self.state(at, index) == "delivered";
         poll_until(TIMEOUT, || "a delivery".into(), || is_done().then_some(()));
+        // The lag is also zero in the first millisecond of the tombstone's wait.
+        let mut polls = 0;
+        let is_journaled = || {
+            let journals = self.group.api(at, "GET", "journal", "").json()["journals"].take();
+            let is_behind = |it: &Value| it["role"] == "owner" && it["lagMs"] != 0;
+            polls += 1;
+            (polls > 1 && !journals.as_array()?.iter().any(is_behind)).then_some(())
+        };
+        poll_until(TIMEOUT, || "the tombstone".into(), is_journaled);
     }
 
     /// Delivers what is pending. No message may arrive twice.

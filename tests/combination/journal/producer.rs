@@ -52,7 +52,7 @@ pub(super) struct SentMessage {
 pub(super) struct Producer {
     endpoints: [Endpoint; 2],
     clients: [Option<Client>; 2],
-    transactions: Transactions,
+    pub(super) transactions: Transactions,
     /// Replaces the generated body.
     pub(super) body: Option<Vec<u8>>,
     pub(super) messages: Vec<SentMessage>,

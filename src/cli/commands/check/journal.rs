@@ -57,7 +57,10 @@ async fn check_broker(
         options.account.is_some(),
     )?;
     match facts.replication {
-        Replication::Sync => report.pass(subject, "the broker is a SYNC_MASTER; it needs a slave"),
+        Replication::Sync => report.pass(
+            subject,
+            "the broker is a SYNC_MASTER; sends get code 0 only while its slave runs",
+        ),
         Replication::Dledger => report.pass(subject, "the broker replicates with DLedger"),
         Replication::None => report.warn(subject, Replication::NONE_WARNING),
     }

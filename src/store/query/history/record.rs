@@ -65,12 +65,12 @@ impl HistoryRecord {
     }
 
     /// Prepares a record from another store for this one, where its local id may name a different
-    /// message. The new id is in the upper half, which no log reaches.
+    /// message.
     pub(crate) fn into_foreign(mut self, key: MessageKey) -> Self {
         if self.public_id() == self.ending.id && key.id.is_unique() {
             self.keys.extend([ORIGINAL_ID, key.id.0]);
         }
-        self.ending.id = TimerId((key.hash ^ key.id.0) >> 3 | 1 << 61);
+        self.ending.id = key.foreign_id();
         self
     }
 

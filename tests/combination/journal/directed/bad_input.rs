@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use super::{JOURNAL_A, Test};
 use crate::accounts::Account;
 use crate::backend::Backend;
@@ -139,7 +141,7 @@ fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
     test.start_owner();
     let is_reported = || test.group.api(A, "GET", "status", "").body.contains("set-aside");
     poll_until(TIMEOUT, || "a warning".into(), || is_reported().then_some(()));
-    assert!(set_aside(&test).contains(test.producer.messages[expired].record.key()));
+    assert!(set_aside(&test, A).contains(test.producer.messages[expired].record.key()));
     test.producer.messages[expired].promise = Promise::Open;
     test.finish();
 }
@@ -217,7 +219,38 @@ fn copy_that_takes_over_does_not_delete_the_unjournaled_messages_of_the_original
     test.group.lose(B);
     test.start_owner();
     let key = test.producer.messages[unjournaled].record.key();
-    assert!(set_aside(&test).contains(key));
+    assert!(set_aside(&test, A).contains(key));
+    test.finish();
+}
+
+#[test]
+fn standby_saves_the_last_copies_when_the_broker_and_the_owner_lose_theirs() {
+    let mut test = Test::pair();
+    test.hold();
+    test.group.await_journal(B, A, |it| it["copies"] == 1);
+    test.group.process(A).signal(Signal::STOP);
+    test.broker.truncate(JOURNAL_A, 0);
+    test.group.lose(A);
+    test.group.await_problem(B, A, "the broker has lost entries");
+    test.start_owner();
+    test.group.await_problem(B, A, "messages may be missing");
+    assert!(!test.group.api(A, "GET", "status", "").body.contains("no accepted message was lost"));
+    let import = || Some(test.group.api(A, "POST", "import", &set_aside(&test, B)).status);
+    poll_until(TIMEOUT, || "an import".into(), || import().filter(|status| *status == 200));
+    test.finish();
+}
+
+#[test]
+fn copy_of_a_running_directory_says_why_it_waits() {
+    let mut test = Test::single();
+    test.hold();
+    test.group.process(A).signal(Signal::STOP);
+    copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
+    test.group.process(A).signal(Signal::CONT);
+    *test.group.flags(B) = test.group.flags(A).clone();
+    test.group.start(B);
+    test.group.await_problem(B, A, "is a copy of one that a running proxy uses");
+    test.group.lose(B);
     test.finish();
 }
 
@@ -227,8 +260,8 @@ fn await_compactions(test: &Test, count: usize) {
     poll_until(TIMEOUT, || format!("{count} compactions"), || is_done().then_some(()));
 }
 
-fn set_aside(test: &Test) -> String {
-    let files = std::fs::read_dir(test.group.data_dir(A).join("journal/set-aside")).unwrap();
+fn set_aside(test: &Test, side: Side) -> String {
+    let files = std::fs::read_dir(test.group.data_dir(side).join("journal/set-aside")).unwrap();
     files.map(|it| std::fs::read_to_string(it.unwrap().path()).unwrap()).collect()
 }
 

@@ -61,6 +61,11 @@ fn standby_takes_over_and_hands_back() {
     test.group.await_journal(B, A, |it| it["messages"] == 0 && it["copies"] == 1);
     assert_eq!([delivered, by_id].map(|it| test.state(A, it)), ["delivered", "cancelled"]);
     test.deliver(B, later);
+
+    // b has handed that message back, and only the journal's tombstone knows what became of it.
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, later), "delivered");
     test.finish();
 }
 
@@ -122,6 +127,7 @@ fn unreplicated_entries_keep_their_code_and_the_half_message() {
     test.send(A, SLAVE_TIMEOUT);
     test.producer.end(Some(A), half, Decision::Commit);
     test.group.await_journal(A, A, |it| it["unprotected"] == 2);
+    test.group.await_problem(A, A, "its slave is down or slow");
     assert_eq!(test.broker.open_halves().len(), 1);
 
     test.broker.configure(|it| it.stored_code = OK);
