@@ -33,9 +33,10 @@ const TRANSACTIONS: u8 = b't';
 const MAX_TOMBSTONES: u64 = 1_000_000;
 /// Brokers stop checking a transaction back after about 15 minutes.
 const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
-const MEMTABLE_BYTES: usize = 16 << 20;
+const MEMTABLE_BYTES: usize = 8 << 20;
 const CACHE_BYTES: usize = 8 << 20;
-/// Larger values go to blob files, which compactions do not rewrite.
+/// Larger values go to blob files, which RocksDB never rewrites. They need no garbage collection,
+/// because each compaction pass of the journal replaces every message.
 const MIN_BLOB_BYTES: u64 = 256;
 const MAX_OPEN_FILES: i32 = 64;
 const PAGE_BYTES: usize = 4 << 20;
@@ -193,7 +194,6 @@ fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
     options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_enable_blob_files(true);
     options.set_min_blob_size(MIN_BLOB_BYTES);
-    options.set_enable_blob_gc(true);
     options.set_max_open_files(MAX_OPEN_FILES);
     options.set_table_cache_num_shard_bits(0);
     options.set_bytes_per_sync(1 << 20);
