@@ -7,6 +7,7 @@
 //! ```
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, LogLevel, Options,
-    WriteBatch,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType,
+    LogLevel, Options, WriteBatch,
 };
 use tokio::runtime::Handle;
 
@@ -23,6 +24,7 @@ use super::record::{Record, take_record};
 use crate::clock::{Clock, EpochMs};
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{HistoryQuery, MessageKey};
+use crate::sync::Mutex;
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';
@@ -33,6 +35,9 @@ const TRANSACTIONS: u8 = b't';
 const MAX_TOMBSTONES: u64 = 1_000_000;
 /// Brokers stop checking a transaction back after about 15 minutes.
 const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
+/// Each data directory issues ascending ids from a random start.
+const ID_RANGE_BITS: u32 = 40;
+const MAX_ID_RANGES: usize = 4_096;
 const MEMTABLE_BYTES: usize = 8 << 20;
 const CACHE_BYTES: usize = 8 << 20;
 /// Larger values go to blob files, which RocksDB never rewrites. They need no garbage collection,
@@ -47,6 +52,8 @@ pub(super) struct Copies {
     database: Option<Database>,
     messages: AtomicU64,
     tombstones: AtomicU64,
+    /// The highest id so far in each range. A new message exceeds it, and so needs no lookup.
+    highest_ids: Mutex<HashMap<u64, u64>>,
 }
 
 /// Fields are dropped in order: the database closes before its files are deleted.
@@ -61,7 +68,8 @@ impl Copies {
     pub(super) fn create(dir: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
         let dir = DirGuard(dir);
         let database = Database { db: DB::open(&options(clock)?, &dir.0)?, _dir: dir };
-        Ok(Self { database: Some(database), messages: 0.into(), tombstones: 0.into() })
+        let (messages, tombstones, highest_ids) = Default::default();
+        Ok(Self { database: Some(database), messages, tombstones, highest_ids })
     }
 
     fn db(&self) -> anyhow::Result<&DB> {
@@ -88,8 +96,10 @@ impl Copies {
             let (index_key, message_key) = ([&[DUE_TIMES], &id[..]].concat(), |due: [u8; 8]| {
                 [&[MESSAGES], &due[..], &id].concat()
             });
+            let is_new = self.is_new(key.id.0);
             let previous = match written.insert(key, due) {
                 Some(previous) => previous,
+                None if is_new => None,
                 None => db.get_pinned(&index_key)?.and_then(|due| due.first_chunk().copied()),
             };
             count = (count + u64::from(due.is_some())).saturating_sub(previous.is_some().into());
@@ -116,6 +126,20 @@ impl Copies {
         db.write_without_wal(batch)?;
         self.messages.store(count, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Records an id. False if it may have occurred before.
+    fn is_new(&self, id: u64) -> bool {
+        let mut ranges = self.highest_ids.lock();
+        let has_room = ranges.len() < MAX_ID_RANGES;
+        match ranges.entry(id >> ID_RANGE_BITS) {
+            Entry::Occupied(highest) if id <= *highest.get() => false,
+            Entry::Vacant(_) if !has_room => false,
+            range => {
+                range.insert_entry(id);
+                true
+            }
+        }
     }
 
     /// Whether a message with one of these marks has been in the queue.
@@ -189,6 +213,9 @@ fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::None);
+    // Every file spans all due times, so leveled compaction would keep rewriting all keys.
+    options.set_compaction_style(DBCompactionStyle::Universal);
+    options.set_level_zero_file_num_compaction_trigger(8);
     options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);

@@ -21,6 +21,7 @@ use crate::config::Settings;
 use crate::config::journal::JournalSettings;
 use crate::disk::Disk;
 use crate::store::Replicator;
+use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
 
 /// The part of the journal that must exist before the store is opened.
@@ -41,6 +42,8 @@ impl JournalSetup {
         if !settings.is_enabled {
             return Ok(None);
         }
+        // On a busy machine, the copies would otherwise wait for their flushes indefinitely.
+        keep_database_priority()?;
         let keys = Keyring::new(account, settings.old_secrets_file.as_deref())?;
         let queues = Arc::new(Queues::new(settings.name.clone(), settings.wait));
         Ok(Some(Self { settings, keys, queues }))

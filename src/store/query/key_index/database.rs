@@ -12,7 +12,7 @@ use std::sync::Arc;
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, DB, DBCompactionStyle, DBCompressionType,
-    DBRawIterator, Env, IngestExternalFileOptions, LogLevel, Options, ReadOptions, SliceTransform,
+    DBRawIterator, IngestExternalFileOptions, LogLevel, Options, ReadOptions, SliceTransform,
     SstFileWriter, UniversalCompactOptions, WriteBatch,
 };
 
@@ -23,6 +23,7 @@ use super::entries::{
 use super::live_ranges::{LiveRanges, LiveSnapshot};
 use crate::disk::prefetch;
 use crate::store::encoding::u16_at;
+use crate::util::background::lower_database_priority;
 
 use crate::store::message::Lsn;
 
@@ -274,10 +275,7 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
         if lsn_of(key).is_some_and(is_obsolete) { Decision::Remove } else { Decision::Keep }
     });
     // Background work must not take CPU time from message traffic.
-    let mut env = Env::new()?;
-    env.lower_thread_pool_cpu_priority();
-    env.lower_high_priority_thread_pool_cpu_priority();
-    options.set_env(&env);
+    lower_database_priority()?;
     Ok(options)
 }
 
