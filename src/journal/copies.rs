@@ -38,12 +38,13 @@ const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
 /// Each data directory issues ascending ids from a random start.
 const ID_RANGE_BITS: u32 = 40;
 const MAX_ID_RANGES: usize = 4_096;
-const MEMTABLE_BYTES: usize = 8 << 20;
+const MEMTABLE_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 8 << 20;
 /// Larger values go to blob files, which RocksDB never rewrites. They need no garbage collection,
 /// because each compaction pass of the journal replaces every message.
 const MIN_BLOB_BYTES: u64 = 256;
-const MAX_OPEN_FILES: i32 = 64;
+/// Loading reads the blob files in no order. A million messages of 1 KiB have about 90.
+const MAX_OPEN_FILES: i32 = 128;
 const PAGE_BYTES: usize = 4 << 20;
 
 /// All methods block on the disk.

@@ -97,3 +97,11 @@ impl JournalMetrics {
         }
     }
 }
+
+impl super::Metrics {
+    /// Lets the contract test list the families that have no series without a journal.
+    #[doc(hidden)]
+    pub fn create_journal_series(&self, journal: &str, broker: &str) {
+        drop(self.journal.of(journal, broker));
+    }
+}

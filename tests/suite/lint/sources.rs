@@ -75,7 +75,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("fuzz", &["remoting", "store", "intercept", "timers", "session", "journal"]),
-    ("bench", &["remoting", "store", "app"]),
+    ("bench", &["remoting", "store", "journal", "app"]),
     ("cli", &["remoting", "store", "upstream", "intercept", "timers", "journal", "app", "bench"]),
 ];
 
