@@ -3,6 +3,7 @@
 //! Responses tolerate unknown fields, and fields added since release 89519ed have defaults, so that
 //! proxies of different releases can be peers.
 
+pub(crate) mod activity;
 pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod journal;
@@ -46,6 +47,8 @@ pub(crate) mod path {
     pub(crate) const PEERS: &str = "/api/v1/peers";
     pub(crate) const OBSERVED: &str = "/api/v1/observed";
     pub(crate) const CHANGES: &str = "/api/v1/changes";
+    pub(crate) const ACTIVITY: &str = "/api/v1/activity";
+    pub(crate) const ACCESS: &str = "/api/v1/access";
     pub(crate) const CONFIG: &str = "/api/v1/config";
     pub(crate) const OPENAPI: &str = "/api/v1/openapi.json";
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the shell scripts and the test programs that are not part of the Cargo package.
+# Lints the shell scripts, the console, and the test programs that are not part of the Cargo package.
 set -euo pipefail
 shopt -s extglob
 
@@ -15,4 +15,4 @@ cd "$ROOT"
 shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/*.sh
 cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c
 rustfmt --check --edition 2024 tests/fuzz/main.rs
-tests/lint-clients.sh
+tests/lint-scripts.sh

@@ -34,7 +34,7 @@ install_client() {
     esac
 }
 
-# install_linters: ruff and ESLint, in client_dir lint.
+# install_linters: ruff, ESLint, TypeScript and Prettier, in client_dir lint.
 install_linters() {
     need_pip
     need_npm

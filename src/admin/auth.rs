@@ -53,13 +53,16 @@ impl AccessPolicy {
         Self { loopback: admin.ip().is_loopback(), tokens }
     }
 
-    /// Returns the principal's name if the request has the required permission.
-    fn check(&self, required: Permission, headers: &HeaderMap) -> Result<Arc<str>, Problem> {
+    /// Returns the principal's name and permission if that is the required one or more.
+    fn check(
+        &self,
+        required: Permission,
+        headers: &HeaderMap,
+    ) -> Result<(Arc<str>, Permission), Problem> {
         match &self.tokens {
             Some(tokens) => check_token(tokens, headers, required),
-            None if self.loopback => {
-                check_host_and_origin(headers, required).map(|()| "loopback".into())
-            }
+            None if self.loopback => check_host_and_origin(headers, required)
+                .map(|()| ("loopback".into(), Permission::Write)),
             None => {
                 let why = "the admin API requires authentication unless --admin is a loopback address; \
                      start the proxy with --admin-token-file";
@@ -95,12 +98,13 @@ pub(super) async fn authorize(
     next: Next,
 ) -> Response {
     let required = Permission::of(request.method());
-    let principal = match auth.access.check(required, request.headers()) {
-        Ok(principal) => principal,
+    let (principal, permission) = match auth.access.check(required, request.headers()) {
+        Ok(granted) => granted,
         Err(problem) => return problem.into_response(),
     };
     let (mut parts, body) = request.into_parts();
     parts.extensions.insert(Principal(Arc::clone(&principal)));
+    parts.extensions.insert(permission);
     if required == Permission::Read {
         return next.run(Request::from_parts(parts, body)).await;
     }
@@ -139,10 +143,10 @@ fn check_token(
     tokens: &Tokens,
     headers: &HeaderMap,
     required: Permission,
-) -> Result<Arc<str>, Problem> {
+) -> Result<(Arc<str>, Permission), Problem> {
     let given = bearer_token(headers);
     match given.and_then(|given| tokens.authenticate(given.trim())) {
-        Some((principal, permission)) if permission >= required => Ok(principal),
+        Some((principal, permission)) if permission >= required => Ok((principal, permission)),
         Some((principal, _)) => {
             let why = format!(
                 "the token {principal} is read-only; changes require a token with \"full\" permission"

@@ -6,15 +6,37 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
+/// The path and contents of each script.
+macro_rules! scripts {
+    ($($name:literal),* $(,)?) => {
+        &[$((concat!("/console/", $name, ".js"), include_str!(concat!("console/", $name, ".js")))),*]
+    };
+}
+
 const PAGE: &str = include_str!("console/index.html");
-/// Path, content type and contents.
-const ASSETS: [(&str, &str, &str); 6] = [
-    ("/console/style.css", "text/css", include_str!("console/style.css")),
-    ("/console/main.js", "text/javascript", include_str!("console/main.js")),
-    ("/console/ask.js", "text/javascript", include_str!("console/ask.js")),
-    ("/console/words.js", "text/javascript", include_str!("console/words.js")),
-    ("/console/messages.js", "text/javascript", include_str!("console/messages.js")),
-    ("/console/forecast.js", "text/javascript", include_str!("console/forecast.js")),
+const STYLE: &str = include_str!("console/style.css");
+const SCRIPTS: &[(&str, &str)] = scripts![
+    "api",
+    "audit-log",
+    "chart",
+    "cluster",
+    "dialog",
+    "dom",
+    "format",
+    "i18n",
+    "main",
+    "message-actions",
+    "message-detail",
+    "message-search",
+    "messages",
+    "overrides",
+    "overview",
+    "panel",
+    "route",
+    "status",
+    "time-input",
+    "topics",
+    "zh",
 ];
 /// The content security policy: no external resources and no inline scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -37,7 +59,10 @@ pub(super) fn page() -> Response {
 
 /// The routes of the console's scripts and stylesheet.
 pub(super) fn router() -> Router {
-    ASSETS.into_iter().fold(Router::new(), |router, (path, content_type, text)| {
+    let scripts =
+        SCRIPTS.iter().map(|&(path, text)| (path, "text/javascript; charset=utf-8", text));
+    let assets = scripts.chain([("/console/style.css", "text/css", STYLE)]);
+    assets.fold(Router::new(), |router, (path, content_type, text)| {
         router.route(path, get(move || async move { asset_response(content_type, text) }))
     })
 }

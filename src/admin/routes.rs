@@ -15,6 +15,7 @@ use super::handlers::{
     AdminServices, changes, journal, messages, overrides, peers, status, transfer,
 };
 use super::route::{Route, openapi};
+use crate::api::activity::Activity;
 use crate::api::changes::{
     CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
 };
@@ -28,7 +29,8 @@ use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::status::{
-    AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics,
+    Access, AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Observations, Status,
+    Topics,
 };
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportQuery,
@@ -120,6 +122,10 @@ fn status_routes() -> Vec<Route> {
         Route::new(Get, path::FORECAST, status::forecast, "message counts by due time")
             .query::<ForecastQuery>()
             .returns_merged::<Forecast>(),
+        Route::new(Get, path::ACTIVITY, status::activity, "rates and lateness of the last hour")
+            .returns_merged::<Activity>(),
+        Route::new(Get, path::ACCESS, status::access, "the caller's name and permission")
+            .returns::<Access>(),
         Route::new(Get, path::LATE, status::late, "503 if messages are later than ?by=1m").public(),
         Route::new(Get, path::OBSERVED, status::observed, "sends recorded by --mode observe")
             .returns_merged::<Observations>(),

@@ -57,10 +57,10 @@ struct Lateness {
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Bucket {
+pub(super) struct Bucket {
     /// The inclusive upper bound; `None` for the last bucket, which is unbounded.
-    le_ms: Option<f64>,
-    count: u64,
+    pub(super) le_ms: Option<f64>,
+    pub(super) count: u64,
 }
 
 impl Stats {
@@ -105,14 +105,14 @@ impl Lateness {
 
 /// Estimates the quantile `q` by linear interpolation within its bucket. If it is in the unbounded
 /// bucket, returns the highest finite bound.
-fn quantile(buckets: &[Bucket], q: f64) -> Option<f64> {
+pub(super) fn quantile(buckets: &[Bucket], q: f64) -> Option<f64> {
     let total = buckets.last().filter(|last| last.count > 0)?.count;
     let rank = total as f64 * q;
     let (mut low, mut below) = (0.0, 0);
     for bucket in buckets {
         let Some(high) = bucket.le_ms else { break };
         if bucket.count as f64 >= rank {
-            let in_bucket = (bucket.count - below).max(1) as f64;
+            let in_bucket = bucket.count.saturating_sub(below).max(1) as f64;
             return Some(low + (high - low) * (rank - below as f64) / in_bucket);
         }
         (low, below) = (high, bucket.count);
@@ -129,7 +129,7 @@ fn by_reason(family: &ByWhy) -> Result<BTreeMap<String, u64>, fmt::Error> {
     Ok(labelled_counts(family.clone())?.into_iter().collect())
 }
 
-fn lateness_buckets(metrics: &Metrics) -> Result<Vec<Bucket>, fmt::Error> {
+pub(super) fn lateness_buckets(metrics: &Metrics) -> Result<Vec<Bucket>, fmt::Error> {
     let bucket = |(limit, count): (String, u64)| {
         let seconds = limit.parse::<f64>().ok().filter(|limit| limit.is_finite());
         Bucket { le_ms: seconds.map(|seconds| seconds * 1_000.0), count }

@@ -13,10 +13,13 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::activity::ActivityLog;
 use super::readiness::Readiness;
 use super::warnings::warnings;
 use crate::api::journal::JournalQueue;
-use crate::api::status::{Brokers, Cause, Observation, Observations, Status, Topic, Topics};
+use crate::api::status::{
+    Brokers, Cause, CauseKind, Observation, Observations, Status, Topic, Topics,
+};
 use crate::config::Settings;
 use crate::config::adoption::Mode;
 use crate::config::units::Millis;
@@ -28,6 +31,7 @@ use crate::metrics::Metrics;
 use crate::remoting::command::Command;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{LookupError, TopicCount};
+use crate::sync::Mutex;
 use crate::timers::{TimerService, text};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
@@ -50,6 +54,7 @@ pub(crate) struct StatusService {
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
     pub(crate) rates: watch::Sender<DeliveryRates>,
+    pub(crate) activity: Mutex<ActivityLog>,
     /// Brokers that refuse connections.
     pub(crate) closed_brokers: watch::Receiver<BTreeSet<String>>,
     pub(crate) readiness: Readiness,
@@ -145,7 +150,15 @@ impl StatusService {
                 "in doubt: {} has not confirmed their transfer: {}",
                 doubt.target, doubt.cause
             );
-            status.causes.insert(0, Cause { messages: status.in_doubt, why, ..Cause::default() });
+            status.causes.insert(
+                0,
+                Cause {
+                    kind: CauseKind::InDoubt,
+                    messages: status.in_doubt,
+                    why,
+                    ..Cause::default()
+                },
+            );
         }
         Ok(Status {
             pending: self.timers.store.pending(),
@@ -164,10 +177,14 @@ impl StatusService {
 
     /// The lateness of the oldest late message, ignoring paused topics.
     pub(super) async fn lateness_ms(&self) -> Result<i64, LookupError> {
-        let topics = self.topic_rows(&[], &self.controls()?.overview().await);
+        Ok(self.lateness_in(&self.controls()?.overview().await))
+    }
+
+    pub(super) fn lateness_in(&self, overview: &Overview) -> i64 {
+        let topics = self.topic_rows(&[], overview);
         let oldest =
             topics.iter().filter(|it| it.paused.is_none()).filter_map(|it| it.oldest_ms).min();
-        Ok(oldest.map_or(0, |oldest| self.timers.now_ms().saturating_sub(oldest).max(0)))
+        oldest.map_or(0, |oldest| self.timers.now_ms().saturating_sub(oldest).max(0))
     }
 
     /// `None` unless the proxy runs with `--mode observe`.

@@ -23,7 +23,7 @@ const MIN_TOKEN_LEN: usize = 16;
 
 /// What a token allows. `Write` includes `Read`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Permission {
+pub(crate) enum Permission {
     Read,
     Write,
 }

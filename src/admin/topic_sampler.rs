@@ -1,4 +1,5 @@
-//! Samples the dispatcher periodically to compute delivery rates and per-topic metrics.
+//! Samples the dispatcher periodically to compute delivery rates, per-topic metrics and the
+//! activity log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::activity::Sample;
 use super::status::StatusService;
 use crate::api::status::Topic;
 use crate::dispatch::admin_handle::Overview;
@@ -22,7 +24,7 @@ pub(crate) struct TopicSampler(pub(crate) Arc<StatusService>);
 impl TopicSampler {
     pub(crate) async fn run(self) {
         let mut samples: VecDeque<(Instant, BTreeMap<Bytes, u64>)> = VecDeque::new();
-        let mut published = BTreeSet::new();
+        let (mut published, started) = (BTreeSet::new(), Instant::now());
         let mut tick = interval(SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -44,6 +46,9 @@ impl TopicSampler {
                     rates.peak = rates.peak.max(current_rate);
                 });
             }
+            let sample = Sample::of(&self.0.metrics, now.duration_since(started));
+            let late_ms = self.0.lateness_in(&overview);
+            self.0.activity.lock().record(sample, self.0.timers.now_ms(), late_ms);
             self.publish_gauges(&overview, &mut published);
         }
     }

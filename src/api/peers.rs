@@ -1,9 +1,12 @@
 //! The list of peers.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Merge;
+use super::status::Status;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -23,12 +26,40 @@ pub(crate) struct Peer {
     pub(crate) store: Option<String>,
     pub(crate) reachable: bool,
     pub(crate) pending: Option<u64>,
+    /// Missing if it has not reported its status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) health: Option<ProxyHealth>,
+}
+
+/// The part of one proxy's status that sums over all proxies hide.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ProxyHealth {
+    /// Its `--name`, if it has a journal.
+    pub(crate) name: Option<String>,
+    pub(crate) pending: u64,
+    pub(crate) late: u64,
+    pub(crate) parked: u64,
+    /// Why it rejects new delayed messages.
+    pub(crate) refuses: Option<String>,
+    /// Unmet conditions of its `/ready`.
+    pub(crate) missing: BTreeSet<String>,
+}
+
+impl From<Status> for ProxyHealth {
+    fn from(status: Status) -> Self {
+        let Status { pending, late, parked, refuses, missing, mut journals, .. } = status;
+        Self { name: journals.pop().map(|it| it.name), pending, late, parked, refuses, missing }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PeerList {
     pub(crate) peers: Vec<Peer>,
+    /// The responding proxy; missing while it starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) local: Option<ProxyHealth>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

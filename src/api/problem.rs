@@ -21,6 +21,9 @@ pub(crate) struct Problem {
     title: String,
     status: u16,
     pub(crate) detail: String,
+    /// Set if only these peers, which did not respond, can have what was requested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unanswered: Vec<String>,
     #[serde(flatten)]
     pub(crate) preview: Box<Preview>,
 }
@@ -68,6 +71,7 @@ impl Problem {
             title: status.canonical_reason().unwrap_or_default().to_owned(),
             status: status.as_u16(),
             detail: detail.to_string(),
+            unanswered: Vec::new(),
             preview: Box::default(),
         }
     }

@@ -101,6 +101,8 @@ pub(crate) struct Status {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Cause {
+    #[serde(default)]
+    pub(crate) kind: CauseKind,
     pub(crate) topic: Option<String>,
     pub(crate) broker: Option<String>,
     pub(crate) messages: u64,
@@ -109,6 +111,22 @@ pub(crate) struct Cause {
     pub(crate) remedy: Option<Remedy>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) proxy: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum CauseKind {
+    BrokerFailing,
+    NoLease,
+    NotWritable,
+    Rejected,
+    Paused,
+    RateLimited,
+    InDoubt,
+    /// Reported by a peer of another release.
+    #[default]
+    #[serde(other)]
+    Other,
 }
 
 /// An admin API request that fixes the cause.
@@ -262,7 +280,7 @@ pub(crate) struct Bar {
     pub(crate) from_ms: i64,
     pub(crate) to_ms: i64,
     pub(crate) due: u64,
-    /// How many of the due messages belong to paused topics.
+    /// How many of the messages become due while their topic is paused.
     pub(crate) paused: u64,
 }
 
@@ -383,12 +401,21 @@ pub(crate) struct Config {
     pub(crate) config: BTreeMap<String, String>,
 }
 
+/// What the caller may do.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Access {
+    /// The name of the token, or `loopback` for a local request without a token.
+    pub(crate) who: String,
+    pub(crate) read_only: bool,
+}
+
 fn add(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }
 
 /// Merges rows with equal keys and appends the others.
-fn merge_by<T, K: Eq + Hash>(
+pub(super) fn merge_by<T, K: Eq + Hash>(
     own: &mut Vec<T>,
     others: Vec<T>,
     key: fn(&T) -> K,

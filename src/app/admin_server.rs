@@ -33,6 +33,7 @@ impl App {
             cluster: context.cluster.clone(),
             nameservers: context.nameservers.clone(),
             rates: watch::Sender::default(),
+            activity: Default::default(),
             closed_brokers: self.sessions.closed_brokers(),
             readiness: self.readiness.clone(),
             metrics: context.metrics.clone(),

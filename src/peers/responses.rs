@@ -79,10 +79,12 @@ impl<T: Merge> Responses<T> {
                     None => not_found,
                 }
             }
-            _ => Problem::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "undecided: not found at the proxies that responded",
-            ),
+            _ => {
+                let detail = "undecided: not found at the proxies that responded";
+                let mut problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
+                problem.unanswered.clone_from(&self.unanswered);
+                problem
+            }
         };
         if !self.unanswered.is_empty() {
             problem.detail += &format!("; no response from {}", self.unanswered.join(", "));

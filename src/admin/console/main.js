@@ -1,135 +1,112 @@
-// @ts-check
-// The console: how things are first, then what holds messages up, and what can be done about it.
+// Starts the console: the header, the current view, and its periodic refresh.
 
-import { ask, confirmed, find, make } from "./ask.js";
-import { forecast } from "./forecast.js";
-import { search } from "./messages.js";
-import { age, count, localized, setZone, time, zone } from "./words.js";
+/** @import {View} from "./types.js" */
+/** @import {Text} from "./i18n.js" */
 
-const EVERY = 5_000;
+import { access, hasToken, loadAccess, signOut } from "./api.js";
+import { auditView } from "./audit-log.js";
+import { clusterView } from "./cluster.js";
+import { errorText } from "./dialog.js";
+import { badge, button, dim, html, notice, select, toolbar } from "./dom.js";
+import { isUtc, setZone } from "./format.js";
+import { language, setLanguage, t } from "./i18n.js";
+import { messagesView } from "./messages.js";
+import { overviewView } from "./overview.js";
+import { currentRoute, href } from "./route.js";
+import { statusPanel } from "./status.js";
+import { topicsView } from "./topics.js";
 
-/** The API reports a request without a token as `loopback`. @param {string} name */
-const principal = (name) => (name === "loopback" ? "a local operator" : name);
+const REFRESH_MS = 5_000;
 
-/** @param {string} selector @param {string} text */
-function say(selector, text) {
-  const element = find(selector);
-  element.textContent = text;
-  element.hidden = text === "";
+/** @typedef {{name: string, label: Text, create: (query: Record<string, string>) => View}} Page */
+/** @type {Page} */
+const OVERVIEW = { name: "", label: "Overview", create: overviewView };
+/** @type {Page[]} */
+const PAGES = [
+  OVERVIEW,
+  { name: "messages", label: "Messages", create: messagesView },
+  { name: "topics", label: "Topics", create: topicsView },
+  { name: "cluster", label: "Cluster", create: clusterView },
+  { name: "audit", label: "Audit log", create: auditView },
+];
+
+const header = document.getElementById("header");
+const main = document.getElementById("main");
+/** @type {View["refresh"]} */
+let refresh = () => {};
+
+/** @param {string} name @param {string} label @param {[string, string][]} options @param {string} value @param {(value: string) => void} save */
+function setting(name, label, options, value, save) {
+  const element = select(name, options, value);
+  element.setAttribute("aria-label", label);
+  element.addEventListener("change", () => {
+    save(element.value);
+    show();
+  });
+  return element;
 }
 
-/** Does something after a question, then looks again. @param {string} title @param {string} text @param {() => Promise<unknown>} what */
-async function change(title, text, what) {
-  if ((await confirmed(title, text)) === null) return;
-  try {
-    await what();
-  } catch (error) {
-    await confirmed("The request failed", String(/** @type {Error} */ (error).message));
-  }
-  await look();
-}
-
-/** @param {any} cause */
-function causeLine(cause) {
-  const where = [cause.topic && `topic ${cause.topic}`, cause.broker].filter(Boolean).join(" on ");
-  const text = `${count(cause.messages)} ${cause.messages === 1 ? "message" : "messages"}`;
-  const words = make("span", [make("strong", [where]), ` · ${text} · ${localized(cause.why)}`]);
-  const { remedy } = cause;
-  const button =
-    remedy &&
-    make("button", [remedy.label], {
-      className: "main",
-      onclick: () => change(`${remedy.label}?`, `${where}: ${text}`, () => ask(remedy.method, remedy.path)),
-    });
-  return make("li", [words, button]);
-}
-
-/** @param {any} topic */
-function topicRow(topic) {
-  const path = (/** @type {string} */ page) => `/api/v1/${page}?${new URLSearchParams({ topic: topic.topic })}`;
-  const pause = async () => {
-    const input = { label: "Duration", value: "1h" };
-    const lasts = await confirmed(
-      `Pause ${topic.topic}?`,
-      "Delivery stops for this duration. New messages are still accepted.",
-      input,
-    );
-    if (lasts === null) return;
-    await ask("PUT", path("pauses"), { for: lasts, reason: "from the console" });
-    await look();
-  };
-  const resume = () =>
-    change(`Resume ${topic.topic}?`, "Overdue messages are delivered now.", () => ask("DELETE", path("pauses")));
-  const late = topic.oldestMs ? `${age(Date.now() - topic.oldestMs)}` : "";
-  const cells = [
-    [topic.topic],
-    [count(topic.pending), "number"],
-    [count(topic.overdue), `number${topic.overdue ? " late-text" : ""}`],
-    [count(topic.parked), "number"],
-    [late],
-    [time(topic.nextDue)],
-    [topic.limit ? `${topic.perSecond} of ${count(topic.limit)}` : String(topic.perSecond), "number"],
+/** @param {Page} current */
+function renderHeader(current) {
+  const link = (/** @type {Page} */ page) =>
+    html("a", { href: href(page.name), "aria-current": page === current ? "page" : undefined }, t(page.label));
+  /** @type {[string, string][][]} */
+  const [zones = [], languages = []] = [
+    [
+      ["", t("Local time")],
+      ["UTC", "UTC"],
+    ],
+    [
+      ["en", "English"],
+      ["zh-CN", "简体中文"],
+    ],
   ];
-  const button = topic.paused
-    ? make("button", ["Resume"], {
-        onclick: resume,
-        title: `paused until ${time(topic.paused.until)} by ${principal(topic.paused.by)}: ${topic.paused.reason}`,
-      })
-    : make("button", ["Pause"], { onclick: pause });
-  const data = cells.map(([text, className]) => make("td", [text], { className: className ?? "" }));
-  return make("tr", [...data, make("td", [button])]);
+  document.documentElement.lang = language();
+  document.title = `${t(current.label)} · Timer proxy`;
+  header?.replaceChildren(
+    html("h1", {}, "Timer proxy"),
+    html("nav", {}, ...PAGES.map(link)),
+    toolbar(
+      access?.readOnly && badge("warning", t("Read-only")),
+      setting("zone", t("Time zone"), zones, isUtc() ? "UTC" : "", setZone),
+      setting("language", "Language / 语言", languages, language(), setLanguage),
+      hasToken() && button(t("Sign out"), { "data-action": "sign-out", title: access?.who }, signOut),
+    ),
+  );
 }
 
-/** @param {any} entry */
-function changeLine(entry) {
-  const what = `${entry.request}${entry.body ? ` ${entry.body}` : ""}`;
-  const failed = entry.status >= 300 ? ` (failed: HTTP ${entry.status})` : "";
-  return make("li", [make("span", [`${time(entry.at)} · ${principal(entry.who)} · `], { className: "dim" }), what + failed]);
-}
-
-/** @param {any} status */
-function showStatus(status) {
-  say("#says", status.says[0].toUpperCase() + status.says.slice(1) + ".");
-  say("#refuses", status.refuses ? `New delayed messages are rejected: ${status.refuses}` : "");
-  say("#unanswered", status.unanswered ? `Incomplete: no response from ${status.unanswered.join(", ")}.` : "");
-  const is_bad = status.refuses || status.closed.length || status.missing.length || status.unanswered || status.oldestMs || status.parked > 0 || status.inDoubt > 0;
-  find("#status").className = is_bad ? "late" : "well";
-  const journals = status.journals ?? [];
-  const fields = ["journal", "broker", "name", "role", "owner", "replication", "lagMs", "unprotected", "problems"];
-  const row = (/** @type {any} */ it) => make("tr", fields.map((field) => make("td", [String(it[field] ?? "")])));
-  find("#journals").hidden = journals.length === 0;
-  find("#journals tbody").replaceChildren(...journals.map(row));
-  find("#causes").hidden = status.causes.length === 0;
-  find("#causes ul").replaceChildren(...status.causes.map(causeLine));
-}
-
-async function look() {
+/** Which buttons work depends on the token, so no view appears before that is known. */
+async function start() {
+  main?.replaceChildren(dim(t("Loading…")));
   try {
-    const status = await ask("GET", "/api/v1/status");
-    showStatus(status);
-    const [topics, changes] = await Promise.all([ask("GET", "/api/v1/topics"), ask("GET", "/api/v1/changes?limit=10")]);
-    find("#topics tbody").replaceChildren(...topics.topics.slice(0, 50).map(topicRow));
-    const lines = changes.changes.map(changeLine);
-    find("#changes").replaceChildren(...(lines.length ? lines : [make("li", ["No changes yet."], { className: "dim" })]));
-    await forecast(status, look);
-    document.body.dataset.ready = "true";
+    await loadAccess();
+    show();
   } catch (error) {
-    say("#says", `Cannot load the proxy's status: ${/** @type {Error} */ (error).message}`);
-    find("#status").className = "late";
+    main?.replaceChildren(notice("bad", errorText(error), button(t("Retry"), { "data-action": "retry" }, start)));
   }
 }
 
-/** Whoever reads or types is not disturbed. */
-const is_busy = () => document.querySelector("dialog[open]") !== null || document.hidden;
+function show() {
+  const { view: name, query } = currentRoute();
+  const page = PAGES.find((it) => it.name === name) ?? OVERVIEW;
+  const focused = document.activeElement?.getAttribute("name");
+  renderHeader(page);
+  if (!access) return;
+  // A dialog belongs to the view that opened it.
+  document.querySelectorAll("dialog").forEach((it) => it.close());
+  const [status, view] = [statusPanel(page === OVERVIEW), page.create(query)];
+  main?.replaceChildren(status.element, ...view.nodes);
+  refresh = (isPeriodic) => [status, view].forEach((it) => it.refresh(isPeriodic));
+  refresh(false);
+  if (focused) document.getElementsByName(focused)[0]?.focus();
+}
 
-const choice = find("#zone");
-choice.value = zone();
-choice.addEventListener("change", () => {
-  setZone(choice.value);
-  look();
-});
-search(look);
-await look();
+addEventListener("hashchange", show);
+document.addEventListener("proxy-changed", () => refresh(false));
 setInterval(() => {
-  if (!is_busy()) look();
-}, EVERY);
+  // A refresh would end a text selection, and is wasted behind a dialog.
+  const isInUse = document.querySelector("dialog") || String(getSelection()) !== "";
+  if (!document.hidden && !isInUse) refresh(true);
+}, REFRESH_MS);
+show();
+start();

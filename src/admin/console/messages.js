@@ -1,130 +1,234 @@
-// @ts-check
-// Messages: looked for, shown, cancelled and moved.
+// The message table: its filter, pages and selection. The URL has the filter, the page and the open message.
 
-import { Refused, ask, confirmed, find, make } from "./ask.js";
-import { time } from "./words.js";
+/** @import {Message, MessageState, Messages, View} from "./types.js" */
+/** @import {Column} from "./dom.js" */
+/** @import {Filter} from "./message-search.js" */
 
-const TIMERS = "/api/v1/timers";
+import { access, get } from "./api.js";
+import { errorText } from "./dialog.js";
+import { button, dim, field, html, input, select, table, toolbar } from "./dom.js";
+import { formatExactTime, formatProxy, formatTime } from "./format.js";
+import { messageCount, t } from "./i18n.js";
+import { actionButtons } from "./message-actions.js";
+import { openDetail } from "./message-detail.js";
+import { STATES, isCompleted, loadPage, stateBadge } from "./message-search.js";
+import { Panel, missingProxies } from "./panel.js";
+import { currentRoute, href, navigate } from "./route.js";
+import { parseTime } from "./time-input.js";
 
-/** What is told of a message, in this order: name, field, and how it is shown. @type {[string, string, (value: any) => string][]} */
-const FACTS = [
-  ["Due", "due", time],
-  ["Accepted", "accepted", time],
-  ["Completed", "ended", time],
-  [
-    "Delivered to",
-    "delivered",
-    (to) => `${to.broker}, queue ${to.queue}` + (to.offset === undefined ? "" : `, offset ${to.offset}`),
-  ],
-  ["Reason", "why", String],
-  ["Rejections", "refusals", String],
-  ["Topic", "topic", String],
-  ["Tag", "tag", String],
-  ["Keys", "keys", String],
-  ["Unique key", "uniqueKey", String],
-  ["Broker", "broker", String],
-  ["Producer", "client", String],
-  ["Id", "id", String],
-  ["Held by", "proxy", String],
-];
+const DEFAULT_SIZE = "50";
+const SIZES = [DEFAULT_SIZE, "200", "500"];
+/** @type {MessageState[]} */
+const FILTER_STATES = ["pending", "overdue", "in-flight", "parked", "in-doubt", "delivered", "cancelled"];
+const MAX_SUGGESTIONS = 1_000;
 
-const STATES = new Map([
-  ["moved", "transferred"],
-  ["ended", "completed"],
-]);
+/** The button that has turned the page keeps the keyboard focus. @type {string | null | undefined} */
+let pagerFocus;
 
-const OUTCOMES = new Map([
-  ["never", "cancelled: it will not be delivered"],
-  ["moved", "rescheduled"],
-  ["delivered", "too late: it was delivered"],
-  ["maybe", "it may already have been delivered"],
-  ["undecided", "undecided: retry the request"],
-]);
+/** @param {Filter} filter @param {string} [id] */
+const hrefOf = (filter, id) =>
+  href("messages", { ...filter, size: filter.size === DEFAULT_SIZE ? "" : filter.size, id });
 
-/** @param {any} message @param {() => void} again */
-function card(message, again) {
-  const facts = FACTS.filter(([, field]) => message[field] !== undefined && message[field] !== "");
-  const list = make(
-    "dl",
-    facts.flatMap(([name, field, show]) => [make("dt", [name]), make("dd", [show(message[field])])]),
-  );
-  const state = STATES.get(message.state) ?? message.state ?? "";
-  const title = make("strong", [state], { className: message.state === "overdue" ? "late-text" : "" });
-  const path = `${TIMERS}/${encodeURIComponent(message.id)}`;
-  const is_held = !message.ended && message.state !== "ended";
-  const change = async (/** @type {string} */ method, /** @type {unknown} */ body) => {
-    const answer = await ask(method, path, body);
-    const [outcome] = answer.messages;
-    title.textContent = OUTCOMES.get(outcome.outcome) ?? outcome.outcome;
-    again();
-  };
-  const buttons = !is_held
-    ? []
-    : [
-        make("button", ["Cancel"], {
-          onclick: async () => {
-            const text = `${message.topic}, due ${time(message.due)}: it will never be delivered.`;
-            if ((await confirmed("Cancel this message?", text)) !== null)
-              await shown(() => change("DELETE", undefined));
-          },
-        }),
-        make("button", ["Reschedule"], {
-          onclick: async () => {
-            const input = { label: "New due time", value: "30m" };
-            const due = await confirmed(
-              "Reschedule this message?",
-              "Enter a date with time zone, or a delay such as 30m. 0s delivers it now.",
-              input,
-            );
-            if (due !== null) await shown(() => change("PATCH", { due }));
-          },
-        }),
-        make("button", ["Contents"], {
-          onclick: () =>
-            shown(async () => {
-              const [whole] = (await ask("GET", `${path}?body=true`)).messages;
-              const text = whole.body ?? `${whole.bodyBase64} (base64${whole.compressed ? ", compressed" : ""})`;
-              list.after(make("pre", [`${JSON.stringify(whole.properties, null, 1)}\n\n${text}`]));
-            }),
-        }),
-      ];
-  return make("article", [title, list, ...buttons.flatMap((button) => [button, " "])]);
+/** The URL has times in UTC, so that a link means the same in every zone. @param {string} name @param {string} value */
+function timeInput(name, value) {
+  const shown = (value.endsWith("Z") && formatExactTime(value).replace(/\.000$/, "")) || value;
+  const element = input(name, shown, { placeholder: name === "from" ? "2027-01-05 10:00" : "2h" });
+  element.addEventListener("input", () => element.setCustomValidity(""));
+  return element;
 }
 
-/** Does something and says in the result's place if it cannot be done. @param {() => Promise<void>} what */
-async function shown(what) {
+/** @param {HTMLInputElement} element */
+function readTime(element) {
+  const text = element.value.trim();
   try {
-    await what();
+    const time = text && parseTime(text);
+    return time && !time.isRelative ? time.forApi : text;
   } catch (error) {
-    document.querySelector("#found > .late-text")?.remove();
-    find("#found").prepend(make("p", [String(/** @type {Error} */ (error).message)], { className: "late-text" }));
+    element.setCustomValidity(errorText(error));
+    return text;
   }
 }
 
-/** @param {HTMLElement} place @param {any} answer @param {() => void} again */
-export function list(place, answer, again) {
-  const cards = answer.messages.map((/** @type {any} */ message) => card(message, again));
-  const silent = answer.unanswered
-    ? [make("p", [`Incomplete: no response from ${answer.unanswered.join(", ")}.`], { className: "late-text" })]
-    : [];
-  place.replaceChildren(...silent, ...(cards.length ? cards : [make("p", ["No messages found."], { className: "dim" })]));
+/** @param {Filter} filter */
+function filterForm(filter) {
+  const key = input("key", filter.key, { type: "search", placeholder: "order-4711" });
+  const topic = input("topic", filter.topic, { list: "topic-names" });
+  const topicNames = html("datalist", { id: "topic-names" });
+  const states = FILTER_STATES.map((it) => /** @type {[string, string]} */ ([it, t(STATES[it][1])]));
+  const state = select("state", [["", t("Any held")], ...states], filter.state);
+  const [from, to] = [timeInput("from", filter.from), timeInput("to", filter.to)];
+  const [fromLabel, toLabel] = [html("span"), html("span")];
+  const updateLabels = () => {
+    fromLabel.textContent = isCompleted(state.value) ? t("Completed from") : t("Due from");
+    toLabel.textContent = isCompleted(state.value) ? t("Completed before") : t("Due before");
+    state.options[0]?.replaceChildren(key.value.trim() ? t("Any") : t("Any held"));
+  };
+  const form = html(
+    "form",
+    { id: "filter", role: "search" },
+    field(t("Key or id"), key),
+    field(t("Topic"), topic),
+    field(t("State"), state),
+    html("label", { class: "field" }, fromLabel, from),
+    html("label", { class: "field" }, toLabel, to),
+    toolbar(
+      html("button", { class: "primary", "data-action": "search" }, t("Search")),
+      button(t("Clear"), { "data-action": "clear" }, () => navigate(href("messages"))),
+    ),
+    topicNames,
+  );
+  updateLabels();
+  form.addEventListener("input", updateLabels);
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    const fields = {
+      key: key.value.trim().split(" ")[0] ?? "",
+      topic: topic.value.trim(),
+      from: readTime(from),
+      to: readTime(to),
+    };
+    if (form.reportValidity()) navigate(hrefOf({ ...filter, ...fields, state: state.value, after: "" }));
+  });
+  const suggest = async () => {
+    // Without suggestions, the field still works.
+    const { topics } = await get("topics").catch(() => ({ topics: [] }));
+    topicNames.replaceChildren(...topics.slice(0, MAX_SUGGESTIONS).map((it) => html("option", { value: it.topic })));
+  };
+  topic.addEventListener("focus", suggest, { once: true });
+  return form;
 }
 
-/** @param {() => void} again */
-export function search(again) {
-  find("#search").addEventListener("submit", async (/** @type {SubmitEvent} */ event) => {
-    event.preventDefault();
-    const form = new FormData(/** @type {HTMLFormElement} */ (event.target));
-    const name = String(form.get("name")).trim();
-    const topic = String(form.get("topic")).trim();
-    const by_key = `${TIMERS}?${new URLSearchParams(topic ? { topic, key: name } : { key: name })}`;
-    await shown(async () => {
-      try {
-        list(find("#found"), await ask("GET", topic ? by_key : `${TIMERS}/${encodeURIComponent(name)}`), again);
-      } catch (error) {
-        if (!(error instanceof Refused) || error.status !== 404 || topic) throw error;
-        list(find("#found"), await ask("GET", by_key), again);
-      }
+/** The history entry has the cursors of the earlier pages. @param {Filter} filter @param {Messages} page */
+function pager(filter, { next }) {
+  /** @type {string[]} */
+  const earlier = Array.isArray(history.state) ? history.state : [];
+  const go = (/** @type {string} */ after, /** @type {string[]} */ before) => {
+    pagerFocus = document.activeElement?.getAttribute("data-action");
+    navigate(hrefOf({ ...filter, after }), before);
+  };
+  const focus = pagerFocus;
+  pagerFocus = null;
+  queueMicrotask(
+    () =>
+      focus &&
+      document
+        .querySelector(".pager")
+        ?.querySelectorAll("button")
+        [focus === "next" ? 1 : 0]?.focus({ preventScroll: true }),
+  );
+  const size = select(
+    "size",
+    SIZES.map((it) => [it, it]),
+    filter.size,
+  );
+  size.addEventListener("change", () => navigate(hrefOf({ ...filter, size: size.value, after: "" })));
+  const back = filter.after && earlier.length === 0 ? t("First page") : t("Previous");
+  return html(
+    "nav",
+    { class: "toolbar pager", "aria-label": t("Pages") },
+    field(t("Per page"), size),
+    button(back, { "data-action": "previous", disabled: !filter.after }, () =>
+      go(earlier.at(-1) ?? "", earlier.slice(0, -1)),
+    ),
+    button(t("Next"), { "data-action": "next", disabled: !next }, () => go(next ?? "", [...earlier, filter.after])),
+  );
+}
+
+/** @param {Filter} filter @param {string} id */
+async function showDetail(filter, id) {
+  history.replaceState(history.state, "", hrefOf(filter, id));
+  await openDetail(id);
+  if (currentRoute().query.id === id) history.replaceState(history.state, "", hrefOf(filter));
+}
+
+/** @param {Filter} filter @param {Message[]} messages @returns {Column<Message>[]} */
+function columns(filter, messages) {
+  const detailLink = (/** @type {Message} */ { id, keys, uniqueKey }) => {
+    const link = html("a", { href: hrefOf(filter, id), "data-action": "detail" }, keys || uniqueKey || id);
+    link.addEventListener("click", (event) => {
+      if (event.ctrlKey || event.metaKey || event.shiftKey) return;
+      event.preventDefault();
+      showDetail(filter, id);
     });
+    return link;
+  };
+  /** @type {Column<Message>[]} */
+  const optional = [
+    { label: t("Completed"), kind: "time", cell: (it) => formatTime(it.ended) },
+    { label: t("Tag"), cell: (it) => it.tag },
+    { label: t("Broker"), cell: (it) => it.broker },
+    { label: t("Proxy"), cell: (it) => formatProxy(it.proxy) },
+  ];
+  return [
+    { label: t("Key or id"), cell: detailLink },
+    { label: t("Topic"), cell: (it) => it.topic },
+    { label: t("State"), cell: stateBadge },
+    { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
+    ...optional.filter((column) => messages.some(column.cell)),
+  ];
+}
+
+/** @param {Filter} filter @param {Message[]} messages @param {Set<string>} selected The ids. */
+function selectableTable(filter, messages, selected) {
+  const held = messages.filter((it) => !isCompleted(it.state));
+  if (held.length === 0) return [table(columns(filter, messages), messages)];
+  const selection = () => held.filter((it) => selected.has(it.id));
+  const checkbox = (/** @type {string} */ label, /** @type {Message[]} */ targets) => {
+    const box = html("input", { type: "checkbox", "aria-label": label });
+    box.addEventListener("change", () => {
+      targets.forEach((it) => selected[box.checked ? "add" : "delete"](it.id));
+      update();
+    });
+    return box;
+  };
+  const all = checkbox(t("Select all on this page"), held);
+  const boxes = new Map(held.map((it) => [it, checkbox(t("Select {name}", { name: it.keys || it.id }), [it])]));
+  const count = html("span", { id: "selected", "aria-live": "polite" });
+  const buttons = actionButtons(selection, (failed) => {
+    selected.clear();
+    failed.forEach((it) => selected.add(it.id));
+    update();
   });
+  function update() {
+    const size = selection().length;
+    boxes.forEach((box, message) => (box.checked = selected.has(message.id)));
+    [all.checked, all.indeterminate] = [size === held.length, size > 0 && size < held.length];
+    count.textContent = size > 0 ? t("{messages} selected", { messages: messageCount(size) }) : t("Select all");
+    buttons.forEach((it) => (it.disabled = size === 0 || access?.readOnly !== false));
+  }
+  update();
+  /** @type {Column<Message>} */
+  const first = { label: "", kind: "select", cell: (it) => boxes.get(it) };
+  return [
+    html("div", { id: "selection", class: "toolbar" }, html("label", { class: "check" }, all, count), ...buttons),
+    table([first, ...columns(filter, messages)], messages),
+  ];
+}
+
+/** @param {Filter} filter @param {Messages} page */
+function emptyText(filter, page) {
+  if (missingProxies(page)) return t("Not found at the proxies that responded.");
+  return filter.after ? t("No more messages.") : t("No message matches.");
+}
+
+/** @param {Record<string, string>} query @returns {View} */
+export function messagesView(query) {
+  const { topic = "", state = "", from = "", to = "", key = "", size = "", after = "", id } = query;
+  const filter = { key, topic, state, from, to, size: SIZES.includes(size) ? size : DEFAULT_SIZE, after };
+  const selected = new Set();
+  const panel = new Panel({
+    id: "messages",
+    heading: [filterForm(filter)],
+    load: () => loadPage(filter),
+    render: (page) => [
+      ...(page.messages.length > 0 ? selectableTable(filter, page.messages, selected) : [dim(emptyText(filter, page))]),
+      page.hidden
+        ? dim(t("The other filters hide {messages} with this key.", { messages: messageCount(page.hidden) }))
+        : null,
+      (page.messages.length > 0 || after) && pager(filter, page),
+    ],
+  });
+  if (id) showDetail(filter, id);
+  // Rows must not move while an operator selects them.
+  return { nodes: [panel.element], refresh: (isPeriodic) => void (isPeriodic || panel.refresh()) };
 }

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use super::extract::ApiCall;
 use super::{Api, Reply};
 use crate::api::client::Request;
-use crate::api::peers::{Peer, PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::peers::{Peer, PeerList, PeerRemoved, ProxyHealth, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::status::Status;
 use crate::api::{NoQuery, header, path};
@@ -16,12 +16,13 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
     call.query::<NoQuery>()?;
     let mut peers = Vec::new();
     for (address, response) in call.peers.send(|_| Request::get(path::STATUS)).await {
-        let pending = response.json::<Status>().ok().map(|status| status.pending);
+        let health = response.json::<Status>().ok().map(ProxyHealth::from);
         peers.push(Peer {
             address,
             store: response.header(header::STORE),
             reachable: true,
-            pending,
+            pending: health.as_ref().map(|it| it.pending),
+            health,
         });
     }
     let members = api.peers.members.all();
@@ -38,7 +39,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
     }
     // The periodic synchronization logs the error if saving keeps failing.
     drop(api.peers.members.save().await);
-    Ok(Json(PeerList { peers }))
+    Ok(Json(PeerList { peers, local: api.status.status().await.ok().map(Into::into) }))
 }
 
 pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemoved> {

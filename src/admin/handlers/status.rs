@@ -2,18 +2,21 @@
 
 use std::collections::HashSet;
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
+use crate::admin::auth::Principal;
 use crate::admin::status::forecast::{DAY_MS, default_bars, equal_bars};
+use crate::admin::tokens::Permission;
 use crate::api::NoQuery;
+use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
-    AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations,
-    Status, Topic, Topics,
+    Access, AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Late, LateQuery,
+    Observations, Status, Topic, Topics,
 };
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
@@ -84,6 +87,21 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
     // All proxies use the same bars.
     call.request = call.request.query(&ForecastQuery { at: Some(stamp(at_ms)), ..query.clone() });
     call.run_on_all(async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) }).await
+}
+
+pub(crate) async fn activity(State(api): Api, mut call: ApiCall) -> Reply<Activity> {
+    call.query::<NoQuery>()?;
+    let local = api.status.activity.lock().snapshot();
+    call.run_on_all(async { Ok(local) }).await
+}
+
+pub(crate) async fn access(
+    Principal(who): Principal,
+    Extension(permission): Extension<Permission>,
+    call: ApiCall,
+) -> Result<Json<Access>, Problem> {
+    call.query::<NoQuery>()?;
+    Ok(Json(Access { who: who.to_string(), read_only: permission == Permission::Read }))
 }
 
 pub(crate) async fn late(

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::DeliveryRates;
-use crate::api::status::{Broker, Cause, Paused, Remedy, Status, Topic};
+use crate::api::status::{Broker, Cause, CauseKind, Paused, Remedy, Status, Topic};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::dispatch::admin_handle::{Backlog, BrokerRejection, Overview};
@@ -141,39 +141,12 @@ pub(super) fn causes(
     masters: &BTreeMap<String, String>,
 ) -> Vec<Cause> {
     let mut causes = lease_causes(overview);
-    for (name, failure) in &overview.brokers {
-        let Some(failure) = failure.as_ref().filter(|_| !overview.without_lease.contains_key(name))
-        else {
-            continue;
-        };
-        let is_for_broker = |((_, original), backlog): &(&(Bytes, String), &Backlog)| {
-            backlog.failover_to.as_ref().unwrap_or(original) == name
-        };
-        let backlogs: Vec<_> =
-            overview.backlogs.iter().filter(is_for_broker).map(|(_, b)| b).collect();
-        let messages = backlogs.iter().map(|backlog| backlog.overdue).sum();
-        if messages == 0 {
-            continue;
-        }
-        let other = masters.keys().find(|other| *other != name);
-        let remedy = other.map(|to| {
-            let path = query("/api/v1/redirects", &[("from", name), ("to", to)]);
-            Remedy { label: format!("Redirect to {to}"), method: "PUT".into(), path }
-        });
-        causes.push(Cause {
-            topic: None,
-            broker: Some(name.clone()),
-            messages,
-            oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
-            why: failure.error.clone(),
-            remedy,
-            proxy: None,
-        });
-    }
+    causes.extend(broker_causes(overview, masters));
     for ((topic, broker), backlog) in &overview.backlogs {
         let topic = text(topic);
         if backlog.unwritable {
             causes.push(Cause {
+                kind: CauseKind::NotWritable,
                 topic: Some(topic.clone()),
                 broker: Some(broker.clone()),
                 messages: backlog.overdue,
@@ -197,6 +170,7 @@ pub(super) fn causes(
         let path = query("/api/v1/parked/redrive", &[("topic", &topic)]);
         let remedy = Remedy { label: "Retry parked messages".into(), method: "POST".into(), path };
         causes.push(Cause {
+            kind: CauseKind::Rejected,
             topic: Some(topic),
             broker: Some(broker.clone()),
             messages: backlog.refused.max(1),
@@ -211,11 +185,47 @@ pub(super) fn causes(
     causes
 }
 
+fn broker_causes(overview: &Overview, masters: &BTreeMap<String, String>) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    for (name, failure) in &overview.brokers {
+        let Some(failure) = failure.as_ref().filter(|_| !overview.without_lease.contains_key(name))
+        else {
+            continue;
+        };
+        let is_for_broker = |((_, original), backlog): &(&(Bytes, String), &Backlog)| {
+            backlog.failover_to.as_ref().unwrap_or(original) == name
+        };
+        let backlogs: Vec<_> =
+            overview.backlogs.iter().filter(is_for_broker).map(|(_, b)| b).collect();
+        let messages = backlogs.iter().map(|backlog| backlog.overdue).sum();
+        if messages == 0 {
+            continue;
+        }
+        let other = masters.keys().find(|other| *other != name);
+        let remedy = other.map(|to| {
+            let path = query("/api/v1/redirects", &[("from", name), ("to", to)]);
+            Remedy { label: format!("Redirect to {to}"), method: "PUT".into(), path }
+        });
+        causes.push(Cause {
+            kind: CauseKind::BrokerFailing,
+            topic: None,
+            broker: Some(name.clone()),
+            messages,
+            oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
+            why: failure.error.clone(),
+            remedy,
+            proxy: None,
+        });
+    }
+    causes
+}
+
 /// Offers no remedy, because only a forced redirect helps, and that can duplicate messages.
 fn lease_causes(overview: &Overview) -> Vec<Cause> {
     let cause = |(name, why): (&String, &String)| {
         let backlogs = || overview.backlogs.iter().filter(|((_, of), _)| of == name).map(|it| it.1);
         Cause {
+            kind: CauseKind::NoLease,
             broker: Some(name.clone()),
             messages: backlogs().map(|backlog| backlog.overdue).sum(),
             oldest_ms: backlogs().filter_map(|backlog| backlog.oldest_ms).min(),
@@ -244,6 +254,7 @@ fn override_cause(state: &Topic) -> Option<Cause> {
         _ => return None,
     };
     Some(Cause {
+        kind: if state.paused.is_some() { CauseKind::Paused } else { CauseKind::RateLimited },
         topic: Some(state.topic.clone()),
         broker: None,
         messages: state.overdue,

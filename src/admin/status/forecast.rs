@@ -46,9 +46,12 @@ impl StatusService {
             let mut bars: Vec<_> = due
                 .map(|(time, due)| Bar { from_ms: time.start, to_ms: time.end, due, paused: 0 })
                 .collect();
-            for name in paused.keys().filter(|name| topic.is_none_or(|topic| topic == *name)) {
+            for (name, pause) in paused.iter().filter(|it| topic.is_none_or(|topic| topic == it.0))
+            {
+                let times = times.iter().take_while(|time| time.start < pause.until_ms);
+                let times: Vec<_> = times.map(|it| it.start..it.end.min(pause.until_ms)).collect();
                 bars.iter_mut()
-                    .zip(sums.forecast(Some(name.as_bytes()), times))
+                    .zip(sums.forecast(Some(name.as_bytes()), &times))
                     .for_each(|(bar, due)| bar.paused += due);
             }
             Forecast { bars, exact_to_ms: sums.width_ms(), fastest_per_second }

@@ -71,6 +71,10 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("get", "/api/v1/peers", "", ""),
     ("get", "/api/v1/overrides", "", ""),
     ("get", "/api/v1/config", "", ""),
+    ("get", "/api/v1/activity", "", ""),
+    ("get", "/api/v1/access", "", ""),
+    ("get", "/api/v1/journal", "", ""),
+    ("post", "/api/v1/journal/retire", "?name=a", ""),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Lints the Python and JavaScript drivers in tests/clients. Installs ruff and ESLint into the cache.
+# Lints the Python and JavaScript drivers in tests/clients, and lints and type-checks the web console. Installs ruff, ESLint,
+# TypeScript and Prettier into the cache. With --write, it also formats the console.
 set -euo pipefail
 shopt -s extglob
 
@@ -17,3 +18,8 @@ say "Linting the client drivers"
 "$linters/bin/ruff" check --no-cache python
 "$linters/bin/ruff" format --no-cache --check python
 "$linters/node_modules/.bin/eslint" --config "$linters/eslint.config.js" --max-warnings 0 node lint
+cd "$ROOT/src/admin/console"
+say "Checking the console"
+"$linters/node_modules/.bin/tsc" --project .
+"$linters/node_modules/.bin/eslint" --config "$linters/eslint.console.config.js" --max-warnings 0 .
+"$linters/node_modules/.bin/prettier" --log-level warn --print-width 120 "${1:---check}" .

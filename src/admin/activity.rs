@@ -1,0 +1,126 @@
+//! Keeps the last hour's rates and lateness in memory, from samples of the metrics.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::stats::{Bucket, lateness_buckets, quantile};
+use crate::api::activity::{Activity, ActivityInterval};
+use crate::clock::EpochMs;
+use crate::metrics::Metrics;
+
+/// Intervals start at multiples of this, so that those of all proxies can be added.
+const STEP_MS: i64 = 30_000;
+const INTERVALS: usize = 120;
+
+/// The counters at one time.
+#[derive(Debug, Clone)]
+pub(super) struct Sample {
+    at: Duration,
+    accepted: u64,
+    delivered: u64,
+    lateness: Vec<Bucket>,
+}
+
+impl Sample {
+    /// `at` is on a monotonic clock.
+    pub(super) fn of(metrics: &Metrics, at: Duration) -> Self {
+        Self {
+            at,
+            accepted: metrics.store_accepted.get(),
+            delivered: metrics.dispatch_delivered.get(),
+            lateness: lateness_buckets(metrics).unwrap_or_default(),
+        }
+    }
+
+    fn interval_since(&self, first: &Self) -> ActivityInterval {
+        let seconds = self.at.saturating_sub(first.at).as_secs_f64().max(0.001);
+        let rate = |now: u64, before| (now.saturating_sub(before) as f64 / seconds * 100.0).round();
+        let difference = |(now, before): (&Bucket, &Bucket)| Bucket {
+            count: now.count.saturating_sub(before.count),
+            ..*now
+        };
+        let lateness: Vec<_> = self.lateness.iter().zip(&first.lateness).map(difference).collect();
+        ActivityInterval {
+            accepted_per_second: rate(self.accepted, first.accepted) / 100.0,
+            delivered_per_second: rate(self.delivered, first.delivered) / 100.0,
+            lateness_p99_ms: quantile(&lateness, 0.99),
+            ..ActivityInterval::default()
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ActivityLog {
+    intervals: VecDeque<ActivityInterval>,
+    /// The sample from which the last interval counts, and the latest one.
+    samples: Option<(Sample, Sample)>,
+}
+
+impl ActivityLog {
+    /// Adds what has happened since the previous sample to the interval of `now_ms`.
+    pub(super) fn record(&mut self, sample: Sample, now_ms: EpochMs, late_ms: i64) {
+        let Some((first, latest)) = &mut self.samples else {
+            self.samples = Some((sample.clone(), sample));
+            return;
+        };
+        let from_ms = now_ms.div_euclid(STEP_MS) * STEP_MS;
+        // Later intervals exist if the clock was set back.
+        self.intervals
+            .retain(|it| (0..INTERVALS as i64).contains(&((from_ms - it.from_ms) / STEP_MS)));
+        let current = self.intervals.pop_back_if(|it| it.from_ms == from_ms);
+        if current.is_none() {
+            first.clone_from(latest);
+        }
+        let oldest_late_ms = current.map_or(0, |it| it.oldest_late_ms).max(late_ms);
+        let interval = ActivityInterval { from_ms, oldest_late_ms, ..sample.interval_since(first) };
+        self.intervals.push_back(interval);
+        *latest = sample;
+    }
+
+    pub(super) fn snapshot(&self) -> Activity {
+        Activity { step_ms: STEP_MS, intervals: self.intervals.iter().cloned().collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Merge;
+
+    fn record(log: &mut ActivityLog, metrics: &Metrics, seconds: u64, late_ms: i64) {
+        let sample = Sample::of(metrics, Duration::from_secs(seconds));
+        log.record(sample, seconds as i64 * 1_000, late_ms);
+    }
+
+    #[test]
+    fn each_interval_has_only_its_own_messages() {
+        let (mut log, metrics) = (ActivityLog::default(), Metrics::new());
+        record(&mut log, &metrics, 0, 0);
+        metrics.store_accepted.inc_by(100);
+        metrics.dispatch_lateness_seconds.observe(3.0);
+        record(&mut log, &metrics, 10, 7_000);
+        record(&mut log, &metrics, 20, 0);
+        metrics.dispatch_delivered.inc_by(30);
+        record(&mut log, &metrics, 30, 0);
+        let mut activity = log.snapshot();
+        let [first, second] = activity.intervals.clone().try_into().unwrap();
+        assert_eq!((first.accepted_per_second, first.oldest_late_ms), (5.0, 7_000));
+        assert!(first.lateness_p99_ms > Some(1_000.0), "{first:?}");
+        let expected =
+            ActivityInterval { from_ms: 30_000, delivered_per_second: 3.0, ..Default::default() };
+        assert_eq!(second, expected);
+
+        activity.merge(log.snapshot());
+        assert_eq!(activity.intervals[0], ActivityInterval { accepted_per_second: 10.0, ..first });
+    }
+
+    #[test]
+    fn keeps_one_hour_and_drops_the_future_when_the_clock_is_set_back() {
+        let (mut log, metrics) = (ActivityLog::default(), Metrics::new());
+        (0..1_000).for_each(|step| record(&mut log, &metrics, step * 10, 0));
+        assert_eq!(log.snapshot().intervals.len(), INTERVALS);
+        record(&mut log, &metrics, 9_000, 0);
+        let starts: Vec<_> = log.snapshot().intervals.iter().map(|it| it.from_ms).collect();
+        assert!(starts.is_sorted() && starts.last() == Some(&9_000_000), "{starts:?}");
+    }
+}

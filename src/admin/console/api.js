@@ -1,0 +1,100 @@
+// Requests to the admin API, and the token that they carry.
+
+/** @import {Access, Merged, Responses} from "./types.js" */
+
+import { openDialog } from "./dialog.js";
+import { button, dim, field, input, notice } from "./dom.js";
+import { t } from "./i18n.js";
+
+const TOKEN = "token";
+/** A proxy waits up to 35 s for a peer. */
+const TIMEOUT_MS = 45_000;
+
+/** @typedef {Record<string, string | null | undefined>} Query */
+
+/** Status 0 means that there was no response. */
+export class ApiError extends Error {
+  /** @param {number} status @param {string} message @param {Merged} [missing] */
+  constructor(status, message, missing = {}) {
+    super(message);
+    this.status = status;
+    this.missing = missing;
+  }
+}
+
+/** Unknown until the proxy has responded. @type {Access | null} */
+export let access = null;
+
+export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+
+export function signOut() {
+  sessionStorage.removeItem(TOKEN);
+  location.reload();
+}
+
+export async function loadAccess() {
+  access = await get("access");
+}
+
+/** A button that a read-only token cannot use. @param {string} label @param {string} action @param {() => unknown} onClick */
+export function changeButton(label, action, onClick) {
+  const isAllowed = access?.readOnly === false;
+  const title = isAllowed ? undefined : t("This token is read-only.");
+  return button(label, { "data-action": action, disabled: !isAllowed, title }, onClick);
+}
+
+/** Leaves out empty values. @param {Query} query */
+export function queryString(query) {
+  const text = String(new URLSearchParams(Object.entries(query).flatMap(([name, it]) => (it ? [[name, it]] : []))));
+  return text && `?${text}`;
+}
+
+/** @template {keyof Responses} Path @param {Path} path @param {Query} [query] @returns {Promise<Responses[Path]>} */
+export const get = (path, query = {}) => request("GET", path + queryString(query));
+
+/**
+ * Prompts for a token until the proxy accepts one.
+ * @template T @param {string} method @param {string} path @param {unknown} [body] @returns {Promise<T>}
+ */
+export async function request(method, path, body) {
+  for (;;) {
+    const token = sessionStorage.getItem(TOKEN);
+    const response = await fetch(`/api/v1/${path}`, {
+      method,
+      headers: token ? { authorization: `Bearer ${token}` } : {},
+      body: body === undefined ? undefined : JSON.stringify(body),
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    }).catch(() => null);
+    const json = await response?.json().catch(() => null);
+    if (!response || (response.ok && !json)) throw new ApiError(0, t("The proxy did not respond."));
+    if (response.ok) return json;
+    if (response.status !== 401) {
+      throw new ApiError(response.status, json?.detail ?? `HTTP ${response.status}`, json ?? {});
+    }
+    if (token === sessionStorage.getItem(TOKEN)) await signIn(token !== null);
+  }
+}
+
+/** All requests share one prompt. @type {Promise<void> | null} */
+let prompt = null;
+
+/** @param {boolean} wasRejected */
+function signIn(wasRejected) {
+  const token = input("token", "", { type: "password", required: true, pattern: " *[!-~]+ *" });
+  prompt ??= openDialog({
+    title: t("Sign in"),
+    content: [
+      wasRejected && notice("bad", t("The proxy does not accept this token.")),
+      dim(t("Enter a token from the proxy's --admin-token-file.")),
+      field(t("Token"), token),
+    ],
+    submitLabel: t("Sign in"),
+    isRequired: true,
+    async submit() {
+      sessionStorage.setItem(TOKEN, token.value.trim());
+      // The new token may have another permission.
+      if (access) location.reload();
+    },
+  }).finally(() => (prompt = null));
+  return prompt;
+}

@@ -1,0 +1,67 @@
+// A modal form. It stays open while its request runs, and shows the error or the result in place.
+
+/** @import {Child} from "./dom.js" */
+
+import { button, html, notice, present } from "./dom.js";
+import { t } from "./i18n.js";
+
+/**
+ * @typedef {object} DialogOptions
+ * @property {string} title
+ * @property {Child[]} content
+ * @property {string} [id]
+ * @property {string} [submitLabel]
+ * @property {boolean} [isDestructive]
+ * @property {boolean} [isRequired] It has no button that closes it.
+ * @property {() => Promise<Node[] | void>} [submit] Returns a result to show, or nothing to close the dialog.
+ */
+
+/** @param {unknown} error */
+export const errorText = (error) => (error instanceof Error ? error.message : String(error));
+
+/** Resolves when the dialog has closed. @param {DialogOptions} options @returns {Promise<void>} */
+export function openDialog({ title, content, id, submitLabel, isDestructive, isRequired, submit }) {
+  const body = html("div", { class: "content" }, ...content);
+  const failure = html("div");
+  const close = button(submit ? t("Back") : t("Close"), { "data-action": "close" }, () => dialog.close());
+  const confirm = html("button", { class: isDestructive ? "danger" : "primary", "data-action": "submit" }, submitLabel);
+  const controls = html("fieldset", {}, body, failure, html("menu", {}, !isRequired && close, submit && confirm));
+  const form = html("form", {}, html("h2", {}, title), controls);
+  const dialog = html("dialog", { id, "aria-label": title }, form);
+
+  form.addEventListener("submit", async (event) => {
+    event.preventDefault();
+    if (controls.disabled || !confirm.isConnected) return;
+    const focused = document.activeElement;
+    controls.disabled = true;
+    failure.replaceChildren();
+    try {
+      const result = await submit?.();
+      controls.disabled = false;
+      if (!result?.length) return dialog.close();
+      body.replaceChildren(...present(result));
+      confirm.remove();
+      close.textContent = t("Close");
+      close.focus();
+    } catch (error) {
+      controls.disabled = false;
+      failure.replaceChildren(notice("bad", errorText(error)));
+      if (focused instanceof HTMLElement) focused.focus();
+    }
+  });
+  dialog.addEventListener("cancel", (event) => {
+    if (controls.disabled || isRequired) event.preventDefault();
+  });
+  document.body.append(dialog);
+  dialog.showModal();
+  dialog.querySelector("input")?.select();
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => {
+      dialog.remove();
+      resolve();
+    });
+  });
+}
+
+/** Makes the page load its data again. */
+export const notifyChanged = () => document.dispatchEvent(new Event("proxy-changed"));

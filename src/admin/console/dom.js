@@ -1,0 +1,83 @@
+// Builds elements. Strings always become text nodes or attribute values, never markup.
+
+/** @typedef {Node | string | null | undefined | false} Child */
+/** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
+
+/** @param {Child[]} children */
+export const present = (children) => children.flatMap((child) => (child ? [child] : []));
+
+/** @template {Element} E @param {E} element @param {Attributes} attributes @param {Child[]} children */
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) {
+    if (value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : String(value));
+  }
+  element.append(...present(children));
+  return element;
+}
+
+/**
+ * @template {keyof HTMLElementTagNameMap} Tag
+ * @param {Tag} tag @param {Attributes} [attributes] @param {Child[]} children
+ */
+export const html = (tag, attributes = {}, ...children) => fill(document.createElement(tag), attributes, children);
+
+/** @param {keyof SVGElementTagNameMap} tag @param {Attributes} attributes @param {Child[]} children */
+export const svg = (tag, attributes, ...children) =>
+  fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+/** @param {string} label @param {Attributes} attributes @param {() => unknown} onClick */
+export function button(label, attributes, onClick) {
+  const element = html("button", { type: "button", ...attributes }, label);
+  element.addEventListener("click", onClick);
+  return element;
+}
+
+/** @param {string} name @param {[value: string, label: string][]} options @param {string} value */
+export function select(name, options, value) {
+  const option = (/** @type {[string, string]} */ [own, label]) =>
+    html("option", { value: own, selected: own === value }, label);
+  return html("select", { name }, ...options.map(option));
+}
+
+/** @param {string} name @param {string} value @param {Attributes} [attributes] */
+export const input = (name, value, attributes = {}) =>
+  html("input", { name, value, autocomplete: "off", spellcheck: "false", maxlength: 1000, ...attributes });
+
+/** @param {string} label @param {HTMLElement} control */
+export const field = (label, control) => html("label", { class: "field" }, html("span", {}, label), control);
+
+/** @typedef {"good" | "warning" | "bad" | "neutral"} Tone */
+
+/** @param {Tone} tone @param {string} text */
+export const badge = (tone, text) => html("span", { class: `badge ${tone}` }, text);
+
+/** @param {Tone} tone @param {Child[]} children */
+export const notice = (tone, ...children) =>
+  html("p", { class: `notice ${tone}`, role: tone === "bad" ? "alert" : undefined }, ...children);
+
+/** @param {Child[]} children */
+export const dim = (...children) => html("p", { class: "dim" }, ...children);
+
+/** @param {Child[]} children */
+export const toolbar = (...children) => html("div", { class: "toolbar" }, ...children);
+
+/**
+ * @template Row
+ * @typedef {{label: string, heading?: Node, kind?: "number" | "time" | "select" | "actions", cell: (row: Row) => Child}} Column
+ */
+
+/**
+ * A table that becomes a list of cards on a narrow screen.
+ * @template Row @param {Column<Row>[]} columns @param {Row[]} rows
+ */
+export function table(columns, rows) {
+  const headings = columns.map((it) => html("th", { class: it.kind, scope: "col" }, it.heading ?? it.label));
+  const cells = (/** @type {Row} */ row) =>
+    columns.map((it) => html("td", { class: it.kind, "data-label": it.label }, it.cell(row)));
+  const body = html("tbody", {}, ...rows.map((row) => html("tr", {}, ...cells(row))));
+  return html("div", { class: "table" }, html("table", {}, html("thead", {}, html("tr", {}, ...headings)), body));
+}
+
+/** Leaves out the names without a value. @param {[name: string, value: Child][]} pairs */
+export const definitions = (pairs) =>
+  html("dl", {}, ...pairs.flatMap(([name, value]) => (value ? [html("dt", {}, name), html("dd", {}, value)] : [])));

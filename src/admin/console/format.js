@@ -1,0 +1,62 @@
+// Formats numbers, times and durations. One setting chooses the time zone.
+
+import { t } from "./i18n.js";
+
+const SETTING = "zone";
+export const SECOND = 1_000;
+export const MINUTE = 60 * SECOND;
+export const HOUR = 60 * MINUTE;
+export const DAY = 24 * HOUR;
+
+export const isUtc = () => localStorage.getItem(SETTING) === "UTC";
+
+/** @param {string} zone */
+export const setZone = (zone) => localStorage.setItem(SETTING, zone);
+
+/** @param {number} value */
+export const formatNumber = (value) => value.toLocaleString("en", { maximumFractionDigits: 1 });
+
+/** For an axis. @param {number} value */
+export const formatCompact = (value) => value.toLocaleString("en", { notation: "compact", maximumFractionDigits: 2 });
+
+/** `2027-01-05 10:00:00.000` in the chosen zone. @param {number | string | null | undefined} at */
+export function formatExactTime(at) {
+  const date = new Date(at ?? NaN);
+  const shifted = new Date(date.getTime() - (isUtc() ? 0 : date.getTimezoneOffset() * MINUTE));
+  return Number.isNaN(shifted.getTime()) ? "" : shifted.toISOString().slice(0, -1).replace("T", " ");
+}
+
+/** Without the milliseconds. @param {number | string | null | undefined} at */
+export const formatTime = (at) => formatExactTime(at).slice(0, -4);
+
+/** The two largest units. @param {number} ms */
+export function formatDuration(ms) {
+  if (ms < SECOND) return t("{n} ms", { n: formatNumber(ms) });
+  if (ms < MINUTE) return t("{n} s", { n: formatNumber(ms < 10 * SECOND ? ms / SECOND : Math.floor(ms / SECOND)) });
+  const parts = /** @type {const} */ ([
+    ["{n} d", Math.floor(ms / DAY)],
+    ["{n} h", Math.floor((ms % DAY) / HOUR)],
+    ["{n} min", Math.floor((ms % HOUR) / MINUTE)],
+    ["{n} s", Math.floor((ms % MINUTE) / SECOND)],
+  ]);
+  const first = parts.findIndex(([, n]) => n > 0);
+  return parts
+    .slice(first, first + 2)
+    .flatMap(([unit, n]) => (n > 0 ? [t(unit, { n })] : []))
+    .join(" ");
+}
+
+/** @param {number} atMs */
+export function formatRelative(atMs) {
+  const duration = formatDuration(Math.abs(atMs - Date.now()));
+  return atMs >= Date.now() ? t("in {duration}", { duration }) : t("{duration} ago", { duration });
+}
+
+/** Shows the times in a text from the proxy in the chosen zone. @param {string} text */
+export const localizeTimes = (text) => text.replaceAll(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (at) => formatTime(at) || at);
+
+/** The API calls the responding proxy `here`. @param {string | undefined} proxy */
+export const formatProxy = (proxy) => (proxy === "here" ? t("this proxy") : proxy);
+
+/** The API calls a request without a token `loopback`. @param {string} who */
+export const formatPrincipal = (who) => (who === "loopback" ? t("a local operator") : who);

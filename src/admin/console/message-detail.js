@@ -1,0 +1,135 @@
+// One message: its identifiers, timeline, properties and body.
+
+/** @import {AuditEntry, Message} from "./types.js" */
+/** @import {Child} from "./dom.js" */
+
+import { request } from "./api.js";
+import { loadAuditLog } from "./audit-log.js";
+import { openDialog } from "./dialog.js";
+import { definitions, dim, html, toolbar } from "./dom.js";
+import { formatExactTime, formatPrincipal, formatProxy, formatRelative, localizeTimes } from "./format.js";
+import { t } from "./i18n.js";
+import { actionButtons } from "./message-actions.js";
+import { STATES, isCompleted, messagePath, orEmpty, stateBadge } from "./message-search.js";
+import { Panel, missingProxies } from "./panel.js";
+
+/** A few compressed kilobytes can be gigabytes of text. */
+const MAX_BODY_LENGTH = 64 * 1024;
+const AUDIT_ENTRIES = 1_000;
+
+/** @typedef {{text: string, isBase64?: boolean, isCut: boolean}} Body */
+
+/** Decompresses a little more than is shown. @param {string} base64 @returns {Promise<Body>} */
+async function inflate(base64) {
+  const bytes = Uint8Array.from(atob(base64), (it) => it.charCodeAt(0));
+  const reader = new Blob([bytes]).stream().pipeThrough(new DecompressionStream("deflate")).getReader();
+  const decoder = new TextDecoder("utf-8", { fatal: true });
+  let text = "";
+  while (text.length <= MAX_BODY_LENGTH) {
+    const { value, done } = await reader.read();
+    if (done) break;
+    text += decoder.decode(value, { stream: true });
+  }
+  await reader.cancel();
+  return cut(text);
+}
+
+/** @param {string} text */
+const cut = (text) => ({ text: text.slice(0, MAX_BODY_LENGTH), isCut: text.length > MAX_BODY_LENGTH });
+
+/** @param {Message} message @returns {Promise<Body | null>} */
+async function readBody({ body, bodyBase64, compressed }) {
+  if (bodyBase64 === undefined) return body === undefined ? null : cut(body);
+  const raw = { ...cut(bodyBase64), isBase64: true };
+  // Only zlib with UTF-8 inside can be shown as text.
+  return compressed ? inflate(bodyBase64).catch(() => raw) : raw;
+}
+
+/** @param {Message} message @param {AuditEntry[]} log */
+function timeline(message, log) {
+  const { delivered, refusals, why } = message;
+  const names = [message.id, message.uniqueKey].flatMap((it) => (it ? [` /api/v1/${messagePath(it)}`] : []));
+  const requests = log.filter((it) => it.status === 200 && names.some((name) => it.request.endsWith(name)));
+  const place =
+    delivered &&
+    t("{broker}, queue {queue}, offset {offset}", { ...delivered, offset: String(delivered.offset ?? "–") });
+  /** @type {[at: string | number | undefined, title: string, details?: string][]} */
+  const events = [
+    [message.accepted, t("Accepted"), message.client],
+    [message.dueMs, t("Due")],
+    [message.ended, t(STATES[message.state][1]), place],
+    ...requests.map((it) => {
+      const title = it.request.startsWith("DELETE") ? t("Cancel requested") : t("Reschedule requested");
+      return /** @type {(typeof events)[number]} */ ([it.at, title, formatPrincipal(it.who)]);
+    }),
+  ];
+  const items = events
+    .flatMap(([at, title, details]) => (at ? [{ atMs: new Date(at).getTime(), title, details }] : []))
+    .sort((a, b) => a.atMs - b.atMs)
+    .map(({ atMs, title, details }) =>
+      html(
+        "li",
+        { class: atMs > Date.now() ? "future" : undefined },
+        html("div", {}, html("strong", {}, title), details && ` · ${details}`),
+        html("div", { class: "dim" }, `${formatExactTime(atMs)} (${formatRelative(atMs)})`),
+      ),
+    );
+  const waiting = [refusals && t("Rejections: {count}", { count: refusals }), why && localizeTimes(why)].filter(
+    Boolean,
+  );
+  return html("ol", { id: "timeline" }, ...items, waiting.length > 0 && html("li", {}, waiting.join(" · ")));
+}
+
+/** @param {Message} message @param {Body | null} body @returns {Child[]} */
+function contents({ properties }, body) {
+  if (!body) return [dim(t("The properties and the body are no longer on disk."))];
+  return [
+    html("h3", {}, t("Properties")),
+    html("div", { id: "properties" }, definitions(Object.entries(properties ?? {}))),
+    html("h3", {}, body.isBase64 ? t("Body (Base64)") : t("Body")),
+    body.text ? html("pre", { id: "body", tabindex: 0 }, body.text) : dim(t("The body is empty.")),
+    body.isCut && dim(t("Only the start of the body is shown.")),
+  ];
+}
+
+/** @param {Message} message @param {Body | null} body @param {AuditEntry[] | null} log */
+const render = (message, body, log) => [
+  toolbar(stateBadge(message), ...(isCompleted(message.state) ? [] : actionButtons(() => [message]))),
+  definitions([
+    [t("Topic"), message.topic],
+    [t("Tag"), message.tag],
+    [t("Keys"), message.keys],
+    [t("Unique key"), message.uniqueKey],
+    [t("Id"), message.id],
+    [t("Broker"), message.broker],
+    [t("Queue"), message.queue?.toString()],
+    [t("Proxy"), formatProxy(message.proxy)],
+  ]),
+  html("h3", {}, t("Timeline")),
+  timeline(message, log ?? []),
+  !log && dim(t("The audit log could not be read, so operators' requests are missing.")),
+  ...contents(message, body),
+];
+
+/** Resolves when the dialog has closed. @param {string} id */
+export async function openDetail(id) {
+  const panel = new Panel({
+    id: "message",
+    async load() {
+      const [found, log] = await Promise.all([
+        orEmpty(request("GET", `${messagePath(id)}?body=true`)),
+        loadAuditLog(AUDIT_ENTRIES).catch(() => null),
+      ]);
+      return { ...found, bodies: await Promise.all(found.messages.map(readBody)), log: log && log.changes };
+    },
+    render({ messages, bodies, log, ...response }) {
+      if (messages.length > 0) return messages.flatMap((it, index) => render(it, bodies[index] ?? null, log));
+      return [dim(missingProxies(response) ? t("Not found at the proxies that responded.") : t("No message matches."))];
+    },
+  });
+  const refresh = () => panel.refresh();
+  document.addEventListener("proxy-changed", refresh);
+  refresh();
+  await openDialog({ id: "detail", title: t("Message"), content: [panel.element] });
+  document.removeEventListener("proxy-changed", refresh);
+}

@@ -1,0 +1,202 @@
+// Pauses, rate limits, redirects and redrives: their dialogs, and the list of those in effect.
+
+/** @import {Broker, OverrideSet, Topic} from "./types.js" */
+/** @import {Child} from "./dom.js" */
+
+import { changeButton, get, queryString, request } from "./api.js";
+import { errorText, notifyChanged, openDialog } from "./dialog.js";
+import { badge, dim, field, html, input, notice, present, select, table, toolbar } from "./dom.js";
+import { formatPrincipal, formatProxy, formatTime } from "./format.js";
+import { messageCount, t } from "./i18n.js";
+import { Panel, combineMissing, missingProxies } from "./panel.js";
+import { parseTime } from "./time-input.js";
+
+const MAX_RATE = 1_000_000;
+
+/** Returns what the operator must know about the result. @param {string} method @param {string} path @param {unknown} [body] */
+async function apply(method, path, body) {
+  try {
+    const result = /** @type {OverrideSet} */ (await request(method, path, body));
+    const proxies = missingProxies(result);
+    const { redriven, warning } = result;
+    return present([
+      redriven !== undefined && notice("good", t("Retrying {messages}.", { messages: messageCount(redriven) })),
+      proxies && notice("warning", t("Applied, but not confirmed by {proxies}.", { proxies })),
+      warning && notice("warning", warning),
+    ]).map((it) => html("div", {}, it));
+  } finally {
+    notifyChanged();
+  }
+}
+
+/** @param {string} title @param {string} text @param {string} label @param {string} method @param {string} path */
+const confirm = (title, text, label, method, path) =>
+  openDialog({ title, content: [dim(text)], submitLabel: label, submit: () => apply(method, path) });
+
+/** @param {string} topic */
+const topicInput = (topic) => input("topic", topic, { required: true, readonly: topic !== "", pattern: ".*\\S.*" });
+
+/** @param {string} topic Empty lets the operator name one. */
+export function pauseButton(topic) {
+  return changeButton(topic ? t("Pause") : t("Pause a topic"), "pause", () => {
+    const [name, until, reason] = [topicInput(topic), input("until", "1h", { required: true }), input("reason", "")];
+    return openDialog({
+      title: t("Pause delivery"),
+      content: [
+        dim(t("New messages are still accepted. Delivery resumes by itself at the end of the pause.")),
+        field(t("Topic"), name),
+        field(t("Duration or end time"), until),
+        field(t("Reason"), reason),
+      ],
+      submitLabel: t("Pause"),
+      submit: () =>
+        apply("PUT", `pauses${queryString({ topic: name.value.trim() })}`, {
+          for: parseTime(until.value).forApi,
+          reason: reason.value,
+        }),
+    });
+  });
+}
+
+/** @param {string} topic */
+export function resumeButton(topic) {
+  const [label, text] = [t("Resume"), t("Its overdue messages are delivered now.")];
+  const open = () => confirm(t("Resume {topic}?", { topic }), text, label, "DELETE", `pauses${queryString({ topic })}`);
+  return changeButton(label, "resume", open);
+}
+
+/** @param {string} topic Empty lets the operator name one. @param {number | null} limit */
+export function limitButton(topic, limit) {
+  return changeButton(limit ? t("Change limit") : topic ? t("Limit") : t("Limit a topic"), "limit", () => {
+    const name = topicInput(topic);
+    const rate = input("rate", String(limit ?? 100), { type: "number", min: 1, max: MAX_RATE, required: true });
+    return openDialog({
+      title: t("Limit the delivery rate"),
+      content: [
+        dim(t("The limit applies to each proxy until you remove it. Messages beyond it are late.")),
+        field(t("Topic"), name),
+        field(t("Messages per second"), rate),
+      ],
+      submitLabel: t("Limit"),
+      submit: () =>
+        apply("PUT", `rates${queryString({ topic: name.value.trim() })}`, { perSecond: rate.valueAsNumber }),
+    });
+  });
+}
+
+/** @param {string} topic */
+export function removeLimitButton(topic) {
+  const [label, text] = [t("Remove limit"), t("Its overdue messages are delivered at full speed.")];
+  const title = t("Remove the rate limit of {topic}?", { topic });
+  return changeButton(label, "remove-limit", () =>
+    confirm(title, text, label, "DELETE", `rates${queryString({ topic })}`),
+  );
+}
+
+/** @param {string} topic */
+export function redriveButton(topic) {
+  const [label, text] = [t("Retry parked"), t("Those that the broker still rejects stay parked.")];
+  const title = t("Retry the parked messages of {topic} now?", { topic });
+  return changeButton(label, "redrive", () =>
+    confirm(title, text, label, "POST", `parked/redrive${queryString({ topic })}`),
+  );
+}
+
+/** @param {string} from */
+async function openRedirect(from) {
+  const title = t("Redirect the messages of {broker}", { broker: from });
+  const loaded = await Promise.all([get("brokers"), get("journal")]).catch(errorText);
+  if (typeof loaded === "string") return openDialog({ title, content: [notice("bad", loaded)] });
+  const [{ brokers }, { journals }] = loaded;
+  const others = brokers.filter((it) => it.broker !== from && it.address);
+  if (others.length === 0) return openDialog({ title, content: [dim(t("No other broker has a master."))] });
+  const to = select(
+    "to",
+    others.map((it) => [it.broker, it.broker]),
+    "",
+  );
+  const lacksLease = journals.some((it) => it.broker === from && it.role === "waiting");
+  const force = input("force", "true", { type: "checkbox" });
+  const forceText = t("Deliver without a journal lease. A standby may then deliver the same messages again.");
+  return openDialog({
+    title,
+    content: [
+      dim(t("The redirect stays until you remove it, even after the broker has recovered.")),
+      field(t("Deliver to"), to),
+      lacksLease && notice("warning", t("Its journal grants no lease, so a redirect needs the option below.")),
+      journals.length > 0 && html("label", { class: "check" }, force, forceText),
+    ],
+    submitLabel: t("Redirect"),
+    submit: () => apply("PUT", `redirects${queryString({ from, to: to.value, force: force.checked ? "true" : "" })}`),
+  });
+}
+
+/** @param {string} from */
+export const redirectButton = (from) => changeButton(t("Redirect"), "redirect", () => openRedirect(from));
+
+/** @param {string} from */
+export function removeRedirectButton(from) {
+  const [label, text] = [t("Remove redirect"), t("Messages that are still held go to their own broker again.")];
+  const title = t("Remove the redirect of {broker}?", { broker: from });
+  return changeButton(label, "remove-redirect", () =>
+    confirm(title, text, label, "DELETE", `redirects${queryString({ from })}`),
+  );
+}
+
+/** @typedef {{kind: string, name: string, text: string, missingAt?: string[], actions: Child[]}} Override */
+
+/** @param {Topic} topic @returns {Override[]} */
+function topicOverrides({ topic, paused, limit, notPausedAt, notLimitedAt }) {
+  const all = [];
+  if (paused) {
+    const until = t("until {time}, by {who}", { time: formatTime(paused.until), who: formatPrincipal(paused.by) });
+    const text = paused.reason ? `${until}: ${paused.reason}` : until;
+    all.push({ kind: t("Paused"), name: topic, text, missingAt: notPausedAt, actions: [resumeButton(topic)] });
+  }
+  if (limit) {
+    const text = t("{limit} per second and proxy", { limit });
+    const actions = [limitButton(topic, limit), removeLimitButton(topic)];
+    all.push({ kind: t("Rate limited"), name: topic, text, missingAt: notLimitedAt, actions });
+  }
+  return all;
+}
+
+/** @param {Broker} broker @returns {Override[]} */
+function brokerOverrides({ broker, redirectedTo, forced, why }) {
+  if (!redirectedTo) return [];
+  const target = t(forced ? "to {broker}, without a lease" : "to {broker}", { broker: redirectedTo });
+  const text = why && !forced ? `${target} (${broker}: ${why})` : target;
+  return [
+    { kind: t("Redirected"), name: broker, text, actions: [redirectButton(broker), removeRedirectButton(broker)] },
+  ];
+}
+
+/** @param {Override} override */
+function describe({ text, missingAt }) {
+  const missing =
+    missingAt?.length && t("Not in effect at {proxies}", { proxies: missingAt.map(formatProxy).join(", ") });
+  return html("span", {}, text, " ", missing ? badge("bad", missing) : null);
+}
+
+export function overridesPanel() {
+  return new Panel({
+    id: "overrides",
+    heading: [html("h2", {}, t("Overrides")), toolbar(pauseButton(""), limitButton("", null))],
+    async load() {
+      const [topics, brokers] = await Promise.all([get("topics"), get("brokers")]);
+      return { ...combineMissing(topics, brokers), topics: topics.topics, brokers: brokers.brokers };
+    },
+    render({ topics, brokers }) {
+      const all = [...brokers.flatMap(brokerOverrides), ...topics.flatMap(topicOverrides)];
+      if (all.length === 0) return [dim(t("No pause, rate limit or redirect is in effect."))];
+      /** @type {import("./dom.js").Column<Override>[]} */
+      const columns = [
+        { label: t("Override"), cell: (it) => badge("warning", it.kind) },
+        { label: t("Topic or broker"), cell: (it) => it.name },
+        { label: t("Details"), cell: describe },
+        { label: "", kind: "actions", cell: (it) => toolbar(...it.actions) },
+      ];
+      return [table(columns, all)];
+    },
+  });
+}

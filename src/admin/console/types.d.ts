@@ -1,0 +1,172 @@
+// The responses that the console reads. /api/v1/openapi.json describes each field.
+
+/** The proxies that a response does not cover. */
+export interface Merged {
+  unanswered?: string[];
+  problems?: string[];
+}
+
+export interface Access {
+  who: string;
+  readOnly: boolean;
+}
+
+export interface Cause {
+  kind: "broker-failing" | "no-lease" | "not-writable" | "rejected" | "paused" | "rate-limited" | "in-doubt" | "other";
+  topic: string | null;
+  broker: string | null;
+  messages: number;
+  why: string;
+  remedy: { path: string } | null;
+}
+
+export interface Journal {
+  journal: string;
+  broker: string;
+  name: string;
+  role: "owner" | "loading" | "standby" | "removing" | "forced" | "retired" | "waiting";
+  owner: string | null;
+  replication: "sync" | "dledger" | "none" | null;
+  lagMs: number | null;
+  messages: number;
+  unprotected: number;
+  copies: number;
+  problems: string[];
+}
+
+export interface Status extends Merged {
+  pending: number;
+  overdue: number;
+  late: number;
+  paused: number;
+  parked: number;
+  inDoubt: number;
+  oldestMs: number | null;
+  atMs: number;
+  damaged: number;
+  refuses: string | null;
+  closed: string[];
+  missing: string[];
+  causes: Cause[];
+  warnings?: string[];
+  journals?: Journal[];
+}
+
+export interface Topic {
+  topic: string;
+  pending: number;
+  overdue: number;
+  parked: number;
+  oldestMs: number | null;
+  nextDue: string | null;
+  perSecond: number;
+  limit: number | null;
+  paused: { since: string; until: string; reason: string; by: string } | null;
+  notPausedAt?: string[];
+  notLimitedAt?: string[];
+}
+
+export interface Broker {
+  broker: string;
+  address: string | null;
+  overdue: number;
+  parked: number;
+  oldestMs: number | null;
+  failingSince: string | null;
+  why: string | null;
+  redirectedTo: string | null;
+  forced?: boolean;
+}
+
+export interface ProxyHealth {
+  name: string | null;
+  pending: number;
+  late: number;
+  parked: number;
+  refuses: string | null;
+  missing: string[];
+}
+
+export interface Peer {
+  address: string;
+  reachable: boolean;
+  health?: ProxyHealth;
+}
+
+export type MessageState =
+  "pending" | "overdue" | "in-flight" | "parked" | "in-doubt" | "delivered" | "cancelled" | "moved" | "ended";
+
+export interface Message {
+  id: string;
+  state: MessageState;
+  ended?: string;
+  delivered?: { broker: string; queue: number; offset?: number };
+  refusals?: number;
+  why?: string;
+  dueMs?: number;
+  accepted?: string;
+  client?: string;
+  broker?: string;
+  topic?: string;
+  queue?: number;
+  uniqueKey?: string;
+  keys?: string;
+  tag?: string;
+  properties?: Record<string, string>;
+  body?: string;
+  bodyBase64?: string;
+  compressed?: boolean;
+  proxy?: string;
+}
+
+export type Outcome = "never" | "moved" | "delivered" | "maybe" | "undecided";
+
+export interface Bar {
+  fromMs: number;
+  toMs: number;
+  due: number;
+  paused: number;
+}
+
+export interface Interval {
+  fromMs: number;
+  acceptedPerSecond: number;
+  deliveredPerSecond: number;
+  latenessP99Ms: number | null;
+  oldestLateMs: number;
+}
+
+export interface AuditEntry {
+  at: string;
+  who: string;
+  request: string;
+  body?: string;
+  status: number;
+  forwarded?: boolean;
+  proxy?: string;
+}
+
+export type Messages = Merged & { messages: Message[]; next?: string | null };
+export type Changed = Merged & { messages: { outcome: Outcome; why?: string }[] };
+export type OverrideSet = Merged & { warning?: string; redriven?: number };
+
+/** The response of each GET, by its path below /api/v1. */
+export interface Responses {
+  access: Access;
+  activity: Merged & { stepMs: number; intervals: Interval[] };
+  brokers: Merged & { brokers: Broker[] };
+  changes: Merged & { changes: AuditEntry[] };
+  forecast: Merged & { bars: Bar[]; fastestPerSecond: number };
+  journal: Merged & { journals: Journal[] };
+  peers: Merged & { peers: Peer[]; local?: ProxyHealth };
+  status: Status;
+  timers: Messages;
+  topics: Merged & { topics: Topic[] };
+}
+
+/** One page of the console. */
+export interface View {
+  nodes: Node[];
+  /** `isPeriodic`: the operator has changed nothing. */
+  refresh(isPeriodic: boolean): void;
+}

@@ -1,0 +1,46 @@
+//! The rates and the lateness of the last hour.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::status::merge_by;
+use super::{Merge, combine};
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Activity {
+    /// The length of an interval.
+    pub(crate) step_ms: i64,
+    /// Oldest first. A proxy has none from before its start.
+    pub(crate) intervals: Vec<ActivityInterval>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ActivityInterval {
+    pub(crate) from_ms: i64,
+    /// Includes imported and recovered messages.
+    pub(crate) accepted_per_second: f64,
+    pub(crate) delivered_per_second: f64,
+    /// The estimated p99 lateness of the deliveries, at the proxy where it is highest.
+    pub(crate) lateness_p99_ms: Option<f64>,
+    /// The greatest lateness of a message that was still waiting, except in paused topics.
+    pub(crate) oldest_late_ms: i64,
+}
+
+impl Merge for Activity {
+    fn merge(&mut self, other: Self) {
+        merge_by(
+            &mut self.intervals,
+            other.intervals,
+            |it| it.from_ms,
+            |own, other| {
+                own.accepted_per_second += other.accepted_per_second;
+                own.delivered_per_second += other.delivered_per_second;
+                own.oldest_late_ms = own.oldest_late_ms.max(other.oldest_late_ms);
+                combine(&mut own.lateness_p99_ms, other.lateness_p99_ms, f64::max);
+            },
+        );
+        self.intervals.sort_by_key(|it| it.from_ms);
+    }
+}
