@@ -10,7 +10,8 @@
 //! To cover a new feature, add a `scenario::Step` or a field of `Setup` or `Send`, execute it in
 //! `runner`, record what its response promises in the `ledger`, and give it a weight in
 //! `generator`. Documented limits belong in `contract`. Features that involve a second proxy belong
-//! in `pair`, which has its own steps. `journal` runs proxies that lose their machines.
+//! in `pair`, which has its own steps. `journal` runs proxies that lose their machines,
+//! and `console` drives a browser.
 //!
 //! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
 //!
@@ -25,17 +26,21 @@
 //!
 //! A seed fixes the configuration and the steps, but not the timing, so a race may need several
 //! runs to recur. `tests/run.sh` provides the jars for the `stock` tests and the older binary for
-//! `pair::directed::mixed`.
+//! `pair::directed::mixed`, and the browser for `console`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 
 mod accounts;
 mod backend;
+#[path = "../interop/browser.rs"]
+#[allow(dead_code, reason = "shared with the interop tests")]
+mod browser;
 #[path = "../support/tls.rs"]
 #[allow(dead_code, unreachable_pub, missing_docs, reason = "shared with other tests")]
 mod certificates;
 mod client;
+mod console;
 mod contract;
 mod directed;
 mod generator;

@@ -34,6 +34,8 @@ type Shared = Arc<Mutex<State>>;
 struct State {
     setup: Setup,
     address: SocketAddr,
+    /// The address of `broker-b`.
+    other_broker: Option<SocketAddr>,
     broker: Broker,
     /// The number of replacements so far.
     generation: usize,
@@ -68,6 +70,7 @@ impl Model {
         let state = Arc::new(Mutex::new(State {
             setup,
             address,
+            other_broker: None,
             broker: Broker::new(setup, address.port(), &[]),
             generation: 0,
             archive: Vec::new(),
@@ -108,6 +111,11 @@ impl Model {
         let mut state = self.state();
         state.faults.clear();
         state.stalled.drain(..).for_each(|socket| socket.close());
+    }
+
+    /// Lists the broker of `other` as `broker-b`, with the same topics.
+    pub(crate) fn add_broker(&self, other: &Self) {
+        self.state().other_broker = Some(other.state().address);
     }
 
     pub(crate) fn configure(&self, change: impl FnOnce(&mut BrokerOptions)) {
@@ -277,7 +285,14 @@ fn respond(socket: &Socket, request: &Packet, response: Option<Packet>) {
 impl State {
     fn process(&mut self, role: Role, socket: &Socket, request: &Packet) -> Option<Packet> {
         match role {
-            Role::NameServer => return namesrv::handle(request, self.address, &self.broker.topics),
+            Role::NameServer => {
+                return namesrv::handle(
+                    request,
+                    self.address,
+                    self.other_broker,
+                    &self.broker.topics,
+                );
+            }
             Role::Broker { generation } if generation != self.generation => return None,
             Role::Broker { .. } => {}
         }

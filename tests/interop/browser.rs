@@ -22,10 +22,16 @@ pub(crate) struct Browser {
 impl Browser {
     /// Opens `url` with console logging enabled.
     pub(crate) fn open(url: &str) -> Self {
+        Self::open_in("en", url)
+    }
+
+    /// `language` is the browser's preferred one. Its zone is UTC+8, which has no daylight saving.
+    pub(crate) fn open_in(language: &str, url: &str) -> Self {
         let program = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER")
             .expect("run this test through tests/run.sh, which provides a browser");
         let mut driver = Command::new(program)
             .arg("--port=0")
+            .env("TZ", "Asia/Shanghai")
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -40,6 +46,7 @@ impl Browser {
         let mut browser = Self { driver, port: port.expect("a port"), session: String::new() };
         let options = json!({"args": [
             "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1100,1400",
+            format!("--accept-lang={language}"),
         ]});
         let capabilities = json!({"capabilities": {"alwaysMatch": {
             "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"},
@@ -47,8 +54,16 @@ impl Browser {
         let session = browser.request("POST", "/session", &capabilities).expect("a session");
         browser.session =
             format!("/session/{}", session["sessionId"].as_str().expect("a session id"));
-        browser.post("/url", &json!({ "url": url }));
+        browser.go(url);
         browser
+    }
+
+    pub(crate) fn go(&self, url: &str) {
+        self.post("/url", &json!({ "url": url }));
+    }
+
+    pub(crate) fn reload(&self) {
+        self.post("/refresh", &json!({}));
     }
 
     fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
@@ -83,27 +98,45 @@ impl Browser {
         );
     }
 
-    fn element(&self, selector: &str) -> String {
-        let found = self.post("/element", &json!({ "using": "css selector", "value": selector }));
-        let id = found.as_object().and_then(|found| found.values().next()?.as_str());
-        format!("/element/{}", id.expect("an element"))
+    /// Waits until `count` elements match.
+    pub(crate) fn wait_for_count(&self, selector: &str, count: usize) {
+        let script = "return document.querySelectorAll(arguments[0]).length";
+        let read = || self.post("/execute/sync", &json!({ "script": script, "args": [selector] }));
+        let page = || self.run("return document.body.innerText");
+        let describe = || format!("{count} of {selector}; found {} in {}", read(), page());
+        poll_until(BROWSER_TIMEOUT, describe, || (read() == count).then_some(()));
     }
 
+    /// Retries until the element exists and accepts the command: a refresh may replace it.
+    fn command(&self, selector: &str, command: &str, body: &Value) {
+        let attempt = || {
+            let query = json!({ "using": "css selector", "value": selector });
+            let found = self.request("POST", &format!("{}/element", self.session), &query)?;
+            let id = found.as_object().and_then(|found| found.values().next()?.as_str());
+            let path = format!("{}/element/{}/{command}", self.session, id.expect("an element"));
+            self.request("POST", &path, body)
+        };
+        let describe = || format!("{command} on {selector}: {:?}", attempt().err());
+        poll_until(BROWSER_TIMEOUT, describe, || attempt().ok());
+    }
+
+    /// Waits until the element is enabled.
     pub(crate) fn click(&self, selector: &str) {
-        self.post(&format!("{}/click", self.element(selector)), &json!({}));
+        self.command(&format!("{selector}:not(:disabled)"), "click", &json!({}));
     }
 
-    pub(crate) fn clear(&self, selector: &str) {
-        self.post(&format!("{}/clear", self.element(selector)), &json!({}));
-    }
-
-    /// Focuses the element and types `text`.
+    /// Focuses the element, and replaces its text by typing.
     pub(crate) fn type_into(&self, selector: &str, text: &str) {
-        self.post(&format!("{}/value", self.element(selector)), &json!({ "text": text }));
+        self.command(selector, "clear", &json!({}));
+        self.command(selector, "value", &json!({ "text": text }));
     }
 
+    /// A window cannot be as narrow as a phone, so the viewport is emulated.
     pub(crate) fn resize(&self, width: u32, height: u32) {
-        self.post("/window/rect", &json!({ "width": width, "height": height }));
+        let params =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": params });
+        self.post("/goog/cdp/execute", &command);
     }
 
     /// Returns the errors logged to the browser console.

@@ -12,6 +12,7 @@
 )]
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 
+#[allow(dead_code, reason = "shared with the combination tests")]
 mod browser;
 mod cases;
 #[path = "../support/tls.rs"]

@@ -1,38 +1,36 @@
-//! A name server that knows one master.
+//! A name server that knows one master, or two.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::scenario::QUEUES;
 use crate::wire::{Packet, request, response};
 
 pub(super) const CLUSTER: &str = "model";
-const BROKER: &str = "broker-a";
+const BROKERS: [&str; 2] = ["broker-a", "broker-b"];
 
 pub(super) fn handle(
     request: &Packet,
     master: SocketAddr,
+    other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
 ) -> Option<Packet> {
-    let broker = json!({"brokerAddrs": {"0": master}, "brokerName": BROKER, "cluster": CLUSTER});
+    let masters = || BROKERS.into_iter().zip([master].into_iter().chain(other));
+    let broker = |(name, address)| json!({"brokerAddrs": {"0": address}, "brokerName": name, "cluster": CLUSTER});
+    let queues = |(name, _)| json!({"brokerName": name, "perm": 6, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
     let body = match request.code {
         request::ROUTE if topics.contains(request.get("topic")) => json!({
-            "brokerDatas": [broker],
+            "brokerDatas": Value::from_iter(masters().map(broker)),
             "filterServerTable": {},
-            "queueDatas": [{
-                "brokerName": BROKER,
-                "perm": 6,
-                "readQueueNums": QUEUES,
-                "topicSysFlag": 0,
-                "writeQueueNums": QUEUES,
-            }],
+            "queueDatas": Value::from_iter(masters().map(queues)),
         }),
         request::ROUTE => return Some(Packet::error(response::NO_TOPIC, "No topic route info")),
-        request::CLUSTER_INFO => {
-            json!({"brokerAddrTable": {BROKER: broker}, "clusterAddrTable": {CLUSTER: [BROKER]}})
-        }
+        request::CLUSTER_INFO => json!({
+            "brokerAddrTable": Value::from_iter(masters().map(|it| (it.0, broker(it)))),
+            "clusterAddrTable": {CLUSTER: Value::from_iter(masters().map(|(name, _)| name))},
+        }),
         request::KV_LIST => return Some(Packet::error(response::NOT_FOUND, "No config item")),
         // A 4.x name server ignores requests that it does not know.
         _ => return None,

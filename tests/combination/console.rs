@@ -1,0 +1,151 @@
+//! The web console in a real browser, in front of two peers with journals and two model brokers.
+
+mod access;
+mod display;
+mod messages;
+mod overrides;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::backend::Backend;
+use crate::browser::Browser;
+use crate::child_guard::{free_ports, now_ms, poll_until};
+use crate::client::{Client, Transactions, broker_address};
+use crate::model::Model;
+use crate::process::{ProxyProcess, Settings};
+use crate::producer::{record, send_request};
+use crate::raw_http::{self, Response};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Kind, Message, Property, Send, Setup};
+use crate::wire::Record;
+use crate::wire::response::{NO_SLAVE, OK};
+
+const ORDERS: &str = "Orders";
+const BILLS: &str = "Bills";
+const FULL_TOKEN: &str = "full-0123456789abcdef";
+const READ_TOKEN: &str = "read-0123456789abcdef";
+const ENTER: &str = "\u{e007}";
+const ROWS: &str = "#messages tbody tr";
+
+/// The browser is at the first proxy.
+struct Console {
+    page: Browser,
+    proxies: Vec<ProxyProcess>,
+    brokers: [Model; 2],
+    _dirs: Vec<TempDir>,
+}
+
+impl Console {
+    /// Signs in with the full token.
+    fn start(proxies: usize, flags: &[&str]) -> Self {
+        let this = Self::start_signed_out("en", proxies, flags);
+        this.sign_in(FULL_TOKEN);
+        this
+    }
+
+    /// `NAME` in a flag becomes the proxy's name, `a` or `b`.
+    fn start_signed_out(language: &str, count: usize, flags: &[&str]) -> Self {
+        let brokers = [(); 2].map(|()| Model::start(Setup::default()));
+        brokers[0].add_broker(&brokers[1]);
+        for broker in &brokers {
+            [ORDERS, BILLS].into_iter().for_each(|topic| broker.create_topic(topic));
+        }
+        let admins: Vec<_> = (0..count).map(|_| format!("127.0.0.1:{}", free_ports(1))).collect();
+        let start = |(admin, name): (&String, &str)| {
+            let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
+            let tokens = dir.path().join("tokens");
+            std::fs::write(&tokens, format!("ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\n"))
+                .unwrap();
+            let mut settings = Settings::new(brokers[0].namesrv(), dir.path());
+            settings.admin.clone_from(admin);
+            settings.flags.extend(flags.iter().map(|flag| flag.replace("NAME", name)));
+            settings.flags.push(format!("--admin-token-file={}", tokens.display()));
+            settings.flags.extend((count > 1).then(|| format!("--peers={}", admins.join(","))));
+            (ProxyProcess::start(settings), dir)
+        };
+        let (proxies, dirs): (Vec<_>, _) = admins.iter().zip(["a", "b"]).map(start).unzip();
+        let page = Browser::open_in(language, &format!("http://{}/", admins[0]));
+        let this = Self { page, proxies, brokers, _dirs: dirs };
+        // The key indexes open after the ready line.
+        let is_open = || (this.api("GET", "timers?key=none", "").status == 404).then_some(());
+        poll_until(TIMEOUT, || "the key indexes".into(), is_open);
+        this
+    }
+
+    fn sign_in(&self, token: &str) {
+        self.page.type_into("[name=token]", &format!("{token}{ENTER}"));
+        self.page.wait_for_count("#status .summary", 1);
+    }
+
+    /// Opens a view, such as `messages?topic=Orders`, and waits until it has loaded.
+    fn open(&self, route: &str) {
+        self.page.run("document.querySelector('main').replaceChildren()");
+        let target = json!(format!("#/{route}"));
+        self.page.run(&format!(
+            "history.pushState(null, '', {target}); dispatchEvent(new HashChangeEvent('hashchange'))"
+        ));
+        self.page.wait_for_count("[data-state=loading]", 0);
+    }
+
+    fn api(&self, method: &str, path: &str, body: &str) -> Response {
+        let header = format!("Authorization: Bearer {FULL_TOKEN}\r\n");
+        let request = raw_http::encode(method, &format!("/api/v1/{path}"), &header, body);
+        let text = raw_http::exchange(&self.proxies[0].admin, &request, TIMEOUT);
+        text.as_deref().and_then(Response::parse).unwrap_or_default()
+    }
+
+    /// The first message with this key, as the API reports it.
+    fn find(&self, key: &str) -> Value {
+        self.api("GET", &format!("timers?key={key}"), "").json()["messages"][0].take()
+    }
+
+    /// Sends one message per key to `broker-a`, each due a millisecond after the previous one.
+    fn hold(&self, proxy: usize, topic: &str, keys: &[impl AsRef<str>], delay_ms: i64) {
+        let address = || broker_address(&self.proxies[proxy].namesrv, topic);
+        let address = poll_until(TIMEOUT, || "a route".into(), address);
+        let mut client = Client::connect(&address, Transactions::default()).unwrap();
+        let (send, now) = (Send::new(Kind::Single, &[]), now_ms());
+        for (index, key) in keys.iter().map(AsRef::as_ref).enumerate() {
+            let message = Message::Delayed(Property::StartDeliverTime, delay_ms + index as i64);
+            let body = format!("the body of {key}").into();
+            let mut sent = Record { body, ..record("shop", topic, &send, 0, message, now) };
+            sent.set("KEYS", key);
+            sent.set("UNIQ_KEY", format!("unique-{key}"));
+            let response = client.call(send_request("shop", &send, &[sent]), TIMEOUT).unwrap();
+            assert!([OK, NO_SLAVE].contains(&response.code), "{response:?}");
+        }
+    }
+
+    fn await_deliveries(&self, broker: usize, topic: &str, count: usize) {
+        let is_done = || (self.brokers[broker].read_topic(topic).len() == count).then_some(());
+        poll_until(TIMEOUT, || format!("{count} deliveries"), is_done);
+    }
+
+    /// Clicks the first button for `action` in the element `within`.
+    fn press(&self, within: &str, action: &str) {
+        self.page.click(&format!("{within} [data-action={action}]"));
+    }
+
+    fn submit(&self) {
+        self.press("dialog:last-of-type", "submit");
+    }
+
+    /// Waits for the result of a dialog, and closes it.
+    fn expect_result(&self, text: &str) {
+        self.page.wait_for_text("dialog:last-of-type", text);
+        self.press("dialog:last-of-type", "close");
+    }
+
+    fn search(&self, key: &str) {
+        self.page.type_into("[name=key]", &format!("{key}{ENTER}"));
+    }
+
+    fn finish(self) {
+        assert_eq!(self.page.errors(), json!([]));
+    }
+}
+
+fn keys(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("order-{number}")).collect()
+}
