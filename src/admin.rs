@@ -3,6 +3,7 @@
 //! `/` lists all endpoints. The admin API is defined in `routes`; the endpoints in this file only
 //! read state that other modules publish. Nothing here is on the hot path.
 
+mod activity;
 pub(crate) mod audit_log;
 pub(crate) mod auth;
 mod compat;
