@@ -108,14 +108,8 @@ function pager(filter, { next }) {
   };
   const focus = pagerFocus;
   pagerFocus = null;
-  queueMicrotask(
-    () =>
-      focus &&
-      document
-        .querySelector(".pager")
-        ?.querySelectorAll("button")
-        [focus === "next" ? 1 : 0]?.focus({ preventScroll: true }),
-  );
+  const control = () => document.querySelector(`.pager [data-action="${focus}"]`);
+  if (focus) queueMicrotask(() => /** @type {HTMLElement | null} */ (control())?.focus({ preventScroll: true }));
   const size = select(
     "size",
     SIZES.map((it) => [it, it]),
