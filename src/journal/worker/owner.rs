@@ -13,6 +13,7 @@ use crate::clock::{EpochMs, since_boot};
 use crate::journal::connection::Connection;
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{Base, EntryHeader, EntryKind};
+use crate::journal::keys::JournalKey;
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::record::put_overrides;
 
@@ -42,24 +43,25 @@ struct Session {
 impl Worker {
     /// Returns after a release, or when another entry that may be valid has come first.
     pub(super) async fn own(&mut self, connection: &Connection) -> anyhow::Result<()> {
-        let (process, was_retired) = (
-            &self.context.process,
-            self.view.header().is_some_and(|it| it.kind == EntryKind::Retire),
-        );
-        if let Some(state) = &mut self.state {
-            state.needs_reset |= was_retired;
-            state.add_process(process);
-        }
-        if !self.is_process_saved {
-            self.save().await?;
-            self.is_process_saved = true;
-        }
+        let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
+        self.state.iter_mut().for_each(|state| state.needs_reset |= was_retired);
+        self.register_process().await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.report(|it| (it.is_compacting, it.rewrite_problem) = (false, None));
         let mut session = Session::default();
         while self.step(connection, &mut session).await? {}
         self.queue.outbox.lock().revoke_lease();
         self.set_role(Role::Waiting);
+        Ok(())
+    }
+
+    /// Lets the directory recognize this process's entries.
+    async fn register_process(&mut self) -> anyhow::Result<()> {
+        self.state.iter_mut().for_each(|state| state.add_process(&self.context.process));
+        if !self.is_process_saved {
+            self.save().await?;
+            self.is_process_saved = true;
+        }
         Ok(())
     }
 
@@ -217,15 +219,12 @@ impl Worker {
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
         let key = self.context.keys.current();
-        if header.base.offset >= self.view.next {
-            self.start_generation(&mut header, &key);
-        }
-        header.is_refilling = true;
-        header.coverage = {
+        let stored_end = {
             let mut outbox = self.queue.outbox.lock();
             outbox.drop_holds();
-            Coverage::starting_at(outbox.stored_end())
+            outbox.stored_end()
         };
+        self.mark_refilling(&mut header, &key, stored_end);
         (*session, self.refill_base) = (Session::default(), None);
         let base = self.next_base(key.id);
         let is_owner = self.append_all(connection, session, header, &Batch::default()).await?;
@@ -236,6 +235,26 @@ impl Worker {
             self.save().await?;
         }
         Ok(is_owner)
+    }
+
+    fn mark_refilling(&mut self, header: &mut EntryHeader, key: &JournalKey, stored_end: u64) {
+        if header.base.offset >= self.view.next {
+            self.start_generation(header, key);
+        }
+        (header.is_refilling, header.coverage) = (true, Coverage::starting_at(stored_end));
+    }
+
+    /// Blocks takeovers while this proxy waits to refill the queue. A standby that never read the
+    /// lost entries would otherwise restore what they completed. The entry grants no lease.
+    pub(super) async fn announce_refill(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let Some(last) = self.view.header() else { return Ok(()) };
+        let mut header =
+            EntryHeader { kind: EntryKind::Data, part: 0, is_last_part: true, ..last.clone() };
+        self.register_process().await?;
+        let (key, stored_end) =
+            (self.context.keys.current(), self.queue.outbox.lock().stored_end());
+        self.mark_refilling(&mut header, &key, stored_end);
+        self.append(connection, (header, &[]), &key, false).await.map(drop)
     }
 
     /// Stops deliveries if there is a reason to release the queue.

@@ -98,16 +98,20 @@ impl Worker {
         self.diverged_at = self.view.header().filter(|_| is_by_copy).map(|it| it.coverage.end);
     }
 
-    fn may_resume(&self) -> bool {
+    /// Whether the last entry is by a process on this directory that no longer delivers under it.
+    fn has_writer_stopped(&self) -> bool {
         let (own, header) = (&self.context.process, self.view.header());
         let writer = self.state.as_ref().zip(header).and_then(|(state, it)| state.writer_of(it));
-        let has_ended = writer.zip(header).is_some_and(|(writer, header)| {
+        writer.zip(header).is_some_and(|(writer, header)| {
             writer.id == own.id
                 || header.kind != EntryKind::Data
                 || (writer.lock.is_some() && writer.lock == own.lock)
-        });
+        })
+    }
+
+    fn may_resume(&self) -> bool {
         // An unreadable entry may be a forced claim.
-        (has_ended && !self.must_wait && self.view.unreadable.is_none())
+        (self.has_writer_stopped() && !self.must_wait && self.view.unreadable.is_none())
             || self.view.is_abandoned(self.context.settings.lease, since_boot())
     }
 
@@ -123,10 +127,11 @@ impl Worker {
         if let Some(why) = tail.unreadable {
             self.skip_or_fail(&self.explain(why))?;
         }
+        let mut is_older = false;
         if let Some(last) = &tail.last {
             let (header, known) = (&last.header, &known.header);
             let is_own = self.is_own_entry(header);
-            let is_older = header.lineage == known.lineage
+            is_older = header.lineage == known.lineage
                 && header.sequence < known.sequence
                 && (is_own || known.former_owners.iter().any(|(id, _)| *id == header.owner));
             if is_own && header.changes == known.changes {
@@ -147,6 +152,10 @@ impl Worker {
             "the broker has lost or deleted journal entries; writing the pending messages again"
         );
         self.state.iter_mut().for_each(|state| state.needs_reset = true);
+        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
+        if is_older && is_loaded && tail.unreadable.is_none() && self.has_writer_stopped() {
+            self.announce_refill(connection).await?;
+        }
         Ok(true)
     }
 

@@ -171,6 +171,30 @@ fn running_owner_rewrites_what_the_broker_lost_or_deleted() {
 }
 
 #[test]
+fn standby_that_missed_the_lost_entries_does_not_take_over_from_a_running_owner() {
+    let mut test = Test::single();
+    test.group.flags(B).push("--standby-for=a".into());
+    test.group.start(B);
+    let [cancelled, _kept] = [(); 2].map(|()| test.hold());
+    test.group.await_journal(B, A, |it| it["copies"] == 2);
+    test.group.process(B).signal(Signal::STOP);
+    // The standby's last request may still get a response.
+    let stopped_at = test.broker.end_offset(JOURNAL_A);
+    let next_entry = || Some(test.broker.end_offset(JOURNAL_A)).filter(|it| *it > stopped_at + 1);
+    let offset = poll_until(TIMEOUT, || "two heartbeats".into(), next_entry);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.broker.truncate(JOURNAL_A, offset);
+    test.group.process(B).signal(Signal::CONT);
+
+    test.group.await_journal(B, A, |it| it["role"] == "standby" && it["copies"] == 1);
+    await_compactions(&test, 1);
+    assert!(!test.group.logs().contains("journal taken over"));
+    test.group.lose(A);
+    test.group.await_journal(B, A, |it| it["role"] == "owner" && it["messages"] == 1);
+    test.finish();
+}
+
+#[test]
 fn loss_during_a_refill_keeps_the_old_entries_and_needs_an_operator() {
     let mut test = Test::with_large_messages();
     test.producer.body = Some(vec![7; 600_000]);
