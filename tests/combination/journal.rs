@@ -168,13 +168,14 @@ impl Group {
         self.members[at].endpoint.api(method, path, body)
     }
 
-    /// What the proxy `at` itself reports about the journal of `of`.
+    /// What the proxy `at` itself reports about the journal of `of` on the first broker.
     fn journal(&self, at: Side, of: Side) -> Value {
         let request = raw_http::encode("GET", "/api/v1/journal", "x-timer-proxy-peer: 1\r\n", "");
         let text = raw_http::exchange(&self.members[at].endpoint.admin, &request, TIMEOUT);
         let body = text.as_deref().and_then(Response::parse).unwrap_or_default().json();
         let mut journals = body["journals"].as_array().into_iter().flatten();
-        journals.find(|it| it["journal"] == NAMES[of]).cloned().unwrap_or_default()
+        let is_wanted = |it: &&Value| it["journal"] == NAMES[of] && it["broker"] != "broker-b";
+        journals.find(is_wanted).cloned().unwrap_or_default()
     }
 
     #[track_caller]

@@ -177,7 +177,7 @@ impl Producer {
         outcome
     }
 
-    fn try_reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
+    pub(super) fn try_reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
         let (key, due_ms) = (self.messages[index].record.key(), now_ms() + delay_ms);
         let outcome = self.change(at, "PATCH", key, &format!(r#"{{"due": "{delay_ms}ms"}}"#));
         self.check_outcome(&format!("reschedule by {delay_ms}"), at, index, &outcome);

@@ -1,13 +1,16 @@
 //! Recovery on an empty disk, takeover by a standby, and handback.
 
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
 use super::Test;
+use crate::backend::Backend;
 use crate::child_guard::poll_until;
-use crate::journal::producer::By;
+use crate::journal::producer::{By, Promise};
 use crate::journal::{A, B, TOPIC};
+use crate::model::Model;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Decision, Fault, HOUR, Kind};
+use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
 use crate::wire::request::{END_TRANSACTION, SEND};
 use crate::wire::response::{BUSY, NO_SLAVE, OK, SLAVE_TIMEOUT};
 
@@ -152,5 +155,42 @@ fn unwritable_journal_decides_no_cancel_and_catches_up() {
     test.replace_machine();
     assert_eq!(test.producer.cancel(A, By::Id, first), "never");
     test.deliver(A, unprotected);
+    test.finish();
+}
+
+#[test]
+fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
+    let (mut test, other) = (Test::new(Setup::default()), Model::start(Setup::default()));
+    other.create_topic(TOPIC);
+    test.broker.add_broker(&other);
+    test.start_owner();
+    let [redirected, cancelled, kept] = [(); 3].map(|()| test.hold());
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    test.group.await_problem(A, A, "are not delivered or cancelled");
+
+    let redirect = "redirects?from=broker-a&to=broker-b";
+    assert!(test.group.api(A, "PUT", redirect, "").body.contains("add --force"));
+    assert_eq!(test.producer.try_cancel(A, By::Id, kept), "undecided");
+    let forced = test.group.api(A, "PUT", &format!("{redirect}&force=true"), "");
+    assert!(forced.body.contains("can deliver them again"), "{forced:?}");
+    test.group.await_journal(A, A, |it| it["role"] == "forced");
+    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "maybe");
+    assert_eq!(test.producer.try_reschedule(A, redirected, 1), "undecided");
+    let is_delivered = || (test.state(A, redirected) == "delivered").then_some(());
+    poll_until(TIMEOUT, || "the redirected message".into(), is_delivered);
+    // The audit reads only the first broker.
+    test.producer.messages[redirected].promise = Promise::Open;
+
+    assert_eq!(test.group.api(A, "DELETE", "redirects?from=broker-a", "").status, 200);
+    test.broker.heal();
+    let is_protected = |it: &Value| it["messages"] == 1 && it["unprotected"] == 0;
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && is_protected(it));
+    test.group.await_journal(A, A, |it| it["problems"] == json!([]));
+    test.replace_machine();
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 1);
+    test.deliver(A, kept);
+    assert_eq!([redirected, cancelled].map(|it| test.deliveries(it)), [0, 0]);
+    let arrived: Vec<_> = other.read_topic(TOPIC).iter().map(|it| it.key().to_owned()).collect();
+    assert_eq!(arrived, [test.producer.messages[redirected].record.key()]);
     test.finish();
 }
