@@ -105,7 +105,8 @@ function renderJournals(journals) {
   const alone = [...new Set(journals.filter((it) => it.role === "owner" && !hasStandby(it)).map((it) => it.journal))];
   return [
     ...problems.map((it) => notice("bad", it)),
-    alone.length > 0 && notice("warning", t("No standby is known for: {journals}", { journals: alone.join(", ") })),
+    alone.length > 0 &&
+      notice("warning", t("No reachable standby follows these journals: {journals}", { journals: alone.join(", ") })),
     table(journalColumns(), journals),
   ];
 }

@@ -26,7 +26,8 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
   const close = button(submit ? t("Back") : t("Close"), { "data-action": "close" }, () => dialog.close());
   const confirm = html("button", { class: isDestructive ? "danger" : "primary", "data-action": "submit" }, submitLabel);
   const controls = html("fieldset", {}, body, failure, html("menu", {}, !isRequired && close, submit && confirm));
-  const form = html("form", {}, html("h2", {}, title), controls);
+  const heading = html("h2", {}, title);
+  const form = html("form", {}, heading, controls);
   const dialog = html("dialog", { id, "aria-label": title }, form);
 
   form.addEventListener("submit", async (event) => {
@@ -40,6 +41,7 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
       controls.disabled = false;
       if (!result?.length) return dialog.close();
       body.replaceChildren(...present(result));
+      heading.textContent = submitLabel ?? title;
       confirm.remove();
       close.textContent = t("Close");
       close.focus();

@@ -59,7 +59,7 @@ function timeline(message, log) {
     [message.dueMs, t("Due")],
     [message.ended, t(STATES[message.state][1]), place],
     ...requests.map((it) => {
-      const title = it.request.startsWith("DELETE") ? t("Cancel requested") : t("Reschedule requested");
+      const title = it.request.startsWith("DELETE") ? t("Cancel request handled") : t("Reschedule request handled");
       return /** @type {(typeof events)[number]} */ ([it.at, title, formatPrincipal(it.who)]);
     }),
   ];

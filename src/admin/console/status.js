@@ -4,7 +4,7 @@
 /** @import {Text} from "./i18n.js" */
 
 import { get } from "./api.js";
-import { html, notice } from "./dom.js";
+import { button, html, notice } from "./dom.js";
 import { formatDuration, formatNumber, localizeTimes } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { redirectButton, redriveButton, removeLimitButton, resumeButton } from "./overrides.js";
@@ -22,6 +22,10 @@ const CAUSES = {
   "in-doubt": "An evacuation was interrupted",
   other: "Messages are waiting",
 };
+
+/** A broker that is down causes a warning for each journal and proxy. */
+const MAX_WARNINGS = 2;
+let showsAllWarnings = false;
 
 /** @param {Status} status */
 function headline(status) {
@@ -87,6 +91,20 @@ function combineCauses(causes) {
   return [...combined.values()];
 }
 
+/** @param {string[]} warnings */
+function warningList(warnings) {
+  const notices = warnings.map((it) => notice("warning", localizeTimes(it)));
+  if (notices.length <= MAX_WARNINGS) return notices;
+  const toggle = button("", { "data-action": "warnings" }, () => show(!showsAllWarnings));
+  const show = (/** @type {boolean} */ all) => {
+    showsAllWarnings = all;
+    notices.slice(MAX_WARNINGS).forEach((it) => (it.hidden = !all));
+    toggle.textContent = all ? t("Show fewer warnings") : t("Show all {count} warnings", { count: notices.length });
+  };
+  show(showsAllWarnings);
+  return [...notices, toggle];
+}
+
 /** @param {Status} status @param {boolean} showsCauses */
 function render(status, showsCauses) {
   const [problems, warnings] = [faults(status), status.warnings ?? []];
@@ -97,7 +115,7 @@ function render(status, showsCauses) {
   if (!showsCauses) return [summary, ...problems];
   const items = combineCauses(status.causes).map(causeItem);
   const causes = items.length > 0 && html("ul", { id: "causes" }, ...items);
-  return [summary, ...problems, causes, ...warnings.map((it) => notice("warning", localizeTimes(it)))];
+  return [summary, ...problems, causes, ...warningList(warnings)];
 }
 
 /** @param {boolean} showsCauses */

@@ -3,7 +3,9 @@
 use serde_json::json;
 
 use super::{BILLS, Console, FULL_TOKEN, ORDERS, ROWS, keys};
-use crate::scenario::HOUR;
+use crate::scenario::{Fault, HOUR};
+use crate::wire::request::SEND;
+use crate::wire::response::BUSY;
 
 #[test]
 fn charts_have_axes_and_mark_only_what_a_pause_delays() {
@@ -47,8 +49,17 @@ fn cluster_view_follows_a_takeover() {
     console.page.wait_for_text("#journals", "b\tbroker-a\ta\tStandby\tb\tSYNC_MASTER");
     console.proxies[1].kill();
     console.page.wait_for_text("#journals", "b\tbroker-a\ta\tOwner\ta\tSYNC_MASTER");
-    console.page.wait_for_text("#journals", "No standby is known for: a, b");
+    console.page.wait_for_text("#journals", "No reachable standby follows these journals: a, b");
     console.page.wait_for_text("#proxies", "Unreachable");
+
+    // Each of the four journal queues gets a warning.
+    console.brokers.iter().for_each(|broker| broker.inject(&[SEND], Fault::Reject(BUSY)));
+    console.open("");
+    console.page.wait_for_text("#status", "Show all");
+    console.page.wait_for_count("#status .body .notice.warning:not([hidden])", 2);
+    console.press("#status", "warnings");
+    console.page.wait_for_text("#status", "journal b on broker-b");
+    console.page.wait_for_count("#status [hidden]", 0);
     console.finish();
 }
 

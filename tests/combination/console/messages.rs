@@ -110,7 +110,7 @@ fn detail_shows_contents_and_timeline_as_text() {
     console.press("#detail", "reschedule");
     console.submit();
     console.expect_result("Rescheduled");
-    page.wait_for_text("#timeline", "Reschedule requested · ops");
+    page.wait_for_text("#timeline", "Reschedule request handled · ops");
     console.press("#detail", "cancel");
     page.wait_for_text("#preview", MARKUP);
     console.submit();
