@@ -32,6 +32,24 @@ export_clients() {
     done
 }
 
+# run_all: the interop tests run one at a time and mostly wait for brokers, so the others run beside them.
+run_all() {
+    local log=$CACHE/logs/interop-tests.log interop status=0 target others=(--lib --bins)
+    for target in tests/!(interop|fuzz)/main.rs; do
+        others+=(--test "$(basename "$(dirname "$target")")")
+    done
+    unclaimed cargo test --locked --no-run
+    say "The interop tests run in the background (log: $log)"
+    # A background command ignores Ctrl-C by default.
+    unclaimed env --default-signal=INT cargo test --locked --test interop >"$log" 2>&1 &
+    interop=$!
+    unclaimed cargo test --locked --no-fail-fast "${others[@]}" || status=$?
+    unclaimed cargo test --locked --doc || status=$?
+    wait "$interop" || status=$?
+    cat "$log"
+    return "$status"
+}
+
 main() {
     trap clean_up EXIT
     prepare_cache
@@ -60,7 +78,11 @@ main() {
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER 89519ed
     say "Running all tests (target folder: $CARGO_TARGET_DIR)"
     cd "$ROOT"
-    unclaimed cargo test --locked "$@"
+    if (($# == 0)); then
+        run_all
+    else
+        unclaimed cargo test --locked "$@"
+    fi
 }
 
 main "$@"

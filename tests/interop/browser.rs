@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::child_guard::poll_until;
+use crate::child_guard::{free_ports, poll_until};
 use crate::http::blocking_request;
 
 /// Long enough for a page to render on a busy machine.
@@ -29,21 +29,24 @@ impl Browser {
     pub(crate) fn open_in(language: &str, url: &str) -> Self {
         let program = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER")
             .expect("run this test through tests/run.sh, which provides a browser");
+        // With port 0, it takes a free IPv6 port and exits if the same IPv4 port is in use.
+        let port = free_ports(1);
         let mut driver = Command::new(program)
-            .arg("--port=0")
+            .arg(format!("--port={port}"))
             .env("TZ", "Asia/Shanghai")
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .expect("chromedriver starts");
         let mut lines = BufReader::new(driver.stdout.take().expect("stdout is piped")).lines();
-        let port = lines.find_map(|line| {
-            let line = line.ok()?;
-            line.rsplit_once("successfully on port ")?.1.trim_end_matches('.').parse().ok()
-        });
+        let mut output = String::new();
+        while !output.contains("started successfully") {
+            let line = lines.next().unwrap_or_else(|| panic!("chromedriver exited: {output}"));
+            output += &line.expect("chromedriver's output");
+        }
         // Keep draining stdout so that chromedriver can write to it.
         std::thread::spawn(move || lines.for_each(drop));
-        let mut browser = Self { driver, port: port.expect("a port"), session: String::new() };
+        let mut browser = Self { driver, port, session: String::new() };
         let options = json!({"args": [
             "--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1100,1400",
             format!("--accept-lang={language}"),

@@ -79,13 +79,16 @@ pub(crate) fn tail(path: &Path, max: usize) -> String {
 }
 
 /// Returns the first of `count` consecutive free loopback ports. They are outside the ephemeral
-/// range, so no outgoing connection can take one before it is used.
+/// range, so no outgoing connection can take one before it is used. Test binaries run at the same
+/// time, so each has its own range, below the fixed ports of `tests/suite`.
 pub(crate) fn free_ports(count: u16) -> u16 {
+    const RANGE: u32 = 3_900;
     static NEXT: AtomicU32 = AtomicU32::new(0);
+    let first = if env!("CARGO_CRATE_NAME") == "interop" { 12_000 } else { 16_000 };
     for _ in 0..1000 {
         let step = NEXT.fetch_add(u32::from(count), Ordering::Relaxed);
         let base =
-            21_000 + u16::try_from((std::process::id() * 61 + step) % 10_000).expect("in range");
+            first + u16::try_from((std::process::id() * 61 + step) % RANGE).expect("in range");
         let taken: Vec<_> = (base..base + count)
             .map_while(|port| TcpListener::bind(("127.0.0.1", port)).ok())
             .collect();
@@ -93,7 +96,7 @@ pub(crate) fn free_ports(count: u16) -> u16 {
             return base;
         }
     }
-    panic!("no {count} consecutive free ports between 21000 and 31000");
+    panic!("no {count} consecutive free ports from {first} on");
 }
 
 /// Polls `ready` until it returns a value, because external processes send no notifications. Panics
