@@ -24,6 +24,7 @@ fi
 
 mkdir -p "$SCRATCH"/root/{usr,etc,dev}
 tar --extract --strip-components=1 --file "$1" -C "$SCRATCH/root/usr"
+compgen -G "$SCRATCH/root/usr/share/doc/*/libraries/crates/tokio-1.*/LICENSE" >/dev/null || fail "the crates' licenses are missing"
 say "Starting the proxy with nothing but the tarball's files"
 exec {output}< <(exec chroot "$SCRATCH/root" /usr/bin/rocketmq-timer-proxy serve --namesrv 127.0.0.1:1 \
     --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 --data-dir /data 2>"$SCRATCH/log")

@@ -41,4 +41,19 @@ install_library_licenses() {
     for entry in "${STATIC_LIBRARIES[@]}"; do
         install -D -m 0644 "/usr/share/doc/${entry#*:}/copyright" "$1/${entry#*:}.copyright"
     done
+    install_crate_licenses "$1/crates"
+}
+
+# install_crate_licenses DIR: a list with each crate's license, and the license files that it ships.
+install_crate_licenses() {
+    local name version
+    install_compilers
+    mkdir -p "$1"
+    cargo tree --quiet --locked --manifest-path "$ROOT/Cargo.toml" --edges normal,no-proc-macro --prefix none --format '{p} {l}' |
+        sed '1d; s/ (\*)$//' | sort -u >"$1/LIST"
+    while read -r name version _; do
+        find "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$name-${version#v}" -maxdepth 1 -type f \
+            \( -iname 'licen[cs]e*' -o -iname 'copying*' -o -iname 'notice*' \) \
+            -exec install -D -m 0644 -t "$1/$name-${version#v}" {} +
+    done <"$1/LIST"
 }
