@@ -6,25 +6,44 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 use super::Worker;
+use super::read::QueueTail;
+use crate::api::journal::Replication;
 use crate::journal::copies::{Copies, MESSAGES};
 use crate::journal::record::Record;
+use crate::journal::view::LastEntry;
 use crate::store::Held;
 
 pub(super) struct OldCopies {
     copies: Arc<Copies>,
     lineage: u64,
+    owner: u64,
+    /// The broker has lost changes that were copied, and the queue ended at this offset.
+    truncated_at: Option<u64>,
 }
 
 impl Worker {
     /// Call it before the replay is dropped. Older copies take precedence, as the more complete ones.
-    pub(super) fn keep_old_copies(&mut self) {
-        if let Some((replay, header)) = self.replay.as_ref().zip(self.view.header())
-            && replay.copies.len() > 0
-            && self.old_copies.is_none()
-        {
-            let (copies, lineage) = (Arc::clone(&replay.copies), header.lineage);
-            self.old_copies = Some(OldCopies { copies, lineage });
+    pub(super) fn keep_old_copies(&mut self, tail: &QueueTail, replication: Replication) {
+        let Some((replay, header)) = self.replay.as_ref().zip(self.view.header()) else { return };
+        let is_behind = |it: &LastEntry| {
+            it.header.lineage == header.lineage && it.header.changes < header.changes
+        };
+        // A broker that replicates loses only entries that it has not acknowledged with 0.
+        let is_truncated = replication == Replication::None && tail.last.iter().any(is_behind);
+        let truncated_at = is_truncated.then_some(tail.max);
+        if let Some(old) = &mut self.old_copies {
+            old.truncated_at = truncated_at.or(old.truncated_at);
+        } else if is_truncated || replay.copies.len() > 0 {
+            let (copies, lineage, owner) =
+                (Arc::clone(&replay.copies), header.lineage, header.owner);
+            self.old_copies = Some(OldCopies { copies, lineage, owner, truncated_at });
         }
+    }
+
+    /// Whether the broker has lost changes, and no owner has written since.
+    pub(super) fn is_truncated(&self) -> bool {
+        let end = self.old_copies.as_ref().and_then(|old| old.truncated_at);
+        end.is_some_and(|end| self.view.last.as_ref().is_none_or(|last| last.offset < end))
     }
 
     /// Call it at the end of the queue.
@@ -32,8 +51,11 @@ impl Worker {
         let Some((old, header)) = self.old_copies.as_ref().zip(self.view.header()) else {
             return Ok(());
         };
-        if header.lineage != old.lineage {
-            // A proxy without a directory has found the queue empty.
+        let has_new_owner = old.truncated_at.is_some() && header.owner != old.owner;
+        if self.is_truncated() {
+            return Ok(());
+        } else if header.lineage != old.lineage || has_new_owner {
+            // A proxy without the owner's directory has taken what was left of the queue.
             return self.set_old_copies_aside().await;
         } else if self.replay.as_ref().is_some_and(|it| it.is_complete()) && !header.is_refilling {
             self.old_copies = None;

@@ -122,7 +122,7 @@ impl Worker {
             self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
             return Ok(());
         }
-        self.keep_old_copies();
+        self.keep_old_copies(&tail, connection.facts.replication);
         self.drop_replay();
         let dir = self.context.copies_dir().join(format!("{:016x}", self.rng.random::<u64>()));
         let clock = Arc::clone(&self.context.parts.clock);
@@ -244,12 +244,12 @@ impl Worker {
         }
         let cause = match (replay.gap, self.view.unreadable) {
             (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
-            (Some(_), None) => format!(
+            (None, None) if !self.is_truncated() => return None,
+            _ => format!(
                 "the broker has lost entries, or they are corrupt; a running owner writes them \
                  again. {}",
                 self.force_hint()
             ),
-            (None, None) => return None,
         };
         Some(format!("cannot take over: {cause}"))
     }

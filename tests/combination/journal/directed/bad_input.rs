@@ -265,6 +265,28 @@ fn standby_saves_the_last_copies_when_the_broker_and_the_owner_lose_theirs() {
 }
 
 #[test]
+fn standby_that_saw_an_asynchronous_broker_lose_changes_needs_an_operator() {
+    let mut test = Test::new(Setup::default());
+    test.broker.configure(|it| it.role = "ASYNC_MASTER");
+    test.group.start_pair();
+    test.hold();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    test.hold();
+    test.group.await_journal(B, A, |it| it["copies"] == 2);
+    test.group.lose(A);
+    test.broker.truncate(JOURNAL_A, offset);
+    let state = test.group.await_problem(B, A, "cannot take over: the broker has lost entries");
+    assert_eq!(state["copies"], 1);
+
+    assert_eq!(test.group.api(B, "POST", "journal/takeover?name=a", "").status, 200);
+    test.group.await_owner(B, A);
+    test.group.await_problem(B, A, "messages may be missing");
+    let import = || Some(test.group.api(B, "POST", "import", &set_aside(&test, B)).status);
+    poll_until(TIMEOUT, || "an import".into(), || import().filter(|status| *status == 200));
+    test.finish();
+}
+
+#[test]
 fn copy_of_a_running_directory_says_why_it_waits() {
     let mut test = Test::single();
     test.hold();
