@@ -32,7 +32,8 @@ claim_target() {
     fi
     [[ $(cat "$stamp" 2>/dev/null) != "$ROOT" ]] || return 0
     if [[ -d $CARGO_TARGET_DIR ]]; then
-        for profile in dev release quickstart; do
+        # The sources of an older release lack some profiles.
+        for profile in dev $(sed -n 's/^\[profile\.\([a-z]*\)]$/\1/p' "$ROOT/Cargo.toml" | grep -vx dev); do
             cargo clean --quiet --manifest-path "$ROOT/Cargo.toml" --package rocketmq-timer-proxy --profile "$profile"
         done
     fi
