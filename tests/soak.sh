@@ -3,7 +3,7 @@
 # row, a proxy that is killed 200 times under load, feature combinations against stock brokers and for 30 minutes against the
 # model broker, two proxies for 10 minutes, lost machines with the journal,
 # and what ten million far messages and a full near level cost, with a start after
-# kill -9. Seeds are printed.
+# kill -9. Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
 set -euo pipefail
 shopt -s extglob
 
@@ -19,6 +19,12 @@ main() {
     claim_target
     cd "$ROOT"
     tests/semver.sh
+    local seed=${ROCKETMQ_TIMER_PROXY_TEST_SEED:-$SRANDOM} round
+    for round in 0 1 2; do
+        say "Running the tests that need no Java with ROCKETMQ_TIMER_PROXY_TEST_SEED=$((seed + round))"
+        ROCKETMQ_TIMER_PROXY_TEST_SEED=$((seed + round)) cargo test --locked --lib --test suite --test crash
+    done
+    export ROCKETMQ_TIMER_PROXY_TEST_SEED=$seed
     say "Crashing a store 2,000 times"
     ROCKETMQ_TIMER_PROXY_TEST_KILLS=2000 cargo test --locked --lib many_crashes -- --nocapture
     say "Killing a proxy 200 times under load"

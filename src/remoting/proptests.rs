@@ -78,6 +78,8 @@ fn properties() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
+    #![proptest_config(crate::test_seed::seeded_cases(256))]
+
     #[test]
     fn commands_round_trip(command in command()) {
         let frame = Frame::whole(command.encode()).unwrap().unwrap();
@@ -272,7 +274,7 @@ impl Encoder<'_> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(crate::test_seed::seeded_cases(1_000))]
 
     #[test]
     fn scan_has_no_false_negatives(

@@ -167,6 +167,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::test_seed::seeded_cases(256))]
+
         #[test]
         fn headers_round_trip(
             code: i32,

@@ -8,7 +8,6 @@ mod relay;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -147,15 +146,8 @@ impl Harness {
 struct TestRng(u64);
 
 impl TestRng {
-    /// Picks a new seed and prints it. Set `SEED` to reproduce a failure.
     fn new() -> Self {
-        static CALLS: AtomicU64 = AtomicU64::new(0);
-        let seed = std::env::var("SEED").map_or_else(
-            |_| rand::random::<u64>() ^ CALLS.fetch_add(1, Ordering::Relaxed),
-            |seed| seed.parse().unwrap(),
-        );
-        println!("SEED={seed}");
-        Self(seed)
+        Self(crate::test_seed::seed())
     }
 
     fn below(&mut self, n: usize) -> usize {

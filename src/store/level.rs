@@ -211,6 +211,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::test_seed::seeded_cases(256))]
+
         /// No clock change can put a message into a slot that is already loaded or split.
         #[test]
         fn never_assigns_a_slot_behind_a_boundary(

@@ -65,6 +65,9 @@ mod raw_http;
 mod report;
 mod runner;
 mod scenario;
+#[path = "../support/seed.rs"]
+#[allow(dead_code, unreachable_pub, reason = "shared with other tests")]
+mod seed;
 mod stock;
 mod wire;
 

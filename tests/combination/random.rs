@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::generator::generate;
 use crate::report::{Case, Report, run_all};
 use crate::runner::run_on_model;
+use crate::seed::{seed, seed_override};
 use crate::variable;
 
 const FIXED_SEEDS: Range<u64> = 0..50;
@@ -55,14 +56,12 @@ pub(crate) fn run_seeds<S: Case + Send>(
     generate: fn(u64) -> S,
     run: fn(&S) -> Report,
 ) {
-    match (variable::<u64>("SEED"), variable("SECONDS")) {
+    match (seed_override(), variable("SECONDS")) {
         (None, None) => run_all(fixed.map(generate), required, run),
         (Some(seed), None) => run_all(std::iter::once(generate(seed)), &[], run),
-        (first, Some(seconds)) => {
-            let first = first.unwrap_or_else(|| rand::random::<u32>().into());
-            eprintln!("first seed: {first}");
+        (_, Some(seconds)) => {
             let deadline = Instant::now() + Duration::from_secs(seconds);
-            let seeds = (first..).take_while(|_| Instant::now() < deadline);
+            let seeds = (seed()..).take_while(|_| Instant::now() < deadline);
             run_all(seeds.map(generate), &[], run);
         }
     }

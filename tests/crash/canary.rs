@@ -7,12 +7,13 @@ use bytes::Bytes;
 use rocketmq_timer_proxy::clock::Clock;
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use crate::harness::{Harness, file_names, seed};
+use crate::harness::{Harness, file_names};
 use crate::ledger::{
     Ledger, MAX_RECORD_DELAY_MS, MEDIAN_SLACK_MS, MIN_KILLS_FOR_MEDIAN, SLACK_MS, SendOutcome,
     Verdict,
 };
 use crate::message_generator::{DelayKind, MessagePlan};
+use crate::support::seed::seed;
 
 fn violated_rules(verdict: &Verdict) -> Vec<&'static str> {
     verdict.violations().into_keys().collect()

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use rocketmq_timer_proxy::clock::Clock;
 
-use crate::harness::{Harness, broker_endpoint, seed};
+use crate::harness::{Harness, broker_endpoint};
 use crate::load::classify_response;
 use crate::support::client::RawClient;
+use crate::support::seed::seed;
 
 const SHUTDOWNS: usize = 5;
 /// The default `--grace`.

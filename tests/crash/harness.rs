@@ -3,8 +3,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,9 +24,8 @@ use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
 
-/// Environment variables for soak runs.
+/// Set by soak runs.
 const KILLS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_KILLS";
-const SEED_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_SEED";
 /// Small, so that the load fills many segments and kills hit every stage of their lifecycle.
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// The broker delays one in this many responses.
@@ -42,13 +41,6 @@ pub(crate) struct Harness {
     pub(crate) rng: StdRng,
     endpoint: watch::Sender<Endpoint>,
     dir: TempDir,
-}
-
-/// The seed of this run: from the environment, or else random.
-pub(crate) fn seed() -> u64 {
-    let seed = env_number(SEED_VAR).unwrap_or_else(rand::random);
-    println!("{SEED_VAR}={seed}");
-    seed
 }
 
 /// The number of kills: from the environment, or else the default.
@@ -275,11 +267,12 @@ pub(crate) fn broker_script(
 ) -> impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static {
     let ledger = Arc::clone(ledger);
     let stored = AtomicI64::new(0);
+    let rng = Mutex::new(StdRng::seed_from_u64(ledger.seed));
     move |seen| {
         if !matches!(seen.code(), 10 | 310 | 320) {
             return Act::Reply(Reply::code(0));
         }
-        let mut rng = rand::rng();
+        let mut rng = rng.lock().unwrap();
         let late = rng.random_ratio(1, SLOW_RESPONSE_ONE_IN);
         let late_ms = if late { rng.random_range(1..=MAX_RESPONSE_DELAY_MS) } else { 0 };
         ledger.record_arrival(seen, late_ms.cast_signed());

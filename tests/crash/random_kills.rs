@@ -2,7 +2,8 @@
 
 use rand::Rng;
 
-use crate::harness::{Harness, kill_count, seed};
+use crate::harness::{Harness, kill_count};
+use crate::support::seed::seed;
 
 const KILLS: usize = 20;
 

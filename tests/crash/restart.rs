@@ -4,10 +4,11 @@
 use rocketmq_timer_proxy::clock::Clock;
 use tokio::net::TcpStream;
 
-use crate::harness::{Harness, broker_endpoint, poll_until, seed};
+use crate::harness::{Harness, broker_endpoint, poll_until};
 use crate::ledger::SendOutcome;
 use crate::load::classify_response;
 use crate::support::client::RawClient;
+use crate::support::seed::seed;
 
 const KILLS: usize = 3;
 

@@ -16,6 +16,7 @@ pub mod fault;
 pub mod http;
 pub mod peer;
 pub mod process;
+pub mod seed;
 pub mod tls;
 
 use std::future::Future;

@@ -606,6 +606,8 @@ impl LaneModel {
 }
 
 proptest! {
+    #![proptest_config(crate::test_seed::seeded_cases(256))]
+
     #[test]
     fn nothing_is_lost_or_started_twice_or_out_of_order(
         steps in prop::collection::vec(step(), 1..300),

@@ -54,8 +54,8 @@ async fn write_in_pieces(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relays_both_directions_byte_for_byte() {
     let harness = Harness::new().await;
+    let mut rng = TestRng::new();
     for _ in 0..4 {
-        let mut rng = TestRng::new();
         let (client, broker) = harness.connect_pair().await;
         let up = random_frames(&mut rng, 300);
         let down = random_frames(&mut rng, 300);

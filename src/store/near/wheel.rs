@@ -170,6 +170,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::test_seed::seeded_cases(256))]
+
         /// The wheel must release the same messages as the model, at the same time and in order.
         #[test]
         fn behaves_like_an_ordered_set(steps in steps(), start in -5_000i64..2_000_000_000_000) {

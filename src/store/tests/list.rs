@@ -266,9 +266,7 @@ fn step(
 
 #[test]
 fn listings_match_the_model() {
-    let seed = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_SEED");
-    let seed = seed.map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
-    println!("ROCKETMQ_TIMER_PROXY_TEST_SEED={seed}");
+    let seed = crate::test_seed::seed();
     let mut rng = StdRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = StoreFixture::open(options(dir.path()));

@@ -267,7 +267,8 @@ impl Group {
             let start = |number| {
                 let transactions = all.transactions.clone();
                 let mut producer = Producer { transactions, ..self.producer() };
-                let mut rng = StdRng::seed_from_u64(load.seed * 100 + number);
+                let mut rng =
+                    StdRng::seed_from_u64(load.seed.wrapping_mul(100).wrapping_add(number));
                 scope.spawn(move || {
                     while !is_over.load(Ordering::Relaxed) {
                         producer.random_step(&mut rng, load.max_delay_ms);

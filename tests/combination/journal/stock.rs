@@ -53,8 +53,8 @@ fn lose_machines(name: &str, start: fn(&[&str]) -> ReplicaGroup, losses: usize) 
     );
     drop(probe);
     let (interval, max_delay_ms) = (Duration::from_millis(10), 15_000);
-    let (load, mut slowest) =
-        (Load { seed: 1, producers: 4, interval, max_delay_ms }, Duration::ZERO);
+    let load = Load { seed: crate::seed::seed(), producers: 4, interval, max_delay_ms };
+    let mut slowest = Duration::ZERO;
     let producer = group.under_load(load, |group| {
         for loss in 0..losses {
             let (side, other) = (loss % 2, 1 - loss % 2);

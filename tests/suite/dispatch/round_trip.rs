@@ -46,6 +46,8 @@ fn property() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #![proptest_config(crate::support::seed::seeded_cases(256))]
+
     /// Every field and property byte is preserved, except for the changes of rule P10.
     #[test]
     fn delivered_request_matches_the_original(

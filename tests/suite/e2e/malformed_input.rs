@@ -38,9 +38,7 @@ fn garbage() -> Vec<(Vec<u8>, &'static str)> {
     ]
     .map(|(bytes, label)| (bytes.to_vec(), label))
     .into();
-    let seed = rand::random();
-    println!("seed {seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(crate::support::seed::seed());
     for _ in 0..20 {
         let mut noise: Vec<u8> =
             (0..random.random_range(4..5_000)).map(|_| random.random()).collect();

@@ -227,9 +227,7 @@ async fn delivers_in_due_order_when_sent_in_reverse() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_message_waits_for_one_that_is_due_later() {
-    let seed = rand::random();
-    println!("seed {seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(crate::support::seed::seed());
     let clock = TestClock::new();
     let broker = RecordingBroker::start(&clock).await;
     let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;

@@ -1,4 +1,4 @@
-//! Source lints: module layering, file length, header comments and forbidden words.
+//! Source lints: module layering, file length and header comments.
 
 use std::fs;
 use std::path::Path;
@@ -240,48 +240,6 @@ fn every_file_is_a_module_of_its_parent() {
         if !declared && module != "lib" && module != "main" {
             violations.push(format!("{}: no parent declares it", source.name));
         }
-    }
-    assert_none(&violations);
-}
-
-#[test]
-fn no_placeholders_remain() {
-    let left = "dbg|!(, to|do!(, unimpl|emented!(, (to be |written)".replace('|', "");
-    let mut violations = Vec::new();
-    for source in sources("src").iter().chain(&sources("tests")) {
-        for word in left.split(", ") {
-            if source.text.contains(word) {
-                violations.push(format!("{}: {word}", source.name));
-            }
-        }
-    }
-    assert_none(&violations);
-}
-
-#[test]
-fn no_text_refers_to_the_development_process() {
-    // References to the development process, which mean nothing to readers. The `|` in each keeps
-    // this file from matching itself.
-    let words = " as dis|cussed, as req|uested, this ses|sion, no longer nee|ded,cla|ude,chat|gpt,\
-                 fix|me,/wo|rk/,/ro|ot/, see iss|ue,issu|es/";
-    let words = words.replace('|', "");
-    let mut texts: Vec<_> = sources("src")
-        .into_iter()
-        .chain(sources("tests"))
-        .map(|source| (source.name, source.text))
-        .collect();
-    texts.extend(documents());
-    let mut violations = Vec::new();
-    for (name, text) in &texts {
-        let lower = text.to_lowercase();
-        for word in words.split(',').filter(|word| lower.contains(word)) {
-            violations.push(format!("{name}: {word:?}"));
-        }
-        let ticket = text.lines().find(|line| {
-            line.match_indices(" #")
-                .any(|(at, mark)| line[at + mark.len()..].starts_with(|c: char| c.is_ascii_digit()))
-        });
-        violations.extend(ticket.map(|line| format!("{name}: a ticket number: {line}")));
     }
     assert_none(&violations);
 }

@@ -16,6 +16,8 @@ fn any_hold() -> impl Strategy<Value = Hold> {
 }
 
 proptest! {
+    #![proptest_config(crate::test_seed::seeded_cases(256))]
+
     #[test]
     fn hold_round_trips(hold in any_hold(), lsn in any::<u64>(), lead in 0usize..5) {
         let codec = RecordCodec::new(7);
