@@ -3,7 +3,7 @@
 # and ROOT (the clone).
 
 # Oldest first. The optional RELEASE arguments below default to the oldest.
-readonly RELEASES=(1e5166b 89519ed)
+readonly RELEASES=(1e5166b 89519ed 0cd96f6)
 
 # has_release [RELEASE]
 has_release() {

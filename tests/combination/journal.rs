@@ -6,23 +6,26 @@
 //! ```
 //!
 //! `seeded` injects random faults under load, `stock` loses machines in front of replicated stock
-//! brokers, and `directed` covers bad input. A [`Producer`] records what each response promises,
-//! and `audit` checks that at the end.
+//! brokers, `directed` covers bad input, and `released` the journals of earlier releases. A
+//! [`Producer`] records what each response promises, and `audit` checks that at the end.
 
 mod audit;
 mod directed;
 mod producer;
+mod released;
 mod seeded;
 mod stock;
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use self::producer::Producer;
+use crate::accounts::Account;
 use crate::child_guard::{free_ports, now_ms, poll_until};
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::create_store;
@@ -40,6 +43,14 @@ const TOPIC: &str = "Orders";
 /// The producer group, and a key of every message.
 const GROUP: &str = "shop";
 const SHORT_LEASE: Duration = Duration::from_secs(2);
+
+fn journal_topic(side: Side) -> String {
+    format!("RTP_JOURNAL_{}", NAMES[side])
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+}
 
 /// A proxy's addresses, which stay the same when its machine is replaced.
 #[derive(Clone)]
@@ -110,6 +121,15 @@ impl Group {
 
     fn flags(&mut self, side: Side) -> &mut Vec<String> {
         &mut self.members[side].settings.flags
+    }
+
+    fn use_account(&mut self, side: Side, account: Account) {
+        let file = self.members[side].dir.path().join("secret");
+        std::fs::write(&file, account.secret()).unwrap();
+        let flags = self.flags(side);
+        flags.retain(|it| !it.starts_with("--access-key") && !it.starts_with("--secret-key-file"));
+        flags.push(format!("--access-key={}", account.key()));
+        flags.push(format!("--secret-key-file={}", file.display()));
     }
 
     fn data_dir(&self, side: Side) -> PathBuf {

@@ -4,11 +4,15 @@
 //! To add a release, name its binary after its commit and run
 //!
 //! ```text
-//! ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT cargo test --test suite compat:: -- --ignored
+//! export ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT
+//! cargo test --test suite compat:: -- --ignored --skip formats::
+//! ./tests/run.sh --test combination journal::released:: -- --ignored
 //! ```
 //!
 //! Then copy the body of its contract snapshot to `contract.txt` in the new directory, and add the
-//! commit to `RELEASES`, here and in `deploy/lib/released.sh`.
+//! commit to `RELEASES`: here, in `deploy/lib/released.sh`, and in
+//! `tests/combination/journal/released.rs`, which checks the journals and the directory of format 3
+//! on a stock broker.
 
 mod api;
 mod cluster;
@@ -20,7 +24,7 @@ mod openapi;
 
 use std::path::{Path, PathBuf};
 
-const RELEASES: [&str; 1] = ["89519ed"];
+const RELEASES: [&str; 2] = ["89519ed", "0cd96f6"];
 
 /// The directory with the recordings of one release.
 pub(crate) struct Release(PathBuf);
@@ -41,6 +45,10 @@ impl Release {
         let release = Self::named(binary.file_name().unwrap());
         std::fs::create_dir_all(&release.0).unwrap();
         (release, binary)
+    }
+
+    fn has_journal(&self) -> bool {
+        !self.0.ends_with("89519ed")
     }
 
     fn path(&self, file: &str) -> PathBuf {

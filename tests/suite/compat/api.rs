@@ -1,6 +1,7 @@
 //! Admin API responses keep the statuses, fields, types and enum values of each release. The same
 //! scenario runs against the released binary to record them, and against this build to check them.
 
+mod journal;
 mod scenario;
 mod shape;
 
@@ -55,8 +56,29 @@ impl Checker {
     }
 }
 
-fn file_name(has_peers: bool) -> &'static str {
-    if has_peers { "api-peers.txt" } else { "api.txt" }
+#[derive(Clone, Copy)]
+enum Scenario {
+    Single,
+    Peers,
+    Journal,
+}
+
+impl Scenario {
+    fn file_name(self) -> &'static str {
+        match self {
+            Self::Single => "api.txt",
+            Self::Peers => "api-peers.txt",
+            Self::Journal => "api-journal.txt",
+        }
+    }
+
+    async fn run(self, binary: &Path, checker: &mut Checker) -> Result<(), TimedOut> {
+        match self {
+            Self::Single => scenario::run(binary, false, checker).await,
+            Self::Peers => scenario::run(binary, true, checker).await,
+            Self::Journal => journal::run(binary, checker).await,
+        }
+    }
 }
 
 /// Paragraphs of a step's name and its indented facts.
@@ -68,41 +90,50 @@ fn parse(text: &str) -> BTreeMap<String, Facts> {
     text.split("\n\n").map(step).collect()
 }
 
-async fn check_releases(has_peers: bool) {
+/// One run checks all releases, because each step must have the facts of every one.
+async fn check_releases(scenario: Scenario, releases: impl Iterator<Item = Release>) {
     let binary = Path::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
-    for release in Release::all() {
-        let recorded = parse(&release.read(file_name(has_peers)));
-        let mut checker = Checker { recorded, ..Checker::default() };
-        let mut timeouts = Vec::new();
-        while let Err(TimedOut(request)) = scenario::run(binary, has_peers, &mut checker).await {
-            timeouts.push(request);
-            assert!(timeouts.len() < 5, "{timeouts:#?}");
-            checker.observed.clear();
+    let mut checker = Checker::default();
+    for release in releases {
+        for (step, facts) in parse(&release.read(scenario.file_name())) {
+            checker.recorded.entry(step).or_default().extend(facts);
         }
-        for step in checker.recorded.keys() {
-            assert!(checker.observed.contains_key(step), "the scenario skips {step}");
-        }
+    }
+    assert!(!checker.recorded.is_empty());
+    let mut timeouts = Vec::new();
+    while let Err(TimedOut(request)) = scenario.run(binary, &mut checker).await {
+        timeouts.push(request);
+        assert!(timeouts.len() < 5, "{timeouts:#?}");
+        checker.observed.clear();
+    }
+    for step in checker.recorded.keys() {
+        assert!(checker.observed.contains_key(step), "the scenario skips {step}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_of_a_single_proxy_stay_compatible() {
-    check_releases(false).await;
+    check_releases(Scenario::Single, Release::all()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_merged_from_peers_stay_compatible() {
-    check_releases(true).await;
+    check_releases(Scenario::Peers, Release::all()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn responses_with_a_journal_stay_compatible() {
+    check_releases(Scenario::Journal, Release::all().filter(Release::has_journal)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree: see compat.rs"]
 async fn record() {
     let (release, binary) = Release::to_record();
-    for has_peers in [false, true] {
+    for scenario in [Scenario::Single, Scenario::Peers, Scenario::Journal] {
         let mut runs = [Checker::default(), Checker::default()];
         for checker in &mut runs {
-            scenario::run(&binary, has_peers, checker).await.unwrap();
+            scenario.run(&binary, checker).await.unwrap();
         }
         let mut paragraphs = Vec::new();
         for (step, facts) in &runs[0].observed {
@@ -110,6 +141,6 @@ async fn record() {
             let lines: Vec<_> = facts.iter().map(String::as_str).collect();
             paragraphs.push(format!("{step}\n  {}\n", lines.join("\n  ")));
         }
-        release.write(file_name(has_peers), &paragraphs.join("\n"));
+        release.write(scenario.file_name(), &paragraphs.join("\n"));
     }
 }

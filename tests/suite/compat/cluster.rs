@@ -1,5 +1,7 @@
-//! A scripted name server and 4.9.7 broker. The broker verifies signatures, keeps half messages,
-//! and stores single and batched sends alike.
+//! A scripted name server and 4.9.7 broker. The broker verifies signatures, keeps half messages
+//! and journals, and stores single and batched sends alike.
+
+mod journal_queues;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,6 +16,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde::{Deserialize, Serialize};
 
+use self::journal_queues::JournalQueues;
 use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
@@ -24,6 +27,8 @@ pub(super) const PROXY: (&str, &str) = ("timer-proxy", "secret-of-the-proxy");
 pub(super) const TOPIC: &str = "Orders";
 pub(super) const QUEUE: i32 = 2;
 const VERSION_4_9_7: i32 = 407;
+const CONFIG: &str = "brokerRole=SYNC_MASTER\nmaxMessageSize=4194304\n\
+    messageDelayLevel=1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h\n";
 
 /// A message that consumers would see.
 #[derive(Debug, Clone)]
@@ -50,6 +55,7 @@ pub(super) struct BrokerState {
     pub(super) half_messages: Vec<HalfMessage>,
     /// `commitOrRollback` of each end-transaction request.
     pub(super) transaction_ends: Vec<String>,
+    pub(super) journals: JournalQueues,
 }
 
 pub(super) struct Cluster {
@@ -68,9 +74,7 @@ impl Cluster {
             let reply = match authenticate(seen) {
                 Err(reason) if has_acl => Reply::code(1)
                     .remark(&format!("org.apache.rocketmq.acl.common.AclException: {reason}")),
-                _ if seen.code() == 26 => {
-                    Reply::body(format!("aclEnable={has_acl}\nmaxMessageSize=4194304\n"))
-                }
+                _ if seen.code() == 26 => Reply::body(format!("aclEnable={has_acl}\n{CONFIG}")),
                 _ => shared.lock().unwrap().handle(seen, clock.wall_ms()),
             };
             let mut response = reply.to(&seen.request);
@@ -159,6 +163,9 @@ impl BrokerState {
     }
 
     fn handle(&mut self, seen: &ReceivedRequest, now_ms: EpochMs) -> Reply {
+        if let Some(reply) = self.journals.handle(seen) {
+            return reply;
+        }
         match seen.code() {
             310 | 320 => self.store(seen, now_ms),
             33 => (0..self.half_messages.len())
@@ -210,12 +217,31 @@ impl BrokerState {
 impl HalfMessage {
     /// The commit log record.
     fn encode(&self, queue_offset: usize) -> Vec<u8> {
-        const HALF_TOPIC: &[u8] = b"RMQ_SYS_TRANS_HALF_TOPIC";
         let properties =
             format!("REAL_TOPIC\u{1}{TOPIC}\u{2}REAL_QID\u{1}{QUEUE}\u{2}{}", self.properties);
+        let record = CommitLogRecord {
+            topic: "RMQ_SYS_TRANS_HALF_TOPIC",
+            flag: self.flag,
+            properties: &properties,
+            body: self.body.as_bytes(),
+        };
+        record.encode(queue_offset)
+    }
+}
+
+/// A message in queue 0, as a broker returns it.
+struct CommitLogRecord<'a> {
+    topic: &'a str,
+    flag: i32,
+    properties: &'a str,
+    body: &'a [u8],
+}
+
+impl CommitLogRecord<'_> {
+    fn encode(&self, queue_offset: usize) -> Vec<u8> {
         let mut record = Vec::new();
         record.put_u32(0xDAA3_20A7);
-        record.put_u32(crc32fast::hash(self.body.as_bytes()) & 0x7FFF_FFFF);
+        record.put_u32(crc32fast::hash(self.body) & 0x7FFF_FFFF);
         record.put_u32(0); // Queue.
         record.put_i32(self.flag);
         record.put_u64(queue_offset as u64);
@@ -229,11 +255,11 @@ impl HalfMessage {
         }
         record.put_bytes(0, 12); // Reconsume count, prepared transaction offset.
         record.put_u32(self.body.len() as u32);
-        record.put_slice(self.body.as_bytes());
-        record.put_u8(HALF_TOPIC.len() as u8);
-        record.put_slice(HALF_TOPIC);
-        record.put_u16(properties.len() as u16);
-        record.put_slice(properties.as_bytes());
+        record.put_slice(self.body);
+        record.put_u8(self.topic.len() as u8);
+        record.put_slice(self.topic.as_bytes());
+        record.put_u16(self.properties.len() as u16);
+        record.put_slice(self.properties.as_bytes());
         [&(record.len() as u32 + 4).to_be_bytes()[..], &record].concat()
     }
 }

@@ -119,6 +119,8 @@ impl Replay {
         if let Some(archive) = archive {
             let mut tar = Command::new("tar");
             assert!(tar.arg("-xzf").arg(archive).current_dir(&dir).status().unwrap().success());
+            let format = fs::read_to_string(data.join("FORMAT")).unwrap();
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&format).unwrap()["format"], 2);
             // The recorded port may belong to another test by now.
             for table in ["brokers.json", "cluster.json", "routes.json"].map(|name| data.join(name))
             {

@@ -1,8 +1,5 @@
 //! Misconfigured brokers and proxies, old directories, and entries that cannot be trusted.
 
-use std::path::Path;
-use std::process::Command;
-
 use rustix::process::Signal;
 
 use super::{JOURNAL_A, Test};
@@ -10,16 +7,12 @@ use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Promise};
-use crate::journal::{A, B, Side};
+use crate::journal::{A, B, Side, copy_dir};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Kind, Setup};
 use crate::wire::Record;
 use crate::wire::request::SEND;
 use crate::wire::response::{BUSY, NO_SLAVE, OK};
-
-fn copy_dir(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
-}
 
 /// The start of an entry that claims to belong at `offset`.
 fn entry_prefix(version: u16, offset: u64) -> Vec<u8> {
@@ -311,15 +304,6 @@ fn set_aside(test: &Test, side: Side) -> String {
     files.map(|it| std::fs::read_to_string(it.unwrap().path()).unwrap()).collect()
 }
 
-fn use_account(test: &mut Test, side: Side, account: Account) {
-    let file = test.group.members[side].dir.path().join("secret");
-    std::fs::write(&file, account.secret()).unwrap();
-    let flags = test.group.flags(side);
-    flags.retain(|it| !it.starts_with("--access-key") && !it.starts_with("--secret-key-file"));
-    flags.push(format!("--access-key={}", account.key()));
-    flags.push(format!("--secret-key-file={}", file.display()));
-}
-
 #[test]
 fn entries_are_encrypted_and_need_their_secret() {
     let mut test = Test::new(Setup { broker_acl: true, ..Setup::default() });
@@ -327,7 +311,7 @@ fn entries_are_encrypted_and_need_their_secret() {
     test.group.start(A);
     test.group.await_problem(A, A, "set --access-key and --secret-key-file");
     test.group.stop(A);
-    use_account(&mut test, A, Account::Proxy);
+    test.group.use_account(A, Account::Proxy);
     test.start_owner();
     test.producer.body = Some(b"a confidential body".to_vec());
     let [first, _] = [(); 2].map(|()| test.hold());
@@ -338,7 +322,7 @@ fn entries_are_encrypted_and_need_their_secret() {
     test.deliver(A, first);
 
     test.group.lose(A);
-    use_account(&mut test, A, Account::Operator);
+    test.group.use_account(A, Account::Operator);
     let old_secrets = test.group.members[A].dir.path().join("old-secrets");
     std::fs::write(&old_secrets, "").unwrap();
     test.group.flags(A).push(format!("--journal-old-secrets={}", old_secrets.display()));
@@ -357,7 +341,7 @@ fn plaintext_entries_never_gain_the_signature_of_an_account() {
     let mut test = Test::single();
     let unauthenticated = test.hold();
     test.group.lose(A);
-    use_account(&mut test, A, Account::Proxy);
+    test.group.use_account(A, Account::Proxy);
     test.group.start(A);
     test.group.await_problem(A, A, "are not encrypted");
     assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);

@@ -33,6 +33,12 @@ const READS: &[(&str, &str)] = &[
     ("find delivered", "GET /api/v1/timers/DELIVERED"),
     ("find unknown", "GET /api/v1/timers/UNKNOWN"),
     ("observed while holding", "GET /api/v1/observed"),
+    ("activity", "GET /api/v1/activity"),
+    ("access", "GET /api/v1/access"),
+    ("peers", "GET /api/v1/peers"),
+    ("overrides", "GET /api/v1/overrides"),
+    ("handoff", "GET /api/v1/handoff"),
+    ("journal when disabled", "GET /api/v1/journal"),
     ("bad parameter", "GET /api/v1/timers?limit=x"),
     ("bad method", "PUT /api/v1/status"),
     ("bad path", "GET /api/v1/unknown"),
@@ -55,16 +61,19 @@ const WRITES: &[(&str, &str)] = &[
     ("cancel parked", "DELETE /api/v1/timers/PARKED"),
     ("redrive", "POST /api/v1/parked/redrive?topic=Rejected"),
     ("recall by a client", r#"POST /api/v1/recall {"topic": "Orders", "key": "D"}"#),
+    ("resolve no handoff", "POST /api/v1/handoff/resolve?owner=source"),
+    ("remove an unknown peer", "DELETE /api/v1/peers?address=unknown"),
+    ("retire when disabled", "POST /api/v1/journal/retire?name=a"),
 ];
 
-struct Proxy {
-    process: ProxyProcess,
-    admin: Admin,
+pub(super) struct Proxy {
+    pub(super) process: ProxyProcess,
+    pub(super) admin: Admin,
     _dir: TempDir,
 }
 
 impl Proxy {
-    fn start(binary: &Path, cluster: &Cluster, flags: &[&str]) -> Self {
+    pub(super) fn start(binary: &Path, cluster: &Cluster, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = Settings::new(cluster.name_server.address(), dir.path()).flags(flags);
         settings.binary = binary.to_owned();
@@ -97,6 +106,8 @@ pub(super) async fn run(
     for (step, request) in READS {
         checker.read(step, admin, request).await;
     }
+    let overrides = admin.ok("GET /api/v1/overrides").await.body;
+    checker.write("merge overrides", admin, &format!("PUT /api/v1/overrides {overrides}")).await?;
     for (step, request) in WRITES {
         checker.write(step, admin, request).await?;
     }
@@ -112,6 +123,10 @@ pub(super) async fn run(
         checker.read("peer down, status", admin, "GET /api/v1/status").await;
         checker.read("peer down, find", admin, "GET /api/v1/timers/D").await;
         checker.read("peer down, find unknown", admin, "GET /api/v1/timers/UNKNOWN").await;
+        let peers = checker.read("peer down, peers", admin, "GET /api/v1/peers").await.json();
+        let address = peers["peers"][0]["address"].as_str().unwrap();
+        let remove = format!("DELETE /api/v1/peers?address={address}");
+        checker.check("peer down, remove", &remove, &admin.call(&remove).await);
     } else {
         checker.read("openapi", admin, "GET /api/v1/openapi.json").await;
         check_transfers(admin, &Proxy::start(binary, &cluster, &[]), checker).await?;
@@ -129,7 +144,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
+pub(super) fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
     let properties = format!(
         "UNIQ_KEY\u{1}{name}\u{2}KEYS\u{1}key-{name}\u{2}TAGS\u{1}close\u{2}\
          TIMER_DELAY_MS\u{1}{delay_ms}\u{2}"

@@ -10,7 +10,7 @@ use crate::compat::http::Response;
 pub(super) type Facts = BTreeSet<String>;
 
 /// Fields whose value matters as well as its type.
-const ENUMS: [&str; 9] = [
+const ENUMS: [&str; 11] = [
     ".state",
     ".outcome",
     "$.by",
@@ -20,6 +20,8 @@ const ENUMS: [&str; 9] = [
     "$.status",
     "$.type",
     ".missing[]",
+    ".role",
+    ".replication",
 ];
 
 pub(super) fn of_response(response: &Response) -> Facts {
@@ -31,6 +33,9 @@ pub(super) fn of_response(response: &Response) -> Facts {
             facts.insert(format!("content-type {value}"));
         } else if name.starts_with("x-timer-proxy") {
             facts.insert(format!("header {name}"));
+            if let Ok(object @ Value::Object(_)) = serde_json::from_str(value) {
+                add_value(&format!("header {name}"), &object, &mut facts);
+            }
         }
     }
     match serde_json::from_str::<Value>(&response.body) {

@@ -1,0 +1,217 @@
+//! The journals that a release wrote on a stock 4.9.7 broker are replayed to a new one, at the same
+//! offsets. This build must then deliver exactly their pending messages.
+//!
+//! | proxy | journal | starts on |
+//! |---|---|---|
+//! | `a` | not encrypted | an empty disk |
+//! | `b` | encrypted | the release's directory of format 3, as `kill -9` left it |
+//!
+//! `record` writes the samples; see `tests/suite/compat.rs`.
+
+mod record;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::PoisonError;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{A, B, Group, SHORT_LEASE, Side, TOPIC, journal_topic};
+use crate::accounts::Account;
+use crate::backend::Backend;
+use crate::child_guard::{now_ms, poll_until};
+use crate::client::{Client, Transactions};
+use crate::cluster::Cluster;
+use crate::producer::send_request;
+use crate::runner::TIMEOUT;
+use crate::scenario::{Kind, Send};
+use crate::stock::ONE_CLUSTER;
+use crate::wire::response::OK;
+use crate::wire::{Fields, Record};
+
+const RELEASES: [&str; 1] = ["0cd96f6"];
+const MANIFEST: &str = "journal.manifest.json";
+/// Has the directory `data` of `b`, and a file with the broker's messages for each journal topic.
+const ARCHIVE: &str = "journal.tar.gz";
+/// Has a rate limit, which is journaled too.
+const LIMITED_TOPIC: &str = "Limited";
+const MARKER_TOPIC: &str = "Marker";
+
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    broker_address: String,
+    /// Only the pending messages.
+    messages: Vec<PendingMessage>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct PendingMessage {
+    /// What the release did with it.
+    case: String,
+    side: Side,
+    id: String,
+    due_ms: i64,
+    content: Content,
+}
+
+/// What a consumer must receive unchanged.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Content {
+    properties: Fields,
+    queue: i32,
+    flag: i32,
+    body: String,
+}
+
+impl Content {
+    fn of(record: &Record) -> Self {
+        let property = |name: &str| (name.to_owned(), record.get(name).to_owned());
+        Self {
+            properties: ["UNIQ_KEY", "KEYS", "TAGS", "note", "TRAN_MSG"].map(property).into(),
+            queue: record.queue,
+            flag: record.flag,
+            body: record.body.escape_ascii().to_string(),
+        }
+    }
+
+    fn key(&self) -> &str {
+        &self.properties["UNIQ_KEY"]
+    }
+}
+
+#[test]
+fn released_journals_and_directories_deliver_exactly_their_pending_messages() {
+    let _guard = ONE_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
+    for release in RELEASES {
+        check_release(&samples_of(release));
+    }
+}
+
+fn check_release(samples: &Path) {
+    let manifest = fs::read(samples.join(MANIFEST)).unwrap();
+    let manifest: Manifest = serde_json::from_slice(&manifest).unwrap();
+    let cluster = Cluster::start("4.9.7");
+    let mut group = create_group(&cluster);
+    let unpacked = group.members[B].dir.path().to_owned();
+    run(Command::new("tar").arg("-xzf").arg(samples.join(ARCHIVE)).current_dir(&unpacked));
+    for topic in [A, B].map(journal_topic) {
+        let entries = Record::decode_all(fs::read(unpacked.join(&topic)).unwrap().into());
+        replay(&cluster, &topic, &entries);
+    }
+    assert_eq!(format_of(&group.data_dir(B)), 3);
+    // The recorded port may belong to another test by now.
+    for name in ["brokers.json", "cluster.json", "routes.json"] {
+        let file = group.data_dir(B).join(name);
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(file, text.replace(&manifest.broker_address, &cluster.broker)).unwrap();
+    }
+    // No other test uses this address, so the directory's own broker port is free.
+    group.members[B].settings.listen = "127.31.9.4:0".to_owned();
+
+    group.start(A);
+    group.start(B);
+    assert_recovered(&group, A, 1);
+    // After a takeover, its messages would be from the journal instead of the directory.
+    assert_recovered(&group, B, 0);
+    assert_delivery(&group, &cluster, &manifest.messages);
+}
+
+fn samples_of(release: impl AsRef<Path>) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat").join(release)
+}
+
+fn run(command: &mut Command) {
+    assert!(command.status().unwrap().success(), "{command:?}");
+}
+
+fn format_of(data_dir: &Path) -> Value {
+    let text = fs::read(data_dir.join("FORMAT")).unwrap();
+    serde_json::from_slice::<Value>(&text).unwrap()["format"].take()
+}
+
+/// Two unrelated proxies, not started yet.
+fn create_group(cluster: &Cluster) -> Group {
+    for topic in [TOPIC, MARKER_TOPIC, &journal_topic(A), &journal_topic(B)] {
+        cluster.create_topic(topic);
+    }
+    let mut group = Group::new(&cluster.namesrv, SHORT_LEASE);
+    group.has_small_segments = false;
+    group.use_account(B, Account::Proxy);
+    group
+}
+
+fn replay(cluster: &Cluster, topic: &str, entries: &[Record]) {
+    let mut client = Client::connect(&cluster.broker, Transactions::default()).unwrap();
+    for entry in entries {
+        let send = Send::new(Kind::Single, &[]);
+        let request = send_request("RTP_JOURNAL", &send, std::slice::from_ref(entry));
+        let response = client.call(request, TIMEOUT).unwrap();
+        assert_eq!(response.code, OK, "{response:?}");
+        assert_eq!(response.get("queueOffset"), entry.queue_offset.to_string());
+    }
+    // An entry becomes readable shortly after its acknowledgment.
+    let is_readable = || (cluster.read_topic(topic).len() == entries.len()).then_some(());
+    poll_until(TIMEOUT, || format!("the entries of {topic}"), is_readable);
+}
+
+fn assert_recovered(group: &Group, side: Side, takeovers: u64) {
+    let state = group.await_owner(side, side);
+    assert_eq!(state["incomplete"], Value::Null, "{state}");
+    let metrics = group.process(side).admin_get("/metrics");
+    let name = "rocketmq_timer_proxy_journal_takeovers_total{";
+    let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();
+    assert!(line.ends_with(&format!(" {takeovers}")), "{line}");
+    let overrides = group.api(side, "GET", "overrides", "");
+    assert!(overrides.body.contains(LIMITED_TOPIC), "{overrides:?}");
+}
+
+/// Waits for a lookup that finds the message, and returns its row.
+fn find(group: &Group, side: Side, name: &str) -> Value {
+    let lookup = || group.api(side, "GET", &format!("timers/{name}"), "");
+    let describe = || format!("{name}; the response is {:?}", lookup());
+    let found = poll_until(TIMEOUT, describe, || Some(lookup()).filter(|it| it.status == 200));
+    let rows = found.json()["messages"].take();
+    assert_eq!(rows.as_array().unwrap().len(), 1, "{rows}");
+    rows[0].clone()
+}
+
+/// The samples age, so a message that is not due yet is rescheduled, and any other just arrives.
+fn assert_delivery(group: &Group, cluster: &Cluster, messages: &[PendingMessage]) {
+    let mut earliest_ms = BTreeMap::new();
+    for PendingMessage { case, side, id, due_ms, content } in messages {
+        let row = find(group, *side, id);
+        assert_eq!(row["uniqueKey"], content.key(), "{case}: {row}");
+        assert_eq!(row["dueMs"], *due_ms, "{case}: {row}");
+        let now = now_ms();
+        earliest_ms.insert(content.key(), now.min(*due_ms));
+        if now < *due_ms {
+            let path = format!("timers/{id}");
+            let reschedule = || {
+                let response = group.api(*side, "PATCH", &path, r#"{"due": "1ms"}"#);
+                (response.status == 200 && !response.body.contains("undecided")).then_some(())
+            };
+            poll_until(TIMEOUT, || format!("a reschedule of {case}"), reschedule);
+        }
+    }
+    for side in [A, B] {
+        let status = || group.api(side, "GET", "status", "").json();
+        let describe = || format!("no pending message; the status is {}", status());
+        poll_until(TIMEOUT, describe, || (status()["pending"] == 0).then_some(()));
+    }
+    // A broker indexes its messages in order, so a marker shows that all of them are readable.
+    let marker = Record { topic: MARKER_TOPIC.into(), body: "marker".into(), ..Record::default() };
+    replay(cluster, MARKER_TOPIC, &[marker]);
+
+    let delivered = cluster.read_topic(TOPIC);
+    let mut actual: Vec<_> = delivered.iter().map(Content::of).collect();
+    let mut expected: Vec<_> = messages.iter().map(|message| &message.content).collect();
+    actual.sort();
+    expected.sort();
+    assert_eq!(actual.iter().collect::<Vec<_>>(), expected);
+    for record in &delivered {
+        assert!(record.stored_ms >= earliest_ms[record.key()], "early: {record:?}");
+    }
+}

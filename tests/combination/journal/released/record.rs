@@ -1,0 +1,161 @@
+//! Has a released binary write the journals and the directory that `released` replays.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{
+    ARCHIVE, Content, LIMITED_TOPIC, MANIFEST, Manifest, PendingMessage, create_group, find,
+    format_of, run, samples_of,
+};
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::cluster::Cluster;
+use crate::journal::producer::{By, Index, Producer};
+use crate::journal::{A, B, Group, NAMES, Side, journal_topic};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Decision, HOUR, Kind};
+use crate::wire::Record;
+use crate::wire::response::OK;
+
+/// Longer than the recording, and overdue in every later replay.
+const NEAR: i64 = 120_000;
+const FAR: i64 = 360 * 24 * HOUR;
+
+struct Recorder {
+    group: Group,
+    producer: Producer,
+    pending: Vec<(&'static str, Side, Index)>,
+}
+
+impl Recorder {
+    fn start(&mut self, side: Side) {
+        self.group.start(side);
+        self.group.await_owner(side, side);
+        self.producer.disconnect();
+    }
+
+    fn send(&mut self, side: Side, kind: Kind, delay_ms: i64) -> Index {
+        let index = self.producer.send(side, kind, delay_ms);
+        let response = &self.producer.messages[index].response;
+        assert_eq!(response.code, OK, "{response:?}");
+        index
+    }
+
+    fn hold(&mut self, case: &'static str, side: Side, delay_ms: i64) -> Index {
+        let index = self.send(side, Kind::Single, delay_ms);
+        self.pending.push((case, side, index));
+        index
+    }
+
+    /// Leaves a claim, a former owner and a moved base in the journal.
+    fn write_early_entries(&mut self, side: Side) -> Index {
+        self.start(side);
+        self.hold("held by a former owner", side, FAR);
+        self.group.lose(side);
+        self.start(side);
+        self.hold("held before a compaction", side, HOUR);
+        let to_cancel = self.send(side, Kind::Single, FAR);
+        let path = format!("journal/compact?name={}", NAMES[side]);
+        assert_eq!(self.group.api(side, "POST", &path, "").status, 200);
+        let is_compacted = || self.group.process(side).log().contains("journal compacted");
+        poll_until(TIMEOUT, || "a compaction".into(), || is_compacted().then_some(()));
+        to_cancel
+    }
+
+    fn write_changes(&mut self, side: Side, to_cancel: Index) {
+        self.hold("near", side, NEAR);
+        self.hold("far", side, FAR);
+        let sooner = self.hold("rescheduled from far to near", side, FAR);
+        assert_eq!(self.producer.reschedule(side, sooner, NEAR), "moved");
+        let later = self.hold("rescheduled from near to far", side, NEAR);
+        assert_eq!(self.producer.reschedule(side, later, FAR), "moved");
+        let batch = self.send(side, Kind::Batch, NEAR);
+        self.pending.extend([batch, batch + 2].map(|index| ("in a batch", side, index)));
+        for index in [to_cancel, batch + 1] {
+            assert_eq!(self.producer.cancel(side, By::Id, index), "never");
+        }
+        let half = self.send(side, Kind::Half, NEAR);
+        self.producer.end(Some(side), half, Decision::Commit);
+        self.pending.push(("committed", side, half));
+
+        let delivered = self.send(side, Kind::Single, 500);
+        let id = &self.producer.messages[delivered].id;
+        let is_delivered = || (find(&self.group, side, id)["state"] == "delivered").then_some(());
+        poll_until(TIMEOUT, || "a delivery".into(), is_delivered);
+        let path = format!("rates?topic={LIMITED_TOPIC}");
+        assert_eq!(self.group.api(side, "PUT", &path, r#"{"perSecond": 5}"#).status, 200);
+    }
+
+    fn describe(&self, case: &str, side: Side, index: Index) -> PendingMessage {
+        let mut record = self.producer.messages[index].record.clone();
+        record.properties.remove("TRAN_MSG");
+        let row = find(&self.group, side, record.key());
+        assert_eq!(row["state"], "pending", "{case}: {row}");
+        PendingMessage {
+            case: case.to_owned(),
+            side,
+            id: row["id"].as_str().unwrap().to_owned(),
+            due_ms: row["dueMs"].as_i64().unwrap(),
+            content: Content::of(&record),
+        }
+    }
+
+    /// Waits until the changes so far are in the journal, which has then grown twice.
+    fn await_heartbeats(cluster: &Cluster, side: Side) {
+        let length = || cluster.read_topic(&journal_topic(side)).len();
+        let target = length() + 2;
+        poll_until(TIMEOUT, || "two heartbeats".into(), || (length() >= target).then_some(()));
+    }
+}
+
+fn archive(cluster: &Cluster, data_dir: &Path, file: &Path) {
+    let scratch = tempfile::tempdir().unwrap();
+    // Segments are preallocated, so their zeros are turned into holes first.
+    run(Command::new("cp").args(["-a", "--sparse=always"]).arg(data_dir).arg(scratch.path()));
+    let topics = [A, B].map(journal_topic);
+    for topic in &topics {
+        let entries: Vec<_> = cluster.read_topic(topic).iter().flat_map(Record::encode).collect();
+        fs::write(scratch.path().join(topic), entries).unwrap();
+    }
+    let mut tar = Command::new("tar");
+    tar.args(["--sparse", "--sort=name", "--owner=0", "--group=0", "-czf"]).arg(file);
+    run(tar.arg("data").args(topics).current_dir(&scratch));
+}
+
+#[test]
+#[ignore = "writes into the source tree: see tests/suite/compat.rs"]
+fn record() {
+    let binary: PathBuf = crate::variable("RECORD").expect("ROCKETMQ_TIMER_PROXY_TEST_RECORD");
+    let samples = samples_of(binary.file_name().unwrap());
+    let cluster = Cluster::start("4.9.7");
+    let mut group = create_group(&cluster);
+    for member in &mut group.members {
+        member.settings.binary.clone_from(&binary);
+    }
+    let mut recorder = Recorder { producer: group.producer(), group, pending: Vec::new() };
+    recorder.producer.body = Some(b"\xff\0 a body".to_vec());
+    let data_dir = recorder.group.data_dir(B);
+    let mut messages = Vec::new();
+    for side in [A, B] {
+        let to_cancel = recorder.write_early_entries(side);
+        if side == B {
+            let has_slot = || data_dir.join("far/0000000001.slot").exists().then_some(());
+            poll_until(TIMEOUT, || "a slot file".into(), has_slot);
+            recorder.group.stop(side);
+            recorder.start(side);
+        }
+        recorder.write_changes(side, to_cancel);
+        for (case, side, index) in std::mem::take(&mut recorder.pending) {
+            messages.push(recorder.describe(case, side, index));
+        }
+        Recorder::await_heartbeats(&cluster, side);
+        recorder.group.crash(side);
+    }
+    assert_eq!(format_of(&data_dir), 3);
+    fs::create_dir_all(&samples).unwrap();
+    archive(&cluster, &data_dir, &samples.join(ARCHIVE));
+    let manifest = Manifest { broker_address: cluster.broker.clone(), messages };
+    let text = serde_json::to_string_pretty(&manifest).unwrap();
+    fs::write(samples.join(MANIFEST), text + "\n").unwrap();
+}

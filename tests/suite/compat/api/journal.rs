@@ -1,0 +1,95 @@
+//! Calls the journal's endpoints, and those that report on it, at an owner and at its standby.
+
+use std::path::Path;
+
+use rocketmq_timer_proxy::clock::SystemClock;
+use serde_json::Value;
+
+use super::scenario::{Proxy, message};
+use super::{Checker, TimedOut};
+use crate::compat::cluster::Cluster;
+use crate::compat::http::{Admin, Response};
+
+const READS: &[(&str, &str)] = &[
+    ("journal", "GET /api/v1/journal"),
+    ("status", "GET /api/v1/status"),
+    ("ready", "GET /ready"),
+    ("config", "GET /api/v1/config"),
+    ("peers", "GET /api/v1/peers"),
+    ("find", "GET /api/v1/timers/A"),
+];
+
+/// The owner rejects them, so they change nothing.
+const REJECTED: &[(&str, &str)] = &[
+    ("compact without a name", "POST /api/v1/journal/compact"),
+    ("compact an unknown journal", "POST /api/v1/journal/compact?name=unknown"),
+    ("take over an unblocked journal", "POST /api/v1/journal/takeover?name=a"),
+];
+
+pub(super) async fn run(binary: &Path, checker: &mut Checker) -> Result<(), TimedOut> {
+    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let owner = Proxy::start(binary, &cluster, &["--journal", "--name=a"]);
+    await_journal(&owner.admin, "a", |it| it["role"] == "owner").await?;
+    let peers = format!("--peers={}", owner.process.admin);
+    let flags = ["--journal", "--name=b", "--standby-for=a", &peers];
+    let standby = Proxy::start(binary, &cluster, &flags);
+    await_journal(&standby.admin, "b", |it| it["role"] == "owner").await?;
+
+    owner.admin.ok("GET /ready").await;
+    let mut producer = cluster.producer(&owner.process.namesrv).await;
+    for name in ["A", "B"] {
+        producer.call(message("Orders", name, "3600000")).await;
+    }
+    await_journal(&standby.admin, "a", |it| it["copies"] == 2 && it["lagMs"].is_u64()).await?;
+    for (step, request) in READS {
+        checker.read(&format!("{step} at the owner"), &owner.admin, request).await;
+        checker.read(&format!("{step} at the standby"), &standby.admin, request).await;
+    }
+    for (step, request) in REJECTED {
+        checker.write(step, &owner.admin, request).await?;
+    }
+    let retire = "POST /api/v1/journal/retire?name=a";
+    checker.write("retire at the standby", &standby.admin, retire).await?;
+    checker.write("cancel", &standby.admin, "DELETE /api/v1/timers/B").await?;
+    // The response says when the previous pass started, so there must be one.
+    let compact = "POST /api/v1/journal/compact?name=a";
+    owner.admin.ok(compact).await;
+    await_journal(&owner.admin, "a", |it| it["compacted"].is_string()).await?;
+    checker.write("compact", &owner.admin, compact).await?;
+
+    drop(owner);
+    check_forced_takeover(&cluster, &standby.admin, checker).await
+}
+
+async fn check_forced_takeover(
+    cluster: &Cluster,
+    standby: &Admin,
+    checker: &mut Checker,
+) -> Result<(), TimedOut> {
+    let of_a_newer_version = |offset: u64| [b"RTPJ\xff\xff", &offset.to_be_bytes()[..]].concat();
+    cluster.state().journals.append("RTP_JOURNAL_a", |offset| of_a_newer_version(offset).into());
+    await_journal(standby, "a", |it| it["problems"][0].is_string()).await?;
+    let local = standby.with_header("x-timer-proxy-peer: 1");
+    checker.read("journal when blocked", &local, "GET /api/v1/journal").await;
+    checker.write("take over", standby, "POST /api/v1/journal/takeover?name=a").await?;
+    await_journal(standby, "a", |it| it["role"] == "owner" && it["compacted"].is_string()).await?;
+    checker.read("journal after a takeover", standby, "GET /api/v1/journal").await;
+    checker.read("find after a takeover", standby, "GET /api/v1/timers/A").await;
+    checker.write("retire", standby, "POST /api/v1/journal/retire?name=b").await
+}
+
+/// Waits for a condition on the proxy's own row for the journal `name`.
+async fn await_journal(
+    admin: &Admin,
+    name: &str,
+    condition: impl Fn(&Value) -> bool,
+) -> Result<(), TimedOut> {
+    let is_met = |response: &Response| {
+        let body = response.json();
+        let mut rows = body["journals"].as_array().into_iter().flatten();
+        rows.any(|row| row["journal"] == name && condition(row))
+    };
+    let local = admin.with_header("x-timer-proxy-peer: 1");
+    let response = local.poll("GET /api/v1/journal", is_met).await;
+    if is_met(&response) { Ok(()) } else { Err(TimedOut(format!("{name}: {response:?}"))) }
+}
