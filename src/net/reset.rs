@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(received.len(), written.len());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn close_times_out_if_client_does_not_read() {
         let (mut remote, local) = pair().await;
         while local.socket().try_write(&[7; 65_536]).is_ok() {}
@@ -136,12 +136,13 @@ mod tests {
         assert_eq!(err.kind(), ErrorKind::ConnectionReset);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn close_does_not_wait_for_disconnected_client() {
         let (remote, local) = pair().await;
         while local.socket().try_write(&[7; 65_536]).is_ok() {}
         remote.set_zero_linger().unwrap();
         drop(remote);
+        local.socket().readable().await.unwrap();
         let started = Instant::now();
         local.close().await;
         assert!(started.elapsed() < ACK_TIMEOUT);

@@ -58,11 +58,12 @@ fn endpoint_settings(directory: &Path, ports: BrokerPorts) -> EndpointSettings {
 
 /// Timeouts long enough that no test reaches them.
 fn long_timeouts() -> NameServerSettings {
+    let timeout = 2 * TEST_TIMEOUT;
     NameServerSettings {
-        next_after: TEST_TIMEOUT,
-        read_within: TEST_TIMEOUT,
-        connect_within: TEST_TIMEOUT,
-        answer_within: TEST_TIMEOUT,
+        next_after: timeout,
+        read_within: timeout,
+        connect_within: timeout,
+        answer_within: timeout,
     }
 }
 

@@ -144,6 +144,7 @@ async fn inconclusive_probe_accepts_messages_and_retries() {
     assert!(harness.is_cached("busy"));
     assert_eq!(harness.verdicts.recv().await, Some((0, ProbeVerdict::Accepted)));
     assert_eq!(started.elapsed(), FIRST_PROBE_TIMEOUT);
+    assert!(started.elapsed() < Duration::from_secs(2), "too close to the clients' timeout");
     for _ in 0..2 {
         let (_, reply) = harness.probes.recv().await.unwrap();
         reply.send(Some(ProbeVerdict::Accepted)).unwrap();

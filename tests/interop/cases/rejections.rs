@@ -5,9 +5,6 @@ use crate::child_guard::now_ms;
 use crate::driver::{Producer, Send, Sent};
 use crate::harness::{self, RECEIVE_TIMEOUT, find};
 
-/// Well below the client's 3 s timeout, so that a missing response is detected.
-const MAX_RESPONSE_MS: i64 = 1000;
-
 const MESSAGE_ILLEGAL: i32 = 13;
 const SYSTEM_ERROR: i32 = 1;
 
@@ -164,8 +161,6 @@ fn assert_rejected(sent: &Sent, kind: &str) {
     let text = sent.text.as_deref().unwrap_or_default();
     assert!(text.contains(kind), "the remark does not name {kind}: {text}");
     assert!(text.len() < 2000, "the remark is too long: {} bytes", text.len());
-    let took = sent.answered_ms - sent.sent_ms;
-    assert!(took < MAX_RESPONSE_MS, "the response took {took} ms: {sent:?}");
 }
 
 /// Asserts that a plain send still succeeds.

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
 
 use super::harness::{Proxy, START, TestClock, body_of, cluster_body, is_from_proxy};
 use crate::support::client::{RawClient, send_v2};
@@ -92,15 +90,15 @@ async fn role_switch_resets_only_the_old_masters_clients() {
 
     // Promote the slave. The proxy must detect this without a client request.
     let after = cluster_body(&[("broker-a", 0, &new_at), ("broker-b", 0, &other_at)], "");
-    let changed_at: Arc<Mutex<Option<Instant>>> = Arc::default();
-    let recorder = Arc::clone(&changed_at);
-    namesrv.script(move |_| {
-        recorder.lock().unwrap().get_or_insert_with(Instant::now);
+    // Only one poll gets a response, so the reset cannot wait for a later one.
+    let has_responded = AtomicBool::new(false);
+    namesrv.script(move |seen| {
+        if seen.code() == 106 && has_responded.swap(true, Ordering::Relaxed) {
+            return Act::Never;
+        }
         Act::Reply(Reply::body(after.clone()))
     });
     client.expect_reset().await;
-    let since = changed_at.lock().unwrap().unwrap().elapsed();
-    assert!(since < Duration::from_secs(1), "reset {since:?} after the route change");
     old.until("the upstream connection to close", |log| log.open == 0).await;
 
     bystander.call(heartbeat("after"), 2).await;
@@ -160,14 +158,12 @@ async fn clients_follow_a_moved_broker_when_the_old_pod_hangs() {
     let stuck = tokio::spawn(async move { while stuck.write_all(&large).await.is_ok() {} });
 
     namesrv.script(move |_| Act::Reply(Reply::body(after.clone())));
-    let changed_at = Instant::now();
     proxy.namesrv_client().await.call(Command::request(106, &[], bytes("")), 1).await;
+    // The old pods stay silent, and the proxy's own timeouts are longer than the test's.
     for client in &mut clients {
         client.expect_reset().await;
     }
     with_timeout("the blocked connection to close", stuck).await.unwrap();
-    let took = changed_at.elapsed();
-    assert!(took < Duration::from_secs(1), "{took:?}");
 
     for (address, body) in [(master, "master"), (vip, "vip"), (slave, "slave")] {
         let mut client = RawClient::connect(address).await;

@@ -3,11 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
-use tokio::time::Instant;
 
 use super::harness::{
     Proxy, START, TestClock, body_of, cluster_body, hold_all, is_from_proxy, oneway, until,
@@ -206,9 +204,8 @@ async fn inconclusive_probe_does_not_reject_the_send() {
     for (opaque, act) in (0..).zip(acts) {
         fake.set_probe_action(act);
         let topic = format!("New{opaque}");
-        let started = Instant::now();
+        // The unit tests of the probe cache check the length of the wait, with paused time.
         assert!(is_from_proxy(&client.call(delayed(&topic, "x"), opaque).await));
-        assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
         assert!(!fake.has(&topic));
     }
     // The topics are created once the broker recovers, except the one that needs a signature.

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
-use super::unreachable::{CLUSTER, MAX_LATENCY, ROUTE, route_request};
+use super::unreachable::{CLUSTER, ROUTE, route_request};
 use crate::support::client::RawClient;
 use crate::support::fault::BlackHole;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
@@ -41,15 +40,13 @@ async fn until_logged(proxy: &ProxyProcess, patterns: &[&str]) {
     assert_eq!(count_lines(proxy, patterns), 1, "{patterns:?}: {}", proxy.log());
 }
 
-async fn assert_fast_response(client: &mut RawClient, request: Command, what: &str) {
-    let started = Instant::now();
+async fn assert_served(client: &mut RawClient, request: Command, what: &str) {
     let response = client.call(request, 1).await;
     assert_eq!(response.header.code, 0, "{what}");
-    assert!(started.elapsed() < MAX_LATENCY, "{what}: {:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_each_failed_server_once_and_stays_fast() {
+async fn logs_each_failed_server_once_and_keeps_serving() {
     let hole = BlackHole::new();
     let mut refusing = ScriptedPeer::start(namesrv_script).await;
     refusing.stop().await;
@@ -59,8 +56,7 @@ async fn logs_each_failed_server_once_and_stays_fast() {
         let (proxy, _directory) = start(&order.map(|i| three[i].clone()));
         let mut client = RawClient::connect(&proxy.namesrv).await;
         for topic in ["T", "U"] {
-            assert_fast_response(&mut client, route_request(topic), &format!("{order:?} {topic}"))
-                .await;
+            assert_served(&mut client, route_request(topic), &format!("{order:?} {topic}")).await;
         }
         // Servers listed after the healthy one have not been tried, so they are not logged.
         for bad in order.iter().take_while(|i| **i != 2) {
@@ -72,12 +68,8 @@ async fn logs_each_failed_server_once_and_stays_fast() {
         // The healthy server stops, and the one that refused connections recovers.
         healthy.stop().await;
         let mut recovered = ScriptedPeer::start_at(refusing.socket_address(), namesrv_script).await;
-        assert_fast_response(
-            &mut client,
-            route_request("T"),
-            &format!("{order:?} after the change"),
-        )
-        .await;
+        assert_served(&mut client, route_request("T"), &format!("{order:?} after the change"))
+            .await;
         until_logged(&proxy, &["name server is down", &three[2]]).await;
         assert_eq!(count_lines(&proxy, &["serving cached routes"]), 0, "{order:?}");
         recovered.stop().await;

@@ -1,14 +1,9 @@
 //! Cached routes during a name server outage.
 
-use std::time::Duration;
-
-use rocketmq_timer_proxy::config::BrokerPorts;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::SerializeType;
-use rocketmq_timer_proxy::upstream::nameservers::NameServerSettings;
-use tokio::time::Instant;
 
-use super::{TestFacade, broker, long_timeouts};
+use super::{TestFacade, broker};
 use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
@@ -118,17 +113,17 @@ async fn cached_ids_stay_unquoted_for_old_name_servers() {
 
 #[tokio::test]
 async fn known_outage_skips_the_full_timeout() {
-    let silent = ScriptedPeer::start(namesrv_script).await;
-    let settings = NameServerSettings { read_within: Duration::from_secs(2), ..long_timeouts() };
-    let proxy = TestFacade::with(&[silent.address()], BrokerPorts::Any, settings).await;
+    let mut only = ScriptedPeer::start(namesrv_script).await;
+    let proxy = TestFacade::start(&[only.address()]).await;
     let mut client = proxy.client().await;
     client.call(route_request("T", 399), 1).await;
-    silent.script(|_| Act::Never);
+    only.stop().await;
     proxy.cluster.refresh().await;
     assert_eq!(client.call(route_request("T", 399), 1).await.header.code, 0);
-    let started = Instant::now();
+    // The proxy's timeout for this server is longer than the test's.
+    let silent = ScriptedPeer::start_at(only.socket_address(), |_| Act::Never).await;
     assert_eq!(client.call(route_request("T", 399), 1).await.header.code, 0);
-    assert!(started.elapsed() < Duration::from_millis(1_500), "{:?}", started.elapsed());
+    silent.until_requests(105, 1).await;
     assert_eq!(proxy.metrics.namesrv_last_known.get(), 2);
 }
 

@@ -1,4 +1,5 @@
-//! When some name servers are unreachable, queries stay fast and reach a healthy one exactly once.
+//! When some name servers are unreachable, queries do not wait for them, and reach a healthy one
+//! exactly once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,9 +8,8 @@ use rocketmq_timer_proxy::config::BrokerPorts;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::upstream::nameservers::NameServerSettings;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
-use super::TestFacade;
+use super::{TestFacade, long_timeouts};
 use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::fault::BlackHole;
@@ -18,7 +18,6 @@ use crate::support::peer::{Act, Reply, ScriptedPeer};
 pub(super) const ROUTE: &str = r#"{"brokerDatas":[{"brokerAddrs":{0:"10.0.0.8:10911"},"brokerName":"broker-a","cluster":"DefaultCluster"}],"queueDatas":[]}"#;
 pub(super) const CLUSTER: &str = r#"{"brokerAddrTable":{"broker-a":{"brokerAddrs":{0:"10.0.0.8:10911"},"brokerName":"broker-a","cluster":"DefaultCluster"}},"clusterAddrTable":{"DefaultCluster":["broker-a"]}}"#;
 const CLIENTS: usize = 50;
-pub(super) const MAX_LATENCY: Duration = Duration::from_secs(1);
 
 pub(super) fn route_request(topic: &str) -> Command {
     Command::request(105, &[("topic", topic)], bytes(""))
@@ -27,7 +26,6 @@ pub(super) fn route_request(topic: &str) -> Command {
 /// Queries a different topic from each of many concurrent connections.
 async fn query_concurrently(proxy: &TestFacade) {
     let mut queries = JoinSet::new();
-    let begin = Instant::now();
     for n in 0..CLIENTS {
         let address = proxy.address.clone();
         queries.spawn(async move {
@@ -38,7 +36,6 @@ async fn query_concurrently(proxy: &TestFacade) {
     while let Some(code) = queries.join_next().await {
         assert_eq!(code.unwrap(), 0);
     }
-    assert!(begin.elapsed() < MAX_LATENCY, "{:?}", begin.elapsed());
 }
 
 /// How many route queries a name server received, by topic.
@@ -50,8 +47,18 @@ fn queries_by_topic(namesrv: &ScriptedPeer) -> BTreeMap<String, usize> {
     counts
 }
 
+#[test]
+fn default_timeouts_are_shorter_than_those_of_clients() {
+    let defaults = NameServerSettings::default();
+    assert!(2 * defaults.next_after < Duration::from_secs(1), "to reach the third server");
+    assert!(defaults.read_within < Duration::from_secs(3));
+}
+
 #[tokio::test]
-async fn route_queries_are_fast_and_sent_once() {
+async fn route_queries_skip_unreachable_servers_and_are_sent_once() {
+    // A query that waits for any other timeout fails the test.
+    let next_after = NameServerSettings::default().next_after;
+    let settings = NameServerSettings { next_after, ..long_timeouts() };
     let (hole, silent) = (BlackHole::new(), ScriptedPeer::start(|_| Act::Never).await);
     let mut refusing = ScriptedPeer::start(|_| Act::Never).await;
     refusing.stop().await;
@@ -60,7 +67,7 @@ async fn route_queries_are_fast_and_sent_once() {
         let three = [hole.address(), silent.address(), healthy.address()];
         let mut all: Vec<_> = order.iter().map(|i| three[*i].clone()).collect();
         all.insert(1, refusing.address());
-        let proxy = TestFacade::with(&all, BrokerPorts::Any, NameServerSettings::default()).await;
+        let proxy = TestFacade::with(&all, BrokerPorts::Any, settings.clone()).await;
         query_concurrently(&proxy).await;
         let counts = queries_by_topic(&healthy);
         assert_eq!(counts.len(), CLIENTS, "{order:?}");
@@ -88,11 +95,12 @@ async fn unconfirmed_write_fails_with_server_address() {
     let silent = ScriptedPeer::start(|_| Act::Never).await;
     let healthy = ScriptedPeer::name_server(ROUTE, CLUSTER).await;
     let all = [healthy.address(), silent.address()];
-    let proxy = TestFacade::with(&all, BrokerPorts::Any, NameServerSettings::default()).await;
+    // A write that waits for any other timeout fails the test.
+    let read_within = NameServerSettings::default().read_within;
+    let settings = NameServerSettings { read_within, ..long_timeouts() };
+    let proxy = TestFacade::with(&all, BrokerPorts::Any, settings).await;
     let mut client = proxy.client().await;
-    let started = Instant::now();
     let response = client.call(Command::request(216, &[("topic", "T")], bytes("")), 1).await;
-    assert!(started.elapsed() < Duration::from_secs(3), "exceeded the client timeout");
     let remark = String::from_utf8(response.header.remark.unwrap().to_vec()).unwrap();
     let expected = format!("rocketmq-timer-proxy: name server {} failed: ", silent.address());
     assert_eq!(response.header.code, 1);
