@@ -194,7 +194,9 @@ async fn ready(Extract(ServerOptions { state, api, .. }): Extract<ServerOptions>
     let ready = missing.is_empty();
     let mode = status.map_or(Mode::Hold, |status| status.settings.adoption.mode);
     let missing = missing.into_iter().map(str::to_owned).collect();
-    let body = Ready { ready, missing, warnings: warnings(&state.metrics, mode, journal) };
+    let mut warnings = warnings(&state.metrics, mode, journal);
+    warnings.extend(status.and_then(|status| status.nameservers.list_problem()));
+    let body = Ready { ready, missing, warnings };
     (health_status(ready), Json(body)).into_response()
 }
 

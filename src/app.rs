@@ -7,6 +7,7 @@ mod admin_server;
 mod connection_limit;
 mod credentials;
 mod data_dir;
+mod discovery;
 mod disk_monitor;
 mod journal;
 mod ready_notification;
@@ -32,7 +33,7 @@ use self::services::SharedServices;
 use self::shutdown::FinalSteps;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::clock::Clock;
-use crate::config::{Config, OnStoreFailure, Settings};
+use crate::config::{OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
 use crate::dispatch::startup_gate::StartupGate;
@@ -48,8 +49,8 @@ use crate::session::local_requests::{self, LocalRequests};
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
 use crate::upstream::broker_metadata::BrokerRegistry;
-use crate::upstream::cluster::{Cluster, ClusterSettings};
-use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::upstream::cluster::Cluster;
+use crate::upstream::nameservers::NameServers;
 use crate::upstream::order::{self, OrderSettings, OrderTopics};
 use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::budget::Budget;
@@ -162,8 +163,11 @@ impl App {
             data_dir::open_store(config, &clock, &metrics, journal.as_ref())?;
         let (stop, stopping) = crate::shutdown::stop();
         let readiness = Readiness::new();
-        let (nameservers, cluster) =
-            discover_cluster(config, &credentials, &store, &readiness, &metrics);
+        let mut tasks = JoinSet::new();
+        let listen = namesrv.local_addr()?;
+        let nameservers =
+            discovery::name_servers(config, listen, &credentials, &metrics, &mut tasks).await?;
+        let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness);
         let (services, evacuator) =
             SharedServices::open(&settings, &store, &credentials, &clock, &metrics)?;
         let broker_pool = Pool::with_options(
@@ -190,13 +194,13 @@ impl App {
             settings,
             journal: None,
         };
-        let tasks = context.start_journal(journal)?;
+        context.start_journal(journal, &mut tasks)?;
         let config = &context.settings.config;
         let settings = OrderSettings::in_dir(&config.data_dir);
         let (ordered, order_refresh) = order::watch(context.nameservers.clone(), settings);
         let sessions = context.build_sessions(&store, ordered);
         let mut app = Self {
-            namesrv: namesrv.local_addr()?,
+            namesrv: listen,
             admin: admin.local_addr()?,
             metrics,
             store,
@@ -441,31 +445,6 @@ impl AppContext {
         });
         session::SessionShared::with_extras(parts, self.session_extras(requests))
     }
-}
-
-/// Connects to the name servers and starts tracking their brokers.
-fn discover_cluster(
-    config: &Config,
-    credentials: &AppCredentials,
-    store: &Store,
-    readiness: &Readiness,
-    metrics: &Metrics,
-) -> (NameServers, Cluster) {
-    let (namesrv_settings, connect_options) =
-        (NameServerSettings::default(), credentials.namesrv_options());
-    let nameservers = NameServers::with_options(
-        &config.namesrv,
-        namesrv_settings,
-        metrics.clone(),
-        connect_options,
-    );
-    let cluster_settings =
-        ClusterSettings { adopt: config.adopt_store, ..ClusterSettings::in_dir(&config.data_dir) };
-    let (pending, latches) = (store.clone(), readiness.clone());
-    let has_pending =
-        Arc::new(move || latches.has(Latch::Recovered).then(|| pending.pending() > 0));
-    let cluster = Cluster::start_with_store(nameservers.clone(), cluster_settings, has_pending);
-    (nameservers, cluster)
 }
 
 async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {

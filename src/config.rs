@@ -4,6 +4,7 @@
 //! same meaning wherever it is used.
 
 pub mod acl;
+pub(crate) mod address_server;
 pub mod adoption;
 pub mod broker_map;
 mod compat;
@@ -76,7 +77,7 @@ pub struct Invalid(pub String);
 /// The core configuration of `serve`. Additional options are in [`Settings`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Upstream name servers, `host:port`, at least one.
+    /// Upstream name servers, `host:port`, at least one; or only the URL of an address server.
     pub namesrv: Vec<String>,
     /// The address that clients use as their name server.
     pub listen: SocketAddr,

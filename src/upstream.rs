@@ -1,6 +1,7 @@
 //! The proxy's own connections to brokers and name servers. They never send heartbeats or register
 //! a user's group.
 
+pub(crate) mod address_server;
 pub(crate) mod broker_config;
 pub(crate) mod broker_metadata;
 pub mod client;

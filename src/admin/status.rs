@@ -168,9 +168,14 @@ impl StatusService {
             missing: self.readiness.missing().into_iter().map(str::to_owned).collect(),
             warnings: warnings(&self.metrics, self.settings.adoption.mode, self.journal.as_deref())
                 .into_iter()
+                .chain(self.nameservers.list_problem())
                 .chain(stopping)
                 .collect(),
             journals: self.journals(),
+            name_servers: match self.nameservers.is_discovered() {
+                true => self.nameservers.addresses().into_iter().collect(),
+                false => BTreeSet::new(),
+            },
             ..status
         })
     }

@@ -1,4 +1,4 @@
-//! The HTTP client of the admin API. Each request has its own connection.
+//! The HTTP client for the admin API and address servers. Each request has its own connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::client::conn::http1::handshake;
 use hyper::header::HOST;
 use hyper::{Method, StatusCode};
@@ -31,11 +31,18 @@ pub(crate) struct Request {
     target: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
+    max_response_bytes: usize,
 }
 
 impl Request {
     pub(crate) fn new(method: Method, target: &str) -> Self {
-        Self { method, target: target.to_owned(), headers: Vec::new(), body: Bytes::new() }
+        Self {
+            method,
+            target: target.to_owned(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            max_response_bytes: MAX_RESPONSE_BYTES,
+        }
     }
 
     pub(crate) fn get(path: &str) -> Self {
@@ -63,6 +70,10 @@ impl Request {
     pub(crate) fn header(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
         self.headers.extend(value.map(|value| (name, value.to_string())));
         self
+    }
+
+    pub(crate) fn max_response_bytes(self, max_response_bytes: usize) -> Self {
+        Self { max_response_bytes, ..self }
     }
 
     pub(crate) fn token(self, token: Option<&str>) -> Self {
@@ -151,10 +162,11 @@ impl AdminClient {
         stream: MaybeTlsStream,
         request: &Request,
     ) -> anyhow::Result<Response> {
-        let mut builder = hyper::Request::builder()
-            .method(&request.method)
-            .uri(&request.target)
-            .header(HOST, self.address.to_string());
+        let mut builder = hyper::Request::builder().method(&request.method).uri(&request.target);
+        if request.headers.iter().all(|(name, _)| *name != HOST) {
+            builder = builder.header(HOST, self.address.to_string());
+        }
+        let limit = request.max_response_bytes;
         for (name, value) in &request.headers {
             builder = builder.header(*name, value);
         }
@@ -163,8 +175,11 @@ impl AdminClient {
         // If the connection fails, so does the request.
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let (parts, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-        let body = body.map_err(|err| anyhow!("cannot read the response: {err}"))?;
+        let body = Limited::new(body, limit).collect().await;
+        let body = body.map_err(|err| match err.is::<LengthLimitError>() {
+            true => anyhow!("the response has more than {limit} bytes"),
+            false => anyhow!("cannot read the response: {err}"),
+        })?;
         Ok(Response(hyper::Response::from_parts(parts, body.to_bytes())))
     }
 }

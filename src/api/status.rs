@@ -95,6 +95,9 @@ pub(crate) struct Status {
     /// Only with `--journal`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) journals: Vec<JournalQueue>,
+    /// The name servers in use, if they come from an address server.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) name_servers: BTreeSet<String>,
 }
 
 /// One reason why messages are waiting.
@@ -153,6 +156,7 @@ impl Merge for Status {
         self.missing.extend(other.missing);
         self.causes.extend(other.causes);
         self.warnings.extend(other.warnings);
+        self.name_servers.extend(other.name_servers);
         self.journals.extend(other.journals);
         self.journals.sort_by_cached_key(|it| (it.journal.clone(), it.broker.clone()));
     }

@@ -8,13 +8,13 @@ use super::AppContext;
 use crate::journal::{JournalParts, JournalSetup};
 
 impl AppContext {
-    /// Returns the set of background tasks, with the journal's in it.
+    /// Adds the journal's task to `tasks`.
     pub(super) fn start_journal(
         &mut self,
         setup: Option<JournalSetup>,
-    ) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
-        let mut tasks = JoinSet::new();
-        let Some(setup) = setup else { return Ok(tasks) };
+        tasks: &mut JoinSet<anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        let Some(setup) = setup else { return Ok(()) };
         let parts = JournalParts {
             timers: Arc::clone(&self.services.timers),
             overrides: Arc::clone(&self.services.overrides),
@@ -28,6 +28,6 @@ impl AppContext {
         let (journal, task) = setup.start(&self.settings.config.data_dir, parts)?;
         self.journal = Some(journal);
         tasks.spawn(task);
-        Ok(tasks)
+        Ok(())
     }
 }

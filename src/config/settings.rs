@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::acl::AclSettings;
+use super::address_server::parse_namesrv;
 use super::adoption::Adoption;
 use super::broker_map::BrokerMap;
 use super::journal::JournalSettings;
@@ -13,7 +14,7 @@ use super::{
     Config, DEFAULT_ADMIN, DEFAULT_BROKER_PORTS, DEFAULT_DATA_DIR, DEFAULT_FAILOVER_AFTER,
     DEFAULT_GRACE, DEFAULT_HISTORY, DEFAULT_LAME_DUCK, DEFAULT_LISTEN, DEFAULT_MAX_FRAME,
     DEFAULT_MIN_FREE, DEFAULT_NEAR_MEMORY, DEFAULT_PARK_AFTER, DEFAULT_SCRUB_RATE, Flush, Invalid,
-    OnStoreFailure, Policy, parse_name_servers,
+    OnStoreFailure, Policy,
 };
 
 /// The input of [`crate::app::run`]. New options belong here, with a default: callers build
@@ -55,14 +56,14 @@ impl From<Config> for Settings {
 }
 
 impl Settings {
-    /// The default settings for these name servers, in the syntax of [`parse_name_servers`].
+    /// The default settings for these name servers, in the syntax of `--namesrv`.
     pub fn new(namesrv: &str) -> Result<Self, Invalid> {
         let address = |text: &str| {
             text.parse::<SocketAddr>().map_err(|_| Invalid(format!("{text} is not IP:PORT")))
         };
         let listen = address(DEFAULT_LISTEN)?;
         Ok(Self::from(Config {
-            namesrv: parse_name_servers(namesrv)?,
+            namesrv: parse_namesrv(namesrv)?,
             listen,
             advertise: listen.ip().to_string(),
             broker_ports: DEFAULT_BROKER_PORTS.parse()?,

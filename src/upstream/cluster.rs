@@ -27,7 +27,7 @@ use self::merge::{NameServerViews, has_replica, register};
 use self::standby_polling::{StandbyPoller, StandbyResponse};
 use super::client::{Request, UpstreamResponse};
 use super::cluster_binding::{ClusterBinding, ClusterIdentity};
-use super::nameservers::NameServers;
+use super::nameservers::{NameServer, NameServers};
 use crate::disk::json_file;
 use crate::remoting::code::request::GET_BROKER_CLUSTER_INFO;
 use crate::remoting::code::response::SUCCESS;
@@ -287,11 +287,13 @@ impl ClusterPoller {
         let mut tick = interval(self.settings.every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut waiting = Vec::new();
+        let mut list = self.nameservers.watch();
         loop {
             tokio::select! {
                 _ = tick.tick() => {}
+                Ok(()) = list.changed() => {}
                 Some(StandbyResponse { server, requested, brokers }) = self.standbys.next() => {
-                    if let Some(brokers) = brokers {
+                    if let Some(brokers) = brokers.filter(|_| self.nameservers.is_listed(server)) {
                         self.views.record(server, requested, brokers);
                         self.update_table();
                         self.save_table().await;
@@ -319,11 +321,11 @@ impl ClusterPoller {
             Ok((server, response)) => parse_brokers(response).map(|brokers| (server, brokers)),
             Err(err) => Err(err.to_string()),
         };
-        if let Ok((_, brokers)) = &result {
+        if let Ok((server, brokers)) = &result {
             let has_master = |table: &Addresses| table.keys().any(|broker| broker.id == 0);
             let lost_masters = !has_master(brokers) && has_master(&self.published.table.borrow());
             self.published.blank.store(brokers.is_empty() || lost_masters, Ordering::Relaxed);
-            self.update_binding(brokers);
+            self.update_binding(server, brokers);
         }
         self.published.reachable.send_replace(result.is_ok());
         match result {
@@ -331,10 +333,11 @@ impl ClusterPoller {
                 if std::mem::take(&mut self.nameservers_down) {
                     tracing::info!(brokers = brokers.len(), "name servers are responding again");
                 }
-                self.views.set_current(server, requested, self.settings.gone_after);
-                self.views.record(server, requested, brokers);
+                self.views.retain(|id| self.nameservers.is_listed(id));
+                self.views.set_current(server.id, requested, self.settings.gone_after);
+                self.views.record(server.id, requested, brokers);
                 self.update_table();
-                self.standbys.poll(&self.nameservers, server);
+                self.standbys.poll(&self.nameservers, server.id);
                 self.save_table().await;
                 self.save_binding().await;
             }
@@ -346,11 +349,29 @@ impl ClusterPoller {
         }
     }
 
-    /// Checks which cluster these brokers belong to, before they are published.
-    fn update_binding(&mut self, brokers: &Addresses) {
+    /// The names and addresses of the cluster that `server` has reported.
+    ///
+    /// An address server may list the name servers of another cluster, even beside the bound one's.
+    /// So being in its list proves nothing: a name server must have reported the same brokers.
+    fn identify(&self, server: &NameServer, brokers: &Addresses) -> ClusterIdentity {
         let clusters = brokers.keys().map(|broker| broker.cluster.clone()).collect();
-        let addresses = self.nameservers.addresses().chain(brokers.values().map(String::as_str));
-        let found = ClusterIdentity { clusters, addresses: addresses.map(str::to_owned).collect() };
+        let addresses = brokers.values().chain([&server.address]).cloned().collect();
+        let mut found = ClusterIdentity { clusters, addresses };
+        let binding = self.published.binding.borrow();
+        let is_bound = binding.matches(&found);
+        for other in self.nameservers.servers() {
+            let is_confirmed =
+                binding.has_address(&other.address) || self.views.reports_any(other.id, brokers);
+            if !self.nameservers.is_discovered() || (is_bound && is_confirmed) {
+                found.addresses.insert(other.address.clone());
+            }
+        }
+        found
+    }
+
+    /// Checks which cluster these brokers belong to, before they are published.
+    fn update_binding(&mut self, server: &NameServer, brokers: &Addresses) {
+        let found = self.identify(server, brokers);
         let has_messages = (self.has_messages)();
         let adopt = self.settings.adopt || has_messages == Some(false);
         self.published.binding.send_if_modified(|binding| {

@@ -90,6 +90,16 @@ impl ClusterBinding {
         }
     }
 
+    /// Whether `found` is a bound cluster.
+    pub(super) fn matches(&self, found: &ClusterIdentity) -> bool {
+        self.ours.matches(found)
+    }
+
+    /// Whether this address was last known to belong to a bound cluster.
+    pub(super) fn has_address(&self, address: &str) -> bool {
+        self.ours.addresses.contains(address)
+    }
+
     /// Logs the transition to `next`.
     pub(super) fn log_change(&self, next: &Self, has_messages: Option<bool>) {
         let clusters = join_names(&next.ours.clusters);

@@ -2,12 +2,14 @@
 //!
 //! Idempotent reads (codes 105 and 106) go to the next server as soon as one fails or is slow.
 //! Other requests fail over only on a connect error, because they may already have been executed.
+//! The list can change while requests are in flight, so servers have ids instead of positions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -55,16 +57,24 @@ pub struct NameServers {
 
 #[derive(Debug)]
 struct Inner {
-    servers: Vec<NameServer>,
+    servers: watch::Sender<Vec<Arc<NameServer>>>,
+    /// The id of the server in use.
     current: AtomicUsize,
+    next_id: AtomicUsize,
+    /// Whether the list comes from an address server.
+    is_discovered: bool,
+    /// Why the list may be outdated.
+    list_problem: Mutex<Option<String>>,
     pool: Pool,
     settings: NameServerSettings,
     metrics: Metrics,
 }
 
 #[derive(Debug)]
-struct NameServer {
-    address: String,
+pub(super) struct NameServer {
+    /// Never reused, not even if the address is listed again.
+    pub(super) id: usize,
+    pub(super) address: String,
     health: Mutex<ServerHealth>,
 }
 
@@ -81,7 +91,7 @@ struct ServerHealth {
 /// later request, if it still applies.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-type Attempts = JoinSet<(usize, Result<UpstreamResponse, UpstreamError>)>;
+type Attempts = JoinSet<(Arc<NameServer>, Result<UpstreamResponse, UpstreamError>)>;
 
 // === impl NameServers ===
 
@@ -98,12 +108,32 @@ impl NameServers {
         metrics: Metrics,
         options: ConnectOptions,
     ) -> Self {
-        let servers = addresses
-            .iter()
-            .map(|address| NameServer { address: address.clone(), health: Mutex::default() });
+        let this = Self::empty(false, settings, metrics, options);
+        this.set_addresses(addresses);
+        this
+    }
+
+    /// Creates a client without servers, which gets its list from an address server.
+    pub(crate) fn discovered(
+        settings: NameServerSettings,
+        metrics: Metrics,
+        options: ConnectOptions,
+    ) -> Self {
+        Self::empty(true, settings, metrics, options)
+    }
+
+    fn empty(
+        is_discovered: bool,
+        settings: NameServerSettings,
+        metrics: Metrics,
+        options: ConnectOptions,
+    ) -> Self {
         let shared = Inner {
-            servers: servers.collect(),
+            servers: watch::Sender::default(),
             current: AtomicUsize::new(0),
+            next_id: AtomicUsize::new(0),
+            is_discovered,
+            list_problem: Mutex::default(),
             pool: Pool::with_options(PoolSettings::name_servers(), metrics.clone(), options),
             settings,
             metrics,
@@ -111,9 +141,57 @@ impl NameServers {
         Self { shared: Arc::new(shared) }
     }
 
-    /// The configured addresses.
-    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
-        self.shared.servers.iter().map(|server| server.address.as_str())
+    /// Replaces the list, and returns whether it has changed. Servers that remain keep their state
+    /// and their order, because some address servers shuffle their responses.
+    pub(super) fn set_addresses(&self, addresses: &[String]) -> bool {
+        let has_changed = self.shared.servers.send_if_modified(|servers| {
+            let count_before = servers.len();
+            servers.retain(|server| addresses.contains(&server.address));
+            let count_kept = servers.len();
+            for address in addresses {
+                if servers[..count_kept].iter().all(|server| server.address != *address) {
+                    let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
+                    let health = Mutex::default();
+                    servers.push(Arc::new(NameServer { id, address: address.clone(), health }));
+                }
+            }
+            count_kept != count_before || count_kept != servers.len()
+        });
+        // Also without a change: a request in flight may have reconnected to a removed server.
+        self.shared.pool.keep(&addresses.iter().map(String::as_str).collect());
+        has_changed
+    }
+
+    pub(super) fn servers(&self) -> Vec<Arc<NameServer>> {
+        self.shared.servers.borrow().clone()
+    }
+
+    pub(super) fn is_listed(&self, id: usize) -> bool {
+        self.shared.servers.borrow().iter().any(|server| server.id == id)
+    }
+
+    /// Notifies of each later change of the list.
+    pub(super) fn watch(&self) -> watch::Receiver<Vec<Arc<NameServer>>> {
+        self.shared.servers.subscribe()
+    }
+
+    /// The current addresses.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.shared.servers.borrow().iter().map(|server| server.address.clone()).collect()
+    }
+
+    /// Whether the list comes from an address server.
+    pub(crate) fn is_discovered(&self) -> bool {
+        self.shared.is_discovered
+    }
+
+    /// Why the address server's list is missing or may be outdated.
+    pub(crate) fn list_problem(&self) -> Option<String> {
+        self.shared.list_problem.lock().clone()
+    }
+
+    pub(super) fn set_list_problem(&self, problem: Option<String>) {
+        *self.shared.list_problem.lock() = problem;
     }
 
     /// Sends a request to the current name server, failing over to the others if necessary.
@@ -149,21 +227,22 @@ impl NameServers {
     pub async fn notify_all(&self, request: &Request) {
         let settings = self.shared.settings.clone();
         let mut sending = JoinSet::new();
-        for index in 0..self.shared.servers.len() {
-            let (request, address) = (request.clone(), self.address(index));
+        for server in self.servers() {
+            let request = request.clone();
             let pool = self.shared.pool.clone();
             let (connect_timeout, time_limit) = (settings.connect_within, settings.answer_within);
             sending.spawn(async move {
                 let sent = async {
-                    let client = connect(&pool, &address, connect_timeout).await?;
+                    let client = connect(&pool, &server.address, connect_timeout).await?;
                     client.notify(request, time_limit).await
                 };
-                (index, sent.await)
+                let sent = sent.await;
+                (server, sent)
             });
         }
-        for (index, sent) in sending.join_all().await {
+        for (server, sent) in sending.join_all().await {
             if let Err(err) = sent {
-                self.record_result(index, Some(&err));
+                server.record_result(Some(&err));
             }
         }
     }
@@ -176,24 +255,28 @@ impl NameServers {
     ) -> Vec<(String, Result<UpstreamResponse, UpstreamError>)> {
         let mut attempts = Attempts::new();
         let deadline = Instant::now() + self.shared.settings.read_within;
-        for index in 0..self.shared.servers.len() {
+        for server in self.servers() {
             let request = request.clone();
-            self.spawn_attempt(&mut attempts, index, request, deadline, Silence::Allowed);
+            self.spawn_attempt(&mut attempts, server, request, deadline, Silence::Allowed);
         }
         let mut outcomes = attempts.join_all().await;
-        outcomes.sort_by_key(|(index, _)| *index);
+        outcomes.sort_by_key(|(server, _)| server.id);
         outcomes
             .into_iter()
-            .map(|(index, outcome)| {
-                self.record_result(index, outcome.as_ref().err());
-                (self.address(index), outcome)
+            .map(|(server, outcome)| {
+                server.record_result(outcome.as_ref().err());
+                (server.address.clone(), outcome)
             })
             .collect()
     }
 
     /// Lists all name servers with their current errors, for remarks and logs.
     pub fn describe(&self) -> String {
-        let servers = self.shared.servers.iter().map(|server| {
+        let servers = self.servers();
+        if servers.is_empty() {
+            return self.list_problem().unwrap_or_default();
+        }
+        let servers = servers.iter().map(|server| {
             let health = server.health();
             match &health.failure {
                 Some(failure) => format!("{} ({failure})", server.address),
@@ -203,44 +286,45 @@ impl NameServers {
         servers.collect::<Vec<_>>().join(", ")
     }
 
-    /// Runs an idempotent read as staggered, concurrent attempts. Returns the index of the first
-    /// name server to respond, and its response.
+    /// Runs an idempotent read as staggered, concurrent attempts. Returns the first name server to
+    /// respond, and its response.
     pub(super) async fn read(
         &self,
         request: Request,
-    ) -> Result<(usize, UpstreamResponse), UpstreamError> {
+    ) -> Result<(Arc<NameServer>, UpstreamResponse), UpstreamError> {
         let settings = &self.shared.settings;
         let deadline = Instant::now() + settings.read_within;
         let order = self.starting_at_current();
-        let mut waiting = order.iter().copied();
+        let mut waiting = order.iter().cloned();
         let mut attempts = Attempts::new();
         let (mut failed, mut last_error) = (Vec::new(), None);
-        if let Some(index) = waiting.next() {
-            self.spawn_attempt(&mut attempts, index, request.clone(), deadline, Silence::Ends);
+        if let Some(server) = waiting.next() {
+            self.spawn_attempt(&mut attempts, server, request.clone(), deadline, Silence::Ends);
         }
         loop {
             let outcome = tokio::select! {
                 outcome = attempts.join_next() => outcome,
                 () = sleep(settings.next_after), if waiting.len() > 0 => {
-                    if let Some(index) = waiting.next() {
-                        self.spawn_attempt(&mut attempts, index, request.clone(), deadline, Silence::Ends);
+                    if let Some(server) = waiting.next() {
+                        let request = request.clone();
+                        self.spawn_attempt(&mut attempts, server, request, deadline, Silence::Ends);
                     }
                     continue;
                 }
             };
             match outcome {
-                Some(Ok((index, Ok(response)))) => {
+                Some(Ok((server, Ok(response)))) => {
                     // Only servers tried earlier count as timed out. Later ones had less time.
-                    let earlier = order.iter().take_while(|tried| **tried != index);
-                    for silent in earlier.filter(|tried| !failed.contains(*tried)) {
-                        self.record_timeout(*silent);
+                    let earlier = order.iter().take_while(|tried| tried.id != server.id);
+                    for silent in earlier.filter(|tried| !failed.contains(&tried.id)) {
+                        silent.on_failure("request timed out");
                     }
-                    self.use_server(index);
-                    return Ok((index, response));
+                    self.use_server(&server);
+                    return Ok((server, response));
                 }
-                Some(Ok((index, Err(err)))) => {
-                    self.record_result(index, Some(&err));
-                    failed.push(index);
+                Some(Ok((server, Err(err)))) => {
+                    server.record_result(Some(&err));
+                    failed.push(server.id);
                     last_error = Some(err);
                 }
                 // Attempts never panic and are never aborted.
@@ -248,9 +332,9 @@ impl NameServers {
                 None => return Err(last_error.unwrap_or_else(|| self.no_server_error())),
             }
             if Instant::now() < deadline
-                && let Some(index) = waiting.next()
+                && let Some(server) = waiting.next()
             {
-                self.spawn_attempt(&mut attempts, index, request.clone(), deadline, Silence::Ends);
+                self.spawn_attempt(&mut attempts, server, request.clone(), deadline, Silence::Ends);
             }
         }
     }
@@ -258,35 +342,35 @@ impl NameServers {
     /// Runs an idempotent read on one name server, without changing the current server.
     pub(super) async fn read_from(
         &self,
-        index: usize,
+        server: &NameServer,
         request: Request,
     ) -> Result<UpstreamResponse, UpstreamError> {
         let time_limit = self.shared.settings.read_within;
-        let client = connect(&self.shared.pool, &self.address(index), time_limit).await?;
+        let client = connect(&self.shared.pool, &server.address, time_limit).await?;
         client.start(request, time_limit, Silence::Ends).await?.answer().await
     }
 
     /// Sends a non-idempotent request once, to the first reachable server.
     async fn send_once(&self, request: Request) -> Result<UpstreamResponse, UpstreamError> {
-        let (index, client) = self.connect_any().await?;
+        let (server, client) = self.connect_any().await?;
         let time_limit = self.shared.settings.answer_within;
         let in_flight = client.start(request, time_limit, Silence::Allowed).await?;
         let response = in_flight.answer().await?;
-        self.record_result(index, None);
+        server.record_result(None);
         Ok(response)
     }
 
-    async fn connect_any(&self) -> Result<(usize, Client), UpstreamError> {
+    async fn connect_any(&self) -> Result<(Arc<NameServer>, Client), UpstreamError> {
         let mut last_error = self.no_server_error();
-        for index in self.starting_at_current() {
+        for server in self.starting_at_current() {
             let time_limit = self.shared.settings.connect_within;
-            match connect(&self.shared.pool, &self.address(index), time_limit).await {
+            match connect(&self.shared.pool, &server.address, time_limit).await {
                 Ok(client) => {
-                    self.use_server(index);
-                    return Ok((index, client));
+                    self.use_server(&server);
+                    return Ok((server, client));
                 }
                 Err(err) => {
-                    self.record_result(index, Some(&err));
+                    server.record_result(Some(&err));
                     last_error = err;
                 }
             }
@@ -297,60 +381,47 @@ impl NameServers {
     fn spawn_attempt(
         &self,
         attempts: &mut Attempts,
-        index: usize,
+        server: Arc<NameServer>,
         request: Request,
         deadline: Instant,
         silence: Silence,
     ) {
-        let (pool, address) = (self.shared.pool.clone(), self.address(index));
+        let pool = self.shared.pool.clone();
         attempts.spawn(async move {
             let time_limit = deadline.saturating_duration_since(Instant::now());
             let outcome = async {
-                let client = connect(&pool, &address, time_limit).await?;
+                let client = connect(&pool, &server.address, time_limit).await?;
                 let remaining = deadline.saturating_duration_since(Instant::now());
                 let in_flight = client.start(request, remaining, silence).await?;
                 in_flight.answer().await
             };
-            (index, outcome.await)
+            let outcome = outcome.await;
+            (server, outcome)
         });
     }
 
-    fn starting_at_current(&self) -> Vec<usize> {
-        let count = self.shared.servers.len();
+    fn starting_at_current(&self) -> Vec<Arc<NameServer>> {
+        let mut servers = self.servers();
         let current = self.shared.current.load(Ordering::Relaxed);
-        (0..count).map(|step| (current + step) % count).collect()
-    }
-
-    fn address(&self, index: usize) -> String {
-        let server = self.shared.servers.get(index);
-        server.map_or_else(String::new, |server| server.address.clone())
+        let position = servers.iter().position(|server| server.id == current);
+        servers.rotate_left(position.unwrap_or(0));
+        servers
     }
 
     fn no_server_error(&self) -> UpstreamError {
-        UpstreamError::Connect { address: self.describe(), why: "no name server".to_owned() }
+        let why = "the list is empty".to_owned();
+        UpstreamError::Connect { address: "a name server".to_owned(), why }
     }
 
-    /// Makes a working server the current one.
-    fn use_server(&self, index: usize) {
-        let before = self.shared.current.swap(index, Ordering::Relaxed);
-        if before != index {
+    /// Makes a working server the current one. Leaving a removed server is not a failover.
+    fn use_server(&self, server: &NameServer) {
+        server.record_result(None);
+        if !self.is_listed(server.id) {
+            return;
+        }
+        let before = self.shared.current.swap(server.id, Ordering::Relaxed);
+        if before != server.id && self.is_listed(before) {
             self.shared.metrics.upstream_failovers.inc();
-        }
-        self.record_result(index, None);
-    }
-
-    fn record_timeout(&self, index: usize) {
-        if let Some(server) = self.shared.servers.get(index) {
-            server.on_failure("request timed out");
-        }
-    }
-
-    fn record_result(&self, index: usize, failure: Option<&UpstreamError>) {
-        if let Some(server) = self.shared.servers.get(index) {
-            match failure {
-                Some(err) => server.on_failure(&err.to_string()),
-                None => server.on_response(),
-            }
         }
     }
 }
@@ -358,6 +429,13 @@ impl NameServers {
 // === impl NameServer ===
 
 impl NameServer {
+    fn record_result(&self, failure: Option<&UpstreamError>) {
+        match failure {
+            Some(err) => self.on_failure(&err.to_string()),
+            None => self.on_response(),
+        }
+    }
+
     fn on_failure(&self, why: &str) {
         let mut health = self.health();
         health.failure = Some(why.to_owned());

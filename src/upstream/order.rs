@@ -67,8 +67,12 @@ impl OrderTopicsPoller {
     async fn run(mut self) {
         let mut tick = interval(self.settings.every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut list = self.nameservers.watch();
         loop {
-            tick.tick().await;
+            tokio::select! {
+                _ = tick.tick() => {}
+                Ok(()) = list.changed() => {}
+            }
             match self.fetch().await {
                 Ok(topics) => {
                     self.is_failing = false;

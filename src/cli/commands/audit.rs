@@ -17,9 +17,10 @@ use bytes::{Buf, Bytes};
 
 use crate::acl::{Grant, ProxyAccount};
 use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::config::Policy;
+use crate::config::address_server::parse_namesrv;
 use crate::config::times::stamp;
 use crate::config::units::Millis;
-use crate::config::{Policy, parse_name_servers};
 use crate::intercept::delay::RequestedDelay;
 use crate::metrics::Metrics;
 use crate::remoting::broker_message::BrokerMessage;
@@ -27,6 +28,7 @@ use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::route::{broker_addresses, queue_count};
+use crate::upstream::address_server;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -101,7 +103,7 @@ pub(crate) async fn audit(options: &AuditOptions) -> anyhow::Result<ExitCode> {
     let (clock, metrics) = (SystemClock::new(), Metrics::new());
     let account = options.account.as_ref().map(|(key, file)| ProxyAccount::read(key, file));
     let connect_options = ConnectOptions { tls: None, account: account.transpose()?.map(Arc::new) };
-    let servers = parse_name_servers(&options.namesrv)?;
+    let servers = address_server::resolve(&parse_namesrv(&options.namesrv)?).await?;
     let settings = NameServerSettings::default();
     let nameservers =
         NameServers::with_options(&servers, settings, metrics.clone(), connect_options.clone());

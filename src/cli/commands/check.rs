@@ -14,8 +14,9 @@ use tokio::net::TcpListener;
 
 use crate::acl::{Acl, Grant};
 use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::config::address_server::AddressServerUrl;
 use crate::config::units::Bytes as Size;
-use crate::config::{BrokerPorts, Settings};
+use crate::config::{BrokerPorts, Config, Settings};
 use crate::disk::Disk;
 use crate::disk::filesystem_type::FilesystemType;
 use crate::metrics::Metrics;
@@ -26,6 +27,7 @@ use crate::remoting::code::request::{
 use crate::remoting::command::Command;
 use crate::remoting::route::broker_addresses;
 use crate::upstream::UpstreamError;
+use crate::upstream::address_server::{self, OwnAddress};
 use crate::upstream::broker_config::{self, BrokerAclMode, BrokerConfig};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
@@ -84,7 +86,7 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
         }
     };
     let mut masters = std::collections::BTreeMap::new();
-    for address in &config.namesrv {
+    for address in &name_servers(&mut report, config).await {
         match brokers(address, &options).await {
             Ok(brokers) => {
                 report.pass(&format!("name server {address}"), plural(brokers.len(), "broker"));
@@ -129,6 +131,21 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
         Err(err) => report.fail("disk", format!("{err:#}")),
     }
     Ok(if report.failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// The addresses in `--namesrv`, or those that its address server lists.
+async fn name_servers(report: &mut CheckReport, config: &Config) -> Vec<String> {
+    let Ok(Some(url)) = AddressServerUrl::of(&config.namesrv) else {
+        return config.namesrv.clone();
+    };
+    let subject = format!("address server {url}");
+    let own = OwnAddress { listen: config.listen, advertise: config.advertise.clone() };
+    let result = address_server::fetch(&url, Some(&own)).await;
+    match &result {
+        Ok(addresses) => report.pass(&subject, addresses.join(";")),
+        Err(err) => report.fail(&subject, format!("{err:#}")),
+    }
+    result.unwrap_or_default()
 }
 
 fn check_open_files(report: &CheckReport) {

@@ -19,7 +19,7 @@ use crate::upstream::UpstreamError;
 /// What to send, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SendOptions {
-    /// The `--listen` of the proxy.
+    /// The `--listen` of the proxy, or the URL of an address server.
     pub(crate) namesrv: String,
     /// Whether to connect with TLS.
     pub(crate) tls: bool,
@@ -58,7 +58,7 @@ enum SendOutcome {
 /// Sends the messages and prints the outcome of each.
 pub(crate) async fn send(options: &SendOptions) -> anyhow::Result<ExitCode> {
     let clock = SystemClock::new();
-    let mut producer = Producer::new(options)?;
+    let mut producer = Producer::new(options).await?;
     let mut send = async |record, location: &str| match producer.send(record, clock.wall_ms()).await
     {
         Ok((outcome, description)) => {

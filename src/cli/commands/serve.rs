@@ -47,13 +47,14 @@ For clients on other machines:
 Then set the clients' name server address to 127.0.0.1:9877 or 10.0.0.7:9877. Never list a real
 name server as well: a client that uses it bypasses the proxy, and its messages arrive early.")]
 pub(crate) struct ServeArgs {
-    /// Addresses of the real name servers, separated by semicolons (quote them for the shell).
+    /// Addresses of the real name servers, separated by semicolons (quote them for the shell), or
+    /// the URL of an address server that lists them, such as `http://HOST:8080/rocketmq/nsaddr`.
     #[arg(
         long,
         value_name = "HOST:PORT[;HOST:PORT]",
         env = "ROCKETMQ_TIMER_PROXY_NAMESRV",
         hide_env_values = true,
-        value_parser = |text: &str| config::parse_name_servers(text).map(NameServerList)
+        value_parser = |text: &str| config::address_server::parse_namesrv(text).map(NameServerList)
     )]
     namesrv: NameServerList,
 

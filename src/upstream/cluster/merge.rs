@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Addresses;
 use crate::remoting::route::BrokerId;
 
-/// The latest response of each name server, by its index.
+/// The latest response of each name server, by its id.
 #[derive(Default)]
 pub(super) struct NameServerViews {
     servers: BTreeMap<usize, NameServerView>,
@@ -37,7 +37,18 @@ impl NameServerViews {
     /// Notes which name server is in use, and forgets those that have been silent for `max_age`.
     pub(super) fn set_current(&mut self, server: usize, now: Instant, max_age: Duration) {
         self.current = server;
-        self.servers.retain(|index, view| *index == server || now - view.requested < max_age);
+        self.servers.retain(|id, view| *id == server || now - view.requested < max_age);
+    }
+
+    /// Forgets the name servers that are no longer in the list.
+    pub(super) fn retain(&mut self, is_listed: impl Fn(usize) -> bool) {
+        self.servers.retain(|id, _| is_listed(*id));
+    }
+
+    /// Whether this name server last reported one of these brokers, at the same address.
+    pub(super) fn reports_any(&self, server: usize, brokers: &Addresses) -> bool {
+        let mut reported = self.servers.get(&server).into_iter().flat_map(|view| &view.brokers);
+        reported.any(|(broker, it)| brokers.get(broker) == Some(&it.address))
     }
 
     /// Records a response, unless that name server has already responded to a later request.

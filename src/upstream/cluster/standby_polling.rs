@@ -25,16 +25,16 @@ pub(super) struct StandbyResponse {
 impl StandbyPoller {
     /// Requests the broker list from every name server but `current`.
     pub(super) fn poll(&mut self, nameservers: &NameServers, current: usize) {
-        for server in 0..nameservers.addresses().count() {
-            if server == current || !self.busy.insert(server) {
+        for server in nameservers.servers() {
+            if server.id == current || !self.busy.insert(server.id) {
                 continue;
             }
             let nameservers = nameservers.clone();
             self.requests.spawn(async move {
                 let requested = Instant::now();
-                let response = nameservers.read_from(server, cluster_request()).await;
+                let response = nameservers.read_from(&server, cluster_request()).await;
                 let brokers = response.ok().and_then(|response| parse_brokers(response).ok());
-                StandbyResponse { server, requested, brokers }
+                StandbyResponse { server: server.id, requested, brokers }
             });
         }
     }

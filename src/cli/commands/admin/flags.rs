@@ -322,7 +322,8 @@ pub(crate) enum AdminSubcommand {
 /// The flags of `send`.
 #[derive(Debug, Args)]
 pub(crate) struct SendArgs {
-    /// Name server address of the proxy (its --listen).
+    /// Name server address of the proxy (its --listen), or the URL of an address server that lists
+    /// proxies.
     #[arg(
         long,
         value_name = "HOST:PORT",

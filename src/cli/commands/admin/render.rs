@@ -226,6 +226,7 @@ impl Render for Status {
         for (name, values) in [("closed", &self.closed), ("missing", &self.missing)] {
             text.field(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
         }
+        text.field("name servers", Vec::from_iter(self.name_servers.clone()).join(";"));
         self.warnings.iter().for_each(|warning| text.field("warning", warning));
         if !self.journals.is_empty() {
             journal::render_queues(&self.journals, text);

@@ -19,7 +19,8 @@ pub(crate) struct AuditArgs {
     /// Topic to scan.
     topic: String,
 
-    /// Addresses of the real name servers, separated by semicolons (quote them for the shell).
+    /// Addresses of the real name servers, separated by semicolons (quote them for the shell), or
+    /// the URL of an address server that lists them, such as `http://HOST:8080/rocketmq/nsaddr`.
     #[arg(
         long,
         value_name = "HOST:PORT[;HOST:PORT]",

@@ -21,6 +21,7 @@ use crate::remoting::route::{BrokerId, broker_addresses, queues};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
+use crate::upstream::address_server;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -55,15 +56,15 @@ struct SendDestination {
 }
 
 impl Producer {
-    pub(super) fn new(options: &SendOptions) -> anyhow::Result<Self> {
+    pub(super) async fn new(options: &SendOptions) -> anyhow::Result<Self> {
         let metrics = Metrics::new();
         let settings = NameServerSettings::default();
         let tls = options.tls.then(UpstreamConnector::unverified).transpose()?.map(Arc::new);
         let account = options.account.as_ref().map(|(key, file)| ProxyAccount::read(key, file));
         let connect_options = ConnectOptions { tls, account: account.transpose()?.map(Arc::new) };
-        let namesrv = std::slice::from_ref(&options.namesrv);
+        let namesrv = address_server::resolve(std::slice::from_ref(&options.namesrv)).await?;
         let nameservers =
-            NameServers::with_options(namesrv, settings, metrics.clone(), connect_options.clone());
+            NameServers::with_options(&namesrv, settings, metrics.clone(), connect_options.clone());
         Ok(Self { nameservers, metrics, connect_options, connections: HashMap::new() })
     }
 

@@ -1,0 +1,52 @@
+//! Finds the name servers of `--namesrv`, directly or through an address server, and their brokers.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use tokio::task::JoinSet;
+
+use super::credentials::AppCredentials;
+use crate::admin::readiness::{Latch, Readiness};
+use crate::config::Config;
+use crate::config::address_server::AddressServerUrl;
+use crate::metrics::Metrics;
+use crate::store::Store;
+use crate::upstream::address_server::{AddressServerPoller, OwnAddress};
+use crate::upstream::cluster::{Cluster, ClusterSettings};
+use crate::upstream::nameservers::{NameServerSettings, NameServers};
+
+/// `listen` is the bound address of `--listen`. An address server's poller is added to `tasks`.
+pub(super) async fn name_servers(
+    config: &Config,
+    listen: SocketAddr,
+    credentials: &AppCredentials,
+    metrics: &Metrics,
+    tasks: &mut JoinSet<anyhow::Result<()>>,
+) -> anyhow::Result<NameServers> {
+    let settings = NameServerSettings::default();
+    let options = credentials.namesrv_options();
+    let Some(url) = AddressServerUrl::of(&config.namesrv)? else {
+        return Ok(NameServers::with_options(&config.namesrv, settings, metrics.clone(), options));
+    };
+    let nameservers = NameServers::discovered(settings, metrics.clone(), options);
+    let own = OwnAddress { listen, advertise: config.advertise.clone() };
+    let poller = AddressServerPoller::start(url, own, nameservers.clone(), &config.data_dir).await;
+    tasks.spawn(poller.run().map(Ok));
+    Ok(nameservers)
+}
+
+/// Starts tracking the name servers' brokers.
+pub(super) fn track_cluster(
+    config: &Config,
+    nameservers: &NameServers,
+    store: &Store,
+    readiness: &Readiness,
+) -> Cluster {
+    let settings =
+        ClusterSettings { adopt: config.adopt_store, ..ClusterSettings::in_dir(&config.data_dir) };
+    let store = store.clone();
+    let readiness = readiness.clone();
+    let has_pending = move || readiness.has(Latch::Recovered).then(|| store.pending() > 0);
+    Cluster::start_with_store(nameservers.clone(), settings, Arc::new(has_pending))
+}
