@@ -55,7 +55,7 @@ main() {
     prepare_cache
     install_needed
     local version
-    for version in 4.3.0 4.7.1 4.9.7 5.3.3 5.3.3-broker; do
+    for version in 4.3.0 4.7.1 4.8.0-broker 4.9.7 5.3.3 5.3.3-broker; do
         fetch_jars "$version"
         export "ROCKETMQ_TIMER_PROXY_TEST_JARS_${version//[.-]/_}=$(jars_dir "$version")"
     done

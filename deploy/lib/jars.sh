@@ -4,9 +4,14 @@
 
 readonly DEPENDENCY_PLUGIN=org.apache.maven.plugins:maven-dependency-plugin:3.6.1
 
+# pom_of VERSION: a VERSION such as 4.8.0-broker stands for the name server and broker of any release.
+pom_of() {
+    printf '%s/tests/clients/java/pom-%s.xml' "$ROOT" "${1/#*-broker/broker}"
+}
+
 # jars_dir VERSION: where fetch_jars puts them; changes with the pom.
 jars_dir() {
-    printf '%s/jars/%s-%s' "$CACHE" "$1" "$(hash_of "$ROOT/tests/clients/java/pom-$1.xml")"
+    printf '%s/jars/%s-%s' "$CACHE" "$1" "$(hash_of "$(pom_of "$1")")"
 }
 
 # classes_dir VERSION: where compile_java puts them; changes with any source.
@@ -30,7 +35,7 @@ fetch_jars_locked() {
     part=$place.part
     rm -rf "$part"
     quietly "$CACHE/logs/jars-$version.log" "Fetching the jars of RocketMQ $version (up to 70 MB, a minute)" \
-        mvn --batch-mode --file "$ROOT/tests/clients/java/pom-$version.xml" "-Dmaven.repo.local=$CACHE/m2" \
+        mvn --batch-mode --file "$(pom_of "$version")" "-Dmaven.repo.local=$CACHE/m2" "-Drocketmq.version=${version%-broker}" \
         "$DEPENDENCY_PLUGIN:copy-dependencies" "-DoutputDirectory=$part" || exit 1
     mv "$part" "$place"
 }

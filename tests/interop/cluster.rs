@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use serde_json::{Map, Value, json};
+
 use crate::certificates::CertFiles;
 use crate::child_guard::{ChildGuard, free_ports, poll_until};
 
@@ -90,14 +92,16 @@ impl Cluster {
 }
 
 /// Startup options for a stock name server or broker.
-struct StockOptions<'a> {
+pub(crate) struct StockOptions<'a> {
     jars: PathBuf,
-    flags: Vec<String>,
-    accounts: Option<&'a str>,
+    /// Additional JVM flags.
+    pub(crate) flags: Vec<String>,
+    /// The content of `plain_acl.yml`.
+    pub(crate) accounts: Option<&'a str>,
 }
 
 impl StockOptions<'_> {
-    fn new(version: &str) -> Self {
+    pub(crate) fn new(version: &str) -> Self {
         let jars = from_env(&dir_variable("JARS", version));
         StockOptions { jars, flags: Vec::new(), accounts: None }
     }
@@ -120,7 +124,7 @@ pub(crate) fn scratch_dir(prefix: &str) -> PathBuf {
     tempfile::Builder::new().prefix(prefix).tempdir().expect("a scratch directory").keep()
 }
 
-fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) {
+pub(crate) fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-namesrv");
     let port = free_ports(1);
     let conf = dir.join("ns.conf");
@@ -155,10 +159,6 @@ fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (Strin
     );
     let acl = if options.accounts.is_some() { "aclEnable=true\n" } else { "" };
     fs::write(&conf, text + acl).expect("broker.conf is written");
-    if let Some(accounts) = options.accounts {
-        fs::create_dir(dir.join("conf")).expect("the conf directory is created");
-        fs::write(dir.join("conf/plain_acl.yml"), accounts).expect("plain_acl.yml is written");
-    }
     let process = start_stock(options, "org.apache.rocketmq.broker.BrokerStartup", &conf, dir);
     poll_until(
         STARTUP_TIMEOUT,
@@ -168,18 +168,33 @@ fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (Strin
     (format!("127.0.0.1:{port}"), process)
 }
 
-fn start_stock(options: &StockOptions<'_>, class: &str, conf: &Path, dir: PathBuf) -> ChildGuard {
+/// Runs a main class with the configuration file `conf`, and `dir` as its home directory.
+pub(crate) fn start_stock(
+    options: &StockOptions<'_>,
+    class: &str,
+    conf: &Path,
+    dir: PathBuf,
+) -> ChildGuard {
     fs::create_dir_all(dir.join("conf")).expect("the conf directory is created");
+    if let Some(accounts) = options.accounts {
+        fs::write(dir.join("conf/plain_acl.yml"), accounts).expect("plain_acl.yml is written");
+    }
     for role in ["namesrv", "broker"] {
         let text = log_config(&dir.join(format!("{role}.log")));
         fs::write(dir.join(format!("conf/logback_{role}.xml")), text)
             .expect("logback file is written");
     }
+    // Since 5.1, RocketMQ has its own copy of Logback, which by default opens dozens of files.
+    let shaded_config = dir.join("conf/logback_shaded.xml");
+    let text = log_config(&dir.join("server.log"));
+    fs::write(&shaded_config, text.replace("ch.qos", "org.apache.rocketmq.logging.ch.qos"))
+        .expect("logback file is written");
     let mut command = vec!["java".to_owned()];
     command.extend(JVM_FLAGS.iter().map(|&flag| flag.to_owned()));
     command.extend(options.flags.iter().cloned());
     command.extend([
         format!("-Duser.home={}", dir.display()),
+        format!("-Drmq.logback.configurationFile={}", shaded_config.display()),
         // Keep the broker writable on a nearly full disk.
         "-Drocketmq.broker.diskSpaceWarningLevelRatio=0.98".to_owned(),
         "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.97".to_owned(),
@@ -191,6 +206,21 @@ fn start_stock(options: &StockOptions<'_>, class: &str, conf: &Path, dir: PathBu
     ]);
     let home = dir.display().to_string();
     ChildGuard::spawn(&command, &[("ROCKETMQ_HOME", &home)], dir)
+}
+
+/// Gives a broker its topics, by name and number of queues, before it starts. That saves waiting
+/// for registrations, and for followers to copy them.
+pub(crate) fn write_topics<'a>(store: &Path, topics: impl IntoIterator<Item = (&'a str, usize)>) {
+    let entry = |(name, queues): (&str, usize)| {
+        let config = json!({
+            "topicName": name, "perm": 6, "readQueueNums": queues, "writeQueueNums": queues,
+        });
+        (name.to_owned(), config)
+    };
+    let table: Map<_, _> = topics.into_iter().map(entry).collect();
+    fs::create_dir_all(store.join("config")).expect("the config directory is created");
+    let text = json!({ "topicConfigTable": table }).to_string();
+    fs::write(store.join("config/topics.json"), text).expect("topics.json is written");
 }
 
 pub(crate) fn log_config(log: &Path) -> String {
@@ -212,8 +242,13 @@ pub(crate) fn route(namesrv: &str, topic: &str) -> Option<String> {
     request(namesrv, 105, &format!(r#"{{"topic":"{topic}"}}"#))
 }
 
-/// Sends one request on a new connection. Returns the response body, or `None` on failure.
-fn request(namesrv: &str, code: u16, fields: &str) -> Option<String> {
+/// The response body of a request, or `None` on failure.
+fn request(address: &str, code: u16, fields: &str) -> Option<String> {
+    exchange(address, code, fields).map(|(_, body)| body)
+}
+
+/// Sends one request on a new connection. Returns the response's JSON header and its body.
+pub(crate) fn exchange(address: &str, code: u16, fields: &str) -> Option<(Value, String)> {
     let header = format!(
         r#"{{"code":{code},"extFields":{fields},"flag":0,"language":"JAVA","opaque":1,"serializeTypeCurrentRPC":"JSON","version":401}}"#
     );
@@ -222,7 +257,7 @@ fn request(namesrv: &str, code: u16, fields: &str) -> Option<String> {
     frame.extend((length + 4).to_be_bytes());
     frame.extend(length.to_be_bytes());
     frame.extend(header.as_bytes());
-    let mut stream = TcpStream::connect(namesrv).ok()?;
+    let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(&frame).ok()?;
     let mut length_bytes = [0; 4];
@@ -232,5 +267,6 @@ fn request(namesrv: &str, code: u16, fields: &str) -> Option<String> {
     let (header_length, rest) = rest.split_first_chunk::<4>()?;
     // The high byte is the serialization type.
     let header_length = usize::try_from(u32::from_be_bytes(*header_length) & 0x00ff_ffff).ok()?;
-    String::from_utf8(rest.get(header_length..)?.to_vec()).ok()
+    let (header, body) = rest.split_at_checked(header_length)?;
+    Some((serde_json::from_slice(header).ok()?, String::from_utf8(body.to_vec()).ok()?))
 }

@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use crate::child_guard::append_to;
 use crate::cluster::{JVM_FLAGS, dir_variable, from_env, log_config};
 
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A stock Java client version and its JVM flags.
 #[derive(Clone, Copy, Debug)]
@@ -87,9 +87,16 @@ pub(crate) struct Message {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Sent {
     pub(crate) ok: bool,
+    /// Whether the status was `SEND_OK`. A transaction has no other part of a `result`.
+    #[serde(default)]
+    #[allow(dead_code, reason = "read by the conformance suite")]
+    pub(crate) acknowledged: bool,
     pub(crate) exception: Option<String>,
     pub(crate) code: Option<i32>,
     pub(crate) text: Option<String>,
+    /// The text of the innermost exception, which has the remark of a rejected transaction.
+    #[allow(dead_code, reason = "read by the conformance suite")]
+    pub(crate) cause: Option<String>,
     /// Wall-clock milliseconds just before the send; `answered_ms` is taken just after it returns.
     pub(crate) sent_ms: i64,
     pub(crate) answered_ms: i64,

@@ -5,9 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::{BROKER_NAME, StockOptions, request, route, scratch_dir, start_namesrv, start_stock};
+use super::{
+    BROKER_NAME, StockOptions, request, route, scratch_dir, start_namesrv, start_stock,
+    write_topics,
+};
 use crate::child_guard::{ChildGuard, free_ports, poll_until};
 
 /// Queues per topic.
@@ -53,7 +56,7 @@ impl ReplicaGroup {
         let mut group = Self { namesrv, members: Vec::new(), namesrv_process };
         for (index, role) in roles.iter().enumerate() {
             let store = group.directory(&format!("store-{index}"));
-            write_topics(&store, topics);
+            write_topics(&store, topics.iter().map(|&topic| (topic, QUEUES)));
             group.members.push(Member::configure(&group.namesrv, &store, role));
             group.restart(index);
         }
@@ -152,18 +155,4 @@ impl Member {
         fs::write(&config, text).unwrap();
         Self { address: format!("127.0.0.1:{port}"), config, process: None }
     }
-}
-
-/// Gives a member its topics before it starts, which saves waiting for followers to copy them.
-fn write_topics(store: &Path, topics: &[&str]) {
-    let entry = |name: &&str| {
-        let config = json!({
-            "topicName": name, "perm": 6, "readQueueNums": QUEUES, "writeQueueNums": QUEUES,
-        });
-        ((*name).to_owned(), config)
-    };
-    let table: Map<_, _> = topics.iter().map(entry).collect();
-    fs::create_dir(store.join("config")).unwrap();
-    let text = json!({ "topicConfigTable": table }).to_string();
-    fs::write(store.join("config/topics.json"), text).unwrap();
 }

@@ -9,6 +9,7 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 
 import org.apache.rocketmq.client.QueryResult;
 import org.apache.rocketmq.common.TopicConfig;
@@ -22,11 +23,11 @@ import org.apache.rocketmq.tools.command.MQAdminStartup;
 final class Admin {
     private static final long ROUTE_WITHIN_MS = 10_000;
 
-    private final Map<String, DefaultMQAdminExt> started = new HashMap<>();
+    private final Map<String, DefaultMQAdminExt> started = new ConcurrentHashMap<>();
 
     /** Creates the topic on every master and answers once the name server routes it. */
     Map<String, Object> createTopic(Request request) throws Exception {
-        createTopic(of(request.text("namesrv")), request.text("topic"), (int) request.number("queues", 4));
+        createTopic(of(request), request.text("topic"), (int) request.number("queues", 4));
         return Driver.ok();
     }
 
@@ -61,13 +62,13 @@ final class Admin {
     Map<String, Object> maxOffset(Request request) throws Exception {
         MessageQueue queue = new MessageQueue(request.text("topic"), request.text("broker"), (int) request.number("queue"));
         Map<String, Object> reply = Driver.ok();
-        reply.put("offset", of(request.text("namesrv")).maxOffset(queue));
+        reply.put("offset", of(request).maxOffset(queue));
         return reply;
     }
 
     /** Every message that the broker's index has under this unique key, not just the first as the console tools show. */
     Map<String, Object> query(Request request, String method) throws Exception {
-        DefaultMQAdminExt admin = of(request.text("namesrv"));
+        DefaultMQAdminExt admin = of(request);
         // Which class has it, and since which version, varies: 4.9.7 has it, 4.3.0 has not.
         Method query = admin.getClass().getMethod(method, String.class, String.class, int.class, long.class,
             long.class);
@@ -90,13 +91,13 @@ final class Admin {
 
     Map<String, Object> viewMessage(Request request) throws Exception {
         Map<String, Object> reply = Driver.ok();
-        reply.put("message", Messages.describe(of(request.text("namesrv")).viewMessage(request.text("topic"), request.text("msgId"))));
+        reply.put("message", Messages.describe(of(request).viewMessage(request.text("topic"), request.text("msgId"))));
         return reply;
     }
 
     /** Calls a method that takes only strings. A message is returned with its track for each group, anything else as JSON. */
     Map<String, Object> call(Request request) throws Exception {
-        DefaultMQAdminExt admin = of(request.text("namesrv"));
+        DefaultMQAdminExt admin = of(request);
         Object[] args = request.text("args").split(" ");
         Class<?>[] types = new Class<?>[args.length];
         Arrays.fill(types, String.class);
@@ -138,10 +139,19 @@ final class Admin {
         return reply;
     }
 
-    DefaultMQAdminExt of(String namesrv) throws Exception {
+    Map<String, Object> stop(Request request) {
+        DefaultMQAdminExt admin = started.remove(request.text("namesrv"));
+        if (admin != null) {
+            admin.shutdown();
+        }
+        return Driver.ok();
+    }
+
+    private synchronized DefaultMQAdminExt of(Request request) throws Exception {
+        String namesrv = request.text("namesrv");
         DefaultMQAdminExt admin = started.get(namesrv);
         if (admin == null) {
-            admin = new DefaultMQAdminExt(Signed.hook());
+            admin = new DefaultMQAdminExt(Signed.hook(request));
             admin.setNamesrvAddr(namesrv);
             admin.setInstanceName("admin-" + System.nanoTime());
             admin.setVipChannelEnabled(false);

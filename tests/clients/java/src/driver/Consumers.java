@@ -1,9 +1,9 @@
 package driver;
 
-import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
@@ -18,7 +18,7 @@ import org.apache.rocketmq.common.message.MessageExt;
 final class Consumers {
     private static final long ASSIGNED_WITHIN_MS = 20_000;
 
-    private final Map<String, DefaultMQPushConsumer> started = new HashMap<>();
+    private final Map<String, DefaultMQPushConsumer> started = new ConcurrentHashMap<>();
     private final Consumer<Map<String, Object>> events;
 
     Consumers(Consumer<Map<String, Object>> events) {

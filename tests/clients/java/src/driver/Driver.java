@@ -6,6 +6,8 @@ import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 import java.util.LinkedHashMap;
 import java.util.Map;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
 import java.util.function.Consumer;
 
 /**
@@ -14,6 +16,8 @@ import java.util.function.Consumer;
  * id, and events, which have an {@code event} field. Clients log to a file under user.home. The process ends with its input.
  *
  * <p>Commands run one after the other in the order they come; only an asynchronous send and a request answer later.
+ * With the system property {@code driver.concurrent=true}, each command runs on a thread of its own. A command that starts
+ * a producer, reads a topic or looks up a message signs with its {@code accessKey} and {@code secretKey}, if it has them.
  *
  * <pre>
  * producer.start  name namesrv [group retries timeoutMs vip createTopicKey heartbeatMs routePollMs autoBatch transactions]
@@ -23,28 +27,32 @@ import java.util.function.Consumer;
  *                 local check: how a transaction ends: commit rollback unknown; times: transactions of one message object]
  * send            producer batch: messages, each with what a send has
  * recall          producer topic handle
- * load.start      producer topic threads [and what else a send has]: synchronous sends without end, each until it succeeds
+ * load.start      producer topic threads [limit numbered, and what else a send has]: synchronous sends or transactions, each
+ *                 until it succeeds; numbered appends 0, 1, 2 and so on to the body
  * load.stop       producer                              replies sent failed slowestMs slowest
  * consumer.start  name namesrv topic [group expression sql vip heartbeatMs routePollMs await]   then events "message"
  * consumer.stop   name
+ * topic.read      namesrv topic from: the next offset by queue id   replies messages, with a pull consumer
  * topic.create    namesrv topic [queues]
  * offset.max      namesrv broker topic queue
  * query.unique    namesrv topic key [fromMs toMs]
  * query.key       the same for a word of the keys
  * message.view    namesrv topic msgId
  * admin.call      namesrv method args: strings, separated by spaces   replies result, or message storeHost tracks
+ * admin.stop      namesrv                               stops the admin client and the pull consumer of that address
  * mqadmin         line: what would follow "mqadmin" on a command line
  * stop
  * </pre>
  *
  * A reply has {@code ok}; one that is false has {@code exception}, {@code code} (the broker's or the client's, or null)
- * and {@code text}. All times are wall clock milliseconds of this process.
+ * {@code text} and {@code cause} (the text of the innermost exception). All times are wall clock milliseconds of this process.
  */
 public final class Driver {
     private final PrintStream out;
     private final Producers producers = new Producers();
     private final Consumers consumers;
     private final Admin admin = new Admin();
+    private final Readers readers = new Readers();
 
     private Driver(PrintStream out) {
         this.out = out;
@@ -55,13 +63,17 @@ public final class Driver {
         PrintStream out = takeStdout();
         Driver driver = new Driver(out);
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        String line;
-        while ((line = in.readLine()) != null) {
+        Executor executor = Boolean.getBoolean("driver.concurrent") ? Executors.newCachedThreadPool() : Runnable::run;
+        in.lines().forEach(line -> executor.execute(() -> {
             if (!driver.run(line)) {
-                break;
+                exit();
             }
-        }
-        // Whoever held the other end is gone or done: a client's orderly farewell would only delay the exit.
+        }));
+        exit();
+    }
+
+    /** Whoever held the other end is gone or done: a client's orderly farewell would only delay the exit. */
+    private static void exit() {
         Runtime.getRuntime().halt(0);
     }
 
@@ -111,6 +123,8 @@ public final class Driver {
                 return consumers.start(request);
             case "consumer.stop":
                 return consumers.stop(request);
+            case "topic.read":
+                return readers.read(request);
             case "topic.create":
                 return admin.createTopic(request);
             case "offset.max":
@@ -123,6 +137,9 @@ public final class Driver {
                 return admin.viewMessage(request);
             case "admin.call":
                 return admin.call(request);
+            case "admin.stop":
+                readers.stop(request);
+                return admin.stop(request);
             case "mqadmin":
                 return admin.mqadmin(request);
             default:
@@ -156,6 +173,11 @@ public final class Driver {
         map.put("exception", failure.getClass().getSimpleName());
         map.put("code", responseCode(failure));
         map.put("text", String.valueOf(failure.getMessage()));
+        Throwable cause = failure;
+        while (cause.getCause() != null) {
+            cause = cause.getCause();
+        }
+        map.put("cause", String.valueOf(cause.getMessage()));
         return map;
     }
 

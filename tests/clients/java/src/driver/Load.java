@@ -1,10 +1,13 @@
 package driver;
 
+import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicLong;
 
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
 
 /** Threads that send one message after the other, each again until it succeeds, as an application would. */
@@ -14,7 +17,9 @@ final class Load {
     private final DefaultMQProducer producer;
     private final Request request;
     private final List<Thread> threads = new ArrayList<>();
+    private final AtomicLong next = new AtomicLong();
     private volatile boolean stopped;
+    private volatile boolean abandoned;
     private long sent;
     private long failed;
     private long slowestMs;
@@ -44,11 +49,24 @@ final class Load {
         return reply;
     }
 
+    /** Ends the threads without waiting for their messages to succeed. */
+    void abandon() {
+        stopped = true;
+        abandoned = true;
+    }
+
     private void run() {
         try {
             while (!stopped) {
+                long number = next.getAndIncrement();
+                if (number >= request.number("limit", Long.MAX_VALUE)) {
+                    return;
+                }
                 Message message = Messages.fromRequest(request);
-                while (!attempt(message)) {
+                if (request.flag("numbered", false)) {
+                    message.setBody((request.text("body") + number).getBytes(StandardCharsets.UTF_8));
+                }
+                while (!abandoned && !attempt(message)) {
                     Thread.sleep(PAUSE_AFTER_FAILURE_MS);
                 }
             }
@@ -62,7 +80,13 @@ final class Load {
         String outcome;
         boolean ok = true;
         try {
-            outcome = String.valueOf(producer.send(message).getSendStatus());
+            boolean isTransaction = request.text("mode", "sync").equals("transaction");
+            SendStatus status = isTransaction
+                ? producer.sendMessageInTransaction(message, new Transactions.Ends(request)).getSendStatus()
+                : producer.send(message).getSendStatus();
+            outcome = String.valueOf(status);
+            // The client rolls a transaction back after any other status.
+            ok = !isTransaction || status == SendStatus.SEND_OK;
         } catch (Exception failure) {
             ok = false;
             outcome = String.valueOf(failure);

@@ -3,22 +3,23 @@ package driver;
 import java.lang.reflect.InvocationTargetException;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
+import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageClientIDSetter;
 
 /** The producers of this process, by name, and every way they send. */
 final class Producers {
-    private final Map<String, DefaultMQProducer> started = new HashMap<>();
-    private final Map<String, Load> loads = new HashMap<>();
+    private final Map<String, DefaultMQProducer> started = new ConcurrentHashMap<>();
+    private final Map<String, Load> loads = new ConcurrentHashMap<>();
 
     Map<String, Object> start(Request request) throws Exception {
         String name = request.text("name");
@@ -52,9 +53,9 @@ final class Producers {
 
     private static DefaultMQProducer create(Request request, String group) {
         if (!request.flag("transactions", false)) {
-            return new DefaultMQProducer(group, Signed.hook());
+            return new DefaultMQProducer(group, Signed.hook(request));
         }
-        TransactionMQProducer producer = new TransactionMQProducer(group, Signed.hook());
+        TransactionMQProducer producer = new TransactionMQProducer(group, Signed.hook(request));
         producer.setTransactionListener(new Transactions());
         return producer;
     }
@@ -73,6 +74,10 @@ final class Producers {
     }
 
     Map<String, Object> stop(Request request) {
+        Load load = loads.remove(request.text("name"));
+        if (load != null) {
+            load.abandon();
+        }
         DefaultMQProducer producer = started.remove(request.text("name"));
         if (producer != null) {
             producer.shutdown();
@@ -86,7 +91,9 @@ final class Producers {
     }
 
     Map<String, Object> stopLoad(Request request) throws InterruptedException {
-        return loads.remove(request.text("producer")).stop();
+        Map<String, Object> reply = loads.get(request.text("producer")).stop();
+        loads.remove(request.text("producer"));
+        return reply;
     }
 
     private DefaultMQProducer producer(Request request) {
@@ -196,6 +203,7 @@ final class Producers {
             Map<String, Object> map = stamped(Driver.ok());
             if (result != null) {
                 map.put("sendStatus", result.getSendStatus());
+                map.put("acknowledged", result.getSendStatus() == SendStatus.SEND_OK);
                 map.put("msgId", result.getMsgId());
                 map.put("offsetMsgId", result.getOffsetMsgId());
                 // Of a batch there are several.

@@ -1,0 +1,75 @@
+//! The accounts of the ACL mode, and the settings that enable them at a broker and at a proxy.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::combination::Combination;
+use crate::stock::JOURNAL_TOPIC;
+
+const CLIENT_KEY: &str = "client-key";
+const CLIENT_SECRET: &str = "client-secret";
+const PROXY_KEY: &str = "proxy-key";
+const PROXY_SECRET: &str = "proxy-secret";
+
+/// The fields of a driver command that sign as the clients' account.
+pub(crate) fn client_credentials() -> Value {
+    json!({ "accessKey": CLIENT_KEY, "secretKey": CLIENT_SECRET })
+}
+
+/// A `plain_acl.yml` without an administrator. It lists every topic and group, because 4.4.0 does
+/// not apply default permissions.
+pub(crate) fn accounts(topics: &[&str]) -> String {
+    let topics: Vec<_> = topics.iter().map(|topic| format!("{topic}=PUB|SUB")).collect();
+    let mut text = "accounts:\n".to_owned();
+    for (key, secret) in [(CLIENT_KEY, CLIENT_SECRET), (PROXY_KEY, PROXY_SECRET)] {
+        text += &format!(
+            "  - accessKey: {key}\n    secretKey: {secret}\n    admin: false\n    \
+             topicPerms: [{}]\n    groupPerms: [readers=SUB, TOOLS_CONSUMER=SUB]\n",
+            topics.join(", "),
+        );
+    }
+    text
+}
+
+/// The broker's copy of the accounts. With ACL 2.0, a journal also needs the action `Get` to ask
+/// for its offsets, and the import grants that only for `ANY`.
+pub(crate) fn at_broker(combination: Combination, accounts: &str) -> String {
+    if combination.has_plain_acl() {
+        return accounts.to_owned();
+    }
+    accounts.replace(&format!("{JOURNAL_TOPIC}=PUB|SUB"), &format!("{JOURNAL_TOPIC}=ANY"))
+}
+
+/// The lines of `broker.conf`. ACL 2.0 imports the accounts from `plain_acl.yml`.
+pub(crate) fn broker_settings(combination: Combination) -> String {
+    if combination.has_plain_acl() {
+        return "aclEnable=true\n".to_owned();
+    }
+    let mut text = "migrateAuthFromV1Enabled=true\n".to_owned();
+    for (step, class) in [("authentication", "Authentication"), ("authorization", "Authorization")]
+    {
+        let package = format!("org.apache.rocketmq.auth.{step}.provider");
+        text += &format!(
+            "{step}Enabled=true\n{step}Provider={package}.Default{class}Provider\n\
+             {step}MetadataProvider={package}.Local{class}MetadataProvider\n"
+        );
+    }
+    text
+}
+
+/// Writes the proxy's copy of the accounts and its secret to `dir`, and returns its flags.
+pub(crate) fn proxy_flags(dir: &Path, accounts: &str) -> Vec<String> {
+    let conf = dir.join("conf");
+    fs::create_dir(&conf).unwrap();
+    fs::write(conf.join("plain_acl.yml"), accounts).unwrap();
+    let secret = dir.join("secret");
+    fs::write(&secret, PROXY_SECRET).unwrap();
+    vec![
+        "--acl=file".to_owned(),
+        format!("--acl-dir={}", conf.display()),
+        format!("--access-key={PROXY_KEY}"),
+        format!("--secret-key-file={}", secret.display()),
+    ]
+}

@@ -1,0 +1,44 @@
+//! A second proxy, with a journal, loses its disk.
+
+use super::{Context, DELAY_MS, HOUR_MS, flush, hold};
+use crate::child_guard::now_ms;
+use crate::ledger::{Ledger, Promise};
+use crate::proxy::Proxy;
+use crate::results::Outcome;
+use crate::stock::JOURNAL_NAME;
+
+const MESSAGES: usize = 10;
+
+/// Some messages come due around the loss. The others are certain to be pending then, and are
+/// rescheduled afterwards.
+pub(super) fn recovery_on_an_empty_disk(context: &Context<'_>, ledger: &mut Ledger<'_>) -> Outcome {
+    let flags =
+        ["--journal", "--name", JOURNAL_NAME, "--journal-lease=1s", "--journal-wait=2500ms"];
+    let mut proxy = context.fixture.proxy(&flags);
+    await_ownership(&proxy);
+    let producer = context.fixture.producer(proxy.namesrv());
+    let cancelled = hold(ledger, &producer, "cancelled", HOUR_MS);
+    let mut pending = Vec::new();
+    for _ in 0..MESSAGES {
+        pending.push(hold(ledger, &producer, "pending", HOUR_MS));
+        hold(ledger, &producer, "soon", DELAY_MS);
+    }
+    proxy.cancel(&cancelled.path());
+    ledger.promise(&cancelled.body, Promise::Never);
+
+    proxy.lose_disk();
+    await_ownership(&proxy);
+    for receipt in pending {
+        let due_ms = now_ms() + DELAY_MS;
+        proxy.reschedule(&receipt.path(), 1, due_ms);
+        ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+    }
+    // If the cancelled message had come back, this would deliver it.
+    proxy.command(&["reschedule", &cancelled.sent.result().msg_id, "--due=0s"]);
+    flush(ledger, &producer);
+    Outcome::Passed
+}
+
+fn await_ownership(proxy: &Proxy) {
+    proxy.await_api("GET", "journal", "", |it| it["journals"][0]["role"] == "owner");
+}

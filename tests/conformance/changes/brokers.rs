@@ -1,0 +1,154 @@
+//! Brokers that are drained, renamed or replaced.
+
+use std::fs;
+
+use super::{CACHE_EXPIRY_MS, PLAN, TOPIC, mqadmin, start};
+use crate::cases::{HOUR_MS, hold};
+use crate::child_guard::{now_ms, poll_until};
+use crate::cluster::{BROKER_NAME, route};
+use crate::combination::Combination;
+use crate::fixture::{Fixture, Java};
+use crate::ledger::{Ledger, Promise};
+use crate::stock::Plan;
+use crate::timeout;
+
+const NEW_NAME: &str = "new-broker";
+/// Long enough to kill the broker first.
+const DELAY_MS: i64 = 10_000;
+/// Generous, but shorter than any refresh or retry interval that could hide a wait.
+const MAX_LATENESS_MS: i64 = 10_000;
+
+#[test]
+#[ignore = "./tests/conformance.sh changes"]
+fn a_broker_drained_by_its_permission_gets_messages_on_time() {
+    drain(|fixture| {
+        let broker = fixture.stock.broker();
+        mqadmin(
+            fixture,
+            &format!("updateBrokerConfig -b {broker} -k brokerPermission -v 4"),
+            "success",
+        );
+    });
+}
+
+#[test]
+#[ignore = "./tests/conformance.sh changes"]
+fn a_broker_drained_at_the_name_server_gets_messages_on_time() {
+    drain(|fixture| {
+        mqadmin(fixture, &format!("wipeWritePerm -b {BROKER_NAME}"), "wipe write perm")
+    });
+}
+
+/// The messages are due after the proxy must have seen the route.
+fn drain(remove_permission: impl Fn(&Fixture<'_>)) {
+    let java = Java::start();
+    let fixture = start(&java, "");
+    let proxy = fixture.proxy(&[]);
+    let producer = fixture.producer(proxy.namesrv());
+    let mut ledger = Ledger::new(&fixture, TOPIC);
+    let receipts = ["first", "second"].map(|key| hold(&mut ledger, &producer, key, HOUR_MS));
+
+    remove_permission(&fixture);
+    let current = || route(&fixture.stock.namesrv, TOPIC).unwrap_or_default();
+    let is_drained = || current().contains(r#""perm":4"#);
+    poll_until(
+        timeout(),
+        || format!("a drained route: {}", current()),
+        || is_drained().then_some(()),
+    );
+    // The first message after an idle period could get through before the route is refreshed.
+    let first_due_ms = now_ms() + CACHE_EXPIRY_MS;
+    let dues_ms = [first_due_ms, first_due_ms + 3_000];
+    for (receipt, due_ms) in receipts.iter().zip(dues_ms) {
+        proxy.reschedule(&receipt.path(), 1, due_ms);
+        ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+    }
+    ledger.audit();
+    assert!(is_drained(), "the drain has ended: {}", current());
+    for (receipt, due_ms) in receipts.iter().zip(dues_ms) {
+        let lateness_ms = ledger.find(&receipt.body).unwrap().stored_ms - due_ms;
+        assert!(lateness_ms <= MAX_LATENESS_MS, "{} was {lateness_ms} ms late", receipt.body);
+    }
+}
+
+#[test]
+#[ignore = "./tests/conformance.sh changes"]
+fn a_renamed_broker_with_the_same_store_gets_its_messages() {
+    let java = Java::start();
+    let mut fixture = start(&java, "");
+    let proxy = fixture.proxy(&[]);
+    let producer = fixture.producer(proxy.namesrv());
+    let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", DELAY_MS);
+
+    fixture.stock.restart(&format!("brokerName={NEW_NAME}"));
+    fixture.stock.await_master(NEW_NAME);
+    let mut ledger = Ledger::new(&fixture, TOPIC);
+    ledger.promise(&receipt.body, Promise::Arrives(receipt.sent.sent_ms + DELAY_MS));
+    let violations = ledger.violations();
+    assert!(violations.is_empty(), "{violations:?}\n{}", proxy.command(&["status"]).text);
+}
+
+#[test]
+#[ignore = "./tests/conformance.sh changes"]
+fn a_renamed_broker_with_an_empty_store_needs_a_redirect() {
+    let java = Java::start();
+    let mut fixture = start(&java, "");
+    let proxy = fixture.proxy(&[]);
+    let producer = fixture.producer(proxy.namesrv());
+    let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", DELAY_MS);
+
+    let store = fixture.stock.new_store("empty");
+    fixture.stock.restart(&format!("brokerName={NEW_NAME}\n{store}"));
+    fixture.stock.await_master(NEW_NAME);
+    let mut ledger = Ledger::new(&fixture, TOPIC);
+    let remedy = format!("redirect {BROKER_NAME} {NEW_NAME}");
+    let status = || proxy.command(&["status"]).text;
+    let describe = || format!("`{remedy}` in the status: {}", status());
+    poll_until(timeout(), describe, || {
+        assert!(ledger.find(&receipt.body).is_none(), "another broker got the message");
+        status().contains(&remedy).then_some(())
+    });
+
+    let redirected_ms = now_ms();
+    let output = proxy.command(&["redirect", BROKER_NAME, NEW_NAME]);
+    assert!(output.succeeded, "{output:?}");
+    let due_ms = receipt.sent.sent_ms + DELAY_MS;
+    ledger.promise(&receipt.body, Promise::Arrives(due_ms.max(redirected_ms)));
+    ledger.audit();
+}
+
+#[test]
+#[ignore = "./tests/conformance.sh changes"]
+fn an_import_into_a_cluster_with_other_names_follows_redirects() {
+    let java = Java::start();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("export.jsonl").display().to_string();
+    let receipt = {
+        let old = start(&java, "");
+        let proxy = old.proxy(&[]);
+        let producer = old.producer(proxy.namesrv());
+        let receipt = hold(&mut Ledger::new(&old, TOPIC), &producer, "order", HOUR_MS);
+        let export = proxy.command(&["export"]);
+        assert!(export.succeeded, "{export:?}");
+        fs::write(&file, export.stdout).unwrap();
+        receipt
+    };
+
+    let combination = Combination { release: "5.3.3", ..PLAN.combination };
+    let new = Fixture::start(&java, Plan { combination, name: NEW_NAME, ..PLAN });
+    let proxy = new.proxy(&[]);
+    let rejected = proxy.command(&["import", &file]);
+    let remedy = format!("redirect {BROKER_NAME}");
+    assert!(!rejected.succeeded && rejected.text.contains(&remedy), "{rejected:?}");
+    for command in [&["redirect", BROKER_NAME, NEW_NAME][..], &["import", &file]] {
+        let output = proxy.command(command);
+        assert!(output.succeeded, "{command:?}: {output:?}");
+    }
+
+    let due_ms = now_ms() + 2_000;
+    proxy.reschedule(&receipt.path(), 1, due_ms);
+    let mut ledger = Ledger::new(&new, TOPIC);
+    ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+    ledger.audit();
+    assert_eq!(ledger.delayed_by_broker(), 0);
+}

@@ -1,0 +1,61 @@
+//! The conformance suite: the same cases on every stock broker release in every mode (`matrix`),
+//! and routine changes of a cluster (`changes`). Black box: the real binary runs between stock Java
+//! clients and a stock broker, and the `ledger` compares every acknowledgement with what a stock
+//! consumer reads over a direct connection.
+//!
+//! Run it with `./tests/conformance.sh`. `./tests/run.sh` runs only 4.8.0 with DLedger.
+//!
+//! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
+//!
+//! | name | effect |
+//! |---|---|
+//! | `BINARY` | tests this binary instead of the current build |
+//! | `COMBINATIONS` | what to run, as in `4.8.0:dledger 4.9.7:acl` |
+//! | `JOBS` | combinations that run at the same time (default 3) |
+//! | `RESULTS` | the directory that keeps the latest result of each combination |
+//! | `TIMEOUT` | seconds without progress until a message counts as lost (default 60) |
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+#![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
+
+mod acl;
+mod cases;
+#[path = "../support/tls.rs"]
+#[allow(dead_code, unreachable_pub, missing_docs, reason = "shared with other tests")]
+mod certificates;
+mod changes;
+mod combination;
+mod fixture;
+#[path = "../support/http.rs"]
+mod http;
+#[path = "../interop"]
+#[allow(dead_code, reason = "shared with the interop tests")]
+mod interop {
+    pub(crate) mod child_guard;
+    pub(crate) mod cluster;
+    pub(crate) mod driver;
+}
+mod ledger;
+mod matrix;
+mod page;
+#[path = "../support/process.rs"]
+mod process;
+mod proxy;
+mod results;
+mod stock;
+
+use std::time::Duration;
+
+use interop::{child_guard, cluster, driver};
+
+/// Reads one of the variables listed above.
+fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let name = format!("ROCKETMQ_TIMER_PROXY_TEST_{name}");
+    let value = std::env::var(&name).ok()?;
+    Some(value.parse().unwrap_or_else(|_| panic!("{name}: invalid value {value:?}")))
+}
+
+/// How long to wait for something that must happen. It is not a limit on lateness.
+fn timeout() -> Duration {
+    Duration::from_secs(variable("TIMEOUT").unwrap_or(60))
+}

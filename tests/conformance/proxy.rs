@@ -1,0 +1,125 @@
+//! The binary under test, operated through its command line and its HTTP API.
+
+use std::fs;
+use std::process::Command;
+use std::sync::Mutex;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::child_guard::{free_ports, poll_until};
+use crate::process::{ProxyProcess, Settings};
+use crate::{acl, http, timeout, variable};
+
+const BROKER_PORTS: u16 = 8;
+
+/// A running proxy, killed on drop.
+pub(crate) struct Proxy {
+    namesrv: String,
+    admin: String,
+    process: Mutex<ProxyProcess>,
+    _dir: TempDir,
+}
+
+/// The result of a command.
+#[derive(Debug)]
+pub(crate) struct Output {
+    pub(crate) succeeded: bool,
+    /// Standard output, followed by standard error.
+    pub(crate) text: String,
+    pub(crate) stdout: String,
+}
+
+impl Proxy {
+    /// With `accounts`, the proxy gets `--acl file` and an account.
+    pub(crate) fn start(namesrv: &str, accounts: Option<&str>, flags: &[&str]) -> Self {
+        let dir = tempfile::Builder::new().prefix("conformance-proxy").tempdir().unwrap();
+        let mut settings = Settings::new(namesrv, dir.path()).flags(flags);
+        settings.binary = variable("BINARY").unwrap_or(settings.binary);
+        // Outside the ephemeral range, so that they are still free after a restart.
+        let port = free_ports(2 + BROKER_PORTS);
+        settings.listen = format!("127.0.0.1:{port}");
+        settings.admin = format!("127.0.0.1:{}", port + 1);
+        settings.broker_ports = format!("{}-{}", port + 2, port + 1 + BROKER_PORTS);
+        if let Some(accounts) = accounts {
+            settings.flags.extend(acl::proxy_flags(dir.path(), accounts));
+        }
+        let process = ProxyProcess::start(settings);
+        let namesrv = process.namesrv.clone();
+        let admin = process.admin.clone();
+        Self { namesrv, admin, process: Mutex::new(process), _dir: dir }
+    }
+
+    /// The name server address for clients.
+    pub(crate) fn namesrv(&self) -> &str {
+        &self.namesrv
+    }
+
+    pub(crate) fn log(&self) -> String {
+        self.process.lock().unwrap().log()
+    }
+
+    /// Kills the proxy, and starts it again with an empty data directory.
+    pub(crate) fn lose_disk(&mut self) {
+        let process = self.process.get_mut().unwrap();
+        process.kill();
+        fs::remove_dir_all(&process.settings.data_dir).unwrap();
+        process.spawn();
+        process.await_ready();
+    }
+
+    /// Calls `/api/v1/{path}` until it succeeds and its response meets the condition.
+    pub(crate) fn await_api(
+        &self,
+        method: &str,
+        path: &str,
+        body: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Value {
+        let path = format!("/api/v1/{path}");
+        let call = || http::blocking_request(&self.admin, method, &path, body);
+        let describe = || format!("another response to {method} {path} than {:?}", call());
+        poll_until(timeout(), describe, || {
+            let response = Some(call()).filter(|response| response.status < 300)?;
+            Some(serde_json::from_str(&response.body).unwrap_or_default()).filter(&condition)
+        })
+    }
+
+    /// Calls `/api/v1/{path}` until it succeeds.
+    pub(crate) fn api(&self, method: &str, path: &str, body: &str) -> Value {
+        self.await_api(method, path, body, |_| true)
+    }
+
+    /// Cancels the one message that `path` selects.
+    pub(crate) fn cancel(&self, path: &str) {
+        let response = self.await_api("DELETE", path, "", |it| it["complete"] == true);
+        assert_eq!(outcomes(&response), ["never"], "{response}");
+    }
+
+    /// Gives the `count` messages that `path` selects a new due time.
+    pub(crate) fn reschedule(&self, path: &str, count: usize, due_ms: i64) {
+        let body = json!({ "due": due_ms.to_string() }).to_string();
+        let response = self.await_api("PATCH", path, &body, |it| it["complete"] == true);
+        assert_eq!(outcomes(&response), vec!["moved"; count], "{response}");
+    }
+
+    /// Runs an admin command against this proxy.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Output {
+        run(&[arguments, &["--admin", &self.admin]].concat())
+    }
+}
+
+fn outcomes(response: &Value) -> Vec<&str> {
+    let messages = response["messages"].as_array().into_iter().flatten();
+    messages.filter_map(|message| message["outcome"].as_str()).collect()
+}
+
+/// Runs the binary to its end.
+pub(crate) fn run(arguments: &[&str]) -> Output {
+    let binary: String =
+        variable("BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_rocketmq-timer-proxy").into());
+    let output = Command::new(binary).args(arguments).env_clear().output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    Output { succeeded: output.status.success(), text, stdout }
+}

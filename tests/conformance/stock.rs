@@ -1,0 +1,209 @@
+//! A stock name server and broker of any release and mode, tuned to start quickly.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::acl;
+use crate::child_guard::{ChildGuard, free_ports, poll_until, tail};
+use crate::cluster::{
+    BROKER_NAME, StockOptions, exchange, route, scratch_dir, start_namesrv, start_stock,
+    write_topics,
+};
+use crate::combination::{Combination, Mode};
+use crate::timeout;
+
+/// A topic that every broker has, for sends that test whether it is ready.
+pub(crate) const PROBE_TOPIC: &str = "Probe";
+/// The name of a proxy with a journal, and its topic.
+pub(crate) const JOURNAL_NAME: &str = "a";
+pub(crate) const JOURNAL_TOPIC: &str = "RTP_JOURNAL_a";
+
+/// A broker ignores the names that its release does not have.
+const COMMON_SETTINGS: &[&str] = &[
+    "brokerClusterName=stock",
+    "brokerIP1=127.0.0.1",
+    "brokerIP2=127.0.0.1",
+    "sendMessageThreadPoolNums=16",
+    // Before 4.9.1, the default is a spin lock, on which 16 threads waste a small machine.
+    "useReentrantLockWhenPutMessage=true",
+    "registerNameServerPeriod=10000",
+    // Small files.
+    "mapedFileSizeCommitLog=67108864",
+    "mappedFileSizeCommitLog=67108864",
+    "maxHashSlotNum=10000",
+    "maxIndexNum=100000",
+    "diskMaxUsedSpaceRatio=95",
+    // A busy machine is no reason to reject a request.
+    "waitTimeMillsInSendQueue=30000",
+    "waitTimeMillsInTransactionQueue=30000",
+    "osPageCacheBusyTimeOutMills=30000",
+    // Quick check-backs.
+    "transactionCheckInterval=1000",
+    "transactionTimeOut=2000",
+    "transactionOpBatchInterval=100",
+    "transactionCheckMax=1000",
+];
+
+/// What to start.
+#[derive(Clone, Copy)]
+pub(crate) struct Plan<'a> {
+    pub(crate) combination: Combination,
+    /// The broker's name.
+    pub(crate) name: &'a str,
+    /// Names and numbers of queues.
+    pub(crate) topics: &'a [(&'a str, usize)],
+    /// Further lines of `broker.conf`, which take precedence.
+    pub(crate) settings: &'a str,
+}
+
+/// The running servers, killed on drop.
+pub(crate) struct Stock {
+    pub(crate) combination: Combination,
+    pub(crate) namesrv: String,
+    /// The content of `plain_acl.yml`, in the ACL mode.
+    pub(crate) accounts: Option<String>,
+    topics: Vec<(String, usize)>,
+    /// The master first.
+    brokers: Vec<Broker>,
+    /// Its directory holds the brokers' stores, so that they survive restarts.
+    namesrv_process: ChildGuard,
+}
+
+struct Broker {
+    port: u16,
+    config: PathBuf,
+    process: Option<ChildGuard>,
+}
+
+impl Stock {
+    /// Returns once the master is registered. A slave may connect later.
+    pub(crate) fn start(plan: Plan<'_>) -> Self {
+        let combination = plan.combination;
+        let (namesrv, namesrv_process) = start_namesrv(&options(combination));
+        let topics = plan.topics.iter().chain(&[(PROBE_TOPIC, 1)]);
+        let mut names: Vec<_> = topics.clone().map(|&(name, _)| name).collect();
+        names.push(JOURNAL_TOPIC);
+        let mut stock = Self {
+            combination,
+            namesrv,
+            accounts: (combination.mode == Mode::Acl).then(|| acl::accounts(&names)),
+            topics: topics.map(|&(name, queues)| (name.to_owned(), queues)).collect(),
+            brokers: Vec::new(),
+            namesrv_process,
+        };
+        stock.add_broker(plan.name, &(master_settings(combination) + plan.settings));
+        stock.await_master(plan.name);
+        if combination.mode == Mode::Sync {
+            let port = stock.brokers[0].port + 1;
+            let role = "brokerId=1\nbrokerRole=SLAVE\ntotalReplicas=2\ninSyncReplicas=2";
+            stock.add_broker(plan.name, &format!("{role}\nhaMasterAddress=127.0.0.1:{port}"));
+        }
+        stock
+    }
+
+    /// The master's address.
+    pub(crate) fn broker(&self) -> String {
+        format!("127.0.0.1:{}", self.brokers[0].port)
+    }
+
+    /// The version code in the header of the master's responses.
+    pub(crate) fn version_code(&self) -> i64 {
+        const GET_BROKER_CONFIG: u16 = 26;
+        let ask = || exchange(&self.broker(), GET_BROKER_CONFIG, "{}")?.0["version"].as_i64();
+        poll_until(timeout(), || "the broker's version code".into(), ask)
+    }
+
+    /// Kills the master, and starts it at the same address with further settings.
+    pub(crate) fn restart(&mut self, settings: &str) {
+        let master = &mut self.brokers[0];
+        master.process = None;
+        let text = fs::read_to_string(&master.config).unwrap();
+        fs::write(&master.config, format!("{text}\n{settings}\n")).unwrap();
+        self.spawn(0);
+    }
+
+    /// Creates a store that has only the topics, and returns the settings that select it.
+    pub(crate) fn new_store(&self, name: &str) -> String {
+        let store = self.namesrv_process.dir().join(name);
+        write_topics(&store, self.topics.iter().map(|(name, queues)| (name.as_str(), *queues)));
+        let store = store.display();
+        format!("storePathRootDir={store}\nstorePathCommitLog={store}/commitlog")
+    }
+
+    /// Waits until the name server lists the master under this name.
+    pub(crate) fn await_master(&self, name: &str) {
+        let wanted = [format!("\"{name}\""), format!("0:\"{}\"", self.broker())];
+        let is_listed = |body: &String| {
+            // Releases differ in whether they quote the broker id.
+            let body = body.replace("\"0\":", "0:");
+            wanted.iter().all(|text| body.contains(text))
+        };
+        let describe = || format!("{name} to register: {}", self.logs());
+        poll_until(timeout(), describe, || route(&self.namesrv, PROBE_TOPIC).filter(is_listed));
+    }
+
+    /// The end of the brokers' output and logs.
+    pub(crate) fn logs(&self) -> String {
+        let dirs = self.brokers.iter().filter_map(|it| it.process.as_ref()).map(ChildGuard::dir);
+        let logs = |dir: &Path| {
+            ["output.log", "broker.log", "server.log"].map(|name| tail(&dir.join(name), 3000))
+        };
+        dirs.flat_map(logs).collect()
+    }
+
+    fn add_broker(&mut self, name: &str, settings: &str) {
+        let index = self.brokers.len();
+        // A broker also listens two ports below (VIP) and one above (replication).
+        let port = free_ports(4) + 2;
+        let text = format!(
+            "{common}\nbrokerName={name}\nlistenPort={port}\nhaListenPort={replication}\n\
+             namesrvAddr={namesrv}\n{store}\n{settings}\n",
+            common = COMMON_SETTINGS.join("\n"),
+            replication = port + 1,
+            namesrv = self.namesrv,
+            store = self.new_store(&format!("store-{index}")),
+        );
+        let config = self.namesrv_process.dir().join(format!("broker-{index}.conf"));
+        fs::write(&config, text).unwrap();
+        self.brokers.push(Broker { port, config, process: None });
+        self.spawn(index);
+    }
+
+    fn spawn(&mut self, index: usize) {
+        let mut options = options(self.combination);
+        let accounts = self.accounts.as_ref().map(|it| acl::at_broker(self.combination, it));
+        options.accounts = accounts.as_deref();
+        let broker = &mut self.brokers[index];
+        let class = "org.apache.rocketmq.broker.BrokerStartup";
+        let home = scratch_dir("conformance-broker");
+        broker.process = Some(start_stock(&options, class, &broker.config, home));
+    }
+}
+
+/// The jars of a release, and JVM flags that save a part of the startup time.
+pub(crate) fn options<'a>(combination: Combination) -> StockOptions<'a> {
+    let mut options = StockOptions::new(&format!("{}_broker", combination.release));
+    let flags = [
+        "-XX:+UnlockDiagnosticVMOptions",
+        "-XX:-BytecodeVerificationRemote",
+        "-XX:-UsePerfData",
+        // Otherwise each port generates an RSA key.
+        "-Dtls.server.mode=disabled",
+    ];
+    options.flags.extend(flags.map(str::to_owned));
+    options
+}
+
+fn master_settings(combination: Combination) -> String {
+    match combination.mode {
+        Mode::Single => String::new(),
+        // A 5.x master waits for its slave only if two replicas must be in sync.
+        Mode::Sync => "brokerRole=SYNC_MASTER\ntotalReplicas=2\ninSyncReplicas=2\n".to_owned(),
+        Mode::Dledger => format!(
+            "enableDLegerCommitLog=true\ndLegerGroup={BROKER_NAME}\ndLegerSelfId=n0\n\
+             dLegerPeers=n0-127.0.0.1:{}\n",
+            free_ports(1),
+        ),
+        Mode::Acl => acl::broker_settings(combination),
+    }
+}
