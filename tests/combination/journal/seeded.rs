@@ -1,5 +1,7 @@
 //! Random faults of two mutual standbys and their broker, under load.
 
+mod damage;
+
 use std::fmt::Debug;
 use std::thread::sleep;
 use std::time::Duration;
@@ -8,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
+use self::damage::Damage;
 use super::producer::Load;
 use super::{A, B, Group, NAMES, SHORT_LEASE, Side, TOPIC};
 use crate::backend::Backend;
@@ -19,12 +22,17 @@ use crate::scenario::{Fault, Setup};
 use crate::wire::request::{END_TRANSACTION, PULL, SEND};
 use crate::wire::response::BUSY;
 
-const FAULTS: usize = 4;
+const OUTAGES: usize = 4;
 const REQUIRED_COVERAGE: &[&str] = &[
     "cancel: never",
+    "damage: ExpireEntries",
+    "damage: LoseEntries",
+    "damage: RestoreCopy",
+    "damage: RunCopy",
     "delivered: Batch",
     "delivered: Half",
     "delivered: Single",
+    "refills",
     "reschedule: moved",
     "takeovers",
     "withheld: Cancelled",
@@ -39,6 +47,7 @@ enum Outage {
     Stop(Side),
     Suspend(Side),
     Broker(i32, Fault),
+    Damage(Side, Damage),
 }
 
 #[derive(Debug)]
@@ -74,25 +83,36 @@ fn random_outages_keep_the_guarantees() {
 
 fn generate(seed: u64) -> Scenario {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let step = |_| {
-        let side = rng.random_range(A..=B);
-        let faults =
-            [Fault::Slow(700), Fault::Reject(BUSY), Fault::DropResponse, Fault::Disconnect];
-        let outage = match rng.random_range(0..12) {
-            0..3 => Outage::Lose(side),
-            3 => Outage::LoseBoth,
-            4..6 => Outage::Crash(side),
-            6 => Outage::Stop(side),
-            7..9 => Outage::Suspend(side),
-            _ => Outage::Broker(
-                [SEND, SEND, PULL, END_TRANSACTION][rng.random_range(0..4)],
-                faults[rng.random_range(0..faults.len())],
-            ),
-        };
-        let (after_ms, lasts_ms) = (rng.random_range(0..2_500), rng.random_range(0..5_000));
-        Step { after_ms, lasts_ms, compacts: rng.random_ratio(1, 3), outage }
+    let mut steps: Vec<_> = (0..OUTAGES).map(|_| generate_outage(rng)).collect();
+    // Consecutive seeds cover every kind.
+    let damage = Damage::ALL[(seed % Damage::ALL.len() as u64) as usize];
+    let outage = Outage::Damage(rng.random_range(A..=B), damage);
+    let step = generate_step(rng, outage);
+    steps.insert(rng.random_range(0..=steps.len()), step);
+    Scenario { name: format!("journal-{seed}"), seed, steps }
+}
+
+fn generate_outage(rng: &mut StdRng) -> Step {
+    let side = rng.random_range(A..=B);
+    let faults = [Fault::Slow(700), Fault::Reject(BUSY), Fault::DropResponse, Fault::Disconnect];
+    let outage = match rng.random_range(0..12) {
+        0..3 => Outage::Lose(side),
+        3 => Outage::LoseBoth,
+        4..6 => Outage::Crash(side),
+        6 => Outage::Stop(side),
+        7..9 => Outage::Suspend(side),
+        _ => Outage::Broker(
+            [SEND, SEND, PULL, END_TRANSACTION][rng.random_range(0..4)],
+            faults[rng.random_range(0..faults.len())],
+        ),
     };
-    Scenario { name: format!("journal-{seed}"), seed, steps: (0..FAULTS).map(step).collect() }
+    generate_step(rng, outage)
+}
+
+fn generate_step(rng: &mut StdRng, outage: Outage) -> Step {
+    let after_ms = rng.random_range(0..2_500);
+    let lasts_ms = rng.random_range(0..5_000);
+    Step { after_ms, lasts_ms, compacts: rng.random_ratio(1, 3), outage }
 }
 
 fn run(scenario: &Scenario) -> Report {
@@ -119,10 +139,22 @@ fn run(scenario: &Scenario) -> Report {
     for _ in 0..report.proxy_log.matches("journal taken over").count() {
         report.count("takeovers");
     }
+    for _ in 0..report.proxy_log.matches("writing the pending messages again").count() {
+        report.count("refills");
+    }
+    for step in &scenario.steps {
+        if let Outage::Damage(_, damage) = step.outage {
+            report.count(format!("damage: {damage:?}"));
+        }
+    }
     report
 }
 
 fn apply(group: &mut Group, broker: &Model, step: &Step) {
+    if let Outage::Damage(..) = step.outage {
+        // The guarantees cover damage only while the owner has its directory and the journal.
+        group.await_pair();
+    }
     for side in [A, B].into_iter().filter(|_| step.compacts) {
         group.api(side, "POST", &format!("journal/compact?name={}", NAMES[side]), "");
     }
@@ -134,6 +166,9 @@ fn apply(group: &mut Group, broker: &Model, step: &Step) {
         Outage::Stop(side) => group.stop(side),
         Outage::Suspend(side) => group.process(side).signal(Signal::STOP),
         Outage::Broker(code, fault) => broker.inject(&[code], fault),
+        Outage::Damage(side, damage) => {
+            return damage.apply(group, broker, side, Duration::from_millis(step.lasts_ms));
+        }
     }
     sleep(Duration::from_millis(step.lasts_ms));
     match step.outage {
