@@ -44,6 +44,11 @@ impl Grant {
         Self(())
     }
 
+    /// For the requests that identify a broker's store. No client influences them or sees a result.
+    pub(crate) fn for_store_probe() -> Self {
+        Self(())
+    }
+
     /// For CLI commands, which sign with credentials that the operator has supplied.
     pub(crate) fn for_operator() -> Self {
         Self(())

@@ -29,6 +29,7 @@ pub(crate) mod override_store;
 pub(crate) mod overrides;
 pub(crate) mod permit;
 mod poison_suspects;
+pub(crate) mod renames;
 mod send_attempt;
 mod send_round;
 pub mod source;

@@ -3,6 +3,7 @@
 mod diagnosis;
 pub(super) mod forecast;
 mod listing;
+mod missing_brokers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::config::adoption::Mode;
 use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
 use crate::dispatch::override_store::OverrideStore;
+use crate::dispatch::renames::LikelySuccessors;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
@@ -53,6 +55,7 @@ pub(crate) struct StatusService {
     pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
+    pub(crate) likely_successors: watch::Receiver<LikelySuccessors>,
     pub(crate) rates: watch::Sender<DeliveryRates>,
     pub(crate) activity: Mutex<ActivityLog>,
     /// Brokers that refuse connections.
@@ -144,6 +147,11 @@ impl StatusService {
             "this proxy is shutting down and directs its clients to other proxies".to_owned()
         });
         let mut status = diagnosis::status(&topics, &overview, &masters, self.timers.now_ms());
+        if !self.cluster.bound().borrow().is_foreign() {
+            let overrides = self.overrides.current();
+            let successors = self.likely_successors.borrow();
+            missing_brokers::add_commands(&mut status.causes, &masters, &overrides, &successors);
+        }
         if let Some(doubt) = &*self.timers.in_doubt.load() {
             status.in_doubt = doubt.ids.len() as u64;
             let why = format!(

@@ -15,6 +15,7 @@ use crate::admin::handlers::AdminServices;
 use crate::admin::status::StatusService;
 use crate::admin::topic_sampler::TopicSampler;
 use crate::config::adoption::Mode;
+use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::transfer::{Evacuator, Importer};
 
@@ -27,11 +28,21 @@ impl App {
     ) -> AdminServices {
         let (settings, shared) = (&context.settings, &context.services);
         let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
+        let renames = RenameDetector::new(RenameParts {
+            cluster: context.cluster.clone(),
+            nameservers: context.nameservers.clone(),
+            pool: context.broker_pool.clone(),
+            overrides: Arc::clone(&shared.overrides),
+            data_dir: settings.config.data_dir.clone(),
+        });
+        let likely_successors = renames.likely_successors();
+        self.tasks.spawn(renames.run().map(Ok));
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
             cluster: context.cluster.clone(),
             nameservers: context.nameservers.clone(),
+            likely_successors,
             rates: watch::Sender::default(),
             activity: Default::default(),
             closed_brokers: self.sessions.closed_brokers(),

@@ -44,6 +44,8 @@ pub(super) fn batchable_send(
     queue: Option<i32>,
     version: Option<i32>,
 ) -> Result<(Command, Credentials), StoredError> {
+    // A redirect that keeps the queue id also keeps the sender's signature valid.
+    let queue = queue.filter(|queue| *queue != held.hold.lane.queue);
     let (header, signer) = Signer::decode(&held.hold.header)?;
     let mut send = Command { serialize: SerializeType::Json, header, body: held.hold.body.clone() };
     let Hold { due_ms, accepted_ms, .. } = held.hold;

@@ -2,6 +2,7 @@
 //!
 //! Persisted by [`super::override_store`] and enforced by [`super::dispatcher`].
 
+mod redirects;
 mod replication;
 
 use std::collections::{BTreeMap, HashMap};
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub(crate) use self::redirects::redirect_command;
 pub(crate) use self::replication::Override;
 use self::replication::Versions;
 use super::permit::{DeliveryPermit, PermitSource};

@@ -1,10 +1,13 @@
 //! The requests to one journal queue, on a connection of its own to the master.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
 use super::entry::{OVERHEAD_BYTES, PROBE};
@@ -20,6 +23,7 @@ use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
 
+const GET_ALL_TOPIC_CONFIG: i32 = 21;
 const TOPIC_PREFIX: &str = "RTP_JOURNAL_";
 const PRODUCER_GROUP: &str = "RTP_JOURNAL";
 /// Brokers wait up to 5 s for the disk and 5 s for a slave.
@@ -113,23 +117,30 @@ pub(super) struct Connection {
     cluster: Cluster,
     clock: Arc<dyn Clock>,
     broker: String,
+    /// The queue's own broker name, if it differs.
+    former_name: Option<String>,
     address: String,
     topic: String,
     pub(super) facts: BrokerFacts,
 }
 
 impl Connection {
+    /// `host` is the broker to connect to, if that is not the queue's own.
     pub(super) async fn open(
         (pool, cluster, clock): (&Pool, &Cluster, &Arc<dyn Clock>),
         (topic, broker): (&str, &str),
+        host: Option<&str>,
         has_account: bool,
     ) -> anyhow::Result<Self> {
+        let former_name = host.map(|_| broker.to_owned());
+        let broker = host.unwrap_or(broker);
         let address = cluster.master(broker).context("the broker has no master")?;
         let mut this = Self {
             client: pool.own(&address).await?,
             cluster: cluster.clone(),
             clock: Arc::clone(clock),
             broker: broker.to_owned(),
+            former_name,
             address,
             topic: topic.to_owned(),
             facts: BrokerFacts::parse(&[]),
@@ -139,11 +150,16 @@ impl Connection {
         Ok(this)
     }
 
+    fn is_master(&self) -> bool {
+        self.cluster.master(&self.broker).as_ref() == Some(&self.address)
+            && self.former_name.iter().all(|name| self.cluster.master(name).is_none())
+    }
+
     async fn call(&self, code: i32, ext: &[(&str, &str)], body: Bytes) -> anyhow::Result<Command> {
         let request = Command::request(code, ext, body);
         let request = self.client.sign(request, Some(Grant::for_journal()));
         let master_changed = async {
-            while self.cluster.master(&self.broker).as_ref() == Some(&self.address) {
+            while self.is_master() {
                 sleep(MASTER_CHECK_INTERVAL).await;
                 self.cluster.request_refresh();
             }
@@ -266,6 +282,18 @@ impl Connection {
                 self.topic
             )
         })
+    }
+
+    pub(super) async fn topic_names(&self) -> anyhow::Result<Vec<String>> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Topics {
+            topic_config_table: BTreeMap<String, IgnoredAny>,
+        }
+        let response = self.call(GET_ALL_TOPIC_CONFIG, &[], Bytes::new()).await?;
+        self.expect_success(&response)?;
+        let topics: Topics = serde_json::from_slice(&response.body)?;
+        Ok(topics.topic_config_table.into_keys().collect())
     }
 
     /// The used fraction of the broker's disk, if it reports one.

@@ -144,6 +144,11 @@ impl EntryCodec {
     }
 }
 
+/// Whether the body starts like an entry, and so is not another program's message.
+pub(super) fn is_framed(body: &[u8]) -> bool {
+    body.starts_with(MAGIC)
+}
+
 /// Identifies an entry without its key: the salt and the tag.
 pub(super) fn digest(body: &[u8]) -> u64 {
     let (start, end) = (body.len().min(PREFIX_LEN), body.len().saturating_sub(TAG_LEN));

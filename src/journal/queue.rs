@@ -54,6 +54,12 @@ pub(super) struct Report {
     /// The topic does not exist or was retired, so no other proxy has its messages.
     pub(super) is_unused: bool,
     pub(super) has_name_conflict: bool,
+    /// The worker uses the target of the broker's redirect.
+    pub(super) is_renamed: bool,
+    /// The messages were counted while this proxy owned the renamed queue, and none was left.
+    pub(super) is_empty: bool,
+    /// How to recover the topic's entries that were written under a broker name without a queue.
+    pub(super) former_name_hint: Option<String>,
     pub(super) load_problem: Option<String>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,

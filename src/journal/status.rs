@@ -185,6 +185,7 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
              the former owner's data directory exists, start a proxy on it"
                 .to_owned()
         }),
+        report.former_name_hint.clone(),
         (report.invalid_entries > 0).then(|| {
             format!(
                 "{} foreign, forged or unreadable entries were skipped: check who writes to {}",

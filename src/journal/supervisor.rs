@@ -13,6 +13,7 @@ use super::coverage::Coverage;
 use super::owner_state::OwnerState;
 use super::service::Journal;
 use super::worker::Worker;
+use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::store::Lsn;
 use crate::util::reload::wait_for_next_poll;
@@ -28,12 +29,20 @@ pub(super) struct Supervisor {
     /// The saved states of the queues that have no worker yet.
     states: Vec<OwnerState>,
     started: HashSet<String>,
+    /// The version of the overrides whose redirects have queues.
+    overrides_version: Option<u64>,
     tasks: JoinSet<()>,
 }
 
 impl Supervisor {
     pub(super) fn new(journal: Arc<Journal>, states: Vec<OwnerState>) -> Self {
-        Self { journal, states, started: HashSet::new(), tasks: JoinSet::new() }
+        Self {
+            journal,
+            states,
+            started: HashSet::new(),
+            overrides_version: None,
+            tasks: JoinSet::new(),
+        }
     }
 
     /// Returns only if a task panics.
@@ -60,7 +69,13 @@ impl Supervisor {
         let context = &self.journal.context;
         let Some(log_end) = context.store().recovered_end() else { return };
         let settings = &context.settings;
-        for broker in context.parts.cluster.masters().keys() {
+        let mut brokers: Vec<_> = context.parts.cluster.masters().into_keys().collect();
+        let version = context.parts.overrides.version();
+        if self.overrides_version.replace(version) != Some(version) {
+            // The target of a redirect may have the queues of the source, if that was renamed.
+            brokers.extend(context.parts.overrides.current().redirects.into_keys());
+        }
+        for broker in &brokers {
             for name in settings.standby_for.iter().chain([&settings.name]) {
                 self.journal.queues.get(name, broker);
             }
@@ -71,7 +86,9 @@ impl Supervisor {
                 let is_its =
                     |it: &mut OwnerState| it.journal == queue.journal && it.broker == queue.broker;
                 let state = self.states.extract_if(.., is_its).next();
-                self.tasks.spawn(Worker::new(Arc::clone(context), queue, state).run(log_end.0));
+                let queues = Arc::clone(&self.journal.queues);
+                let worker = Worker::new(Arc::clone(context), queues, queue, state);
+                self.tasks.spawn(worker.run(log_end.0));
             }
         }
     }
@@ -81,12 +98,16 @@ async fn sample(journal: Arc<Journal>) {
     loop {
         let (queues, mut messages) = (journal.queues.all(), 0);
         let (mut protected, mut replay_bytes) = (HashMap::new(), Vec::new());
+        let mut renamed = HashSet::new();
         for queue in &queues {
             let coverage = queue.outbox.lock().protected();
             let report = queue.report.lock();
             let coverage = if report.has_expired_base { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
             replay_bytes.push(report.replay_bytes);
+            if report.is_renamed && report.role == Role::Owner {
+                renamed.insert(&queue.lane_broker);
+            }
         }
         let is_unprotected = move |broker: &str, lsn: Lsn| {
             protected.get(broker).is_none_or(|it| !it.contains(lsn.0))
@@ -97,6 +118,8 @@ async fn sample(journal: Arc<Journal>) {
                 let mut report = queue.report.lock();
                 report.totals = totals.remove(&queue.lane_broker).unwrap_or_default();
                 report.sampled_replay_bytes = replay_bytes;
+                report.is_empty =
+                    report.totals.messages == 0 && renamed.contains(&queue.lane_broker);
             }
             // Messages for a broker that the name servers do not list.
             totals.keys().for_each(|broker| drop(journal.queues.of_lane(broker)));

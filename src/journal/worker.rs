@@ -13,6 +13,7 @@ mod old_copies;
 mod owner;
 mod read;
 mod removal;
+mod renamed;
 mod resume;
 mod rewrite;
 mod standby;
@@ -32,7 +33,7 @@ use super::entry::EntryCodec;
 use super::header::Base;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
-use super::queue::{Queue, Report};
+use super::queue::{Queue, Queues, Report};
 use super::view::QueueView;
 use crate::api::journal::{Replication, Role};
 use crate::clock::since_boot;
@@ -48,6 +49,11 @@ const MISSING_TOPIC_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Worker {
     context: Arc<JournalContext>,
     queue: Arc<Queue>,
+    queues: Arc<Queues>,
+    /// The target of the broker's redirect, while the queue is looked for or continued there.
+    host: Option<String>,
+    /// A target that does not have the queue, or where it has ended.
+    absent_at: Option<String>,
     metrics: QueueMetrics,
     codec: EntryCodec,
     rng: StdRng,
@@ -75,6 +81,7 @@ pub(super) struct Worker {
 impl Worker {
     pub(super) fn new(
         context: Arc<JournalContext>,
+        queues: Arc<Queues>,
         queue: Arc<Queue>,
         state: Option<OwnerState>,
     ) -> Self {
@@ -96,8 +103,11 @@ impl Worker {
             old_copies: None,
             load: None,
             backoff: RECONNECT_BACKOFF,
+            host: None,
+            absent_at: None,
             context,
             queue,
+            queues,
         }
     }
 
@@ -134,13 +144,26 @@ impl Worker {
     }
 
     async fn run_connection(&mut self) -> anyhow::Result<()> {
+        self.host = self.redirect_target();
+        self.absent_at.take_if(|target| self.host.as_ref() != Some(target));
+        self.report(|it| {
+            it.is_renamed = self.host.is_some();
+            it.is_empty = false;
+        });
+        if self.is_absent() && self.view.last.is_none() {
+            return self.idle().await;
+        }
         let (parts, topic) = (&self.context.parts, self.queue.topic());
         let connection = Connection::open(
             (&parts.pool, &parts.cluster, &parts.clock),
             (&topic, &self.queue.broker),
+            self.host.as_deref(),
             self.context.keys.is_encrypting(),
         )
         .await?;
+        if !self.find_at_target(&connection).await? {
+            return Ok(());
+        }
         let previous = self.report(|it| it.facts.replace(connection.facts));
         if connection.facts.replication == Replication::None && previous != Some(connection.facts) {
             tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
@@ -148,7 +171,7 @@ impl Worker {
         self.ensure_topic(&connection).await?;
         self.view.restart_timeout(since_boot());
         self.is_verified = false;
-        while !self.is_done() {
+        while !self.is_done() && !self.is_absent() {
             match self.state {
                 Some(_) => self.resume(&connection).await?,
                 None => self.stand_by(&connection).await?,

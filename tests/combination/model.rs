@@ -33,6 +33,7 @@ type Shared = Arc<Mutex<State>>;
 
 struct State {
     setup: Setup,
+    name: &'static str,
     address: SocketAddr,
     /// The address of `broker-b`.
     other_broker: Option<SocketAddr>,
@@ -69,6 +70,7 @@ impl Model {
         let address = broker.local_addr().unwrap();
         let state = Arc::new(Mutex::new(State {
             setup,
+            name: "broker-a",
             address,
             other_broker: None,
             broker: Broker::new(setup, address.port(), &[]),
@@ -116,6 +118,14 @@ impl Model {
     /// Lists the broker of `other` as `broker-b`, with the same topics.
     pub(crate) fn add_broker(&self, other: &Self) {
         self.state().other_broker = Some(other.state().address);
+    }
+
+    /// Restarts the broker under a new name. Its store keeps the topic with its former name.
+    pub(crate) fn rename_broker(&self, name: &'static str) {
+        let mut state = self.state();
+        let former = std::mem::replace(&mut state.name, name);
+        state.broker.topics.insert(former.into());
+        state.connections.drain(..).for_each(|socket| socket.close());
     }
 
     pub(crate) fn configure(&self, change: impl FnOnce(&mut BrokerOptions)) {
@@ -288,7 +298,7 @@ impl State {
             Role::NameServer => {
                 return namesrv::handle(
                     request,
-                    self.address,
+                    (self.name, self.address),
                     self.other_broker,
                     &self.broker.topics,
                 );

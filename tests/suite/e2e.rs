@@ -26,6 +26,7 @@ mod peers;
 mod recall;
 mod rejections;
 mod relayed;
+mod renamed_brokers;
 mod rollout;
 mod time;
 pub(crate) mod timer_api;

@@ -24,7 +24,13 @@ const MAX_REASON_BYTES: usize = 4_096;
 
 async fn set(api: &AdminServices, name: &str, value: Override) -> Result<(), Problem> {
     let (name, now_ms) = (name.to_owned(), api.timers.now_ms());
-    let change = move |all: &mut Overrides| all.set(&name, value, now_ms);
+    apply(api, move |all| all.set(&name, value, now_ms)).await
+}
+
+async fn apply(
+    api: &AdminServices,
+    change: impl FnOnce(&mut Overrides) + Send + 'static,
+) -> Result<(), Problem> {
     api.status.overrides.change(change).await.map_err(save_error)?;
     if let Some(journal) = &api.status.journal {
         journal.flush_overrides().await;
@@ -160,8 +166,9 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
     if from == to {
         return Err(Problem::of("to", "must differ from the source broker"));
     }
-    let others: Vec<_> =
-        api.status.cluster.masters().into_keys().filter(|name| *name != from).collect();
+    let masters = api.status.cluster.masters();
+    let has_master = masters.contains_key(&from);
+    let others: Vec<_> = masters.into_keys().filter(|name| *name != from).collect();
     if !others.contains(&to) {
         let others = if others.is_empty() {
             "the name servers list no other broker".to_owned()
@@ -181,7 +188,16 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
             true => Override::ForcedRedirect(to.clone()),
             false => Override::Redirect(Some(to.clone())),
         };
-        set(&api, &from, value).await?;
+        let source = from.clone();
+        let target = to.clone();
+        let now_ms = api.timers.now_ms();
+        let change = move |all: &mut Overrides| {
+            all.set(&source, value, now_ms);
+            if !has_master {
+                all.replace_target(&source, &target, now_ms);
+            }
+        };
+        apply(&api, change).await?;
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
     let mut all = call.run_on_all(local).await?;
@@ -195,13 +211,19 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
             "while the journal on {from} cannot be written, messages are delivered without a lease. \
              A standby that still reaches {from} can deliver them again, and cancels report `maybe`"
         ),
-        false => format!(
+        false if has_master => format!(
             "messages are redirected only while the journal on {from} can be written. If {from} is \
              down, add --force, which can duplicate messages"
+        ),
+        false => format!(
+            "held messages are redirected only if the target has the store of {from}, and so its \
+             journal. Otherwise add --force, which can duplicate messages"
         ),
     });
     let name_warning =
         unknown_name("broker", &from, &known).filter(|_| all.body.overdue == Some(0));
+    let name_warning =
+        name_warning.map(|it| format!("imports will follow this redirect, but {it}"));
     all.body.warning = name_warning.or(journal_warning);
     Ok(all)
 }

@@ -15,6 +15,7 @@ use crate::timers::text;
 
 /// A message counts as late once it has been overdue for this long.
 const LATE_AFTER_MS: i64 = 1_000;
+pub(super) const FORCE_HINT: &str = " (if the broker is lost for good, use `redirect --force`)";
 
 /// All topics with messages or overrides, sorted by lateness and then by size, both descending.
 pub(crate) fn topics(
@@ -202,10 +203,7 @@ fn broker_causes(overview: &Overview, masters: &BTreeMap<String, String>) -> Vec
             continue;
         }
         let other = masters.keys().find(|other| *other != name);
-        let remedy = other.map(|to| {
-            let path = query("/api/v1/redirects", &[("from", name), ("to", to)]);
-            Remedy { label: format!("Redirect to {to}"), method: "PUT".into(), path }
-        });
+        let remedy = other.map(|to| redirect_remedy(name, to));
         causes.push(Cause {
             kind: CauseKind::BrokerFailing,
             topic: None,
@@ -220,6 +218,11 @@ fn broker_causes(overview: &Overview, masters: &BTreeMap<String, String>) -> Vec
     causes
 }
 
+pub(super) fn redirect_remedy(from: &str, to: &str) -> Remedy {
+    let path = query("/api/v1/redirects", &[("from", from), ("to", to)]);
+    Remedy { label: format!("Redirect to {to}"), method: "PUT".into(), path }
+}
+
 /// Offers no remedy, because only a forced redirect helps, and that can duplicate messages.
 fn lease_causes(overview: &Overview) -> Vec<Cause> {
     let cause = |(name, why): (&String, &String)| {
@@ -229,7 +232,7 @@ fn lease_causes(overview: &Overview) -> Vec<Cause> {
             broker: Some(name.clone()),
             messages: backlogs().map(|backlog| backlog.overdue).sum(),
             oldest_ms: backlogs().filter_map(|backlog| backlog.oldest_ms).min(),
-            why: format!("{why} (if the broker is lost for good, use `redirect --force`)"),
+            why: format!("{why}{FORCE_HINT}"),
             ..Cause::default()
         }
     };

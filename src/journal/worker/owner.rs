@@ -262,7 +262,9 @@ impl Worker {
         let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
         let kind = if self.context.is_finished() {
             EntryKind::Release
-        } else if is_loaded && self.queue.wants_retire.load(Ordering::Acquire) {
+        } else if is_loaded
+            && (self.queue.wants_retire.load(Ordering::Acquire) || self.should_end())
+        {
             EntryKind::Retire
         } else if is_loaded && self.is_handback_requested && header.coverage.is_backfilled() {
             tracing::info!(
@@ -291,6 +293,8 @@ impl Worker {
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
         let is_retiring = header.kind == EntryKind::Retire;
+        // The former name may return, and its new messages must then be journaled.
+        let is_ending = self.host.is_some() && !self.queue.wants_retire.load(Ordering::Acquire);
         if is_retiring {
             self.start_generation(&mut header, &self.context.keys.current());
         }
@@ -298,7 +302,7 @@ impl Worker {
             return Ok(false);
         }
         if is_retiring {
-            self.forget_queue(Mode::Retired).await?;
+            self.forget_queue(if is_ending { Mode::Local } else { Mode::Retired }).await?;
             tracing::info!(
                 journal = self.queue.journal,
                 broker = self.queue.broker,

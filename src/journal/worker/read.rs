@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::Worker;
 use crate::journal::connection::Connection;
-use crate::journal::entry::{Entry, Unreadable, digest};
+use crate::journal::entry::{Entry, Unreadable, digest, is_framed};
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::view::LastEntry;
 
@@ -32,6 +33,8 @@ pub(super) struct QueueTail {
     pub(super) last: Option<LastEntry>,
     /// An entry after `last`.
     pub(super) unreadable: Option<Unreadable>,
+    /// The latest entry after `last` whose tag does not match, with its offset.
+    pub(super) unauthentic: Option<(u64, Bytes)>,
 }
 
 impl QueueTail {
@@ -49,7 +52,10 @@ impl Worker {
             let pulled = connection.pull(next, PULL_COUNT).await?;
             if !pulled.bodies.is_empty() || next == pulled.max {
                 let is_last = next + pulled.bodies.len() as u64 >= pulled.max;
-                let open = |(at, body)| self.codec.open(at, body, &self.context.keys);
+                let open = |(at, body)| match self.codec.open(at, body, &self.context.keys) {
+                    Entry::Invalid if self.is_of_other_queue(at, body) => Entry::Misplaced,
+                    entry => entry,
+                };
                 let entries = (next..).zip(&pulled.bodies).map(open).collect();
                 return Ok(Some(EntryPage { entries, is_last }));
             } else if next < pulled.min || (next > pulled.max && Instant::now() >= deadline) {
@@ -83,7 +89,7 @@ impl Worker {
     /// Searches backwards for the last valid entry.
     pub(super) async fn read_tail(&self, connection: &Connection) -> anyhow::Result<QueueTail> {
         let (min, max) = connection.bounds().await?;
-        let mut tail = QueueTail { min, max, last: None, unreadable: None };
+        let mut tail = QueueTail { min, max, last: None, unreadable: None, unauthentic: None };
         let (mut end, mut count, mut unreadable) = (max, 1, 0);
         while end > tail.min && unreadable < MAX_UNREADABLE {
             let (start, mut bodies) = (end.saturating_sub(count).max(tail.min), Vec::new());
@@ -110,6 +116,9 @@ impl Worker {
                     Entry::Unreadable(why) => {
                         tail.unreadable.get_or_insert(why);
                         unreadable += 1;
+                    }
+                    Entry::Invalid if is_framed(body) => {
+                        tail.unauthentic.get_or_insert_with(|| (offset, body.clone()));
                     }
                     Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
                 }

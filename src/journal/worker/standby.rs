@@ -92,6 +92,10 @@ impl Worker {
             if is_unused && self.queue.wants_retire.load(Ordering::Acquire) {
                 return self.forget_queue(Mode::Retired).await;
             }
+            if is_unused && self.host.is_some() {
+                self.leave_ended_queue();
+                return Ok(());
+            }
             let obstacle = self.obstacle();
             self.set_problem(obstacle.clone().or_else(|| self.name_conflict(&watch)));
             if obstacle.is_none() && self.context.parts.stopping.stage() == Stage::Running {
@@ -122,6 +126,7 @@ impl Worker {
             self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
             return Ok(());
         }
+        let is_new_name = self.inspect_other_name(connection, &tail).await;
         self.keep_old_copies(&tail, connection.facts.replication);
         self.drop_replay();
         let dir = self.context.copies_dir().join(format!("{:016x}", self.rng.random::<u64>()));
@@ -139,7 +144,8 @@ impl Worker {
             overrides: Overrides::default(),
             generation: header.map(|header| header.generation),
             base_offset: header.map(|header| header.base.offset),
-            expired_before: Some(tail.min).filter(|min| *min > 0 && !tail.is_complete()),
+            expired_before: Some(tail.min)
+                .filter(|min| *min > 0 && !tail.is_complete() && !is_new_name),
             gap: None,
         });
         Ok(())

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod lifecycle;
+mod renames;
 mod takeover;
 
 use serde_json::Value;

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::{Map, json};
+
 use super::namesrv::CLUSTER;
 use super::queues::Queues;
 use crate::child_guard::now_ms;
@@ -10,6 +12,7 @@ use crate::scenario::{QUEUES, Release, Setup};
 use crate::wire::response::{ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED};
 use crate::wire::{COMMIT, ONE_WAY, Packet, ROLLBACK, Record, decode_properties, request};
 
+const ALL_TOPICS: i32 = 21;
 const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 const LEVEL_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 const DEFAULT_TOPIC: &str = "TBW102";
@@ -84,6 +87,10 @@ impl Broker {
                 self.options.role,
                 LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
             )),
+            ALL_TOPICS => {
+                let topics = Map::from_iter(self.topics.iter().map(|it| (it.clone(), json!({}))));
+                Packet::new(OK, &[]).with_body(json!({"topicConfigTable": topics}).to_string())
+            }
             request::RUNTIME_INFO => Packet::new(OK, &[]).with_body(format!(
                 r#"{{"table":{{"commitLogDiskRatio":"{}"}}}}"#,
                 self.options.disk_usage

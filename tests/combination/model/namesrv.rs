@@ -9,16 +9,15 @@ use crate::scenario::QUEUES;
 use crate::wire::{Packet, request, response};
 
 pub(super) const CLUSTER: &str = "model";
-const BROKERS: [&str; 2] = ["broker-a", "broker-b"];
 
 pub(super) fn handle(
     request: &Packet,
-    master: SocketAddr,
+    master: (&str, SocketAddr),
     other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
 ) -> Option<Packet> {
-    let masters = || BROKERS.into_iter().zip([master].into_iter().chain(other));
-    let broker = |(name, address)| json!({"brokerAddrs": {"0": address}, "brokerName": name, "cluster": CLUSTER});
+    let masters = || [master].into_iter().chain(other.map(|address| ("broker-b", address)));
+    let broker = |(name, address): (&str, SocketAddr)| json!({"brokerAddrs": {"0": address}, "brokerName": name, "cluster": CLUSTER});
     let queues = |(name, _)| json!({"brokerName": name, "perm": 6, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
     let body = match request.code {
         request::ROUTE if topics.contains(request.get("topic")) => json!({

@@ -1,0 +1,212 @@
+//! Redirects the messages of a broker that has returned with its store under a new name.
+//!
+//! The redirect is an ordinary override. It is set once, so an operator can change or remove it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::failover::Route;
+use super::override_store::OverrideStore;
+use super::overrides::{Override, Overrides};
+use crate::disk::json_file;
+use crate::remoting::code::response::SUCCESS;
+use crate::upstream::broker_stores::{
+    BrokerStores, Candidate, LogStart, Master, Masters, ProbeResult, probe_store,
+};
+use crate::upstream::cluster::Cluster;
+use crate::upstream::nameservers::NameServers;
+use crate::upstream::pool::Pool;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// For brokers that have not responded, or have no message yet.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// For each broker without a master, the one that has probably replaced it.
+pub(crate) type LikelySuccessors = BTreeMap<String, String>;
+
+pub(crate) struct RenameParts {
+    pub(crate) cluster: Cluster,
+    pub(crate) nameservers: NameServers,
+    pub(crate) pool: Pool,
+    pub(crate) overrides: Arc<OverrideStore>,
+    pub(crate) data_dir: PathBuf,
+}
+
+pub(crate) struct RenameDetector {
+    parts: RenameParts,
+    file: PathBuf,
+    stores: BrokerStores,
+    saved: Option<BrokerStores>,
+    /// The masters at the start of the current round of probes, and when the next one starts.
+    masters: Masters,
+    next_round: Instant,
+    /// The responses in the current round, and in the one before it.
+    running: BTreeMap<String, ProbeResult>,
+    previous: BTreeMap<String, ProbeResult>,
+    successors: watch::Sender<LikelySuccessors>,
+}
+
+impl RenameDetector {
+    pub(crate) fn new(parts: RenameParts) -> Self {
+        let file = parts.data_dir.join("broker-stores.json");
+        let saved = json_file::read::<BrokerStores>(&file);
+        let masters = masters_of(&parts.cluster);
+        Self {
+            stores: saved.clone().unwrap_or_else(|| BrokerStores::from_masters(&masters)),
+            parts,
+            file,
+            saved,
+            masters,
+            next_round: Instant::now(),
+            running: BTreeMap::new(),
+            previous: BTreeMap::new(),
+            successors: watch::Sender::default(),
+        }
+    }
+
+    pub(crate) fn likely_successors(&self) -> watch::Receiver<LikelySuccessors> {
+        self.successors.subscribe()
+    }
+
+    pub(crate) async fn run(mut self) {
+        let mut table = self.parts.cluster.watch();
+        let mut answered = self.parts.cluster.answered();
+        loop {
+            // The saved table says nothing about which brokers are gone.
+            if answered.wait_for(|answered| *answered).await.is_err() {
+                return;
+            }
+            if !self.parts.cluster.bound().borrow().is_foreign()
+                && let Err(err) = self.check().await
+            {
+                tracing::error!(%err, "cannot save the state of renamed brokers; retrying");
+            }
+            tokio::select! {
+                Ok(()) = table.changed() => {}
+                () = sleep(RETRY_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn check(&mut self) -> std::io::Result<()> {
+        self.probe().await;
+        // Work on a copy, so that a change of the overrides is repeated until it succeeds.
+        let mut stores = self.stores.clone();
+        for (name, master) in &self.masters {
+            let Some(result) = self.running.get(name) else { continue };
+            if let Some(successor) = stores.record(name, master, result.log) {
+                self.remove_redirect(name, &successor).await?;
+            }
+        }
+        let running: Vec<_> = self.running.keys().collect();
+        stores.note_running_together(&running);
+        self.resolve(&mut stores, &running).await?;
+        stores.limit_size(&self.masters);
+        self.stores = stores;
+        if self.saved.as_ref() != Some(&self.stores) {
+            json_file::write(&self.file, self.stores.clone()).await?;
+            self.saved = Some(self.stores.clone());
+        }
+        Ok(())
+    }
+
+    async fn probe(&mut self) {
+        let masters = masters_of(&self.parts.cluster);
+        if masters != self.masters || Instant::now() >= self.next_round {
+            self.masters = masters;
+            self.next_round = Instant::now() + PROBE_INTERVAL;
+            self.previous = std::mem::take(&mut self.running);
+        }
+        let is_due = |name| self.running.get(name).is_none_or(|it| it.log == LogStart::Empty);
+        let due = self.masters.iter().filter(|(name, _)| is_due(*name));
+        let probes = due.map(|(name, master)| async {
+            let client = self.parts.pool.client(&master.address).await.ok()?;
+            Some((name.clone(), probe_store(&client, name, self.previous.get(name)).await?))
+        });
+        let results = join_all(probes).await;
+        self.running.extend(results.into_iter().flatten());
+    }
+
+    /// Redirects each broker that has exactly one proven successor, and publishes the likely ones.
+    async fn resolve(&self, stores: &mut BrokerStores, running: &[&String]) -> std::io::Result<()> {
+        let mut likely = LikelySuccessors::new();
+        let candidates = stores.candidates(&self.masters, running);
+        for candidates in candidates.chunk_by(|a, b| a.old == b.old) {
+            let routes = self.routes_of(&stores.names_of(&candidates[0].old)).await;
+            let has_topic = |it: &Candidate| routes.iter().any(|route| route.has_broker(&it.new));
+            let is_proven = |it: &&Candidate| {
+                it.has_same_log.unwrap_or_else(|| it.has_same_address && has_topic(it))
+            };
+            if let [Candidate { old, new, .. }] =
+                candidates.iter().filter(is_proven).collect::<Vec<_>>()[..]
+            {
+                // The table may have changed during the requests.
+                if masters_of(&self.parts.cluster) == self.masters {
+                    self.add_redirect(old, new).await?;
+                    stores.rename(old, new);
+                }
+                continue;
+            }
+            let rank = |it: &&Candidate| {
+                (it.has_same_log == Some(true), has_topic(it), it.has_same_address)
+            };
+            let best = candidates.iter().max_by_key(rank);
+            likely.extend(best.map(|it| (it.old.clone(), it.new.clone())));
+        }
+        self.successors.send_replace(likely);
+        Ok(())
+    }
+
+    /// Every broker creates a topic with its own name, which stays in its store after a rename.
+    async fn routes_of(&self, broker_names: &[String]) -> Vec<Route> {
+        let fetch = async |name: &String| {
+            let response = self.parts.nameservers.route(name.as_bytes()).await.ok()?;
+            Route::read(&response.body).ok().filter(|_| response.header.code == SUCCESS)
+        };
+        join_all(broker_names.iter().map(fetch)).await.into_iter().flatten().collect()
+    }
+
+    async fn add_redirect(&self, old: &str, new: &str) -> std::io::Result<()> {
+        let now_ms = self.parts.overrides.now_ms();
+        let from = old.to_owned();
+        let to = new.to_owned();
+        let change = move |all: &mut Overrides| {
+            all.replace_target(&from, &to, now_ms);
+            // An operator's choice takes precedence.
+            if !all.redirects.contains_key(&from) {
+                all.set(&from, Override::Redirect(Some(to)), now_ms);
+            }
+        };
+        self.parts.overrides.change(change).await?;
+        let redirected_to = self.parts.overrides.current().redirects.remove(old);
+        tracing::warn!(old, new, redirected_to, "a broker has returned under a new name");
+        Ok(())
+    }
+
+    /// A former name is in use again, so its new messages must not go to `successor`.
+    async fn remove_redirect(&self, name: &str, successor: &str) -> std::io::Result<()> {
+        let overrides = &self.parts.overrides;
+        if overrides.current().redirects.get(name).is_none_or(|to| to != successor) {
+            return Ok(());
+        }
+        let now_ms = overrides.now_ms();
+        let from = name.to_owned();
+        overrides.change(move |all| all.set(&from, Override::Redirect(None), now_ms)).await?;
+        tracing::warn!(broker = name, "a former broker name is in use again; removed its redirect");
+        Ok(())
+    }
+}
+
+fn masters_of(cluster: &Cluster) -> Masters {
+    let table = cluster.watch().borrow().clone();
+    let masters = table.into_iter().filter(|(broker, _)| broker.id == 0);
+    masters
+        .map(|(broker, address)| (broker.name, Master { cluster: broker.cluster, address }))
+        .collect()
+}
