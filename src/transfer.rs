@@ -13,6 +13,7 @@
 //! message therefore has at most one owner that may deliver it.
 
 mod dedup;
+mod destination;
 mod evacuator;
 mod export;
 mod handoff_files;

@@ -60,6 +60,7 @@ impl App {
             Arc::clone(&timers),
             files,
             context.cluster.clone(),
+            Arc::clone(&shared.overrides),
             context.journal.clone(),
             is_observe_mode,
         ));

@@ -10,8 +10,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
 use super::dedup::{self, DuplicateMatch};
+use super::destination::Destinations;
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use crate::api::transfer::{ImportOutcome, ImportResult};
+use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::remoting::message_id;
 use crate::store::{HoldError, LookupError, Outcome};
@@ -50,6 +52,7 @@ pub(crate) struct Importer {
     timers: Arc<TimerService>,
     files: Arc<HandoffFiles>,
     cluster: Cluster,
+    overrides: Arc<OverrideStore>,
     journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
@@ -65,10 +68,11 @@ impl Importer {
         timers: Arc<TimerService>,
         files: Arc<HandoffFiles>,
         cluster: Cluster,
+        overrides: Arc<OverrideStore>,
         journal: Option<Arc<Journal>>,
         observe_mode: bool,
     ) -> Self {
-        Self { timers, files, cluster, journal, observe_mode, permit: Semaphore::new(1) }
+        Self { timers, files, cluster, overrides, journal, observe_mode, permit: Semaphore::new(1) }
     }
 
     /// Settles the receipts that a crash interrupted, while their records still exist.
@@ -113,18 +117,20 @@ impl Importer {
             return Err(TransferError::Conflict("one request may have at most 200000 lines"));
         }
         let timers = Arc::clone(&self.timers);
-        let (mut results, lines) = run_in_background(move || parse(&body, source, &timers)).await?;
+        let (mut results, mut lines) =
+            run_in_background(move || parse(&body, source, &timers)).await?;
         let work = async move {
             let _permit = self.permit.acquire().await;
             // An earlier import's unconfirmed writes cannot be found yet.
             self.sync().await?;
-            let brokers = self.journaled_brokers(&lines)?;
+            let destinations = self.redirect(&mut lines);
+            let brokers = self.journaled_brokers(&lines, &destinations)?;
             match source {
                 ImportSource::Handoff { store, sequence } => {
-                    self.receive(lines, (store, sequence), &mut results).await?
+                    self.receive(lines, &destinations, (store, sequence), &mut results).await?
                 }
                 _ if lines.is_empty() => {}
-                _ => self.hold_new(lines, source, &mut results).await?,
+                _ => self.hold_new(lines, &destinations, source, &mut results).await?,
             }
             if let Some(journal) = &self.journal {
                 let brokers = brokers.iter().map(String::as_str);
@@ -135,12 +141,28 @@ impl Importer {
         tokio::spawn(work).await.map_err(|_| HoldError::Closed)?
     }
 
+    /// Assigns the messages of missing brokers to the targets of their redirects.
+    fn redirect(&self, lines: &mut [ImportLine]) -> Destinations {
+        let destinations =
+            Destinations { masters: self.cluster.masters(), overrides: self.overrides.current() };
+        for (_, ImportedMessage { hold, .. }) in lines {
+            if let Some(to) = destinations.replacement(&hold.lane.broker) {
+                hold.lane.broker.clone_from(to);
+            }
+        }
+        destinations
+    }
+
     /// The brokers of these messages. Fails unless their journals are writable.
-    fn journaled_brokers(&self, lines: &[ImportLine]) -> Result<Vec<String>, TransferError> {
+    fn journaled_brokers(
+        &self,
+        lines: &[ImportLine],
+        destinations: &Destinations,
+    ) -> Result<Vec<String>, TransferError> {
         let Some(journal) = &self.journal else { return Ok(Vec::new()) };
         let named: BTreeSet<_> = lines.iter().map(|(_, it)| &it.hold.lane.broker).collect();
         let brokers: Vec<_> =
-            self.cluster.masters().into_keys().filter(|it| named.contains(it)).collect();
+            destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
         for broker in &brokers {
             journal.check_writable(broker).map_err(TransferError::JournalUnavailable)?;
         }
@@ -150,6 +172,7 @@ impl Importer {
     async fn receive(
         &self,
         mut lines: Vec<ImportLine>,
+        destinations: &Destinations,
         (store, sequence): (u64, i64),
         results: &mut [ImportResult],
     ) -> Result<(), TransferError> {
@@ -176,7 +199,8 @@ impl Importer {
         self.files
             .write_receipt(store, HandoffReceipt { unsettled, position, ..receipt.clone() })
             .await?;
-        self.hold_new(lines, ImportSource::Handoff { store, sequence }, results).await?;
+        self.hold_new(lines, destinations, ImportSource::Handoff { store, sequence }, results)
+            .await?;
         if results.iter().all(|it| it.outcome != ImportOutcome::Undecided) {
             receipt.outcomes.extend(results.iter().map(|it| (it.id.clone(), it.outcome.clone())));
             self.files.write_receipt(store, receipt).await?;
@@ -213,6 +237,7 @@ impl Importer {
     async fn hold_new(
         &self,
         lines: Vec<ImportLine>,
+        destinations: &Destinations,
         source: ImportSource,
         results: &mut [ImportResult],
     ) -> Result<(), TransferError> {
@@ -220,7 +245,7 @@ impl Importer {
         let wanted: Vec<_> =
             lines.iter().map(|(_, it)| (&it.hold.lane.topic[..], &it.origins[..])).collect();
         let matches = dedup::find(&self.timers, &wanted).await?;
-        let (masters, mut submitted) = (self.cluster.masters(), Vec::new());
+        let mut submitted = Vec::new();
         // Read after the records, because a compaction writes a tombstone before it removes one.
         let removed = match source.may_hold_again() {
             true => vec![false; lines.len()],
@@ -236,11 +261,8 @@ impl Importer {
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
             } else if is_removed {
                 results[position].outcome = outcome_of_ended(source);
-            } else if !masters.is_empty() && !masters.contains_key(&hold.lane.broker) {
-                results[position].outcome = ImportOutcome::Refused(format!(
-                    "there is no broker {} in this cluster",
-                    hold.lane.broker
-                ));
+            } else if let Some(cause) = destinations.rejection(&hold.lane.broker) {
+                results[position].outcome = ImportOutcome::Refused(cause);
             } else {
                 let (sender, receiver) = oneshot::channel();
                 submitted.push((position, hold.original_id(), receiver));

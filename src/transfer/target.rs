@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::api::client::{AdminClient, ClientError, Request};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
-use crate::api::status::{Brokers, Live, Topics};
+use crate::api::status::{Broker, Brokers, Live, Topics};
 use crate::api::transfer::ImportResult;
 use crate::api::{header, path};
 use crate::config::times::stamp;
@@ -130,7 +130,7 @@ impl TargetClient {
             }
         }
         for (from, to) in &own.redirects {
-            if !brokers.iter().any(|it| it.broker == *from && it.redirected_to.is_some()) {
+            if let Some(to) = redirect_to_copy(&brokers, from, to) {
                 let query = RedirectQuery { from: from.clone(), to: to.clone(), force: None };
                 requests.push(Request::new(Method::PUT, path::REDIRECTS).query(&query));
             }
@@ -149,6 +149,20 @@ impl TargetClient {
             .send(&request.forwarded().token(self.token.as_deref()), REQUEST_TIMEOUT)
             .await?
             .json()?)
+    }
+}
+
+/// Where the target must redirect `from`, given its `brokers`. A cluster that has neither broker
+/// gets the redirect only through its own one for `to`; otherwise its import names the remedy.
+fn redirect_to_copy<'a>(brokers: &'a [Broker], from: &str, to: &'a String) -> Option<&'a String> {
+    let find = |name: &str| brokers.iter().find(|it| it.broker == name);
+    let has_master = |name: &str| find(name).is_some_and(|it| it.address.is_some());
+    if find(from).is_some_and(|it| it.redirected_to.is_some()) {
+        None
+    } else if has_master(from) || has_master(to) {
+        Some(to)
+    } else {
+        find(to)?.redirected_to.as_ref().filter(|next| has_master(next))
     }
 }
 

@@ -19,6 +19,7 @@ mod health_metrics;
 mod listeners;
 mod malformed_input;
 mod ordered;
+mod other_broker_names;
 pub(crate) mod outage;
 mod overrides;
 mod past_due_order;

@@ -124,3 +124,19 @@ fn another_store_grants_no_lease_until_the_redirect_is_forced() {
     assert_eq!(test.group.api(A, "PUT", forced, "").status, 200);
     poll_until(TIMEOUT, status, || (test.deliveries(message) == 1).then_some(()));
 }
+
+#[test]
+fn an_import_for_another_broker_name_is_journaled_on_the_target() {
+    let mut source = Test::single();
+    source.hold();
+    let export = source.group.api(A, "GET", "export", "").body;
+    let mut test = Test::new(Setup::default());
+    test.rename("broker-c");
+    test.start_owner();
+    assert_eq!(test.group.api(A, "PUT", "redirects?from=broker-a&to=broker-c", "").status, 200);
+    assert_eq!(test.group.api(A, "POST", "import", &export).status, 200);
+    test.replace_machine();
+    test.await_messages(A, "broker-c", 1);
+    test.await_only_queue(A, "broker-c");
+    assert_eq!(test.broker.read_topic(TOPIC).len(), 0);
+}

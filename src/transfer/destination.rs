@@ -1,0 +1,41 @@
+//! Chooses the broker that an imported message is held for.
+
+use std::collections::BTreeMap;
+
+use crate::dispatch::overrides::{Overrides, redirect_command};
+
+/// The number of brokers that an error lists.
+const MAX_LISTED: usize = 8;
+
+/// The brokers and redirects at the start of an import.
+pub(super) struct Destinations {
+    pub(super) masters: BTreeMap<String, String>,
+    pub(super) overrides: Overrides,
+}
+
+impl Destinations {
+    /// The broker that takes the place of `broker`, if that is missing or declared lost. The
+    /// message then belongs to it for good, so that its journal can protect the message. Other
+    /// redirects apply only at delivery, and can still be undone.
+    pub(super) fn replacement(&self, broker: &str) -> Option<&String> {
+        let to = self.overrides.redirects.get(broker)?;
+        let is_gone = !self.masters.contains_key(broker) || self.overrides.is_forced(broker);
+        (is_gone && self.masters.contains_key(to)).then_some(to)
+    }
+
+    /// Why a message cannot be held for `broker`. Any is accepted while no broker is known.
+    pub(super) fn rejection(&self, broker: &str) -> Option<String> {
+        let example = self.masters.keys().next().filter(|_| !self.masters.contains_key(broker))?;
+        let mut cause = format!("there is no broker {broker} in this cluster");
+        if let Some(to) = self.overrides.redirects.get(broker) {
+            cause += &format!(", and its redirect target {to} has no master");
+        }
+        let command = redirect_command(broker, example);
+        cause += &format!("; run `{command}` at the importing proxy, then repeat this command");
+        let others: Vec<_> = self.masters.keys().skip(1).take(MAX_LISTED).cloned().collect();
+        if !others.is_empty() {
+            cause += &format!(" (other possible targets include {})", others.join(", "));
+        }
+        Some(cause)
+    }
+}
