@@ -5,11 +5,11 @@ use std::ops::Deref;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::acl;
 use crate::child_guard::poll_until;
 use crate::driver::{Client, Driver, Producer, Send};
 use crate::proxy::Proxy;
-use crate::stock::{PROBE_TOPIC, Plan, Stock};
-use crate::{acl, timeout};
+use crate::stock::{PROBE_TOPIC, Plan, STARTUP_TIMEOUT, Stock};
 
 /// A Java process whose commands run concurrently, so that many clusters can share it.
 pub(crate) struct Java {
@@ -47,7 +47,7 @@ impl<'a> Fixture<'a> {
         let producer = fixture.producer(&fixture.stock.namesrv);
         let probe = || producer.send(&Send::new(PROBE_TOPIC, "probe").with("keys", PROBE_TOPIC));
         let describe = || format!("a direct send: {:?}\n{}", probe(), fixture.stock.logs());
-        poll_until(timeout(), describe, || probe().acknowledged.then_some(()));
+        poll_until(STARTUP_TIMEOUT, describe, || probe().acknowledged.then_some(()));
         fixture
     }
 

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::child_guard::{free_ports, poll_until};
+use crate::child_guard::{free_ports, now_ms, poll_until};
 use crate::process::{ProxyProcess, Settings};
 use crate::{acl, http, timeout, variable};
 
@@ -78,7 +78,7 @@ impl Proxy {
     ) -> Value {
         let path = format!("/api/v1/{path}");
         let call = || http::blocking_request(&self.admin, method, &path, body);
-        let describe = || format!("another response to {method} {path} than {:?}", call());
+        let describe = || format!("another response to {method} {path} than {}", call().body);
         poll_until(timeout(), describe, || {
             let response = Some(call()).filter(|response| response.status < 300)?;
             Some(serde_json::from_str(&response.body).unwrap_or_default()).filter(&condition)
@@ -96,11 +96,14 @@ impl Proxy {
         assert_eq!(outcomes(&response), ["never"], "{response}");
     }
 
-    /// Gives the `count` messages that `path` selects a new due time.
-    pub(crate) fn reschedule(&self, path: &str, count: usize, due_ms: i64) {
-        let body = json!({ "due": due_ms.to_string() }).to_string();
+    /// Gives the `count` messages that `path` selects a new delay, and returns the earliest time
+    /// at which they can be due.
+    pub(crate) fn reschedule(&self, path: &str, count: usize, delay_ms: i64) -> i64 {
+        let earliest_ms = now_ms() + delay_ms;
+        let body = json!({ "due": format!("{delay_ms}ms") }).to_string();
         let response = self.await_api("PATCH", path, &body, |it| it["complete"] == true);
         assert_eq!(outcomes(&response), vec!["moved"; count], "{response}");
+        earliest_ms
     }
 
     /// Runs an admin command against this proxy.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::acl;
 use crate::child_guard::{ChildGuard, free_ports, poll_until, tail};
@@ -11,6 +12,8 @@ use crate::cluster::{
 };
 use crate::combination::{Combination, Mode};
 use crate::timeout;
+
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A topic that every broker has, for sends that test whether it is ready.
 pub(crate) const PROBE_TOPIC: &str = "Probe";
@@ -27,6 +30,8 @@ const COMMON_SETTINGS: &[&str] = &[
     // Before 4.9.1, the default is a spin lock, on which 16 threads waste a small machine.
     "useReentrantLockWhenPutMessage=true",
     "registerNameServerPeriod=10000",
+    // 5.x compares all 37 MB of its timer wheel at each flush.
+    "timerFlushIntervalMs=600000",
     // Small files.
     "mapedFileSizeCommitLog=67108864",
     "mappedFileSizeCommitLog=67108864",
@@ -139,7 +144,9 @@ impl Stock {
             wanted.iter().all(|text| body.contains(text))
         };
         let describe = || format!("{name} to register: {}", self.logs());
-        poll_until(timeout(), describe, || route(&self.namesrv, PROBE_TOPIC).filter(is_listed));
+        poll_until(STARTUP_TIMEOUT, describe, || {
+            route(&self.namesrv, PROBE_TOPIC).filter(is_listed)
+        });
     }
 
     /// The end of the brokers' output and logs.

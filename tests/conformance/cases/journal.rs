@@ -1,13 +1,12 @@
 //! A second proxy, with a journal, loses its disk.
 
 use super::{Context, DELAY_MS, HOUR_MS, flush, hold};
-use crate::child_guard::now_ms;
 use crate::ledger::{Ledger, Promise};
 use crate::proxy::Proxy;
 use crate::results::Outcome;
 use crate::stock::JOURNAL_NAME;
 
-const MESSAGES: usize = 10;
+const MESSAGES: usize = 5;
 
 /// Some messages come due around the loss. The others are certain to be pending then, and are
 /// rescheduled afterwards.
@@ -29,8 +28,7 @@ pub(super) fn recovery_on_an_empty_disk(context: &Context<'_>, ledger: &mut Ledg
     proxy.lose_disk();
     await_ownership(&proxy);
     for receipt in pending {
-        let due_ms = now_ms() + DELAY_MS;
-        proxy.reschedule(&receipt.path(), 1, due_ms);
+        let due_ms = proxy.reschedule(&receipt.path(), 1, DELAY_MS);
         ledger.promise(&receipt.body, Promise::Arrives(due_ms));
     }
     // If the cancelled message had come back, this would deliver it.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Context, DELAY_MS, HOUR_MS, flush, hold};
-use crate::child_guard::{now_ms, poll_until};
+use crate::child_guard::poll_until;
 use crate::driver::Send;
 use crate::ledger::{Due, Ledger, Promise, Receipt};
 use crate::results::Outcome;
@@ -23,8 +23,7 @@ pub(super) fn before_and_after_delivery(context: &Context<'_>, ledger: &mut Ledg
     };
     state_is("pending");
 
-    let due_ms = now_ms() + DELAY_MS;
-    context.proxy.reschedule(&receipt.path(), 1, due_ms);
+    let due_ms = context.proxy.reschedule(&receipt.path(), 1, DELAY_MS);
     ledger.promise(&receipt.body, Promise::Arrives(due_ms));
     ledger.settle();
     let stored = ledger.find(&receipt.body).expect("the rescheduled message arrives");

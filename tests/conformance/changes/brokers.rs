@@ -57,11 +57,12 @@ fn drain(remove_permission: impl Fn(&Fixture<'_>)) {
         || is_drained().then_some(()),
     );
     // The first message after an idle period could get through before the route is refreshed.
-    let first_due_ms = now_ms() + CACHE_EXPIRY_MS;
-    let dues_ms = [first_due_ms, first_due_ms + 3_000];
-    for (receipt, due_ms) in receipts.iter().zip(dues_ms) {
-        proxy.reschedule(&receipt.path(), 1, due_ms);
+    let delays_ms = [CACHE_EXPIRY_MS, CACHE_EXPIRY_MS + 3_000];
+    let mut dues_ms = Vec::new();
+    for (receipt, delay_ms) in receipts.iter().zip(delays_ms) {
+        let due_ms = proxy.reschedule(&receipt.path(), 1, delay_ms);
         ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+        dues_ms.push(due_ms);
     }
     ledger.audit();
     assert!(is_drained(), "the drain has ended: {}", current());
@@ -145,8 +146,7 @@ fn an_import_into_a_cluster_with_other_names_follows_redirects() {
         assert!(output.succeeded, "{command:?}: {output:?}");
     }
 
-    let due_ms = now_ms() + 2_000;
-    proxy.reschedule(&receipt.path(), 1, due_ms);
+    let due_ms = proxy.reschedule(&receipt.path(), 1, 2_000);
     let mut ledger = Ledger::new(&new, TOPIC);
     ledger.promise(&receipt.body, Promise::Arrives(due_ms));
     ledger.audit();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{PLAN, TOPIC, start};
 use crate::cases::{HOUR_MS, hold};
-use crate::child_guard::{now_ms, poll_until};
+use crate::child_guard::poll_until;
 use crate::cluster::{BROKER_NAME, route, start_namesrv};
 use crate::fixture::Java;
 use crate::ledger::{Ledger, Promise};
@@ -70,8 +70,7 @@ fn the_proxy_follows_an_address_server() {
     let describe = || "a route from the new name server".into();
     poll_until(STOCK_INTERVAL + timeout(), describe, || is_listed(proxy.namesrv()).then_some(()));
     hold(&mut ledger, &fixture.producer(proxy.namesrv()), "after", 2_000);
-    let due_ms = now_ms() + 2_000;
-    proxy.reschedule(&before.path(), 1, due_ms);
+    let due_ms = proxy.reschedule(&before.path(), 1, 2_000);
     ledger.promise(&before.body, Promise::Arrives(due_ms));
     ledger.audit();
 }
