@@ -13,7 +13,7 @@ use crate::cluster::{
 use crate::combination::{Combination, Mode};
 use crate::timeout;
 
-pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A topic that every broker has, for sends that test whether it is ready.
 pub(crate) const PROBE_TOPIC: &str = "Probe";
@@ -48,6 +48,9 @@ const COMMON_SETTINGS: &[&str] = &[
     "transactionOpBatchInterval=100",
     "transactionCheckMax=1000",
 ];
+
+/// Without this, a 5.x `SYNC_MASTER` does not wait for its slave.
+const TWO_REPLICAS: &str = "totalReplicas=2\ninSyncReplicas=2\n";
 
 /// What to start.
 #[derive(Clone, Copy)]
@@ -99,9 +102,7 @@ impl Stock {
         stock.add_broker(plan.name, &(master_settings(combination) + plan.settings));
         stock.await_master(plan.name);
         if combination.mode == Mode::Sync {
-            let port = stock.brokers[0].port + 1;
-            let role = "brokerId=1\nbrokerRole=SLAVE\ntotalReplicas=2\ninSyncReplicas=2";
-            stock.add_broker(plan.name, &format!("{role}\nhaMasterAddress=127.0.0.1:{port}"));
+            stock.add_broker(plan.name, &format!("brokerId=1\nbrokerRole=SLAVE\n{TWO_REPLICAS}"));
         }
         stock
     }
@@ -204,8 +205,7 @@ pub(crate) fn options<'a>(combination: Combination) -> StockOptions<'a> {
 fn master_settings(combination: Combination) -> String {
     match combination.mode {
         Mode::Single => String::new(),
-        // A 5.x master waits for its slave only if two replicas must be in sync.
-        Mode::Sync => "brokerRole=SYNC_MASTER\ntotalReplicas=2\ninSyncReplicas=2\n".to_owned(),
+        Mode::Sync => format!("brokerRole=SYNC_MASTER\n{TWO_REPLICAS}"),
         Mode::Dledger => format!(
             "enableDLegerCommitLog=true\ndLegerGroup={BROKER_NAME}\ndLegerSelfId=n0\n\
              dLegerPeers=n0-127.0.0.1:{}\n",
