@@ -49,6 +49,11 @@ impl Grant {
         Self(())
     }
 
+    /// For reading a broker's configuration, with a request that has no fields.
+    pub(crate) fn for_broker_config() -> Self {
+        Self(())
+    }
+
     /// For CLI commands, which sign with credentials that the operator has supplied.
     pub(crate) fn for_operator() -> Self {
         Self(())

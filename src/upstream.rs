@@ -5,6 +5,7 @@ pub(crate) mod address_server;
 pub(crate) mod broker_config;
 pub(crate) mod broker_metadata;
 pub(crate) mod broker_stores;
+pub(crate) mod capabilities;
 pub mod client;
 pub mod cluster;
 pub mod cluster_binding;

@@ -7,6 +7,7 @@ use crate::intercept::signature_status::SignatureStatus;
 use crate::upstream::broker_config::{
     ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig, WHITE_LIST_WARNING,
 };
+use crate::upstream::capabilities::Capability;
 
 const NO_PUB_REMARK: &str = "the proxy has to sign this message, and its account (--access-key) has no PUB \
                       permission on the topic: grant it in the broker's ACL file";
@@ -44,7 +45,9 @@ impl SigningFacts<'_> {
         let signature = if is_by_address { SignatureStatus::Missing } else { self.signature };
         let sender = match signature {
             SignatureStatus::Valid => Ok(Signer::Sender),
-            _ if signature.is_valid_on_v4() && self.config.is_v4() => Ok(Signer::SenderVerbatim),
+            _ if signature.is_valid_on_v4() && self.config.kind.has(Capability::IgnoresTimers) => {
+                Ok(Signer::SenderVerbatim)
+            }
             SignatureStatus::Missing => Err(None),
             SignatureStatus::Invalidated(cause) => Err(Some(cause)),
         };
@@ -77,6 +80,7 @@ impl SigningFacts<'_> {
 mod tests {
     use super::*;
     use crate::acl::Grant;
+    use crate::upstream::capabilities::BrokerKind;
 
     #[test]
     fn a_message_is_accepted_only_if_some_signature_can_deliver_it() {
@@ -105,8 +109,8 @@ mod tests {
             cases.into_iter().enumerate()
         {
             let signatures = BrokerAclMode::Enforced(String::new());
-            let config =
-                &BrokerConfig { acl: signatures, account, version: 407, ..Default::default() };
+            let kind = BrokerKind::of_version(407);
+            let config = &BrokerConfig { acl: signatures, account, kind, ..Default::default() };
             let facts = SigningFacts {
                 broker: "a",
                 config,

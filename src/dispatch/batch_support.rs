@@ -2,26 +2,37 @@
 //!
 //! Owned by the broker's worker. It reads no clock: times are passed in.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::remoting::header::LAST_4X_VERSION;
+use crate::upstream::broker_config::BrokerConfig;
+use crate::upstream::capabilities::{BrokerKind, Capability};
 
-/// Version codes of the brokers that get batches: 4.x, from 4.3.0.
-const BATCH_VERSIONS: RangeInclusive<i32> = 273..=LAST_4X_VERSION;
+/// A broker loses a batch that exceeds a commit log file. This is well above the largest batch.
+const MIN_COMMIT_LOG_FILE_BYTES: usize = 4 << 20;
 /// How long batching is disabled after a broker rejects a batch but accepts the plain send.
 const BATCH_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// A broker that supports batch sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BatchTarget {
-    /// The version code from its response headers.
-    pub(super) version: i32,
+    pub(super) kind: BrokerKind,
     /// The name of its cluster.
     pub(super) cluster: String,
     /// Whether it has accepted at least one batch.
     pub(super) has_accepted_batch: bool,
+}
+
+impl BatchTarget {
+    /// Whether this still describes the broker, which may have restarted.
+    pub(super) fn applies_to(&self, config: &BrokerConfig) -> bool {
+        self.kind == config.kind && supports_batches(config)
+    }
+}
+
+fn supports_batches(config: &BrokerConfig) -> bool {
+    config.kind.has(Capability::Batches)
+        && config.commit_log_file_size.is_none_or(|size| size >= MIN_COMMIT_LOG_FILE_BYTES)
 }
 
 #[derive(Debug)]
@@ -29,8 +40,8 @@ pub(super) struct BatchSupport {
     /// False with `--storm-batches off`.
     enabled: bool,
     target: Option<Arc<BatchTarget>>,
-    /// The broker version that rejected a batch, and the time until which it gets none.
-    rejected: Option<(i32, Duration)>,
+    /// The kind of broker that rejected a batch, and the time until which it gets none.
+    rejected: Option<(BrokerKind, Duration)>,
 }
 
 impl BatchSupport {
@@ -38,22 +49,22 @@ impl BatchSupport {
         Self { enabled, target: None, rejected: None }
     }
 
-    /// Whether batching is enabled. If so, the broker version is needed for every send.
+    /// Whether batching is enabled. If so, the broker's configuration is needed for every send.
     pub(super) fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Records the broker's current version, and returns the broker if it supports batches.
+    /// Records the connected broker's configuration, and returns the broker if it supports batches.
     pub(super) fn update(
         &mut self,
-        version: Option<i32>,
+        config: &BrokerConfig,
         cluster: impl FnOnce() -> Option<String>,
         now: Duration,
     ) -> Option<Arc<BatchTarget>> {
-        let version = version.filter(|version| self.enabled && BATCH_VERSIONS.contains(version))?;
-        if self.target.as_ref().is_none_or(|target| target.version != version) {
+        self.target.take_if(|target| !target.applies_to(config));
+        if self.target.is_none() && self.enabled && supports_batches(config) {
             self.target = Some(Arc::new(BatchTarget {
-                version,
+                kind: config.kind,
                 cluster: cluster()?,
                 has_accepted_batch: false,
             }));
@@ -64,7 +75,7 @@ impl BatchSupport {
     /// Returns the broker as of the last update, if it supports batches.
     pub(super) fn current(&self, now: Duration) -> Option<Arc<BatchTarget>> {
         let is_rejected = |target: &&Arc<BatchTarget>| {
-            self.rejected.is_some_and(|(version, until)| version == target.version && now < until)
+            self.rejected.is_some_and(|(kind, until)| kind == target.kind && now < until)
         };
         self.target.as_ref().filter(|target| !is_rejected(target)).cloned()
     }
@@ -77,38 +88,53 @@ impl BatchSupport {
     }
 
     /// Records that the broker rejected a message in a batch but accepted it in a plain send.
-    /// DLedger brokers up to 4.7 do this for every message.
     pub(super) fn on_batch_rejected(&mut self, target: &BatchTarget, now: Duration) {
-        self.rejected = Some((target.version, now.saturating_add(BATCH_RETRY_DELAY)));
+        self.rejected = Some((target.kind, now.saturating_add(BATCH_RETRY_DELAY)));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::upstream::capabilities::CommitLog;
 
     const S: Duration = Duration::from_secs(1);
 
+    fn config(version: i32) -> BrokerConfig {
+        let kind = BrokerKind { version, commit_log: CommitLog::Standard };
+        BrokerConfig { kind, ..BrokerConfig::default() }
+    }
+
+    fn update(support: &mut BatchSupport, version: i32, now: Duration) -> Option<Arc<BatchTarget>> {
+        support.update(&config(version), || Some("c".to_owned()), now)
+    }
+
     fn batch_version(support: &mut BatchSupport, version: i32, now: Duration) -> Option<i32> {
-        let target = support.update(Some(version), || Some("c".to_owned()), now);
-        target.map(|target| target.version)
+        update(support, version, now).map(|target| target.kind.version)
     }
 
     #[test]
     fn batches_only_for_supported_versions() {
         let mut broker = BatchSupport::new(true);
-        for (version, supported) in
-            [(272, false), (273, true), (407, true), (411, true), (412, false)]
-        {
+        for (version, supported) in [(252, false), (273, true), (409, true), (413, false)] {
             assert_eq!(batch_version(&mut broker, version, S), supported.then_some(version));
+            assert_eq!(broker.current(S).is_some(), supported);
         }
-        assert_eq!(broker.update(None, || Some("c".to_owned()), S), None);
-        assert_eq!(BatchSupport::new(true).update(Some(407), || None, S), None);
-        assert_eq!(
-            batch_version(&mut BatchSupport::new(false), 407, S),
-            None,
-            "--storm-batches off"
-        );
+        assert_eq!(BatchSupport::new(true).update(&config(407), || None, S), None);
+        assert_eq!(update(&mut BatchSupport::new(false), 407, S), None, "--storm-batches off");
+    }
+
+    #[test]
+    fn batches_end_when_the_broker_restarts_with_settings_that_lose_them() {
+        let kind = BrokerKind { version: 373, commit_log: CommitLog::DLedger };
+        let dledger = BrokerConfig { kind, ..config(373) };
+        let small_files = BrokerConfig { commit_log_file_size: Some(1 << 20), ..config(373) };
+        for restarted in [dledger, small_files] {
+            let mut broker = BatchSupport::new(true);
+            let before = update(&mut broker, 373, S).unwrap();
+            assert!(!before.applies_to(&restarted));
+            assert_eq!(broker.update(&restarted, || Some("c".to_owned()), S), None);
+        }
     }
 
     #[test]
@@ -116,9 +142,8 @@ mod tests {
         let mut broker = BatchSupport::new(true);
         broker.on_batch_accepted();
         for version in [353, 407] {
-            let has_accepted = |broker: &mut BatchSupport| {
-                broker.update(Some(version), || Some("c".to_owned()), S).unwrap().has_accepted_batch
-            };
+            let has_accepted =
+                |broker: &mut BatchSupport| update(broker, version, S).unwrap().has_accepted_batch;
             assert!(!has_accepted(&mut broker));
             broker.on_batch_accepted();
             assert!(has_accepted(&mut broker));
@@ -128,7 +153,7 @@ mod tests {
     #[test]
     fn rejected_batch_is_remembered_until_version_changes() {
         let mut broker = BatchSupport::new(true);
-        let target = broker.update(Some(353), || Some("c".to_owned()), S).unwrap();
+        let target = update(&mut broker, 353, S).unwrap();
         broker.on_batch_rejected(&target, S);
         assert_eq!(batch_version(&mut broker, 353, 600 * S), None);
         assert_eq!(broker.current(600 * S), None);

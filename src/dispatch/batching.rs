@@ -8,7 +8,6 @@
 //! Pure functions, used by [`super::broker_worker`]. See `docs/design/dispatch.md`.
 
 use std::collections::VecDeque;
-use std::ops::RangeFrom;
 
 use bytes::Bytes;
 
@@ -23,11 +22,8 @@ use crate::remoting::command::Command;
 use crate::remoting::header::{ExtFields, Header};
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
 use crate::remoting::send::{HELD_UNTIL_DUE, SIGNATURE, Send, SendField};
+use crate::upstream::capabilities::Capability;
 
-/// Since 4.6.0, brokers add `CLUSTER` to single messages, but not always to batch entries.
-const VERSIONS_ADDING_CLUSTER: RangeFrom<i32> = 333..;
-/// Since 4.9.1, brokers remove `WAIT` from single messages, but not from batch entries.
-const VERSIONS_REMOVING_WAIT: RangeFrom<i32> = 395..;
 /// Larger properties require a plain send. Brokers append properties to batch entries without
 /// checking that the length still fits in 16 bits.
 const MAX_PROPERTIES_BYTES: usize = 16 * 1024;
@@ -237,8 +233,7 @@ impl SendGroup {
 /// separator, because brokers before 4.9.3 append properties without one.
 fn properties(header: &Header, born_ms: Option<i64>, target: &BatchTarget) -> Vec<u8> {
     let sent = header.ext.get(SendField::Properties.key(header.code)).map_or(&[][..], |text| text);
-    let removed =
-        if VERSIONS_REMOVING_WAIT.contains(&target.version) { &[name::WAIT][..] } else { &[] };
+    let removed = if target.kind.has(Capability::RemovesWait) { &[name::WAIT][..] } else { &[] };
     let mut out = Properties::new(sent).without(removed);
     if out.last().is_some_and(|last| *last != PROPERTY_END) {
         out.push(PROPERTY_END);
@@ -252,7 +247,7 @@ fn properties(header: &Header, born_ms: Option<i64>, target: &BatchTarget) -> Ve
     {
         add(name::BORN_TIMESTAMP, &born_ms.to_string());
     }
-    if VERSIONS_ADDING_CLUSTER.contains(&target.version) {
+    if target.kind.has(Capability::AddsCluster) {
         add(name::CLUSTER, &target.cluster);
     }
     out

@@ -23,7 +23,9 @@ use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
 use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
 use super::master_watch::MasterWatch;
-use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
+use super::send_attempt::{
+    SILENCE_TIMEOUT, SendJob, SendOutcome, depends_on_version, prepare_send,
+};
 use super::send_round::{RequestResult, SendRound};
 use super::source::Source;
 use crate::clock::Clock;
@@ -31,6 +33,7 @@ use crate::metrics::ByWhy;
 use crate::remoting::command::Command;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, Held, ReadError};
+use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
@@ -79,6 +82,8 @@ impl JobQueues {
 
 struct LoadedJobs {
     client: Client,
+    /// `None` while batching is disabled.
+    config: Option<Arc<BrokerConfig>>,
     held: Vec<(Due, Result<Held, ReadError>)>,
 }
 
@@ -210,13 +215,14 @@ impl<S: Source> BrokerWorker<S> {
         let dues = jobs.iter().map(|job| job.attempt.due).collect();
         let (source, pool) = (self.source.clone(), self.pool.clone());
         let master = MasterWatch::lookup(&self.cluster, &self.broker);
-        let needs_version = self.batch_support.is_enabled();
+        let needs_config = self.batch_support.is_enabled();
         Box::pin(async move {
             let master = master?;
             let client = master.prepare(pool.client(&master.address)).await?;
-            if needs_version && client.release().is_none() {
-                master.prepare(ping(&client)).await?;
-            }
+            let config = match needs_config {
+                true => Some(master.prepare(client.broker_config(SILENCE_TIMEOUT)).await?),
+                false => None,
+            };
             let held = source.read(dues).await;
             if client.release().is_none() && held.iter().any(|(_, held)| depends_on_version(held)) {
                 master.prepare(ping(&client)).await?;
@@ -224,7 +230,7 @@ impl<S: Source> BrokerWorker<S> {
             if master.is_replaced() {
                 return Err(master.replaced_outcome());
             }
-            Ok(LoadedJobs { client, held })
+            Ok(LoadedJobs { client, config, held })
         })
     }
 
@@ -234,7 +240,7 @@ impl<S: Source> BrokerWorker<S> {
         jobs: Vec<SendJob>,
         loaded: Result<LoadedJobs, SendOutcome>,
     ) -> Result<Vec<SendRound>, DispatchError> {
-        let LoadedJobs { client, held } = match loaded {
+        let LoadedJobs { client, config, held } = match loaded {
             Ok(loaded) => loaded,
             Err(outcome) => {
                 for job in jobs {
@@ -246,7 +252,7 @@ impl<S: Source> BrokerWorker<S> {
         if held.len() != jobs.len() {
             return Err(DispatchError::StoreGone);
         }
-        let target = self.batch_target(&client);
+        let target = config.and_then(|config| self.batch_target(&config));
         let lacks_acl = target.as_ref().is_some_and(|target| self.lacks_acl(target));
         let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
@@ -274,10 +280,10 @@ impl<S: Source> BrokerWorker<S> {
     }
 
     /// Describes the connected broker, if it supports batches.
-    fn batch_target(&mut self, client: &Client) -> Option<Arc<BatchTarget>> {
+    fn batch_target(&mut self, config: &BrokerConfig) -> Option<Arc<BatchTarget>> {
         let (cluster, address) = (&self.cluster, self.cluster.master(&self.broker)?);
         let name = || Some(cluster.broker_at(&address)?.cluster);
-        self.batch_support.update(client.release(), name, self.clock.monotonic())
+        self.batch_support.update(config, name, self.clock.monotonic())
     }
 
     fn lacks_acl(&self, target: &BatchTarget) -> bool {

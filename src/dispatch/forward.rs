@@ -12,11 +12,12 @@ use crate::acl::{Grant, Signer};
 use crate::clock::EpochMs;
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
-use crate::remoting::header::{Header, LAST_4X_VERSION};
+use crate::remoting::header::{Header, VERSION_4_9_7};
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{SIGNATURE, SendField};
 use crate::remoting::stored::StoredError;
 use crate::store::{Held, Hold};
+use crate::upstream::capabilities::{BrokerKind, Capability};
 
 /// With longer properties, an added due time could exceed the broker's limit of 32,767 bytes.
 const MAX_STAMPED_BYTES: usize = 32_000;
@@ -58,7 +59,7 @@ pub(super) fn batchable_send(
     ]);
     let [start, deliver] =
         [start, deliver].map(|time| std::str::from_utf8(time?).ok()?.parse::<EpochMs>().ok());
-    let is_v4 = version.map(|version| version <= LAST_4X_VERSION);
+    let is_v4 = version.map(|it| BrokerKind::of_version(it).has(Capability::IgnoresTimers));
     // After a reschedule, or beside another delay property, this time can still be ahead.
     let has_live_timer = is_v4 == Some(false) && deliver.is_some_and(|time| time > due_ms);
     // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
@@ -92,8 +93,9 @@ pub(super) fn batchable_send(
 
 /// Whether the request for this message differs between 4.x and 5.x brokers.
 pub(super) fn depends_on_version(held: &Held) -> bool {
-    batchable_send(held, None, Some(LAST_4X_VERSION))
-        != batchable_send(held, None, Some(LAST_4X_VERSION + 1))
+    const UNLISTED_VERSION: i32 = 0;
+    batchable_send(held, None, Some(VERSION_4_9_7))
+        != batchable_send(held, None, Some(UNLISTED_VERSION))
 }
 
 /// Converts a result of [`batchable_send`] into a plain send by removing the delay level.
@@ -202,7 +204,7 @@ mod tests {
         let header = stored::decode(&held.hold.header).unwrap();
         held.hold.header = Signer::SenderVerbatim.encode(&header);
         let changed = pairs(&[("i", "DUE_TIMESTAMP\u{1}77\u{2}"), signed[1], signed[2]]);
-        for (version, sent) in [(407, pairs(&signed)), (LAST_4X_VERSION + 1, changed)] {
+        for (version, sent) in [(407, pairs(&signed)), (479, changed)] {
             assert_eq!(
                 ext(&batchable_send(&held, None, Some(version)).unwrap().0),
                 sent,
@@ -232,10 +234,10 @@ mod tests {
         let signed = [("i", "TIMER_DELIVER_MS\u{1}99\u{2}"), (SIGNATURE, "s")];
         let held = held(310, &signed);
         let due = "DUE_TIMESTAMP\u{1}77\u{2}";
-        let (send, credentials) = batchable_send(&held, None, Some(LAST_4X_VERSION)).unwrap();
+        let (send, credentials) = batchable_send(&held, None, Some(407)).unwrap();
         assert_eq!(ext(&send)[0].1, format!("{}{due}", signed[0].1));
         assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
-        let (send, credentials) = batchable_send(&held, None, Some(LAST_4X_VERSION + 1)).unwrap();
+        let (send, credentials) = batchable_send(&held, None, Some(479)).unwrap();
         assert_eq!(ext(&send)[0].1, due);
         assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
     }

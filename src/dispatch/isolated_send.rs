@@ -99,7 +99,12 @@ impl<S: Source> IsolatedSend<S> {
             checked = master.prepare(connect_and_ping(&self.pool, &master.address)) => checked,
             () = self.stopping.reached(Stage::Draining) => return Err(SendOutcome::NotStarted),
         };
-        Ok((master, checked?))
+        let client = checked?;
+        if self.batch_target.is_some() {
+            let config = master.prepare(client.broker_config(SILENCE_TIMEOUT)).await?;
+            self.batch_target.take_if(|target| !target.applies_to(&config));
+        }
+        Ok((master, client))
     }
 }
 

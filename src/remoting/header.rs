@@ -23,8 +23,6 @@ pub const FLAG_RESPONSE: i32 = 1;
 pub const FLAG_ONEWAY: i32 = 2;
 /// The version that the proxy reports: the ordinal of RocketMQ 4.9.7.
 pub const VERSION_4_9_7: i32 = 407;
-/// The ordinal of the last 4.x release.
-pub(crate) const LAST_4X_VERSION: i32 = 411;
 
 /// A parsed header.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -16,6 +16,7 @@ use crate::metrics::why;
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::session::local_requests::{LocalRequests, RequestOrigin};
+use crate::upstream::capabilities::Capability;
 use crate::upstream::config_cache::ConfigState;
 
 /// The frame to write to the broker for a request.
@@ -139,7 +140,7 @@ impl RequestContext {
                 self.hold(&request, messages, &admitted, reservation);
             }
             (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
-                let is_v4 = matches!(&config, ConfigState::Current(config) if config.is_v4());
+                let is_v4 = matches!(&config, ConfigState::Current(config) if config.kind.has(Capability::IgnoresTimers));
                 self.shared.requests.iter().for_each(|it| it.note_delayed_half(&request));
                 let mut half = rewrite_half(&request, kind, due_ms, is_v4);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())

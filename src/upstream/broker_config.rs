@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::capabilities::{BrokerKind, Capability, CommitLog};
 use crate::acl;
 use crate::config::parse_delay_levels;
 use crate::config::units::Millis;
 use crate::metrics::Metrics;
 use crate::remoting::code::response::{REQUEST_CODE_NOT_SUPPORTED, SUCCESS};
 use crate::remoting::command::Command;
-use crate::remoting::header::LAST_4X_VERSION;
 use crate::remoting::send::Stamp;
 
 /// Explains [`BrokerAclMode::WhiteListed`] and its remedy.
@@ -24,8 +24,6 @@ pub(crate) const WHITE_LIST_WARNING: &str = "\
 pub(crate) const ACCOUNT_REJECTED_WARNING: &str = "\
      the broker rejected the proxy's account, so messages that the proxy must sign cannot be \
      held; check --access-key and its secret key";
-/// Version code of 4.9.4, the first release that applies the size limit to the body only.
-const BODY_LIMIT_SINCE_VERSION: i32 = 401;
 
 /// The configuration reported by one broker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -34,14 +32,13 @@ pub(crate) struct BrokerConfig {
     pub(crate) stamp: Arc<Stamp>,
     /// `maxMessageSize`.
     pub(crate) max_message_size: Option<usize>,
-    /// Whether the size limit applies to the whole stored message rather than the body.
-    pub(crate) limits_stored_size: bool,
+    /// `mappedFileSizeCommitLog`. A broker acknowledges a larger request, but does not store it.
+    pub(crate) commit_log_file_size: Option<usize>,
     /// `messageDelayLevel`.
     pub(crate) levels: Option<Vec<i64>>,
     pub(crate) acl: BrokerAclMode,
     pub(crate) account: AccountStatus,
-    /// The version code from its response headers; 0 before the first response.
-    pub(crate) version: i32,
+    pub(crate) kind: BrokerKind,
 }
 
 /// Whether a broker requires signed requests (`aclEnable`).
@@ -77,7 +74,8 @@ impl BrokerConfig {
             // A stock broker supports the request, so one that does not has no stock ACL.
             SUCCESS | REQUEST_CODE_NOT_SUPPORTED => Some(Self::parse(&response.body, version)),
             code if acl::is_denial(code, &remark) => {
-                Some(Self { acl: BrokerAclMode::Enforced(remark), version, ..Self::default() })
+                let kind = BrokerKind::of_version(version);
+                Some(Self { acl: BrokerAclMode::Enforced(remark), kind, ..Self::default() })
             }
             _ => None,
         }
@@ -94,28 +92,31 @@ impl BrokerConfig {
             stamp.trace_on = Bytes::copy_from_slice(trace_on);
         }
         let acl_enabled = value("aclEnable").is_some_and(|value| value == b"true");
-        let max_size = value("maxMessageSize").and_then(|size| std::str::from_utf8(size).ok());
+        let size = |name| std::str::from_utf8(value(name)?).ok()?.parse().ok();
+        let commit_log = match value("enableDLegerCommitLog") {
+            Some(b"true") => CommitLog::DLedger,
+            Some(b"false") => CommitLog::Standard,
+            _ => CommitLog::Unknown,
+        };
         Self {
             stamp: Arc::new(stamp),
-            max_message_size: max_size.and_then(|size| size.parse().ok()),
-            limits_stored_size: version < BODY_LIMIT_SINCE_VERSION,
+            max_message_size: size("maxMessageSize"),
+            // The second spelling is that of releases up to 4.5.1.
+            commit_log_file_size: size("mappedFileSizeCommitLog")
+                .or_else(|| size("mapedFileSizeCommitLog")),
             levels: value("messageDelayLevel")
                 .and_then(|levels| parse_delay_levels(std::str::from_utf8(levels).ok()?).ok()),
             acl: if acl_enabled { BrokerAclMode::WhiteListed } else { BrokerAclMode::Disabled },
             account: AccountStatus::NotNeeded,
-            version,
+            kind: BrokerKind { version, commit_log },
         }
-    }
-
-    /// Whether the broker is known to be version 4.x.
-    pub(crate) fn is_v4(&self) -> bool {
-        (1..=LAST_4X_VERSION).contains(&self.version)
     }
 
     /// Returns the size limit if a message exceeds it. `overhead` is the number of bytes stored in
     /// addition to the body.
     pub(crate) fn exceeded_limit(&self, body: usize, overhead: usize) -> Option<usize> {
-        let size = if self.limits_stored_size { body.saturating_add(overhead) } else { body };
+        let is_body_only = self.kind.has(Capability::LimitsBodyOnly);
+        let size = if is_body_only { body } else { body.saturating_add(overhead) };
         self.max_message_size.filter(|max_size| size > *max_size)
     }
 
@@ -195,15 +196,15 @@ mod tests {
             BrokerConfig {
                 stamp: Arc::new(stamp),
                 max_message_size: Some(65_536),
-                limits_stored_size: false,
+                commit_log_file_size: None,
                 levels: Some(vec![1_000, 300_000]),
                 acl: BrokerAclMode::Disabled,
                 account: AccountStatus::NotNeeded,
-                version: 407,
+                kind: BrokerKind::of_version(407),
             }
         );
         for text in ["", "maxMessageSize=\n", "maxMessageSize=-1", "xmaxMessageSize=3", "\u{0}"] {
-            let unknown = BrokerConfig { version: 407, ..BrokerConfig::default() };
+            let unknown = BrokerConfig { kind: BrokerKind::of_version(407), ..Default::default() };
             assert_eq!(BrokerConfig::parse(text.as_bytes(), 407), unknown, "{text}");
         }
     }

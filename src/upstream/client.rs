@@ -8,7 +8,7 @@ mod reader;
 mod shared_state;
 mod writer;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,11 +21,14 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use self::shared_state::{ConnectionState, ReceivedResponse};
 use self::writer::OutgoingFrame;
 use super::UpstreamError;
+use super::broker_config::BrokerConfig;
+use super::capabilities::BrokerKind;
 use super::connect_options::ConnectOptions;
 use super::opaque::readdressed;
 use crate::acl::{Grant, ProxyAccount};
 use crate::metrics::Metrics;
 use crate::net::stream::MaybeTlsStream;
+use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
@@ -44,6 +47,7 @@ struct Inner {
     state: Arc<ConnectionState>,
     outgoing: mpsc::Sender<OutgoingFrame>,
     account: Option<Arc<ProxyAccount>>,
+    broker_config: OnceLock<Arc<BrokerConfig>>,
 }
 
 /// A request, either decoded or as a raw frame.
@@ -139,7 +143,12 @@ impl Client {
                 Self::spawn_tasks(split(stream.into_inner()), &outgoing, queue, &state)
             }
         }
-        let shared = Arc::new(Inner { state, outgoing, account: options.account.clone() });
+        let shared = Arc::new(Inner {
+            state,
+            outgoing,
+            account: options.account.clone(),
+            broker_config: OnceLock::new(),
+        });
         Ok(Self { shared })
     }
 
@@ -248,6 +257,25 @@ impl Client {
     /// The version code from the peer's latest response header, if any.
     pub fn release(&self) -> Option<i32> {
         self.shared.state.version()
+    }
+
+    /// The broker's configuration, read once per connection. It is for settings that need a
+    /// restart, which closes the connection. If the broker withholds it, it has only the version.
+    pub(crate) async fn broker_config(
+        &self,
+        timeout: Duration,
+    ) -> Result<Arc<BrokerConfig>, UpstreamError> {
+        if let Some(config) = self.shared.broker_config.get() {
+            return Ok(Arc::clone(config));
+        }
+        let request = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
+        let request = self.sign(request, Some(Grant::for_broker_config()));
+        let response = self.request(request, timeout).await?;
+        let config = BrokerConfig::from_response(&response).unwrap_or_else(|| BrokerConfig {
+            kind: BrokerKind::of_version(response.header.version),
+            ..BrokerConfig::default()
+        });
+        Ok(Arc::clone(self.shared.broker_config.get_or_init(|| Arc::new(config))))
     }
 
     /// Number of requests awaiting a response.

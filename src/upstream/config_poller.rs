@@ -132,8 +132,8 @@ impl ConfigPoller {
                 && let Some(config) = fetch(unsigned(GET_BROKER_RUNTIME_INFO)).await
                 && !is_current()
             {
-                let BrokerConfig { acl, version, .. } = config;
-                self.publish(BrokerConfig { acl, version, ..self.last() }, address);
+                let BrokerConfig { acl, kind, .. } = config;
+                self.publish(BrokerConfig { acl, kind, ..self.last() }, address);
             }
         };
         let config = tokio::select! {

@@ -3,6 +3,7 @@ use std::time::Duration;
 use super::*;
 use crate::dispatch::lane::{Lane, LaneConfig};
 use crate::store::{Due, Home, LaneId, Lsn};
+use crate::upstream::capabilities::BrokerKind;
 
 const SHORT_FIELDS: [(&str, &str); 13] = [
     ("a", "group"),
@@ -44,7 +45,11 @@ fn send(code: i32, changes: &[(&str, &str)]) -> Command {
 }
 
 fn batch_target(release: i32) -> BatchTarget {
-    BatchTarget { version: release, cluster: "c".to_owned(), has_accepted_batch: false }
+    BatchTarget {
+        kind: BrokerKind::of_version(release),
+        cluster: "c".to_owned(),
+        has_accepted_batch: false,
+    }
 }
 
 fn packed(sends: Vec<Command>) -> VecDeque<SendGroup> {
@@ -200,11 +205,11 @@ fn batch_properties_match_plain_send_for_each_version() {
     let kept = "KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}";
     for (release, properties) in [
         (273, format!("{kept}WAIT\u{1}true\u{2}")),
-        (332, format!("{kept}WAIT\u{1}true\u{2}")),
+        (317, format!("{kept}WAIT\u{1}true\u{2}")),
         (333, format!("{kept}WAIT\u{1}true\u{2}CLUSTER\u{1}c\u{2}")),
-        (394, format!("{kept}WAIT\u{1}true\u{2}CLUSTER\u{1}c\u{2}")),
+        (393, format!("{kept}WAIT\u{1}true\u{2}CLUSTER\u{1}c\u{2}")),
         (395, format!("{kept}CLUSTER\u{1}c\u{2}")),
-        (411, format!("{kept}CLUSTER\u{1}c\u{2}")),
+        (409, format!("{kept}CLUSTER\u{1}c\u{2}")),
     ] {
         let batch = request(vec![send(310, &[])], release);
         assert_eq!(batch.body, entries(&[(7, &properties)]), "{release}");

@@ -19,7 +19,9 @@ use tokio::time::advance;
 
 use super::harness::{Harness, lane_config};
 use super::{past, send};
-use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
+use crate::support::peer::{
+    Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer, ack_sends,
+};
 use crate::support::spin_until;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -142,7 +144,7 @@ async fn a_cancel_reports_that_the_frozen_leader_may_have_the_message() {
 async fn an_unanswered_handshake_is_abandoned_without_a_possible_duplicate() {
     let test = Election::start(|_| Act::Never).await;
     test.make_due(1);
-    test.old_received(28, 1).await;
+    test.old_received(GET_BROKER_CONFIG, 1).await;
     test.elect(&[&test.new]).await;
     assert_eq!(test.delivered(1).await, 0);
 }
@@ -178,7 +180,7 @@ async fn a_timeout_at_the_old_leader_does_not_disable_batches_for_the_new_one() 
     test.old_received(320, 1).await;
     test.old.script(|_| Act::Never);
     advance(Duration::from_secs(11)).await;
-    test.old_received(28, 2).await;
+    test.old_received(GET_BROKER_CONFIG, 2).await;
     test.elect(&[&test.new]).await;
     test.delivered(8).await;
     let sizes: Vec<_> = test.new.requests_of(320).iter().map(|seen| seen.bodies().len()).collect();

@@ -12,7 +12,9 @@ use rocketmq_timer_proxy::remoting::properties::Properties;
 use super::harness::{Harness, lane_config};
 use super::{past, send, until};
 use crate::support::client::send_v2;
-use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
+use crate::support::peer::{
+    Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer, ack_sends,
+};
 use crate::support::with_timeout;
 
 async fn start_harness(broker: &ScriptedPeer) -> Harness {
@@ -51,11 +53,11 @@ async fn every_message_keeps_its_level() {
     let sends = broker.requests_of(320);
     assert_eq!(sends.iter().map(levels).collect::<Vec<_>>(), [[3]; 3]);
     assert!(sends.iter().all(|seen| seen.ext("heldUntilDueByTimerProxy") == "true"));
-    assert_eq!(broker.requests().len(), 4, "three sends and one version probe");
+    assert_eq!(broker.requests().len(), 3);
+    assert_eq!(broker.requests_of(GET_BROKER_CONFIG).len(), 1, "read once per connection");
     harness.assert_idle(3);
 }
 
-/// DLedger brokers up to 4.7 reject every batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_rejection_is_remembered() {
     let broker = ScriptedPeer::start(|seen| match seen.code() {
@@ -71,26 +73,40 @@ async fn batch_rejection_is_remembered() {
     harness.assert_idle(20);
 }
 
-/// A 5.x broker has timers of its own.
+/// 4.8.0 loses batches with DLedger, and a 5.x broker has timers of its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn v5_broker_gets_plain_sends() {
-    let broker = ScriptedPeer::start(|seen| {
-        let mut response = Reply::stored(0, 0).to(&seen.request);
-        response.header.version = 413;
-        Act::Raw(response.encode())
-    })
-    .await;
-    let harness = start_harness(&broker).await;
-    deliver(&harness, 3).await;
-    assert!(broker.requests_of(320).is_empty());
-    assert_eq!(broker.requests_of(310).iter().flat_map(levels).collect::<Vec<_>>(), [0; 3]);
+async fn only_brokers_that_are_known_to_store_batches_get_them() {
+    for (version, config, gets_batches) in [
+        (373, "enableDLegerCommitLog=false", true),
+        (373, "enableDLegerCommitLog=true", false),
+        (373, "", false),
+        (393, "enableDLegerCommitLog=true", true),
+        (408, "enableDLegerCommitLog=false", false),
+        (413, "enableDLegerCommitLog=false", false),
+    ] {
+        let broker = ScriptedPeer::start(move |seen| {
+            let reply = match seen.code() {
+                GET_BROKER_CONFIG => Reply::body(config),
+                _ => Reply::stored(0, 0),
+            };
+            let mut response = reply.to(&seen.request);
+            response.header.version = version;
+            Act::Raw(response.encode())
+        })
+        .await;
+        let harness = start_harness(&broker).await;
+        deliver(&harness, 3).await;
+        let sent: Vec<_> = broker.requests().iter().map(|it| (it.code(), levels(it))).collect();
+        let expected = if gets_batches { (320, vec![3]) } else { (310, vec![0]) };
+        assert_eq!(sent, vec![expected; 3], "{version} {config}");
+    }
 }
 
 /// The topic is created later. Batching did not cause the rejection, so it stays enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_keeps_its_level_after_topic_rejection() {
     let broker = ScriptedPeer::start(|seen| match seen.code() {
-        28 => ack_sends(seen),
+        GET_BROKER_CONFIG => ack_sends(seen),
         _ => Act::Reply(Reply::code(17).remark("topic[New] not exist, apply first please!")),
     })
     .await;

@@ -20,7 +20,8 @@ async fn start_harness(broker: &ScriptedPeer, batches_after: Option<Duration>) -
 
 /// A broker that responds to sends only when the test tells it to.
 async fn slow_broker() -> ScriptedPeer {
-    ScriptedPeer::start(|seen| if seen.code() == 28 { ack_sends(seen) } else { Act::Never }).await
+    ScriptedPeer::start(|seen| if seen.bodies().is_empty() { ack_sends(seen) } else { Act::Never })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
