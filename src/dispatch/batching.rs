@@ -3,7 +3,7 @@
 //! A broker applies `DELAY` from the properties of a request, but not from those of batch entries.
 //! A batched message can therefore keep the property, as it would with the broker's own timer. To a
 //! consumer it must otherwise look like a message sent singly, except that a batch shares one born
-//! timestamp.
+//! timestamp. So messages with different born timestamps are combined only during a burst.
 //!
 //! Pure functions, used by [`super::broker_worker`]. See `docs/design/dispatch.md`.
 
@@ -65,18 +65,28 @@ struct SharedFields {
     reconsume_times: i64,
 }
 
+/// Which messages may share a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Combine {
+    /// Only if consumers cannot tell.
+    SameBornTime,
+    /// During a burst that single sends cannot keep up with.
+    AnyBornTime,
+}
+
 /// Groups adjacent compatible messages, preserving their order. `target` is `None` if the broker
 /// does not support batches.
 pub(super) fn pack(
-    messages: Vec<(SendJob, Command)>,
+    messages: impl IntoIterator<Item = (SendJob, Command)>,
     target: Option<&BatchTarget>,
+    combine: Combine,
 ) -> VecDeque<SendGroup> {
     let mut groups: VecDeque<SendGroup> = VecDeque::new();
     for (job, send) in messages {
         let entry = target.and_then(|_| entry_fields(&send.header));
         let last = groups
             .back_mut()
-            .filter(|last| last.grant() == job.credentials.grant && last.can_add(entry));
+            .filter(|last| last.grant() == job.credentials.grant && last.can_add(entry, combine));
         if let Some(last) = last {
             last.jobs.push(job);
             last.sends.push(send);
@@ -141,8 +151,15 @@ pub(super) fn unsign(send: &mut Command, credentials: &mut Credentials) {
 }
 
 impl SendGroup {
-    fn can_add(&self, entry: Option<EntryFields>) -> bool {
-        self.entries.first().zip(entry).is_some_and(|(first, entry)| first.shared == entry.shared)
+    fn can_add(&self, entry: Option<EntryFields>, combine: Combine) -> bool {
+        let Some((first, entry)) = self.entries.first().zip(entry) else { return false };
+        first.shared == entry.shared
+            && (combine == Combine::AnyBornTime || first.born_ms == entry.born_ms)
+    }
+
+    /// The inverse of [`pack`].
+    pub(super) fn into_messages(self) -> impl Iterator<Item = (SendJob, Command)> {
+        self.jobs.into_iter().zip(self.sends)
     }
 
     /// Permission to sign the request. Either every message in it has one, or none does.
@@ -177,7 +194,7 @@ impl SendGroup {
 
     /// Splits the group into plain sends, for a broker without batch support.
     pub(super) fn into_plain(self) -> impl Iterator<Item = Self> {
-        self.jobs.into_iter().zip(self.sends).map(|(job, send)| Self {
+        self.into_messages().map(|(job, send)| Self {
             jobs: vec![job],
             sends: vec![send],
             entries: Vec::new(),

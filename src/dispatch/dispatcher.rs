@@ -406,7 +406,10 @@ impl<S: Source> Dispatcher<S> {
             let (attempts, may_have_more) = state.start(slots, limit, &self.suspects, now, wall);
             self.gates.consume(&state.key.topic, attempts.len());
             let last = attempts.last().map(|attempt| attempt.due.lsn);
-            let jobs = attempts.into_iter().map(|attempt| {
+            // Many lanes with a few messages each are a burst too.
+            let is_backlogged = broker.in_flight >= ROUND_BUDGET;
+            let jobs = attempts.into_iter().map(|mut attempt| {
+                attempt.in_burst |= is_backlogged;
                 let isolated = self.suspects.contains(attempt.due.lsn);
                 self.in_flight.start(attempt.due);
                 // A round counts as one request until its last message finishes. Suspects do not

@@ -26,6 +26,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Without batching, a message this late no longer waits for the previous response.
 const PIPELINE_AFTER_MS: EpochMs = 1_000;
 const MAX_BATCH_MESSAGES: usize = 256;
+/// A burst lasts from this many waiting messages until the lane has started all of them.
+const BURST_MESSAGES: usize = 256;
 /// A batch exceeds this only if its first message does.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// How long a lane stops batching after a batch got no response. A fault that blocks large frames
@@ -41,6 +43,8 @@ pub struct Attempt {
     pub due: Due,
     /// Whether it may share a request with others of its lane.
     pub together: bool,
+    /// Whether its lane is in a burst.
+    pub(super) in_burst: bool,
     epoch: u32,
     rejections: Option<RejectionHistory>,
 }
@@ -109,6 +113,7 @@ pub struct Lane {
     unbatched_until: Duration,
     /// Whether the most recently sent messages could not be batched with others.
     unbatchable: bool,
+    in_burst: bool,
 }
 
 impl Lane {
@@ -130,6 +135,7 @@ impl Lane {
             batches_after_ms: batches_after.and_then(|after| after.as_millis().try_into().ok()),
             unbatched_until: Duration::ZERO,
             unbatchable: false,
+            in_burst: false,
         }
     }
 
@@ -137,6 +143,10 @@ impl Lane {
 
     /// Adds a due message.
     pub fn push(&mut self, due: Due) {
+        if self.waiting.is_empty() {
+            self.in_burst = false;
+        }
+        self.in_burst |= self.waiting.len() + 1 >= BURST_MESSAGES;
         // New messages nearly always go to the back, and retries to the front.
         if self.waiting.back().is_none_or(|last| *last < due) {
             self.waiting.push_back(due);
@@ -216,7 +226,7 @@ impl Lane {
     ) -> Attempt {
         self.in_flight += 1;
         self.epoch_in_flight += 1;
-        Attempt { due, together, epoch: self.epoch, rejections }
+        Attempt { due, together, in_burst: self.in_burst, epoch: self.epoch, rejections }
     }
 
     /// The monotonic time at which [`Lane::start`] may next succeed, or `None` if the lane must

@@ -1,5 +1,5 @@
-//! Sends a round: the messages that a lane started together. They are packed into as few requests
-//! as possible, which are sent sequentially to preserve their order.
+//! Sends a round: the messages that a lane started together. Its requests are sent sequentially to
+//! preserve their order. Messages are combined during a burst, or once the round turns out slow.
 //!
 //! A rejected batch is split and retried immediately, without counting as a rejection of its
 //! messages. Driven by [`super::broker_worker`].
@@ -8,8 +8,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::batch_support::BatchTarget;
-use super::batching::{SendGroup, pack};
+use super::batching::{Combine, SendGroup, pack};
 use super::classify::{Judgement, judge, judge_batch, judge_batch_of_one};
 use super::send_attempt::{Classifier, SendJob, SendOutcome, deliver};
 use crate::clock::Clock;
@@ -19,12 +21,17 @@ use crate::upstream::client::Client;
 
 /// A message below this size is never too large for a single-message batch.
 const SAFE_BATCH_BYTES: usize = 64 << 10;
+/// Single sends do not keep up if this many remain after [`SLOW_ROUND`].
+const SLOW_ROUND_REQUESTS: usize = 16;
+const SLOW_ROUND: Duration = Duration::from_millis(50);
 
 pub(super) struct SendRound {
     client: Client,
     /// Set if the broker supports batches.
     target: Option<Arc<BatchTarget>>,
     groups: VecDeque<SendGroup>,
+    /// When to combine the remaining messages. `None` once they were combined or split.
+    combine_at: Option<Instant>,
 }
 
 /// The result of one request in a round.
@@ -45,12 +52,25 @@ impl SendRound {
         client: Client,
         target: Option<Arc<BatchTarget>>,
     ) -> Self {
-        let mut groups = pack(messages, target.as_deref());
+        let in_burst = messages.iter().any(|(job, _)| job.attempt.in_burst);
+        let combine = if in_burst { Combine::AnyBornTime } else { Combine::SameBornTime };
+        let combine_at = (!in_burst).then(|| Instant::now() + SLOW_ROUND);
+        let mut groups = pack(messages, target.as_deref(), combine);
         let can_share = Some(groups.iter().any(SendGroup::is_batch));
         for job in groups.iter_mut().flat_map(|group| &mut group.jobs) {
             job.can_share = can_share;
         }
-        Self { client, target, groups }
+        Self { client, target, groups, combine_at }
+    }
+
+    fn combine_if_slow(&mut self) {
+        if self.groups.len() >= SLOW_ROUND_REQUESTS
+            && self.combine_at.take_if(|at| *at <= Instant::now()).is_some()
+        {
+            let rest = std::mem::take(&mut self.groups);
+            let messages = rest.into_iter().flat_map(SendGroup::into_messages);
+            self.groups = pack(messages, self.target.as_deref(), Combine::AnyBornTime);
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -72,6 +92,7 @@ impl SendRound {
         let mut outcome = SendOutcome::NotStarted;
         let mut batch_rejected_by = None;
         let mut batch_accepted = false;
+        self.combine_if_slow();
         while let Some(mut group) = self.groups.pop_front() {
             outcome = self.send(&group, &*clock).await;
             if outcome.is_denied() && group.use_fallback() {
@@ -84,6 +105,7 @@ impl SendRound {
                 }
             }
             if let SendOutcome::Judged { judgement: Judgement::Apart, .. } = outcome {
+                self.combine_at = None;
                 let split_count = group.jobs.len() as u64;
                 retries.get_or_create(&Why { why: "batch" }).inc_by(split_count);
                 let later = std::mem::take(&mut self.groups);

@@ -53,7 +53,7 @@ fn batch_target(release: i32) -> BatchTarget {
 }
 
 fn packed(sends: Vec<Command>) -> VecDeque<SendGroup> {
-    pack((0..).map(job).zip(sends).collect(), Some(&batch_target(407)))
+    pack((0..).map(job).zip(sends), Some(&batch_target(407)), Combine::AnyBornTime)
 }
 
 /// The LSNs in each request.
@@ -65,7 +65,7 @@ fn grouped_lsns(groups: &VecDeque<SendGroup>) -> Vec<Vec<u64>> {
 /// Packs the sends into a single request for a broker of this version.
 fn request(sends: Vec<Command>, release: i32) -> Command {
     let target = batch_target(release);
-    let groups = pack((0..).map(job).zip(sends).collect(), Some(&target));
+    let groups = pack((0..).map(job).zip(sends), Some(&target), Combine::AnyBornTime);
     assert_eq!(groups.len(), 1);
     groups[0].request(Some(&target)).unwrap()
 }
@@ -112,7 +112,7 @@ fn batch_of_one_keeps_level_and_adds_no_timestamp() {
 /// Otherwise the broker would delay it again.
 #[test]
 fn plain_send_removes_delay_level() {
-    let groups = pack(vec![(job(0), send(310, &[]))], None);
+    let groups = pack(vec![(job(0), send(310, &[]))], None, Combine::AnyBornTime);
     let plain = groups[0].request(None).unwrap();
     assert_eq!(
         plain,

@@ -72,6 +72,47 @@ async fn late_messages_are_batched_in_order() {
     harness.assert_idle(2_000);
 }
 
+/// Makes `count` messages of one queue due together, each with a born time of its own.
+async fn deliver_with_own_born_times(harness: &Harness, count: usize) {
+    let due_ms = past() - 10_000;
+    let before = harness.store.completed().len();
+    let hold = |number: usize| {
+        let mut send = send(0, number);
+        send.header.ext.set("g".into(), number.to_string().into());
+        harness.store.hold(&send, "a", due_ms)
+    };
+    harness.make_due((0..count).map(hold).collect());
+    harness.store.until_completed(before + count).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_share_a_born_time_only_during_a_burst() {
+    let broker = ScriptedPeer::broker().await;
+    let harness = start_harness(&broker).await;
+    for _ in 0..2 {
+        deliver_with_own_born_times(&harness, 10).await;
+        let born: Vec<_> = broker.requests().iter().map(|seen| seen.ext("g")).collect();
+        assert_eq!(born, Vec::from_iter((0..10).map(|number| number.to_string())));
+        broker.clear_requests();
+
+        deliver_with_own_born_times(&harness, 1_000).await;
+        assert!(broker.requests().len() <= 6, "{}", broker.requests().len());
+        broker.clear_requests();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_are_combined_once_single_sends_turn_out_slow() {
+    let slow = |_: &_| Act::Later(Duration::from_millis(60), Reply::stored(0, 0));
+    let broker = ScriptedPeer::start(slow).await;
+    let harness = start_harness(&broker).await;
+    deliver_with_own_born_times(&harness, 40).await;
+    let sizes: Vec<_> = broker.requests().iter().map(|seen| seen.bodies().len()).collect();
+    assert!(sizes == [1, 39] || sizes == [40], "{sizes:?}");
+    let expected: Vec<_> = (0..40).map(|number| number.to_string()).collect();
+    assert_eq!(bodies(&broker.requests()), expected);
+}
+
 /// Only the invalid message is parked, and the rest of its batch is stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_batch_is_split() {
