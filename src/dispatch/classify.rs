@@ -4,6 +4,7 @@
 
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
+use crate::remoting::send::is_illegal_queue;
 use crate::upstream::UpstreamError;
 
 /// What to do with a message after a delivery attempt.
@@ -68,9 +69,12 @@ pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
         response::SYSTEM_BUSY => retry("busy", true),
         response::SERVICE_NOT_AVAILABLE => retry("unavailable", false),
         response::SYSTEM_ERROR if is_transient_remark(&remark()) => retry("busy", true),
-        response::SYSTEM_ERROR if is_illegal_queue_remark(&remark()) => Judgement::OtherQueue,
+        _ if is_illegal_queue(code, &remark()) => Judgement::OtherQueue,
         response::SYSTEM_ERROR
         | response::MESSAGE_ILLEGAL
+        | response::INVALID_PARAMETER
+        | response::NOT_LEADER_FOR_QUEUE
+        | response::LMQ_QUOTA_EXCEEDED
         | response::NO_PERMISSION
         | response::TOPIC_NOT_EXIST
         | response::SUBSCRIPTION_GROUP_NOT_EXIST => {
@@ -144,15 +148,6 @@ fn is_transient_remark(remark: &str) -> bool {
     TRANSIENT_PREFIXES.iter().any(|prefix| remark.starts_with(prefix))
 }
 
-/// Matches `request queueId[9] is illegal, TopicConfig [...]`. 4.0.0 spells it "illagal".
-fn is_illegal_queue_remark(remark: &str) -> bool {
-    let parts = remark.strip_prefix("request queueId[").and_then(|rest| rest.split_once(']'));
-    parts.is_some_and(|(queue, rest)| {
-        queue.parse::<i32>().is_ok()
-            && [" is illegal", " is illagal"].iter().any(|suffix| rest.starts_with(suffix))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -205,6 +200,13 @@ mod tests {
             (16, "", retry_slowly(16, "")),
             (17, "not exist", retry_slowly(17, "not exist")),
             (26, "", retry_slowly(26, "")),
+            (
+                29,
+                "The specified topic is blank.",
+                retry_slowly(29, "The specified topic is blank."),
+            ),
+            (501, "", retry_slowly(501, "")),
+            (2017, "", retry_slowly(2017, "")),
             (1, "", retry_slowly(1, "")),
             (1, "AclException: no", retry_slowly(1, "AclException: no")),
         ];
@@ -254,6 +256,7 @@ mod tests {
         }
         let illegal = "request queueId[9] is illegal, TopicConfig [topicName=T, readQueueNums=4]";
         assert_eq!(judge(&reply(1, illegal)), Judgement::OtherQueue);
+        assert_eq!(judge(&reply(29, illegal)), Judgement::OtherQueue);
         assert_eq!(judge(&reply(13, illegal)), retry_slowly(13, illegal));
         let old = "request queueId[9] is illagal, TopicConfig [topicName=T] Producer: 10.0.0.1:5";
         assert_eq!(judge(&reply(1, old)), Judgement::OtherQueue);

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::code::request;
+use super::code::{request, response};
 use super::command::Command;
 use super::header::{ExtFields, FLAG_RESPONSE, Header};
 use super::properties::Properties;
@@ -17,6 +17,17 @@ pub(crate) const HELD_UNTIL_DUE: &str = "heldUntilDueByTimerProxy";
 
 /// The ext field with the client's signature over the other fields and the body.
 pub(crate) const SIGNATURE: &str = "Signature";
+
+/// Whether a broker's response says that the topic has no such queue: `request queueId[9] is
+/// illegal, TopicConfig [...]`. 4.0.0 spells it "illagal".
+pub(crate) fn is_illegal_queue(code: i32, remark: &str) -> bool {
+    let parts = remark.strip_prefix("request queueId[").and_then(|rest| rest.split_once(']'));
+    matches!(code, response::SYSTEM_ERROR | response::INVALID_PARAMETER)
+        && parts.is_some_and(|(queue, rest)| {
+            queue.parse::<i32>().is_ok()
+                && [" is illegal", " is illagal"].iter().any(|suffix| rest.starts_with(suffix))
+        })
+}
 
 /// The fields of a send, by their long names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,8 +22,8 @@ use super::probe_cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
 use super::queue_counts::QueueCounts;
 use crate::acl::Grant;
 use crate::remoting::code::response::{
-    MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR,
-    TOPIC_NOT_EXIST,
+    INVALID_PARAMETER, MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY,
+    SYSTEM_ERROR, TOPIC_NOT_EXIST,
 };
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
@@ -152,7 +152,8 @@ fn probe_request(send: &Bytes) -> Option<Command> {
         let key = field.key(header.code).as_bytes();
         header.ext.set(Bytes::from_static(key), Bytes::from_static(value.as_bytes()));
     }
-    Some(Command { serialize: SerializeType::Json, header, body: Bytes::new() })
+    // Since 5.1.0, an empty body causes an exception before the topic is checked.
+    Some(Command { serialize: SerializeType::Json, header, body: Bytes::from_static(b"?") })
 }
 
 /// Classifies the response to a probe. Returns `None` if the broker is busy or unavailable.
@@ -162,7 +163,7 @@ fn classify(code: i32, remark: String) -> Option<ProbeVerdict> {
         MESSAGE_ILLEGAL | NO_PERMISSION | TOPIC_NOT_EXIST => {
             Some(ProbeVerdict::Rejected { code, remark })
         }
-        SYSTEM_ERROR if is_invalid_name_remark(&remark) => {
+        SYSTEM_ERROR | INVALID_PARAMETER if is_invalid_name_remark(&remark) => {
             Some(ProbeVerdict::Rejected { code, remark })
         }
         // Either the queue was rejected, so the topic exists, or ACL denied the probe, which

@@ -20,6 +20,7 @@ fn classifies_probe_responses() {
         (17, "topic[T] not exist, apply first please!"),
         (16, "the broker[127.0.0.1] sending message is forbidden"),
         (13, ""),
+        (29, "The specified topic contains illegal characters"),
         (1, "The specified topic contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"),
         (1, "the topic[TBW102] is conflict with system reserved words."),
     ] {

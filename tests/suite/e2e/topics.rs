@@ -140,7 +140,7 @@ async fn creates_a_topic_before_acknowledging_its_first_message() {
         expected.set(queue.into(), PROBE_QUEUE_ID.into());
         expected.set(properties.into(), "".into());
         assert_eq!(probe.header.ext, expected);
-        assert_eq!((probe.header.flag, probe.body.len()), (0, 0));
+        assert_eq!((probe.header.flag, probe.body.len()), (0, 1));
     }
     // No probe is needed for later messages, or for topics that the name server knows.
     fake.add("Known");
@@ -186,7 +186,7 @@ async fn topic_probe_blocks_only_messages_for_that_topic() {
     proxy.delivered(51 * topics).await;
     let sends = fake.broker.requests_of(310);
     let last = sends.iter().filter(|seen| seen.ext("b") == format!("New{}", topics - 1));
-    let received: Vec<_> = last.map(body_of).filter(|body| !body.is_empty()).collect();
+    let received: Vec<_> = last.map(body_of).filter(|body| body != "?").collect();
     let sent: Vec<_> = (0..50).map(|n: i32| n.to_string()).collect();
     assert_eq!(received, sent, "messages must be held in send order");
     proxy.stop().await;
