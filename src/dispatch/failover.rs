@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::remoting::code::response::{NO_PERMISSION, SYSTEM_ERROR};
 use crate::remoting::route::{BrokerId, QueueData, RouteError, broker_addresses, queues};
 
 /// A topic's route, as returned by a name server.
@@ -41,6 +42,16 @@ impl Route {
     /// Whether the topic has no queues on this broker but is writable on others.
     pub(super) fn has_moved_from(&self, broker: &str) -> bool {
         !self.has_broker(broker) && self.writable_queues().next().is_some()
+    }
+
+    /// Whether the route explains a rejection with this code: the broker has no write queues, or
+    /// enforces a missing write permission. Brokers do that only for a topic with `order=true`.
+    pub(super) fn explains_rejection(&self, broker: &str, code: i32) -> bool {
+        match code {
+            NO_PERMISSION => self.is_unwritable(broker),
+            SYSTEM_ERROR => self.write_queues(broker) == Some(0),
+            _ => false,
+        }
     }
 
     /// Whether the route lists the broker as not writable. False for an unlisted broker.
@@ -81,7 +92,8 @@ pub struct Case<'a> {
 pub enum Choice {
     /// The broker that the producer chose.
     Home,
-    /// No broker: the home broker is not writable, and failover is not possible.
+    /// The route lists the home broker as not writable, and failover is not possible. The
+    /// dispatcher still sends there until the broker itself rejects a message.
     Nobody,
     /// A failover or redirect target.
     Other {

@@ -28,7 +28,7 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::Header;
-use crate::remoting::route::{QueueData, queues};
+use crate::remoting::route::queues;
 use crate::remoting::send::SendField;
 use crate::remoting::stored;
 
@@ -107,15 +107,12 @@ impl Prober for TopicProber {
         let route = self.nameservers.route(topic).await.ok()?;
         self.queues.update(topic, &route.body);
         match route.header.code {
-            SUCCESS if is_unwritable(&route.body) => {
+            SUCCESS if has_no_write_queues(&route.body) => {
                 let topic = String::from_utf8_lossy(topic);
-                let remark = format!(
-                    "topic {topic} is not writable: no broker has a queue with write permission \
-                     for it"
-                );
+                let remark = format!("topic {topic} is not writable: no broker has a write queue");
                 return Some(ProbeVerdict::Rejected { code: NO_PERMISSION, remark });
             }
-            SUCCESS if has_broker(&route.body, &self.broker) && !is_reserved(topic) => {
+            SUCCESS if is_writable_on(&route.body, &self.broker) && !is_reserved(topic) => {
                 return Some(ProbeVerdict::Accepted);
             }
             SUCCESS | TOPIC_NOT_EXIST => {}
@@ -132,16 +129,16 @@ fn is_reserved(topic: &Bytes) -> bool {
     RESERVED_TOPICS.iter().any(|name| topic == name)
 }
 
-/// Whether the route has queues on this broker. A route without any queues also passes.
-fn has_broker(route: &[u8], broker: &str) -> bool {
+/// Whether the route has writable queues on this broker. A route without any queues also passes.
+/// A broker without write permission is asked, because it enforces that only for some topics.
+fn is_writable_on(route: &[u8], broker: &str) -> bool {
     let queues = queues(route).unwrap_or_default();
-    queues.is_empty() || queues.iter().any(|queues| queues.broker == broker)
+    queues.is_empty() || queues.iter().any(|queues| queues.broker == broker && queues.is_writable())
 }
 
-/// Whether the route has queues but none is writable.
-fn is_unwritable(route: &[u8]) -> bool {
+fn has_no_write_queues(route: &[u8]) -> bool {
     let queues = queues(route).unwrap_or_default();
-    !queues.is_empty() && !queues.iter().any(QueueData::is_writable)
+    !queues.is_empty() && queues.iter().all(|queues| queues.write_queues <= 0)
 }
 
 /// Builds the probe from a real send, so that the topic is created with the same settings. The

@@ -69,7 +69,9 @@ pub(super) struct LaneRouting {
     pub(super) target: Option<FailoverTarget>,
     /// The home broker reported that the topic does not exist.
     pub(super) topic_missing: bool,
-    /// The home broker is not writable, and failover is not possible.
+    /// Since the last route lookup, the home broker rejected a message because it is not writable.
+    pub(super) write_rejected: bool,
+    /// The lane waits, because of `write_rejected` and because failover is not possible.
     pub(super) unwritable: bool,
     /// Number of failover targets that have failed.
     pub(super) round: u32,
@@ -143,6 +145,7 @@ impl LaneRouting {
             on_trial: false,
             target: None,
             topic_missing: false,
+            write_rejected: false,
             unwritable: false,
             round: 0,
             recheck_at: None,

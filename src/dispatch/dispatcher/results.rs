@@ -159,6 +159,9 @@ impl<S: Source> Dispatcher<S> {
                     // The lane's new broker may have the topic.
                     self.count_retry("refused");
                     self.with_lane(id, |state| state.lane.untried(job.attempt, now));
+                } else if self.is_write_rejection(id, broker, code) {
+                    self.count_retry("refused");
+                    self.on_write_rejection(job.attempt, now);
                 } else {
                     self.on_rejection(broker, job.attempt, Parked::Refused(code), &words, now);
                 }

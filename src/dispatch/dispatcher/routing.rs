@@ -13,7 +13,7 @@ use super::{DispatchEvent, Dispatcher, route_lookup};
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::failover::{Case, Choice, Route, choose, choose_after_move, redirect};
 use crate::dispatch::isolated_send::connect_and_ping;
-use crate::dispatch::lane::Parked;
+use crate::dispatch::lane::{Attempt, Parked};
 use crate::dispatch::source::Source;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::store::{LaneId, LaneKey};
@@ -83,7 +83,8 @@ impl<S: Source> Dispatcher<S> {
         };
         let home = state.routing.home;
         let broker = other.unwrap_or(home);
-        let unwritable = choice == Choice::Nobody;
+        // A route only steers producers away. A drained broker still stores what it is sent.
+        let unwritable = choice == Choice::Nobody && state.routing.write_rejected;
         let changed = state.routing.unwritable != unwritable;
         let moved = state.broker != broker;
         state.broker = broker;
@@ -113,6 +114,9 @@ impl<S: Source> Dispatcher<S> {
             }
         }
         if changed {
+            if !unwritable {
+                state.lane.hurry(now);
+            }
             self.report_unwritable(id, unwritable, now);
         }
         if moved {
@@ -198,6 +202,27 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
+    /// Whether the lane's home broker rejected a message with `code` because it is not writable.
+    pub(super) fn is_write_rejection(&mut self, id: LaneId, by: BrokerIndex, code: i32) -> bool {
+        let Some(state) = self.lanes.get(&id).filter(|state| state.routing.home == by) else {
+            return false;
+        };
+        let (route, _) = self.routes.get(&state.key.topic, self.parts.clock.monotonic());
+        route.is_some_and(|route| route.explains_rejection(state.key.broker_name(), code))
+    }
+
+    /// Blocks the lane until the next route lookup. Its messages keep their order and are not
+    /// parked, however long the maintenance takes.
+    pub(super) fn on_write_rejection(&mut self, attempt: Attempt, now: Duration) {
+        let id = attempt.due.lane;
+        let jitter = self.rng.random();
+        if let Some(state) = self.lanes.get_mut(&id) {
+            state.routing.write_rejected = true;
+            state.lane.failed(attempt, false, now, &self.parts.pace, jitter);
+        }
+        self.reroute(id);
+    }
+
     // === Routes ===
 
     /// Starts queued route lookups, up to the concurrency limit.
@@ -221,8 +246,12 @@ impl<S: Source> Dispatcher<S> {
         let now = self.parts.clock.monotonic();
         let known = route.as_ref().ok().cloned();
         for id in self.routes.on_result(topic, known, now) {
-            if self.lanes.get(&id).is_some_and(|state| state.queue == QueueChoice::AwaitingRoute) {
-                self.remap_queue(id, &route, now);
+            if let Some(state) = self.lanes.get_mut(&id) {
+                // Try again, since the broker may accept sends before its route says so.
+                state.routing.write_rejected = false;
+                if state.queue == QueueChoice::AwaitingRoute {
+                    self.remap_queue(id, &route, now);
+                }
             }
             self.reroute(id);
         }
@@ -336,6 +365,7 @@ impl<S: Source> Dispatcher<S> {
                 let why = other.err().unwrap_or("no write queues");
                 tracing::debug!(broker = key.broker_name(), %topic, why, "cannot get the queue count");
                 state.queue = QueueChoice::Original;
+                state.routing.write_rejected = other == Ok(0);
                 state.lane.stall(now, &self.parts.pace, jitter);
             }
         }

@@ -32,12 +32,14 @@ fn classifies_probe_responses() {
 fn route_must_list_the_broker_and_be_writable() {
     let route =
         br#"{"brokerDatas":[],"queueDatas":[{"brokerName":"a","perm":6,"writeQueueNums":4}]}"#;
-    assert_eq!(["a", "b"].map(|broker| has_broker(route, broker)), [true, false]);
-    assert!(has_broker(b"{}", "a"));
-    assert!(!is_unwritable(route) && !is_unwritable(b"{}"));
-    // Writing requires both permission and at least one queue.
-    for unwritable in [r#""perm":4,"writeQueueNums":4"#, r#""perm":6,"writeQueueNums":0"#] {
-        let route = format!(r#"{{"queueDatas":[{{"brokerName":"a",{unwritable}}}]}}"#);
-        assert!(is_unwritable(route.as_bytes()), "{route}");
+    assert_eq!(["a", "b"].map(|broker| is_writable_on(route, broker)), [true, false]);
+    assert!(is_writable_on(b"{}", "a"));
+    assert!(!has_no_write_queues(route) && !has_no_write_queues(b"{}"));
+    for (queues, is_rejected) in
+        [(r#""perm":4,"writeQueueNums":4"#, false), (r#""perm":6,"writeQueueNums":0"#, true)]
+    {
+        let route = format!(r#"{{"queueDatas":[{{"brokerName":"a",{queues}}}]}}"#);
+        assert!(!is_writable_on(route.as_bytes(), "a"), "{route}");
+        assert_eq!(has_no_write_queues(route.as_bytes()), is_rejected, "{route}");
     }
 }

@@ -354,54 +354,53 @@ async fn unwritable_home_fails_over_immediately() {
     harness.assert_idle(count as u64);
 }
 
+/// `brokerPermission=4` and `wipeWritePerm` only change the route.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unwritable_home_without_failover_blocks_and_alerts() {
+async fn drained_home_without_failover_gets_its_messages() {
     for (after, send) in [
         (FailoverAfter::default(), send as fn(i32, usize) -> Command),
         (FailoverAfter::all(30 * MS), sharded),
     ] {
         let cluster = FailoverCluster::new().await;
-        let perm = with_permission(&cluster.name_server);
+        with_permission(&cluster.name_server).store(4, Ordering::SeqCst);
         let harness = cluster.harness(after);
-        harness.make_due((0..5).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
-        harness.store.until_completed(5).await;
-        perm.store(4, Ordering::SeqCst);
-        let mut count = 5;
-        let alarm = || harness.metrics.dispatch_unwritable.get() > 0;
-        // Messages do not wait for route lookups, so they go home until the new route arrives.
-        with_timeout("the unwritable gauge to rise", async {
-            while !alarm() {
-                harness.make_due(vec![harness.store.hold(&send(1, count), "a", past())]);
-                count += 1;
-                let done = harness.store.until_completed(count);
-                tokio::select! {
-                    () = done => {}
-                    () = until(alarm) => {}
-                }
-            }
-        })
-        .await;
-        // The last response may empty the lane, which clears the gauge.
-        with_timeout("responses", until(|| harness.metrics.dispatch_in_flight.get() == 0)).await;
-        let before = sends(&cluster.a).len();
-        harness.make_due(
-            (0..10).map(|n| harness.store.hold(&send(1, count + n), "a", past())).collect(),
-        );
-        let lookups = cluster.name_server.requests_of(105).len();
-        cluster.name_server.until_requests(105, lookups + 3).await;
-        assert_eq!((sends(&cluster.a).len(), sends(&cluster.b).len()), (before, 0));
-        assert_eq!(harness.metrics.dispatch_unwritable.get(), 1);
-        perm.store(6, Ordering::SeqCst);
-        harness.store.until_completed(count + 10).await;
-        assert_eq!(sends(&cluster.a).len(), count + 10);
-        with_timeout(
-            "the gauge to clear",
-            until(|| harness.metrics.dispatch_unwritable.get() == 0),
-        )
-        .await;
-        assert_eq!(sends(&cluster.b).len(), 0);
-        harness.assert_idle(count as u64 + 10);
+        // Messages do not wait for route lookups, so continue until several have finished.
+        let mut count = 0;
+        while cluster.name_server.requests_of(105).len() < 4 {
+            harness.make_due(vec![harness.store.hold(&send(1, count), "a", past())]);
+            count += 1;
+            harness.store.until_completed(count).await;
+        }
+        assert_eq!((sends(&cluster.a).len(), sends(&cluster.b).len()), (count, 0));
+        assert_eq!(harness.metrics.dispatch_unwritable.get(), 0);
+        harness.assert_idle(count as u64);
     }
+}
+
+/// A drained broker rejects the messages of a topic with `order=true`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn home_that_enforces_its_permission_blocks_the_lane_and_alerts() {
+    let cluster = FailoverCluster::new().await;
+    let perm = with_permission(&cluster.name_server);
+    perm.store(4, Ordering::SeqCst);
+    cluster.a.script(|_| Act::Reply(Reply::code(16).remark("sending message is forbidden")));
+    let harness = cluster.harness(FailoverAfter::all(30 * MS));
+    harness.make_due((0..10).map(|n| harness.store.hold(&sharded(1, n), "a", past())).collect());
+    let unwritable = &harness.metrics.dispatch_unwritable;
+    with_timeout("the unwritable gauge to rise", until(|| unwritable.get() == 1)).await;
+    let attempts = sends(&cluster.a).len();
+    let lookups = cluster.name_server.requests_of(105).len();
+    cluster.a.until_requests(310, attempts + 3).await;
+    assert!(cluster.name_server.requests_of(105).len() >= lookups + 2, "one trial per lookup");
+    assert!(bodies(&sends(&cluster.a)).iter().all(|body| body == "0"));
+
+    cluster.a.script(|_| Act::Reply(Reply::stored(1, 0)));
+    harness.store.until_completed(10).await;
+    let mut sent = bodies(&sends(&cluster.a));
+    sent.dedup();
+    assert_eq!(sent, Vec::from_iter((0..10).map(|n| n.to_string())));
+    assert_eq!((sends(&cluster.b).len(), unwritable.get()), (0, 0));
+    harness.assert_idle(10);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
