@@ -1,5 +1,5 @@
 //! Coalesces and caches broker probes for [`super::topic_probe`]. Messages wait briefly for the
-//! first probe of a key, and not at all once a result is cached.
+//! probe of a key without a recent result. A key in steady use is probed again in the background.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,11 @@ pub(crate) trait Prober: Send + Sync + 'static {
 
     /// How long a successful result is cached.
     const CACHE_TTL: Duration;
+    /// For how much longer it is used while it is refreshed in the background.
+    const STALE_TTL: Duration;
+
+    /// Called before a message is accepted without any conclusive probe.
+    fn on_unverified(&self, _key: &Bytes) {}
 
     /// Probes once. Returns `None` if the result is inconclusive, for example from a busy broker.
     fn probe(
@@ -111,7 +116,11 @@ impl<A: Prober> ProbeCache<A> {
                     false
                 }
                 ProbeState::CachedUntil(until) if Instant::now() >= *until && permit.is_some() => {
-                    entry.insert(ProbeState::Probing);
+                    let next = match until.elapsed() < A::STALE_TTL {
+                        true => ProbeState::Probing,
+                        false => ProbeState::FirstProbe(callback.take().into_iter().collect()),
+                    };
+                    entry.insert(next);
                     true
                 }
                 ProbeState::CachedUntil(_) | ProbeState::Probing => false,
@@ -120,7 +129,10 @@ impl<A: Prober> ProbeCache<A> {
                 entry.insert(ProbeState::FirstProbe(callback.take().into_iter().collect()));
                 true
             }
-            Entry::Vacant(_) => false,
+            Entry::Vacant(_) => {
+                self.prober.on_unverified(key);
+                false
+            }
         };
         if let Some(callback) = callback {
             callback(ProbeVerdict::Accepted);
@@ -142,7 +154,12 @@ impl<A: Prober> ProbeCache<A> {
             match timeout(time_limit, self.prober.probe(key, sample)).await.ok().flatten() {
                 Some(ProbeVerdict::Accepted) => break,
                 Some(rejected) => return self.publish(key, &rejected, None),
-                None => self.publish(key, &ProbeVerdict::Accepted, Some(ProbeState::Probing)),
+                None => {
+                    if self.has_waiting_messages(key) {
+                        self.prober.on_unverified(key);
+                    }
+                    self.publish(key, &ProbeVerdict::Accepted, Some(ProbeState::Probing));
+                }
             }
             sleep(backoff.next()).await;
             time_limit = RETRY_TIMEOUT;
@@ -152,6 +169,10 @@ impl<A: Prober> ProbeCache<A> {
             &ProbeVerdict::Accepted,
             Some(ProbeState::CachedUntil(Instant::now() + A::CACHE_TTL)),
         );
+    }
+
+    fn has_waiting_messages(&self, key: &Bytes) -> bool {
+        matches!(self.entries.get(key).as_deref(), Some(ProbeState::FirstProbe(_)))
     }
 
     /// Runs all waiting callbacks, then stores `next`. `None` removes the entry.

@@ -99,8 +99,8 @@ impl Prober for TopicProber {
     /// The header of a message, as it is stored, and permission to sign for its sender.
     type Sample = (Bytes, Option<Grant>);
 
-    /// A deleted topic is recreated after this time.
-    const CACHE_TTL: Duration = Duration::from_secs(30);
+    const CACHE_TTL: Duration = Duration::from_secs(5);
+    const STALE_TTL: Duration = Duration::from_secs(5);
 
     async fn probe(&self, topic: &Bytes, (send, grant): &Self::Sample) -> Option<ProbeVerdict> {
         let address = self.cluster.master(&self.broker)?;

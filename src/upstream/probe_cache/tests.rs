@@ -11,6 +11,7 @@ impl Prober for FakeProber {
     type Sample = Bytes;
 
     const CACHE_TTL: Duration = TEST_TTL;
+    const STALE_TTL: Duration = TEST_TTL;
 
     async fn probe(&self, topic: &Bytes, _: &Bytes) -> Option<ProbeVerdict> {
         let (reply, response) = oneshot::channel();
@@ -116,6 +117,20 @@ async fn expired_entry_is_refreshed_in_the_background() {
     harness.expect_probe("T").await.send(Some(ProbeVerdict::Accepted)).unwrap();
     run_pending_tasks().await;
     assert_eq!(harness.take_verdicts(), [(3, ProbeVerdict::Accepted)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_entry_does_not_accept_a_message() {
+    let mut harness = Harness::new();
+    harness.submit("T", 0);
+    harness.expect_probe("T").await.send(Some(ProbeVerdict::Accepted)).unwrap();
+    run_pending_tasks().await;
+    assert_eq!(harness.take_verdicts(), [(0, ProbeVerdict::Accepted)]);
+    sleep(2 * TEST_TTL).await;
+    harness.submit("T", 1);
+    harness.expect_probe("T").await.send(Some(rejected())).unwrap();
+    run_pending_tasks().await;
+    assert_eq!(harness.take_verdicts(), [(1, rejected())]);
 }
 
 #[tokio::test(start_paused = true)]
