@@ -401,7 +401,7 @@ impl App {
         let permits = context.journal.as_ref().map(|journal| journal.permits());
         let dispatcher = dispatcher
             .with_gates(context.services.overrides.current(), gate, permits)
-            .with_brokers_without_acl(context.brokers.without_acl());
+            .with_broker_registry(&context.brokers);
         self.drain_tasks.spawn(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.

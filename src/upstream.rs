@@ -13,6 +13,7 @@ pub(crate) mod config_cache;
 pub(crate) mod config_poller;
 pub(crate) mod connect_options;
 pub mod nameservers;
+pub(crate) mod new_topics;
 pub mod opaque;
 pub mod order;
 pub mod pool;

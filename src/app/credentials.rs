@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use futures_util::FutureExt;
 
 use super::{App, AppContext};
 use crate::acl::Acl;
@@ -64,6 +65,8 @@ impl App {
         let credentials = &context.credentials;
         self.tasks.spawn(credentials.tls.clone().watch_files(self.metrics.clone()));
         self.tasks.spawn(credentials.acl.clone().watch_files());
+        let new_topics = brokers.new_topics.clone();
+        self.tasks.spawn(new_topics.maintain(context.nameservers.clone()).map(Ok));
         let levels = context.settings.config.policy.delay_levels_ms[..].into();
         self.tasks.spawn(brokers.poll(PollSettings { acl: credentials.acl.clone(), levels }));
     }

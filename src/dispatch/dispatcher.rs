@@ -50,9 +50,10 @@ use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, LaneId, Notice, OrderGate};
-use crate::upstream::broker_metadata::BrokersWithoutAcl;
+use crate::upstream::broker_metadata::{BrokerRegistry, BrokersWithoutAcl};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
+use crate::upstream::new_topics::NewTopics;
 use crate::upstream::pool::Pool;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
@@ -124,6 +125,8 @@ pub struct Dispatcher<S> {
     tasks: JoinSet<Result<(), DispatchError>>,
     body_budget: BodyBudget,
     without_acl: Option<BrokersWithoutAcl>,
+    /// `None`: every delivery may create its topic.
+    new_topics: Option<NewTopics>,
     suspects: PoisonSuspects,
     unconfirmed: UnconfirmedSends,
     in_flight: InFlight,
@@ -165,6 +168,7 @@ impl<S: Source> Dispatcher<S> {
             tasks: JoinSet::new(),
             body_budget: BodyBudget::new(BODY_BUDGET_BYTES),
             without_acl: None,
+            new_topics: None,
             suspects: PoisonSuspects::default(),
             unconfirmed: UnconfirmedSends::default(),
             in_flight: InFlight::default(),
@@ -184,9 +188,12 @@ impl<S: Source> Dispatcher<S> {
         (dispatcher, controls)
     }
 
-    /// Allows signed messages to be batched for these brokers.
-    pub(crate) fn with_brokers_without_acl(self, brokers: BrokersWithoutAcl) -> Self {
-        Self { without_acl: Some(brokers), ..self }
+    /// Lets deliveries use what admission has learned: which brokers have no ACL, so that signed
+    /// messages can be batched, and which topics may not exist yet.
+    pub(crate) fn with_broker_registry(mut self, brokers: &BrokerRegistry) -> Self {
+        self.without_acl = Some(brokers.without_acl());
+        self.new_topics = Some(brokers.new_topics.clone());
+        self
     }
 
     /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
@@ -408,6 +415,7 @@ impl<S: Source> Dispatcher<S> {
             let last = attempts.last().map(|attempt| attempt.due.lsn);
             // Many lanes with a few messages each are a burst too.
             let is_backlogged = broker.in_flight >= ROUND_BUDGET;
+            let may_create_topic = state.may_create_topic(self.new_topics.as_ref(), &broker.name);
             let jobs = attempts.into_iter().map(|mut attempt| {
                 attempt.in_burst |= is_backlogged;
                 let isolated = self.suspects.contains(attempt.due.lsn);
@@ -416,7 +424,11 @@ impl<S: Source> Dispatcher<S> {
                 // count, because they use a separate connection.
                 let is_counted = !isolated && (!attempt.together || last == Some(attempt.due.lsn));
                 let permit = state.permit.as_ref().map(|permit| permit.start_attempt());
-                SendJob { permit, ..SendJob::new(attempt, queue, isolated, is_counted) }
+                SendJob {
+                    permit,
+                    may_create_topic,
+                    ..SendJob::new(attempt, queue, isolated, is_counted)
+                }
             });
             broker.start(jobs.collect());
             if may_have_more {

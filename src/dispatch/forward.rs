@@ -104,6 +104,25 @@ pub(super) fn into_plain(mut send: Command, due_ms: EpochMs) -> Command {
     send
 }
 
+/// Empties the name of the template topic, without which a broker cannot create the send's topic.
+///
+/// A sender's signature covers the concatenated values, sorted by field name. It stays valid
+/// because the value moves to a field that sorts next, and that brokers do not read.
+pub(super) fn forbid_topic_creation(header: &mut Header) {
+    let key = SendField::DefaultTopic.key(header.code);
+    let Some(template) = header.ext.get(key).cloned() else { return };
+    if header.ext.get(SIGNATURE).is_some() {
+        let next = format!("{key}0");
+        let is_between = |name: &Bytes| key.as_bytes() < &name[..] && &name[..] <= next.as_bytes();
+        if header.ext.iter().any(|(name, _)| is_between(name)) {
+            // No client sends such a field. Delivering the message matters more.
+            return;
+        }
+        header.ext.set(next.into(), template);
+    }
+    header.ext.set(key.into(), Bytes::new());
+}
+
 fn properties(header: &Header) -> Properties<'_> {
     Properties::new(header.ext.get(SendField::Properties.key(header.code)).map_or(&[], |text| text))
 }
@@ -249,6 +268,25 @@ mod tests {
             let command = command(&held, Some(3)).unwrap();
             let after = [("b", "T"), (queue, "3"), (other, "7")];
             assert_eq!(ext(&command), pairs(&after));
+        }
+    }
+
+    #[test]
+    fn forbidding_topic_creation_keeps_the_signed_content() {
+        let signed_content = |send: &Command| {
+            let mut fields = ext(send);
+            fields.sort();
+            fields.into_iter().map(|(_, value)| value).collect::<String>()
+        };
+        for (code, keys) in
+            [(10, ["topic", "defaultTopic", "defaultTopicQueueNums"]), (310, ["b", "c", "d"])]
+        {
+            let fields = [(keys[0], "T"), (keys[1], "TBW102"), (keys[2], "4"), (SIGNATURE, "s")];
+            let original = Command::request(code, &fields, Bytes::new());
+            let mut send = original.clone();
+            forbid_topic_creation(&mut send.header);
+            assert_eq!(send.header.ext.get(keys[1]).unwrap(), "");
+            assert_eq!(signed_content(&send), signed_content(&original));
         }
     }
 

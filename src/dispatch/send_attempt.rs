@@ -32,6 +32,8 @@ pub(super) struct SendJob {
     pub(super) attempt: Attempt,
     /// Replaces the queue that the producer chose.
     pub(super) queue: Option<i32>,
+    /// Whether the broker may create the topic automatically.
+    pub(super) may_create_topic: bool,
     /// Whether it is sent on a dedicated connection.
     pub(super) isolated: bool,
     /// Set when the message is read.
@@ -60,6 +62,7 @@ impl SendJob {
         Self {
             attempt,
             queue,
+            may_create_topic: true,
             isolated,
             identity: None,
             stored_at: None,

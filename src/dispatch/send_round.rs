@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::batch_support::BatchTarget;
 use super::batching::{Combine, SendGroup, pack};
 use super::classify::{Judgement, judge, judge_batch, judge_batch_of_one};
+use super::forward::forbid_topic_creation;
 use super::send_attempt::{Classifier, SendJob, SendOutcome, deliver};
 use crate::clock::Clock;
 use crate::metrics::{ByWhy, Why};
@@ -136,7 +137,12 @@ impl SendRound {
             (true, 1) => judge_batch_of_one,
             (true, _) => judge_batch,
         };
-        let request = group.request(self.target.as_deref());
+        let mut request = group.request(self.target.as_deref());
+        if let Some(request) = &mut request
+            && group.jobs.iter().all(|job| !job.may_create_topic)
+        {
+            forbid_topic_creation(&mut request.header);
+        }
         match request.map(|request| self.client.sign(request, group.grant())) {
             Some(request) => deliver(&self.client, &group.jobs, request, judge, clock).await,
             None => SendOutcome::Judged {

@@ -16,6 +16,7 @@ use super::cluster::Cluster;
 use super::config_cache::ConfigCache;
 use super::config_poller::{ConfigPoller, PollSettings};
 use super::nameservers::NameServers;
+use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::signature_probe::SignatureProbe;
 use super::topic_probe::TopicCache;
@@ -31,6 +32,7 @@ pub(crate) struct BrokerRegistry {
     nameservers: NameServers,
     cluster: Cluster,
     pool: Pool,
+    pub(crate) new_topics: NewTopics,
     by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerMetadata>>>,
     /// Cluster and name of each broker that was last seen with ACL disabled.
     without_acl: watch::Sender<BTreeSet<(String, String)>>,
@@ -61,7 +63,16 @@ impl BrokerRegistry {
         let without_acl = watch::Sender::new(
             json_file::read::<BrokerAclFile>(&file).unwrap_or_default().without_acl,
         );
-        Self { nameservers, cluster, pool, by_master: Mutex::default(), without_acl, file }
+        let new_topics = NewTopics::load(data_dir);
+        Self {
+            nameservers,
+            cluster,
+            pool,
+            new_topics,
+            by_master: Mutex::default(),
+            without_acl,
+            file,
+        }
     }
 
     pub(crate) fn without_acl(&self) -> BrokersWithoutAcl {
@@ -70,12 +81,18 @@ impl BrokerRegistry {
 
     pub(crate) fn get(&self, broker: &BrokerId) -> Arc<BrokerMetadata> {
         let create = || {
-            let Self { nameservers, cluster, pool, .. } = self;
+            let Self { nameservers, cluster, pool, new_topics, .. } = self;
             let key = (broker.cluster.clone(), broker.name.clone());
             let last_known = self.without_acl.borrow().contains(&key).then(Arc::default);
             Arc::new(BrokerMetadata {
                 config: Arc::new(ConfigCache::new(last_known)),
-                topics: Arc::new(TopicCache::new(&broker.name, nameservers, cluster, pool)),
+                topics: Arc::new(TopicCache::new(
+                    &broker.name,
+                    nameservers,
+                    cluster,
+                    pool,
+                    new_topics,
+                )),
                 signatures: SignatureProbe::new(&broker.name, cluster, pool),
             })
         };

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use super::cluster::Cluster;
 use super::nameservers::NameServers;
+use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::probe_cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
 use super::queue_counts::QueueCounts;
@@ -28,8 +29,8 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::Header;
-use crate::remoting::route::queues;
-use crate::remoting::send::SendField;
+use crate::remoting::route::{queue_count, queues};
+use crate::remoting::send::{SendField, is_illegal_queue};
 use crate::remoting::stored;
 
 /// System topics that appear in routes although brokers reject sends to them.
@@ -44,6 +45,7 @@ pub(crate) type TopicCache<A = TopicProber> = ProbeCache<A>;
 pub(crate) struct TopicProber {
     broker: String,
     queues: QueueCounts,
+    new_topics: NewTopics,
     nameservers: NameServers,
     cluster: Cluster,
     pool: Pool,
@@ -55,10 +57,12 @@ impl TopicCache {
         nameservers: &NameServers,
         cluster: &Cluster,
         pool: &Pool,
+        new_topics: &NewTopics,
     ) -> Self {
         Self::with_prober(TopicProber {
             broker: broker.to_owned(),
             queues: QueueCounts::new(broker.to_owned(), nameservers.clone()),
+            new_topics: new_topics.clone(),
             nameservers: nameservers.clone(),
             cluster: cluster.clone(),
             pool: pool.clone(),
@@ -102,6 +106,10 @@ impl Prober for TopicProber {
     const CACHE_TTL: Duration = Duration::from_secs(5);
     const STALE_TTL: Duration = Duration::from_secs(5);
 
+    fn on_unverified(&self, topic: &Bytes) {
+        self.new_topics.insert(&self.broker, topic);
+    }
+
     async fn probe(&self, topic: &Bytes, (send, grant): &Self::Sample) -> Option<ProbeVerdict> {
         let address = self.cluster.master(&self.broker)?;
         let route = self.nameservers.route(topic).await.ok()?;
@@ -113,6 +121,7 @@ impl Prober for TopicProber {
                 return Some(ProbeVerdict::Rejected { code: NO_PERMISSION, remark });
             }
             SUCCESS if is_writable_on(&route.body, &self.broker) && !is_reserved(topic) => {
+                self.new_topics.remove(&self.broker, topic);
                 return Some(ProbeVerdict::Accepted);
             }
             SUCCESS | TOPIC_NOT_EXIST => {}
@@ -121,7 +130,16 @@ impl Prober for TopicProber {
         let client = self.pool.client(&address).await.ok()?;
         let request = client.sign(probe_request(send)?, *grant);
         let response = client.call(request, RETRY_TIMEOUT).await.ok()?;
-        classify(response.header.code, response.remark())
+        let code = response.header.code;
+        let verdict = classify(code, response.remark());
+        if is_illegal_queue(code, &response.remark()) {
+            self.new_topics.remove(&self.broker, topic);
+        } else if verdict == Some(ProbeVerdict::Accepted)
+            && queue_count(&route.body, &self.broker).is_none()
+        {
+            self.on_unverified(topic);
+        }
+        verdict
     }
 }
 

@@ -9,6 +9,7 @@ use crate::dispatch::lane::{Attempt, Lane};
 use crate::dispatch::permit::DeliveryPermit;
 use crate::dispatch::poison_suspects::PoisonSuspects;
 use crate::store::LaneKey;
+use crate::upstream::new_topics::NewTopics;
 
 pub(super) struct LaneState {
     pub(super) key: Arc<LaneKey>,
@@ -67,6 +68,8 @@ pub(super) struct LaneRouting {
     pub(super) on_trial: bool,
     /// The broker that receives the messages instead of the home broker.
     pub(super) target: Option<FailoverTarget>,
+    /// Whether a redirect chose `target`.
+    pub(super) is_redirected: bool,
     /// The home broker reported that the topic does not exist.
     pub(super) topic_missing: bool,
     /// Since the last route lookup, the home broker rejected a message because it is not writable.
@@ -115,6 +118,13 @@ impl LaneState {
         (attempts, may_have_more)
     }
 
+    /// Whether a delivery to `broker` may create the topic there. The target of a redirect may
+    /// never have had it.
+    pub(super) fn may_create_topic(&self, new_topics: Option<&NewTopics>, broker: &str) -> bool {
+        self.routing.is_redirected
+            || new_topics.is_none_or(|topics| topics.contains(broker, &self.key.topic))
+    }
+
     /// Returns the queue that replaces the producer's choice, if any, or `Err` while blocked.
     pub(super) fn queue(&self) -> Result<Option<i32>, LaneBlocked> {
         if self.routing.unwritable {
@@ -144,6 +154,7 @@ impl LaneRouting {
             failing_since,
             on_trial: false,
             target: None,
+            is_redirected: false,
             topic_missing: false,
             write_rejected: false,
             unwritable: false,

@@ -206,6 +206,9 @@ impl<S: Source> Dispatcher<S> {
         self.delivered.add(&state.key.topic);
         state.lane.stored(attempt, &self.parts.pace);
         self.routes.on_stored(&state.key.topic, &self.brokers[broker].name);
+        if let Some(new_topics) = &self.new_topics {
+            new_topics.remove(&self.brokers[broker].name, &state.key.topic);
+        }
         if state.lane.refused_now() == 0
             && let Some(streak) = state.rejections.take_if(|streak| !streak.parked)
         {

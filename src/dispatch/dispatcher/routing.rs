@@ -66,6 +66,8 @@ impl<S: Source> Dispatcher<S> {
             _ if topic_moved => choose_after_move(&case),
             _ => redirected.and_then(|to| redirect(&case, to)).unwrap_or_else(|| choose(&case)),
         };
+        state.routing.is_redirected =
+            matches!(&choice, Choice::Other { broker, .. } if redirected == Some(broker));
         state.routing.fresh_until = fresh_until;
         self.apply_choice(id, choice, topic_moved, now);
         self.start_route_lookups();

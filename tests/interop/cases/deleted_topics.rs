@@ -3,8 +3,10 @@
 use serde_json::json;
 
 use crate::child_guard::{now_ms, poll_until};
+use crate::cluster;
 use crate::driver::Send;
 use crate::harness::{self, DueWindow, Harness, RECEIVE_TIMEOUT, find};
+use crate::proxy::ProxyProcess;
 
 const COUNT: i64 = 20;
 
@@ -18,7 +20,7 @@ fn unwritable_topics_lose_nothing_and_delay_no_other_topic() {
     let harness = harness::lock();
     let (good, read_only, deleted) =
         (harness.topic("Good", 1), harness.topic("Closed", 1), harness.topic("Gone", 1));
-    let proxy = harness.proxy();
+    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--park-after", "1s"]);
     let producer = harness.producer(&proxy.namesrv);
     let due_ms = now_ms() + 5_000;
     for number in 0..COUNT {
@@ -35,13 +37,12 @@ fn unwritable_topics_lose_nothing_and_delay_no_other_topic() {
     for number in 0..COUNT {
         DueWindow::at(due_ms).check(find(&messages, &format!("number {number}")));
     }
-    // The broker auto-creates the topic again on the first delivery.
-    let all_stored = || (harness.stored_count(&deleted, 1) == COUNT).then_some(());
-    poll_until(RECEIVE_TIMEOUT, || format!("{deleted} to be recreated"), all_stored);
-
-    // Brokers do not enforce a topic's write permission. Clients respect it, and so does the proxy
-    // once it has seen the route. Messages not sent by then wait until the topic is writable.
-    mqadmin(&harness, &format!("updateTopicPerm -p 6 -t {read_only}"));
+    // Brokers do not enforce a topic's write permission, also not for their own delay levels.
     let all_stored = || (harness.stored_count(&read_only, 1) == COUNT).then_some(());
     poll_until(RECEIVE_TIMEOUT, || format!("all messages in {read_only}"), all_stored);
+
+    let all_parked = || (proxy.metric("dispatch_parked") == COUNT as u64).then_some(());
+    poll_until(RECEIVE_TIMEOUT, || format!("the messages of {deleted} to be parked"), all_parked);
+    let route = cluster::route(&harness.cluster.namesrv, &deleted);
+    assert_eq!(route.as_deref(), Some(""), "a delivery created the topic again");
 }

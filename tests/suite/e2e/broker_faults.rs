@@ -184,7 +184,7 @@ async fn delivers_all_after_broker_is_down_then_unresponsive() {
     assert!(attempts.stored.values().all(|times| *times == 1));
     // Each queue stays in order, however often its first message was retried individually.
     let mut queues: HashMap<String, Vec<usize>> = HashMap::new();
-    for seen in broker.requests() {
+    for seen in broker.requests_of(310) {
         queues.entry(seen.ext("e")).or_default().push(body_of(&seen).parse().unwrap());
     }
     assert!(queues.len() == 8 && queues.values().all(|numbers| numbers.is_sorted()), "{queues:?}");

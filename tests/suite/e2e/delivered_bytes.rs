@@ -117,9 +117,16 @@ impl WireSend {
         frame
     }
 
-    /// The expected delivery: the same send with these properties, and never one-way.
+    /// The expected delivery: the same send with these properties, never one-way, and without the
+    /// template from which a broker would create a deleted topic again.
     fn delivered_with(&self, properties: impl Into<String>) -> Self {
-        Self { properties: properties.into(), flag: 0, ..self.clone() }
+        let mut ext = self.ext.clone();
+        for (key, value) in &mut ext {
+            if matches!(*key, "c" | "defaultTopic") {
+                *value = "";
+            }
+        }
+        Self { ext, properties: properties.into(), flag: 0, ..self.clone() }
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use rocketmq_timer_proxy::config::Config;
 use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
 
@@ -104,6 +105,10 @@ impl State {
         if let Some(act) = self.probe_action.clone().filter(|_| queue == PROBE_QUEUE_ID) {
             return act;
         }
+        let template = seen.ext(if seen.code() == 10 { "defaultTopic" } else { "c" });
+        if !self.topics.contains(&topic) && template != "TBW102" {
+            return Act::Reply(Reply::code(17).remark(&format!("topic[{topic}] not exist")));
+        }
         self.topics.insert(topic);
         Act::Reply(match queue.parse().unwrap() {
             queue if queue < self.queues() => Reply::stored(queue, 0),
@@ -174,6 +179,7 @@ async fn topic_probe_blocks_only_messages_for_that_topic() {
         }
         let only_known_held = held.get() == before + 1;
         let probe = fake.probes().into_iter().find(|seen| seen.ext("b") == topic).unwrap();
+        fake.add(&topic);
         fake.broker.respond(&probe, &Reply::code(1).remark("request queueId[9] is illegal"));
         for n in 0..50 {
             assert!(is_from_proxy(&client.response(n).await));
@@ -283,5 +289,53 @@ async fn rejects_an_unknown_queue_until_it_exists() {
     with_timeout("the new queue", held).await;
     clock.advance(5_000);
     proxy.delivered(2).await;
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn deleted_topic_stays_deleted_and_its_messages_are_parked() {
+    let (clock, fake) = (TestClock::new(), FakeCluster::start().await);
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let namesrv = vec![fake.namesrv.address()];
+    let park_at_once = |config: &mut Config| config.park_after = Duration::ZERO;
+    let mut proxy = Proxy::with_config(dir, namesrv, clock.clone(), park_at_once).await;
+    proxy.ready().await;
+    let sends = vec![delayed("Gone", "a"), send_v1("Gone", 1, "DELAY\u{1}2", "b")];
+    hold_all(&mut proxy.client().await, sends).await;
+    assert!(fake.state.lock().unwrap().topics.remove("Gone"));
+
+    clock.advance(5_000);
+    until("both messages to be parked", || proxy.metrics.dispatch_parked.get() == 2).await;
+    assert!(!fake.has("Gone"));
+    let (_, status) = proxy.json("/api/v1/status").await;
+    let why = status["causes"][0]["why"].as_str().unwrap();
+    assert!(why.contains("topic[Gone] not exist"), "{why}");
+
+    fake.add("Gone");
+    assert_eq!(proxy.http("POST", "/api/v1/parked/redrive", "").await.0, 200);
+    proxy.delivered(2).await;
+    proxy.stop().await;
+}
+
+/// Without an account, the proxy cannot create a topic on a broker with ACL enabled.
+#[tokio::test]
+async fn delivery_creates_a_topic_that_could_not_be_created_before_a_restart() {
+    let (clock, fake) = (TestClock::new(), FakeCluster::start().await);
+    let denial = Reply::code(1).remark("org.apache.rocketmq.acl.common.AclException: no");
+    fake.set_probe_action(Act::Reply(denial));
+    let proxy = fake.proxy(&clock).await;
+    hold_all(&mut proxy.client().await, vec![delayed("New", "x")]).await;
+    let dir = proxy.dir();
+    let file = dir.path().join("data/new-topics.json");
+    let is_listed = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("New"));
+    until("the topic to be saved", is_listed).await;
+    proxy.stop().await;
+
+    let mut proxy = Proxy::start_in(dir, vec![fake.namesrv.address()], clock.clone()).await;
+    proxy.ready().await;
+    clock.advance(5_000);
+    proxy.delivered(1).await;
+    assert!(fake.has("New"));
+    until("the topic to count as existing", || !is_listed()).await;
     proxy.stop().await;
 }

@@ -1,0 +1,119 @@
+//! The topics that a delivery may create.
+//!
+//! A topic is normally created when its first message is accepted ([`super::topic_probe`]), and a
+//! delivery never creates one, so a deleted topic stays deleted. This set has the exceptions:
+//! topics whose messages were accepted without proof that they exist. A topic leaves it once a
+//! route lists it or a broker stores one of its messages.
+//!
+//! The set is saved in the background. If an entry is lost, its messages are parked.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::nameservers::NameServers;
+use crate::disk::json_file;
+use crate::remoting::route::queue_count;
+
+/// Beyond this, other entries are dropped.
+const MAX_TOPICS: usize = 10_000;
+const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The names of a broker and a topic.
+type BrokerTopic = (String, String);
+
+/// Clones share the set.
+#[derive(Debug, Clone)]
+pub(crate) struct NewTopics {
+    topics: watch::Sender<BTreeSet<BrokerTopic>>,
+    file: Arc<PathBuf>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct NewTopicsFile {
+    topics: BTreeSet<BrokerTopic>,
+}
+
+fn key(broker: &str, topic: &[u8]) -> BrokerTopic {
+    (broker.to_owned(), String::from_utf8_lossy(topic).into_owned())
+}
+
+impl NewTopics {
+    pub(crate) fn load(data_dir: &Path) -> Self {
+        let file = data_dir.join("new-topics.json");
+        let saved = json_file::read::<NewTopicsFile>(&file).unwrap_or_default();
+        Self { topics: watch::Sender::new(saved.topics), file: Arc::new(file) }
+    }
+
+    pub(crate) fn contains(&self, broker: &str, topic: &[u8]) -> bool {
+        let topics = self.topics.borrow();
+        !topics.is_empty() && topics.contains(&key(broker, topic))
+    }
+
+    pub(crate) fn insert(&self, broker: &str, topic: &[u8]) {
+        if self.contains(broker, topic) {
+            return;
+        }
+        self.topics.send_modify(|topics| {
+            if topics.len() >= MAX_TOPICS {
+                topics.pop_first();
+            }
+            topics.insert(key(broker, topic));
+        });
+    }
+
+    /// Records that the broker has the topic.
+    pub(crate) fn remove(&self, broker: &str, topic: &[u8]) {
+        if self.contains(broker, topic) {
+            self.topics.send_if_modified(|topics| topics.remove(&key(broker, topic)));
+        }
+    }
+
+    /// Saves every change and removes the topics that routes list. Never returns.
+    pub(crate) async fn maintain(self, nameservers: NameServers) {
+        tokio::join!(self.save_changes(), self.remove_listed(&nameservers));
+    }
+
+    async fn save_changes(&self) {
+        let mut changes = self.topics.subscribe();
+        if !changes.borrow().is_empty() {
+            changes.mark_changed();
+        }
+        while changes.changed().await.is_ok() {
+            let saved = NewTopicsFile { topics: changes.borrow_and_update().clone() };
+            if let Err(err) = json_file::write(&self.file, saved).await {
+                tracing::error!(file = %self.file.display(), %err, "cannot save the new topics");
+                sleep(MAX_LOOKUP_INTERVAL).await;
+                changes.mark_changed();
+            }
+        }
+    }
+
+    async fn remove_listed(&self, nameservers: &NameServers) {
+        let mut changes = self.topics.subscribe();
+        let mut looked_up = BTreeSet::new();
+        let mut full_pass = tokio::time::interval(MAX_LOOKUP_INTERVAL);
+        full_pass.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = full_pass.tick() => looked_up.clear(),
+                _ = changes.changed() => {}
+            }
+            let topics = changes.borrow_and_update().clone();
+            for (broker, topic) in topics.difference(&looked_up) {
+                let route = nameservers.route(topic.as_bytes()).await;
+                if route.is_ok_and(|route| queue_count(&route.body, broker).is_some()) {
+                    self.remove(broker, topic.as_bytes());
+                }
+            }
+            looked_up = topics;
+            sleep(MIN_LOOKUP_INTERVAL).await;
+        }
+    }
+}
