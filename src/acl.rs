@@ -156,10 +156,10 @@ impl Acl {
         )
     }
 
-    /// Whether the rules list the proxy's account without PUB on this topic.
-    pub(crate) fn denies_own_account(&self, topic: &[u8]) -> bool {
+    /// Whether the rules list the proxy's account without the permissions for this send.
+    pub(crate) fn denies_own_account(&self, send: &Command) -> bool {
         let (Some(rules), Some(own)) = (&self.rules, &self.account) else { return false };
-        rules.load().may_publish(&own.access_key, topic) == Some(false)
+        rules.load().may_send(&own.access_key, send) == Some(false)
     }
 }
 

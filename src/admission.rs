@@ -207,13 +207,12 @@ impl Admission {
         if rules.is_none() && config.acl == BrokerAclMode::Disabled {
             return Ok(Signer::Sender);
         }
-        let topic = Send::of(&request.header).map(|send| send.topic());
         SigningFacts {
             broker: &self.broker.name,
             config,
             rules,
             signature: SignatureStatus::of(request),
-            account_lacks_topic: topic.is_some_and(|topic| self.acl.denies_own_account(topic)),
+            account_lacks_topic: is_send(request) && self.acl.denies_own_account(request),
             probes: self.acl.probes,
             is_commit: matches!(action, AdmissionAction::Commit),
         }

@@ -20,6 +20,6 @@ pub(crate) fn file(input: &[u8]) -> bool {
     for address in [IpAddr::from(Ipv4Addr::new(10, 0, 1, 9)), Ipv6Addr::LOCALHOST.into()] {
         assert_ne!(rules.authorize(&send, address), Ok(AuthMethod::Signature));
     }
-    rules.may_publish("shop-orders", b"Orders");
+    rules.may_send("shop-orders", &Command::request(310, &[("b", "Orders")], Default::default()));
     true
 }

@@ -10,6 +10,7 @@
 
 mod account_entry;
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::io::{self, ErrorKind, Read};
@@ -183,34 +184,16 @@ impl AclRules {
         let Some(account) = self.identify(request, client_ip)? else {
             return Ok(AuthMethod::Address);
         };
-        // Requests other than sends can also have a topic.
-        let ext_topic = || request.header.ext.get("topic").map_or(&[][..], |topic| topic);
-        let topic = Send::of(&request.header).map_or_else(ext_topic, |view| view.topic());
-        let topic = String::from_utf8_lossy(topic);
-        let code = request.header.code;
-        let action = if code == QUERY_MESSAGE { AclAction::Subscribe } else { AclAction::Publish };
-        // For a send to a retry topic, brokers from 4.9.4 on check SUB on the sender's group.
-        let allows_group = || {
-            request.header.ext.get(SendField::ProducerGroup.key(code)).is_none_or(|group| {
-                let group = format!("{RETRY_PREFIX}{}", String::from_utf8_lossy(group));
-                account.allows(AclAction::Subscribe, &group)
-            })
-        };
-        if account.allows(action, &topic) && (!topic.starts_with(RETRY_PREFIX) || allows_group()) {
-            Ok(AuthMethod::Signature)
-        } else {
-            Err(format!("No default permission for {topic}"))
+        match permits(account, request) {
+            true => Ok(AuthMethod::Signature),
+            false => Err(format!("No default permission for {}", topic_name(request))),
         }
     }
 
-    /// Whether the account's permissions allow publishing to `topic`, whitelists aside.
-    /// `None` if the access key is not listed.
-    pub(super) fn may_publish(&self, access_key: &str, topic: &[u8]) -> Option<bool> {
-        Some(
-            self.accounts
-                .get(access_key)?
-                .allows(AclAction::Publish, &String::from_utf8_lossy(topic)),
-        )
+    /// Whether the account's permissions would allow this send, whitelists aside. `None` if the
+    /// access key is not listed.
+    pub(super) fn may_send(&self, access_key: &str, send: &Command) -> Option<bool> {
+        Some(permits(self.accounts.get(access_key)?, send))
     }
 
     /// Returns the account that signed the request, or `None` if the address is whitelisted and no
@@ -241,6 +224,26 @@ impl AclAccount {
     fn allows(&self, action: AclAction, resource: &str) -> bool {
         self.definitions.iter().all(|definition| definition.allows(action, resource))
     }
+}
+
+/// The topic of a send or of another request.
+fn topic_name(request: &Command) -> Cow<'_, str> {
+    let ext_topic = || request.header.ext.get("topic").map_or(&[][..], |topic| topic);
+    String::from_utf8_lossy(Send::of(&request.header).map_or_else(ext_topic, |view| view.topic()))
+}
+
+fn permits(account: &AclAccount, request: &Command) -> bool {
+    let topic = topic_name(request);
+    let code = request.header.code;
+    let action = if code == QUERY_MESSAGE { AclAction::Subscribe } else { AclAction::Publish };
+    // For a send to a retry topic, brokers from 4.9.4 on check SUB on the sender's group.
+    let allows_group = || {
+        request.header.ext.get(SendField::ProducerGroup.key(code)).is_none_or(|group| {
+            let group = format!("{RETRY_PREFIX}{}", String::from_utf8_lossy(group));
+            account.allows(AclAction::Subscribe, &group)
+        })
+    };
+    account.allows(action, &topic) && (!topic.starts_with(RETRY_PREFIX) || allows_group())
 }
 
 #[cfg(test)]

@@ -115,7 +115,7 @@ fn entry_fields(header: &Header) -> Option<EntryFields> {
     let properties = send.field(SendField::Properties).map_or(&[][..], |text| text);
     let needs_plain = send.is_batch()
         || flags & TRANSACTION_FLAGS != 0
-        // %RETRY% and %DLQ% topics, in case such a message is ever held.
+        // Brokers apply the retry limit of a %RETRY% topic only to plain sends.
         || send.topic().starts_with(b"%")
         // An unknown field, such as a signature, which batching could invalidate.
         || !send.ext().iter().all(|(key, _)| is_known(key))

@@ -6,7 +6,7 @@
 //! never relayed unless a policy says so.
 
 use super::batch;
-use super::delay::{Excerpt, Fault, Kind, RequestedDelay};
+use super::delay::{Excerpt, Fault, Kind, RequestedDelay, has_level};
 use super::request_reply::ReplyExpectation;
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
@@ -110,13 +110,19 @@ pub(crate) fn always_relay_reason(send: &Send<'_>, master: bool) -> Option<&'sta
     if !master {
         return Some(why::SLAVE);
     }
-    is_system_topic(send.topic()).then_some(why::SYSTEM_TOPIC)
+    // A client that sends a failed message back always sets a level, and copies its old delay.
+    let is_retry = is_retry_topic(send.topic()) && has_level(send.properties());
+    (is_retry || is_system_topic(send.topic())).then_some(why::SYSTEM_TOPIC)
 }
 
 /// P11: the broker's internal topics, whose messages are never held.
 pub(crate) fn is_system_topic(topic: &[u8]) -> bool {
-    const SYSTEM_PREFIXES: [&[u8]; 3] = [b"%RETRY%", b"%DLQ%", b"RMQ_SYS_"];
-    SYSTEM_PREFIXES.iter().any(|prefix| topic.starts_with(prefix))
+    topic.starts_with(b"RMQ_SYS_")
+}
+
+/// The retry or dead-letter topic of a consumer group.
+fn is_retry_topic(topic: &[u8]) -> bool {
+    topic.starts_with(b"%RETRY%") || topic.starts_with(b"%DLQ%")
 }
 
 /// Reads `TRAN_MSG` as a broker does, like Java's `Boolean.parseBoolean`.

@@ -205,6 +205,11 @@ fn parse_level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> Req
     }
 }
 
+/// Whether the message has a delay level above 0, which takes precedence over any other delay.
+pub(crate) fn has_level(properties: Properties<'_>) -> bool {
+    properties.get(name::DELAY).and_then(java_number::parse_int).is_some_and(|level| level > 0)
+}
+
 /// Returns the requested level if it is beyond the end of the table. The last level applies then,
 /// as on a broker, which the sender probably did not intend.
 pub(crate) fn level_above_table(properties: Properties<'_>, policy: &Policy) -> Option<i32> {

@@ -64,12 +64,19 @@ fn batch(entries: &[&str]) -> SendCase {
 fn every_kind_is_held_except_on_system_topics() {
     for (kind, properties) in five_second_delays() {
         for oneway in [false, true] {
-            for topic in ["T", "MQ_INST_1%T"] {
+            // A send to a retry topic is a client's own retry only if it has a level.
+            let mut held_topics = vec!["T", "MQ_INST_1%T"];
+            let mut relayed_topics = vec!["RMQ_SYS_TRACE_TOPIC"];
+            match kind {
+                Kind::Level => relayed_topics.extend(["%RETRY%g", "%DLQ%g"]),
+                _ => held_topics.extend(["%RETRY%g", "%DLQ%g"]),
+            }
+            for topic in held_topics {
                 let case = SendCase { oneway, topic, ..SendCase::with(&properties) };
                 let held = Decision::Hold { due_ms: NOW + 5_000, kind: kind.property() };
                 assert_eq!(case.decide(), held, "{case:?}");
             }
-            for topic in ["%RETRY%g", "%DLQ%g", "RMQ_SYS_TRACE_TOPIC"] {
+            for topic in relayed_topics {
                 let case = SendCase { oneway, topic, ..SendCase::with(&properties) };
                 assert_eq!(case.decide(), relayed("system_topic"), "{case:?}");
             }

@@ -74,11 +74,20 @@ fn authorizes_like_a_broker() {
 }
 
 #[test]
-fn may_publish_distinguishes_denied_from_unlisted() {
+fn may_send_distinguishes_denied_from_unlisted() {
     let rules = rules(SAMPLE_ACL).unwrap();
-    assert_eq!(rules.may_publish("RocketMQ", b"topicB"), Some(true));
-    assert_eq!(rules.may_publish("RocketMQ", b"topicC"), Some(false));
-    assert_eq!(rules.may_publish("unlisted", b"topicB"), None);
+    assert_eq!(
+        rules.may_send("RocketMQ", &Command::request(310, &[("b", "topicB")], Default::default())),
+        Some(true)
+    );
+    assert_eq!(
+        rules.may_send("RocketMQ", &Command::request(310, &[("b", "topicC")], Default::default())),
+        Some(false)
+    );
+    assert_eq!(
+        rules.may_send("unlisted", &Command::request(310, &[("b", "topicB")], Default::default())),
+        None
+    );
 }
 
 #[test]
@@ -245,7 +254,9 @@ fn permissions_are_read_as_brokers_read_them() {
         ("whiteRemoteAddress: 0:0:0:0:0:0:0:1", false, false),
     ] {
         let text = account_file(fields);
-        let granted = rules(&text).unwrap().may_publish("shop-orders", b"T");
+        let granted = rules(&text)
+            .unwrap()
+            .may_send("shop-orders", &Command::request(310, &[("b", "T")], Default::default()));
         assert_eq!((granted, !warnings(&text).is_empty()), (Some(may_publish), warns), "{fields}");
     }
 }
