@@ -32,6 +32,7 @@ use crate::remoting::route::BrokerId;
 use crate::remoting::send::{SIGNATURE, Send, SendField, is_send};
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 use crate::upstream::broker_metadata::BrokerMetadata;
+use crate::upstream::capabilities::{BrokerKind, Capability};
 use crate::upstream::config_cache::ConfigState;
 use crate::upstream::probe_cache::ProbeVerdict;
 use crate::upstream::signature_probe::ProbeError;
@@ -137,6 +138,9 @@ impl Admission {
         let config =
             config_state.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
         let signer = self.choose_signer(request, action, right, config)?;
+        if matches!(action, AdmissionAction::Prepare) {
+            self.check_transactions(config.kind)?;
+        }
         if let AdmissionAction::Hold { first, largest, .. } = action {
             self.check_signature(state, request, config).await?;
             self.check_size(largest, config)?;
@@ -234,6 +238,23 @@ impl Admission {
         let sender = Bytes::from([key, b"@", host.as_bytes()].concat());
         let verified = state.signatures.verify_sender(sender, send).await;
         verified.map_err(|err| Rejection::from_probe(err, &self.broker.name))
+    }
+
+    fn check_transactions(&self, kind: BrokerKind) -> Result<(), Rejection> {
+        let broker = &self.broker.name;
+        if kind.has(Capability::ChecksBack) {
+            return Ok(());
+        }
+        if kind.version == 0 {
+            let cause = format_args!("broker {broker} has not reported its version");
+            return Err(Rejection::unavailable(cause));
+        }
+        let remark = format!(
+            "broker {broker} ({kind}) is not known to check back on open transactions, so a \
+             delayed transaction could be lost; use a supported release from 4.3.0 on, or send \
+             the message without a transaction"
+        );
+        Err(Rejection::new(MESSAGE_ILLEGAL, why::HALF, remark))
     }
 
     fn check_size(&self, size: StoredSize, config: &BrokerConfig) -> Result<(), Rejection> {

@@ -69,6 +69,7 @@ fn half_message(send: &Command, offset: u64) -> Option<BrokerMessage> {
         queue_offset: offset.cast_signed(),
         log_offset: offset.cast_signed(),
         sys_flag: 0,
+        is_prepared: false,
         born_ms: born,
         born_host: host,
         stored_ms: born,

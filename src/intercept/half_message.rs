@@ -26,6 +26,9 @@ const HALF_MESSAGE_PROPERTIES: [&str; 6] = [
     name::TRAN_PREPARED_QUEUE_OFFSET,
 ];
 
+/// Where brokers keep half messages. The second is used with `transRocksDBEnable`, since 5.4.0.
+const HALF_TOPICS: [&str; 2] = ["RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC"];
+
 /// Prefix of the internal marks that the proxy appends to a held message's keys.
 pub(crate) const MARK_PREFIX: char = '\u{1}';
 
@@ -55,6 +58,17 @@ pub(crate) fn rewrite_half(
     let key = SendField::Properties.key(send.header.code).as_bytes();
     forwarded.header.ext.set(Bytes::from_static(key), properties.into());
     Some(forwarded)
+}
+
+/// The topic and queue that a commit sends a half message to. `None` for any other message.
+pub(crate) fn destination(half: &BrokerMessage) -> Option<(&str, i32)> {
+    if HALF_TOPICS.iter().any(|topic| half.topic == topic) {
+        let text = |name| std::str::from_utf8(half.properties().get(name)?).ok();
+        return Some((text(name::REAL_TOPIC)?, text(name::REAL_QID)?.parse().ok()?));
+    }
+    // Before 4.3.0, a half message is stored under its own topic, hidden by a flag.
+    let topic = std::str::from_utf8(&half.topic).ok()?;
+    half.is_prepared.then_some((topic, half.queue))
 }
 
 /// A committed half message that the proxy must hold.
@@ -99,13 +113,15 @@ pub(crate) fn committed_message(
     let text = |name| properties.get(name).and_then(|value| std::str::from_utf8(value).ok());
     let (born, flag) = (half.born_ms.to_string(), half.flag.to_string());
     let (sys_flag, reconsumed) = (half.sys_flag.to_string(), half.reconsume_times.to_string());
+    let (topic, queue) = destination(half)?;
+    let queue = queue.to_string();
     let fields = [
         (SendField::ProducerGroup, text(name::PGROUP)?),
-        (SendField::Topic, text(name::REAL_TOPIC)?),
+        (SendField::Topic, topic),
         // The stock client's default. The topic already existed when the half message arrived.
         (SendField::DefaultTopic, "TBW102"),
         (SendField::DefaultTopicQueueNums, "4"),
-        (SendField::QueueId, text(name::REAL_QID)?),
+        (SendField::QueueId, &queue),
         (SendField::SysFlag, &sys_flag),
         (SendField::BornTimestamp, &born),
         (SendField::Flag, &flag),
@@ -195,6 +211,24 @@ mod tests {
                 None,
                 "{not_delayed}"
             );
+        }
+    }
+
+    #[test]
+    fn destination_is_known_for_each_way_to_store_a_half_message() {
+        let stored_in = |topic: &'static str, is_prepared| BrokerMessage {
+            topic: topic.into(),
+            queue: 7,
+            is_prepared,
+            ..half("")
+        };
+        for (message, expected) in [
+            (half(""), Some(("Orders", 2))),
+            (stored_in("RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC", false), Some(("Orders", 2))),
+            (stored_in("Bills", true), Some(("Bills", 7))),
+            (stored_in("Bills", false), None),
+        ] {
+            assert_eq!(destination(&message), expected);
         }
     }
 

@@ -20,6 +20,7 @@ const BORN_HOST_V6: i32 = 1 << 4;
 const STORE_HOST_V6: i32 = 1 << 5;
 /// sysFlag bits that hold the transaction state.
 const TRANSACTION_BITS: i32 = 0b1100;
+const PREPARED: i32 = 0b0100;
 
 /// A message as a broker stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub(crate) struct BrokerMessage {
     pub(crate) log_offset: i64,
     /// With the IPv6 and transaction bits cleared.
     pub(crate) sys_flag: i32,
+    /// Whether sysFlag marks it as prepared, which hides it from consumers.
+    pub(crate) is_prepared: bool,
     pub(crate) born_ms: i64,
     pub(crate) born_host: SocketAddr,
     pub(crate) stored_ms: i64,
@@ -69,6 +72,7 @@ impl BrokerMessage {
             queue_offset,
             log_offset,
             sys_flag: sys_flag & !(BORN_HOST_V6 | STORE_HOST_V6 | TRANSACTION_BITS),
+            is_prepared: sys_flag & TRANSACTION_BITS == PREPARED,
             born_ms,
             born_host,
             stored_ms,
@@ -163,6 +167,7 @@ pub(crate) mod tests {
             queue_offset: 5,
             log_offset: 1 << 40,
             sys_flag: 1,
+            is_prepared: false,
             born_ms: 1_766_000_000_000,
             born_host: "10.0.0.9:4711".parse().unwrap(),
             stored_ms: 1_766_000_000_001,
@@ -223,7 +228,8 @@ pub(crate) mod tests {
         // The sysFlag values of a half message and of a committed message.
         for transaction in [4, 8] {
             bytes[39] = 1 | transaction;
-            assert_eq!(BrokerMessage::read(&Bytes::from(bytes.clone())), Some(message.clone()));
+            let expected = BrokerMessage { is_prepared: transaction == 4, ..message.clone() };
+            assert_eq!(BrokerMessage::read(&Bytes::from(bytes.clone())), Some(expected));
         }
     }
 }

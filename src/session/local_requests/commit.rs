@@ -29,7 +29,9 @@ use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_numbe
 use crate::acl::{Grant, Signer, is_denial};
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
-use crate::intercept::half_message::{CommittedMessage, committed_message, has_delay_property};
+use crate::intercept::half_message::{
+    CommittedMessage, committed_message, destination, has_delay_property,
+};
 use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
 use crate::intercept::transaction_marks::TransactionMarks;
@@ -476,5 +478,5 @@ fn is_check_back(request: &Command) -> bool {
 }
 
 fn real_topic(half: &BrokerMessage) -> &[u8] {
-    half.properties().get(name::REAL_TOPIC).unwrap_or_default()
+    destination(half).map_or(&[], |(topic, _)| topic.as_bytes())
 }

@@ -187,6 +187,7 @@ fn to_broker_message(held: &Held, origin: &RequestOrigin) -> Option<BrokerMessag
         queue_offset: HELD_QUEUE_OFFSET,
         log_offset: (held.public_id().0 | TIMER_BIT).cast_signed(),
         sys_flag: int(SendField::SysFlag),
+        is_prepared: false,
         born_ms: number(SendField::BornTimestamp).unwrap_or(held.hold.accepted_ms),
         born_host: held
             .hold

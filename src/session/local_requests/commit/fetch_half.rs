@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::CommitError;
 use crate::acl::{Grant, is_denial};
+use crate::intercept::half_message::destination;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::request::VIEW_MESSAGE_BY_ID;
 use crate::remoting::code::response::{SUCCESS, SYSTEM_ERROR};
@@ -17,7 +18,6 @@ use crate::remoting::send::SIGNATURE;
 use crate::session::local_requests::{ext_bytes, ext_number};
 use crate::upstream::client::Client;
 
-const HALF_TOPIC: &[u8] = b"RMQ_SYS_TRANS_HALF_TOPIC";
 const OFFSET_FIELD: &str = "commitLogOffset";
 /// How a broker's remark begins when its commit log has no such offset.
 const NOT_FOUND_PREFIX: &str = "can not find message";
@@ -91,7 +91,7 @@ fn is_same_transaction(half: &BrokerMessage, commit: &Command) -> bool {
 pub(super) fn broker_would_commit(half: &BrokerMessage, commit: &Command) -> bool {
     let field_equals =
         |offset: i64, field| ext_number(commit, field).map(i64::try_from) == Some(Ok(offset));
-    half.topic == HALF_TOPIC
+    destination(half).is_some()
         && field_equals(half.log_offset, OFFSET_FIELD)
         && field_equals(half.queue_offset, "tranStateTableOffset")
         && half.properties().get(name::PGROUP) == Some(ext_bytes(commit, "producerGroup"))
