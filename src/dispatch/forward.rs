@@ -2,8 +2,8 @@
 //!
 //! These pure functions implement rule P10. Relative delays are removed. The delay level is removed
 //! from plain sends, where the broker would apply it again, but kept in batches. A due timestamp
-//! for consumers replaces the removed properties. Absolute times are kept, unless a 5.x broker
-//! would wait for them.
+//! for consumers replaces the removed properties. Absolute times are kept, unless the broker's
+//! own timer would act on them.
 
 use bytes::Bytes;
 
@@ -59,12 +59,14 @@ pub(super) fn batchable_send(
     ]);
     let [start, deliver] =
         [start, deliver].map(|time| std::str::from_utf8(time?).ok()?.parse::<EpochMs>().ok());
-    let is_v4 = version.map(|it| BrokerKind::of_version(it).has(Capability::IgnoresTimers));
+    let has = |capability| version.is_some_and(|it| BrokerKind::of_version(it).has(capability));
+    let ignores_timers = has(Capability::IgnoresTimers);
+    let timer = deliver.filter(|_| version.is_some() && !ignores_timers);
     // After a reschedule, or beside another delay property, this time can still be ahead.
-    let has_live_timer = is_v4 == Some(false) && deliver.is_some_and(|time| time > due_ms);
+    let can_keep_timer =
+        has(Capability::IgnoresExpiredTimers) && timer.is_some_and(|time| time <= due_ms);
     // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
-    let would_delay_again =
-        level.is_some() || (is_v4 != Some(true) && seconds.or(millis).is_some());
+    let would_delay_again = level.is_some() || (!ignores_timers && seconds.or(millis).is_some());
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
     let can_send_verbatim = is_signed && !would_delay_again && queue.is_none();
     if can_send_verbatim && signer == Signer::SenderVerbatim {
@@ -73,7 +75,7 @@ pub(super) fn batchable_send(
     let original = can_send_verbatim.then(|| Box::new(send.clone()));
 
     let mut removed = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
-    removed.extend(has_live_timer.then_some(name::TIMER_DELIVER_MS));
+    removed.extend(timer.filter(|_| !can_keep_timer).map(|_| name::TIMER_DELIVER_MS));
     // A message that was due on arrival already says when it was due, if it ever had a delay.
     let was_delayed = due_ms != accepted_ms;
     removed.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
@@ -87,8 +89,20 @@ pub(super) fn batchable_send(
     if grant.is_some() {
         remove_credentials(&mut send.header);
     }
+    if can_keep_timer && send.header.ext.get(SIGNATURE).is_none() {
+        mark_timer_expired(&mut send.header, due_ms);
+    }
     let fallback = original.filter(|original| original.header != send.header);
     Ok((send, Credentials { grant, fallback }))
+}
+
+/// Marks a message as a 5.x broker's own timer does. Otherwise the broker would reject it under
+/// `timerWheelEnable=false`, or delay it again if its clock is behind.
+fn mark_timer_expired(header: &mut Header, due_ms: EpochMs) {
+    let without = properties(header).without(&[name::TIMER_OUT_MS]);
+    let marked =
+        Properties::new(&without).with_entries(&[(name::TIMER_OUT_MS, &due_ms.to_string())]);
+    header.ext.set(SendField::Properties.key(header.code).into(), marked.into());
 }
 
 /// Whether the request for this message differs between 4.x and 5.x brokers.
@@ -259,6 +273,20 @@ mod tests {
         let (send, credentials) = batchable_send(&held, None, Some(479)).unwrap();
         assert_eq!(ext(&send)[0].1, due);
         assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
+    }
+
+    #[test]
+    fn absolute_timer_never_reaches_a_brokers_own_timer() {
+        let timer = "TIMER_DELIVER_MS\u{1}77\u{2}";
+        for (version, expected) in [
+            (407, timer.to_owned()),
+            (479, format!("{timer}TIMER_OUT_MS\u{1}77\u{2}")),
+            (999, "DUE_TIMESTAMP\u{1}77\u{2}".to_owned()),
+        ] {
+            let (send, _) =
+                batchable_send(&held(310, &[("i", timer)]), None, Some(version)).unwrap();
+            assert_eq!(ext(&send), pairs(&[("i", &expected)]), "{version}");
+        }
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub mod name {
     pub const TIMER_DELAY_SEC: &str = "TIMER_DELAY_SEC";
     /// Relative milliseconds.
     pub const TIMER_DELAY_MS: &str = "TIMER_DELAY_MS";
+    /// The due time of a message that a 5.x broker's timer has delivered.
+    pub(crate) const TIMER_OUT_MS: &str = "TIMER_OUT_MS";
     /// "true" makes a message a half (transactional) message.
     pub const TRAN_MSG: &str = "TRAN_MSG";
     /// The producer group of a half message.
