@@ -9,6 +9,7 @@
 //! When every fact is cached, [`Admission::admit`] completes on its first poll. An unknown fact is
 //! awaited briefly; if authorization depends on it, the request is then rejected as retryable.
 
+mod levels;
 mod rejection;
 mod signing;
 
@@ -59,6 +60,8 @@ pub(crate) enum AdmissionAction<'a> {
         /// Whether the batch also has members that cancel other messages.
         cancels: bool,
     },
+    /// Wait for the broker's level table, on behalf of a send that is admitted again afterward.
+    ReadLevels,
     /// Forward a half message that will be held when it is committed.
     Prepare,
     /// Hold a half message that the broker has stored, on a commit or a check-back response.
@@ -81,6 +84,8 @@ pub(crate) struct Admitted {
 pub(crate) struct Admission {
     pub(crate) acl: Acl,
     pub(crate) adoption: Arc<Adoption>,
+    /// False if `--delay-levels` was given.
+    pub(crate) uses_broker_levels: bool,
     pub(crate) broker: BrokerId,
     /// `None` in sessions that a library user builds without upstream connections.
     pub(crate) state: Option<Arc<BrokerMetadata>>,
@@ -119,9 +124,10 @@ impl Admission {
             AdmissionAction::Read if request.header.code == QUERY_MESSAGE => AccessRight::Topic,
             // Brokers require no topic permission for these either.
             AdmissionAction::Read | AdmissionAction::Commit => AccessRight::Connect,
-            AdmissionAction::Hold { .. } | AdmissionAction::Prepare | AdmissionAction::Cancel => {
-                AccessRight::Topic
-            }
+            AdmissionAction::Hold { .. }
+            | AdmissionAction::ReadLevels
+            | AdmissionAction::Prepare
+            | AdmissionAction::Cancel => AccessRight::Topic,
         };
         if matches!(
             action,

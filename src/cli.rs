@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -81,8 +82,13 @@ where
     I: IntoIterator<Item = OsString>,
 {
     let matches = command().try_get_matches_from(join_negative(args))?;
+    let settings_of = |serve: ServeArgs| {
+        let source = matches.subcommand().and_then(|(_, flags)| flags.value_source("delay_levels"));
+        let has_own_levels = source != Some(ValueSource::DefaultValue);
+        Ok(Box::new(Settings { has_own_levels, ..serve.into_settings()? }))
+    };
     let action = match Cli::from_arg_matches(&matches)?.command {
-        Command::Serve(serve) => serve.into_settings().map(Box::new).map(Action::Serve),
+        Command::Serve(serve) => settings_of(*serve).map(Action::Serve),
         Command::Inspect(DataDirArgs { dir }) => Ok(Action::Inspect(dir)),
         Command::Verify(DataDirArgs { dir }) => Ok(Action::Verify(dir)),
         Command::Admin(admin) => {
@@ -95,7 +101,7 @@ where
         }
         Command::Send(send) => Ok(Action::Send(send.into_options())),
         Command::Audit(audit) => Ok(Action::Audit(audit.into_options())),
-        Command::Check(serve) => serve.into_settings().map(Box::new).map(Action::Check),
+        Command::Check(serve) => settings_of(*serve).map(Action::Check),
         Command::Bench(bench) => Ok(bench.into_action()),
         Command::Completions { shell } => Ok(Action::Completions(shell)),
         Command::Man => Ok(Action::Man),

@@ -159,7 +159,8 @@ pub enum BadDelay {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     /// The delay of each level in milliseconds, level 1 first. If empty, sends with a level are
-    /// relayed. `max_delay_ms` does not apply to levels.
+    /// relayed. `max_delay_ms` does not apply to levels. If this is the default table, a running
+    /// proxy applies each broker's own instead.
     pub delay_levels_ms: Vec<i64>,
     /// The maximum delay in milliseconds.
     pub max_delay_ms: i64,
@@ -375,7 +376,6 @@ impl Config {
     pub fn flags(&self) -> Vec<(&'static str, String)> {
         let ms = |duration: Duration| Millis::from(duration).to_string();
         let levels = &self.policy.delay_levels_ms;
-        let levels: Vec<_> = levels.iter().map(|ms| format_level(*ms)).collect();
         vec![
             ("namesrv", self.namesrv.join(";")),
             ("listen", self.listen.to_string()),
@@ -389,7 +389,10 @@ impl Config {
             ),
             ("broker-map", self.broker_map.to_string()),
             ("data-dir", self.data_dir.display().to_string()),
-            ("delay-levels", if levels.is_empty() { "off".to_owned() } else { levels.join(" ") }),
+            (
+                "delay-levels",
+                if levels.is_empty() { "off".to_owned() } else { format_levels(levels) },
+            ),
             ("max-delay", Millis(i128::from(self.policy.max_delay_ms)).to_string()),
             (
                 "flush",
@@ -429,6 +432,11 @@ impl Config {
             ("admin", self.admin.to_string()),
         ]
     }
+}
+
+/// The inverse of [`parse_delay_levels`], for a table that is not empty.
+pub(crate) fn format_levels(levels: &[i64]) -> String {
+    levels.iter().map(|ms| format_level(*ms)).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a delay level in the broker's syntax: one number and one unit.

@@ -131,6 +131,8 @@ pub struct SessionShared {
     tls: Tls,
     acl: Acl,
     adoption: Arc<Adoption>,
+    /// Whether each broker's level table replaces that of `policy`.
+    uses_broker_levels: bool,
     observed: ObservationRecorder,
     journal: Option<Arc<Journal>>,
 }
@@ -143,6 +145,7 @@ pub(crate) struct SessionExtras {
     pub(crate) tls: Tls,
     pub(crate) acl: Acl,
     pub(crate) adoption: Adoption,
+    pub(crate) uses_broker_levels: bool,
     pub(crate) observed: ObservationRecorder,
     pub(crate) journal: Option<Arc<Journal>>,
 }
@@ -170,10 +173,17 @@ pub struct SessionParts {
 }
 
 impl SessionShared {
-    pub(crate) fn with_extras(
-        parts: SessionParts,
-        SessionExtras { brokers, requests, tls, acl, adoption, observed, journal }: SessionExtras,
-    ) -> Arc<Self> {
+    pub(crate) fn with_extras(parts: SessionParts, extras: SessionExtras) -> Arc<Self> {
+        let SessionExtras {
+            brokers,
+            requests,
+            tls,
+            acl,
+            adoption,
+            uses_broker_levels,
+            observed,
+            journal,
+        } = extras;
         Arc::new(Self {
             brokers,
             requests: requests.map(Arc::new),
@@ -193,6 +203,7 @@ impl SessionShared {
             tls,
             acl,
             adoption: Arc::new(adoption),
+            uses_broker_levels,
             observed,
             journal,
         })

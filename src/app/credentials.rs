@@ -52,6 +52,7 @@ impl AppContext {
             tls: self.credentials.tls.clone(),
             acl: self.credentials.acl.clone(),
             adoption: self.settings.adoption.clone(),
+            uses_broker_levels: self.settings.own_levels().is_none(),
             observed: self.observed.clone(),
             journal: self.journal.clone(),
         }
@@ -67,7 +68,7 @@ impl App {
         self.tasks.spawn(credentials.acl.clone().watch_files());
         let new_topics = brokers.new_topics.clone();
         self.tasks.spawn(new_topics.maintain(context.nameservers.clone()).map(Ok));
-        let levels = context.settings.config.policy.delay_levels_ms[..].into();
-        self.tasks.spawn(brokers.poll(PollSettings { acl: credentials.acl.clone(), levels }));
+        let own_levels = context.settings.own_levels().map(Arc::from);
+        self.tasks.spawn(brokers.poll(PollSettings { acl: credentials.acl.clone(), own_levels }));
     }
 }

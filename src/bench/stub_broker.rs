@@ -18,6 +18,7 @@ use super::load_generator::{QUEUES, json_integer};
 use super::stub_transactions::HalfMessageStore;
 use super::traffic::message_number;
 use crate::clock::{Clock, SystemClock};
+use crate::config::DEFAULT_DELAY_LEVELS;
 use crate::remoting::batch::Entries;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
@@ -166,6 +167,7 @@ fn handle_request(command: &Command, address: SocketAddr) -> anyhow::Result<Comm
         request::GET_BROKER_CLUSTER_INFO => format!(
             r#"{{"brokerAddrTable":{{"stub":{data}}},"clusterAddrTable":{{"stub":["stub"]}}}}"#
         ),
+        request::GET_BROKER_CONFIG => format!("messageDelayLevel={DEFAULT_DELAY_LEVELS}\n"),
         _ => String::new(),
     };
     reply.body = Bytes::from(body);

@@ -37,6 +37,8 @@ pub struct Settings {
     /// The rollout mode and the topics that it applies to.
     pub adoption: Adoption,
     pub(crate) journal: JournalSettings,
+    /// Whether the level table was given, even if it equals the default.
+    pub(crate) has_own_levels: bool,
 }
 
 impl From<Config> for Settings {
@@ -51,6 +53,7 @@ impl From<Config> for Settings {
             acl: AclSettings::default(),
             adoption: Adoption::default(),
             journal: JournalSettings::default(),
+            has_own_levels: false,
         }
     }
 }
@@ -86,9 +89,25 @@ impl Settings {
         }))
     }
 
+    /// The level table that applies instead of each broker's own. It is empty for `off`.
+    pub(crate) fn own_levels(&self) -> Option<&[i64]> {
+        let levels = &self.config.policy.delay_levels_ms;
+        (self.has_own_levels || *levels != Policy::default().delay_levels_ms).then_some(levels)
+    }
+
     /// The name and value of every `serve` flag, in command-line syntax.
     pub fn flags(&self) -> Vec<(&'static str, String)> {
-        let Self { config, admin_token_file, peers, max_frame, tls, acl, adoption, journal } = self;
+        let Self {
+            config,
+            admin_token_file,
+            peers,
+            max_frame,
+            tls,
+            acl,
+            adoption,
+            journal,
+            has_own_levels: _,
+        } = self;
         let file = admin_token_file.as_ref().map(|file| file.display().to_string());
         let mut flags = config.flags();
         flags.push(("admin-token-file", file.unwrap_or_default()));

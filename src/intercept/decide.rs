@@ -131,6 +131,14 @@ fn is_transactional(properties: Properties<'_>) -> bool {
     value.is_some_and(|value| value.eq_ignore_ascii_case(b"true"))
 }
 
+/// Whether the decision for this send depends on the level table.
+pub(crate) fn uses_level(send: &Command) -> bool {
+    let Some(view) = Send::of(&send.header) else { return false };
+    let mut entries = Entries::new(&send.body).map_while(Result::ok);
+    has_level(view.properties())
+        || view.is_batch() && entries.any(|entry| has_level(entry.properties))
+}
+
 /// Whether this is a half message, which the broker keeps until it is committed.
 pub(crate) fn is_half(send: &Command) -> bool {
     let view = Send::of(&send.header).filter(|view| !view.is_batch());

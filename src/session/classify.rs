@@ -4,8 +4,9 @@ use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
+use crate::config::Policy;
 use crate::intercept::decide::{
-    Decision, always_relay_reason, decide, hold_behind_backlog, is_half,
+    Decision, always_relay_reason, decide, hold_behind_backlog, is_half, uses_level,
 };
 use crate::intercept::hold::lane;
 use crate::intercept::order::is_ordered;
@@ -28,6 +29,10 @@ pub(super) enum Intent {
     Prepare {
         due_ms: EpochMs,
         kind: &'static str,
+    },
+    /// A send with a delay level, which is classified again once the broker's table is known.
+    AwaitLevels {
+        arrival: EpochMs,
     },
     /// A recall or a cancelling send.
     Cancel,
@@ -86,10 +91,19 @@ impl RequestContext {
         scope: HoldScope,
         arrival: EpochMs,
     ) -> Result<RequestClass, Rejection> {
-        let decision = decide(send, arrival, self.port.broker.id == 0, &self.shared.policy);
+        let known_policy = self.admission.policy(&self.shared.policy);
+        let policy = known_policy.as_deref().unwrap_or(&self.shared.policy);
+        let decision = decide(send, arrival, self.port.broker.id == 0, policy);
+        if known_policy.is_err()
+            && scope == HoldScope::Held
+            && !matches!(decision, Decision::Relay { .. })
+            && uses_level(send)
+        {
+            return Ok(RequestClass::Admit(Intent::AwaitLevels { arrival }));
+        }
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
-                match self.queue_behind_backlog(send, arrival) {
+                match self.queue_behind_backlog(send, arrival, policy) {
                     Some(messages) => {
                         return Ok(RequestClass::Admit(Intent::HoldForOrder(messages)));
                     }
@@ -108,7 +122,9 @@ impl RequestContext {
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
                 return Ok(RequestClass::Admit(match is_half(send) {
                     true => Intent::Prepare { due_ms, kind },
-                    false => Intent::Hold(self.validate_messages(send, arrival, due_ms, kind)?),
+                    false => {
+                        Intent::Hold(self.validate_messages(send, arrival, due_ms, kind, policy)?)
+                    }
                 }));
             }
         };
@@ -123,17 +139,21 @@ impl RequestContext {
     }
 
     /// The message, if earlier ones of its queue are due and not delivered yet.
-    fn queue_behind_backlog(&self, send: &Command, arrival: EpochMs) -> Option<ValidatedMessages> {
+    fn queue_behind_backlog(
+        &self,
+        send: &Command,
+        arrival: EpochMs,
+        policy: &Policy,
+    ) -> Option<ValidatedMessages> {
         let (shared, broker) = (&self.shared, &self.port.broker);
-        let Decision::Hold { due_ms, kind } = hold_behind_backlog(send, arrival, &shared.policy)?
-        else {
+        let Decision::Hold { due_ms, kind } = hold_behind_backlog(send, arrival, policy)? else {
             return None;
         };
         let ordered =
             is_ordered(send, &shared.policy.ordered_topics, &shared.order_topics.borrow());
         let has_backlog = shared.bound.borrow().refusal(&broker.cluster).is_none()
             && shared.holder.is_leaving(&lane(send, &broker.name, ordered), arrival);
-        has_backlog.then(|| self.validate_messages(send, arrival, due_ms, kind).ok())?
+        has_backlog.then(|| self.validate_messages(send, arrival, due_ms, kind, policy).ok())?
     }
 
     /// Records what `--mode hold` would have done.

@@ -82,6 +82,7 @@ impl Session {
         let admission = Arc::new(Admission {
             acl: shared.acl.clone(),
             adoption: Arc::clone(&shared.adoption),
+            uses_broker_levels: shared.uses_broker_levels,
             broker: port.broker.clone(),
             state: shared.brokers.as_ref().map(|brokers| brokers.get(&port.broker)),
             client: client.clone(),

@@ -11,10 +11,12 @@ use super::context::{LocalResponse, RequestContext};
 use super::response_queue::Reservation;
 use crate::admission::{AdmissionAction, Admitted, HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
+use crate::intercept::decide::is_half;
 use crate::intercept::half_message::rewrite_half;
 use crate::metrics::why;
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
+use crate::remoting::send::Send as SendView;
 use crate::session::local_requests::{LocalRequests, RequestOrigin};
 use crate::upstream::capabilities::Capability;
 use crate::upstream::config_cache::ConfigState;
@@ -80,9 +82,35 @@ impl RequestContext {
         None
     }
 
-    async fn decide(self: Arc<Self>, request: Command, intent: Intent) -> AdmissionDecision {
+    async fn decide(self: Arc<Self>, request: Command, mut intent: Intent) -> AdmissionDecision {
+        if let Intent::AwaitLevels { arrival } = intent {
+            match Box::pin(self.classify_with_levels(&request, arrival)).await {
+                Ok(RequestClass::Admit(next)) => intent = next,
+                other => return AdmissionDecision { request, intent, result: other.map(|_| None) },
+            }
+        }
         let result = self.admit(&request, &intent).await;
         AdmissionDecision { request, intent, result }
+    }
+
+    /// Waits briefly for the broker's level table, and classifies the send with it.
+    async fn classify_with_levels(
+        &self,
+        send: &Command,
+        arrival: EpochMs,
+    ) -> Result<RequestClass, Rejection> {
+        self.admission.admit(send, AdmissionAction::ReadLevels).await?;
+        let is_single =
+            SendView::of(&send.header).is_some_and(|it| !it.is_batch()) && !is_half(send);
+        match self.admission.policy(&self.shared.policy) {
+            Ok(_) => self.classify(send, arrival),
+            // A rejection would drop it, whereas the broker applies its own table.
+            Err(_) if send.is_oneway() && is_single => {
+                self.count_relayed(why::LEVELS_OFF);
+                Ok(RequestClass::Relay)
+            }
+            Err(rejection) => Err(rejection),
+        }
     }
 
     async fn admit(
@@ -93,6 +121,9 @@ impl RequestContext {
         let action = match intent {
             Intent::Hold(messages) | Intent::HoldForOrder(messages) => messages.action(request),
             Intent::Prepare { .. } => self.check_store().map(|()| AdmissionAction::Prepare)?,
+            Intent::AwaitLevels { .. } => {
+                return Err(Rejection::unavailable("the connection to the broker has closed"));
+            }
             Intent::Read => AdmissionAction::Read,
             Intent::Cancel => {
                 if self.admission.scope(topic_of(request)) != HoldScope::Held
@@ -134,8 +165,10 @@ impl RequestContext {
         reservation: Reservation,
     ) -> Option<(Forward, Command, Reservation)> {
         match (result, intent) {
-            (Ok(None), _) => return Some((Forward::Unchanged, request, reservation)),
             (Err(rejection), _) => self.reject(&request, &rejection, reservation),
+            (Ok(None), _) | (Ok(Some(_)), Intent::AwaitLevels { .. }) => {
+                return Some((Forward::Unchanged, request, reservation));
+            }
             (Ok(Some(admitted)), Intent::Hold(messages) | Intent::HoldForOrder(messages)) => {
                 self.hold(&request, messages, &admitted, reservation);
             }

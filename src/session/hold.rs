@@ -8,6 +8,7 @@ use super::response_queue::Reservation;
 use crate::admission::{AdmissionAction, Admitted, Rejection};
 use crate::api::changes::Recall;
 use crate::clock::EpochMs;
+use crate::config::Policy;
 use crate::intercept::batch::{BatchMember, split_batch};
 use crate::intercept::delay::level_above_table;
 use crate::intercept::hold::signed_record;
@@ -61,6 +62,7 @@ impl RequestContext {
         arrival: EpochMs,
         due_ms: EpochMs,
         kind: &'static str,
+        policy: &Policy,
     ) -> Result<ValidatedMessages, Rejection> {
         let validate = |send: &Command, position: Option<usize>| {
             validate::check(send, &self.port.broker.cluster).map_err(|fault| {
@@ -75,9 +77,7 @@ impl RequestContext {
             return Ok(ValidatedMessages { arrival, largest: validate(send, None)?, contents });
         }
         let (mut largest, mut held, mut cancels) = (StoredSize::default(), Vec::new(), Vec::new());
-        for (position, member) in
-            split_batch(send, arrival, &self.shared.policy).into_iter().enumerate()
-        {
+        for (position, member) in split_batch(send, arrival, policy).into_iter().enumerate() {
             if let Some(recall) = cancel_target(&member.send) {
                 cancels.push((position, recall));
             } else {
@@ -137,7 +137,8 @@ impl RequestContext {
         let SessionShared { policy, metrics, level_warnings, clock, .. } = &*self.shared;
         metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
         let Some(view) = Send::of(&send.header).filter(|_| kind == name::DELAY) else { return };
-        let Some(level) = level_above_table(view.properties(), policy) else { return };
+        let Ok(policy) = self.admission.policy(policy) else { return };
+        let Some(level) = level_above_table(view.properties(), &policy) else { return };
         metrics.intercept_level_above_table.inc();
         if level_warnings.may_log(view.topic(), clock.monotonic()) {
             tracing::warn!(
@@ -145,7 +146,7 @@ impl RequestContext {
                 topic = %view.topic().escape_ascii(),
                 level,
                 levels = policy.delay_levels_ms.len(),
-                "delay level exceeds --delay-levels; using the highest level (for a delay in \
+                "delay level exceeds the table; using the highest level (for a delay in \
                  seconds, set TIMER_DELAY_SEC)"
             );
         }

@@ -9,8 +9,7 @@ use bytes::Bytes;
 
 use super::capabilities::{BrokerKind, Capability, CommitLog};
 use crate::acl;
-use crate::config::parse_delay_levels;
-use crate::config::units::Millis;
+use crate::config::{format_levels, parse_delay_levels};
 use crate::metrics::Metrics;
 use crate::remoting::code::response::{REQUEST_CODE_NOT_SUPPORTED, SUCCESS};
 use crate::remoting::command::Command;
@@ -24,6 +23,12 @@ pub(crate) const WHITE_LIST_WARNING: &str = "\
 pub(crate) const ACCOUNT_REJECTED_WARNING: &str = "\
      the broker rejected the proxy's account, so messages that the proxy must sign cannot be \
      held; check --access-key and its secret key";
+pub(crate) const UNAVAILABLE_LEVELS_WARNING: &str = "\
+     its messageDelayLevel is unknown, so sends with a delay level are rejected; set \
+     --delay-levels to the broker's table, or to off";
+const PENDING_LEVELS_WARNING: &str = "\
+     its messageDelayLevel was changed at run time; the broker and the proxy keep the earlier \
+     table until the broker restarts";
 
 /// The configuration reported by one broker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -34,11 +39,23 @@ pub(crate) struct BrokerConfig {
     pub(crate) max_message_size: Option<usize>,
     /// `mappedFileSizeCommitLog`. A broker acknowledges a larger request, but does not store it.
     pub(crate) commit_log_file_size: Option<usize>,
-    /// `messageDelayLevel`.
-    pub(crate) levels: Option<Vec<i64>>,
+    pub(crate) levels: DelayLevels,
+    /// Whether it now reports other levels, which take effect when it restarts.
+    pub(crate) has_pending_levels: bool,
     pub(crate) acl: BrokerAclMode,
     pub(crate) account: AccountStatus,
     pub(crate) kind: BrokerKind,
+}
+
+/// A broker's `messageDelayLevel`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) enum DelayLevels {
+    #[default]
+    NotReadYet,
+    /// The broker withholds its configuration, or that has no valid table.
+    Unavailable,
+    /// Milliseconds, level 1 first. Never empty.
+    Table(Vec<i64>),
 }
 
 /// Whether a broker requires signed requests (`aclEnable`).
@@ -75,7 +92,8 @@ impl BrokerConfig {
             SUCCESS | REQUEST_CODE_NOT_SUPPORTED => Some(Self::parse(&response.body, version)),
             code if acl::is_denial(code, &remark) => {
                 let kind = BrokerKind::of_version(version);
-                Some(Self { acl: BrokerAclMode::Enforced(remark), kind, ..Self::default() })
+                let acl = BrokerAclMode::Enforced(remark);
+                Some(Self { acl, kind, levels: DelayLevels::Unavailable, ..Self::default() })
             }
             _ => None,
         }
@@ -105,7 +123,10 @@ impl BrokerConfig {
             commit_log_file_size: size("mappedFileSizeCommitLog")
                 .or_else(|| size("mapedFileSizeCommitLog")),
             levels: value("messageDelayLevel")
-                .and_then(|levels| parse_delay_levels(std::str::from_utf8(levels).ok()?).ok()),
+                .and_then(|levels| parse_delay_levels(std::str::from_utf8(levels).ok()?).ok())
+                .filter(|levels| !levels.is_empty())
+                .map_or(DelayLevels::Unavailable, DelayLevels::Table),
+            has_pending_levels: false,
             acl: if acl_enabled { BrokerAclMode::WhiteListed } else { BrokerAclMode::Disabled },
             account: AccountStatus::NotNeeded,
             kind: BrokerKind { version, commit_log },
@@ -120,20 +141,52 @@ impl BrokerConfig {
         self.max_message_size.filter(|max_size| size > *max_size)
     }
 
-    /// Logs and counts what has changed since `before`. `levels` are the proxy's delay levels.
+    /// Keeps the level table that was read `earlier` from the same broker process. A broker reports
+    /// a table that was changed at run time, but goes on using the old one.
+    pub(super) fn keep_levels_of(&mut self, earlier: &Self) {
+        if matches!(earlier.levels, DelayLevels::Table(_)) && self.levels != earlier.levels {
+            self.has_pending_levels = matches!(self.levels, DelayLevels::Table(_));
+            self.levels = earlier.levels.clone();
+        }
+    }
+
+    /// What an operator should know about this broker. `own_levels` is `--delay-levels`, if given.
+    pub(crate) fn warnings(&self, own_levels: Option<&[i64]>) -> Vec<String> {
+        let levels = match (&self.levels, own_levels) {
+            (DelayLevels::Table(theirs), Some(ours)) if !ours.is_empty() && theirs != ours => {
+                Some(format!(
+                    "its messageDelayLevel is \"{}\", but --delay-levels is \"{}\", so messages \
+                     with a level arrive at other times than without the proxy; remove \
+                     --delay-levels to use the broker's table",
+                    format_levels(theirs),
+                    format_levels(ours)
+                ))
+            }
+            (DelayLevels::Table(_), None) if self.has_pending_levels => {
+                Some(PENDING_LEVELS_WARNING.to_owned())
+            }
+            // With ACL, levels need an account anyway, and a rejected one has its own warning.
+            (DelayLevels::Unavailable, None) if !matches!(self.acl, BrokerAclMode::Enforced(_)) => {
+                Some(UNAVAILABLE_LEVELS_WARNING.to_owned())
+            }
+            _ => None,
+        };
+        let has_responded = self.levels != DelayLevels::NotReadYet;
+        let unlisted = self.kind.unlisted_warning().filter(|_| has_responded);
+        unlisted.into_iter().chain(levels).collect()
+    }
+
+    /// Logs and counts what has changed since `before`.
     pub(super) fn report_changes(
         &self,
         before: &Self,
-        levels: &[i64],
+        own_levels: Option<&[i64]>,
         broker: &str,
         metrics: &Metrics,
     ) {
-        if before.levels != self.levels
-            && let Some((theirs, ours)) = level_mismatch(self.levels.as_deref(), levels)
-        {
-            let remedy =
-                "the broker's delay levels differ: set --delay-levels to its messageDelayLevel";
-            tracing::warn!(broker, broker_levels = theirs, proxy_levels = ours, "{remedy}");
+        let logged = before.warnings(own_levels);
+        for warning in self.warnings(own_levels).iter().filter(|it| !logged.contains(it)) {
+            tracing::warn!(broker, "{warning}");
         }
         if before.acl != self.acl {
             self.acl.log(broker);
@@ -155,16 +208,6 @@ pub(crate) fn property<'a>(config: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let mut lines = config.split(|byte| *byte == b'\n');
     let value = lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
     value.map(<[u8]>::trim_ascii)
-}
-
-/// Formats both lists if they differ. A mismatch can silently make messages hours early or late.
-fn level_mismatch(theirs: Option<&[i64]>, ours: &[i64]) -> Option<(String, String)> {
-    let text = |levels: &[i64]| {
-        let levels = levels.iter().map(|ms| Millis((*ms).into()).to_string());
-        levels.collect::<Vec<_>>().join(" ")
-    };
-    let theirs = theirs.filter(|theirs| !ours.is_empty() && *theirs != ours)?;
-    Some((text(theirs), text(ours)))
 }
 
 impl BrokerAclMode {
@@ -197,14 +240,19 @@ mod tests {
                 stamp: Arc::new(stamp),
                 max_message_size: Some(65_536),
                 commit_log_file_size: None,
-                levels: Some(vec![1_000, 300_000]),
+                levels: DelayLevels::Table(vec![1_000, 300_000]),
+                has_pending_levels: false,
                 acl: BrokerAclMode::Disabled,
                 account: AccountStatus::NotNeeded,
                 kind: BrokerKind::of_version(407),
             }
         );
         for text in ["", "maxMessageSize=\n", "maxMessageSize=-1", "xmaxMessageSize=3", "\u{0}"] {
-            let unknown = BrokerConfig { kind: BrokerKind::of_version(407), ..Default::default() };
+            let unknown = BrokerConfig {
+                kind: BrokerKind::of_version(407),
+                levels: DelayLevels::Unavailable,
+                ..Default::default()
+            };
             assert_eq!(BrokerConfig::parse(text.as_bytes(), 407), unknown, "{text}");
         }
     }
@@ -229,13 +277,28 @@ mod tests {
     }
 
     #[test]
-    fn reports_mismatched_delay_levels() {
-        let hour = 3_600_000;
-        let mismatch = level_mismatch(Some(&[1_000, 24 * hour]), &[1_000, hour]);
-        assert_eq!(mismatch, Some(("1s 1d".to_owned(), "1s 1h".to_owned())));
-        for (theirs, ours) in [(Some(&[1][..]), &[1][..]), (None, &[1]), (Some(&[1]), &[])] {
-            assert_eq!(level_mismatch(theirs, ours), None, "{theirs:?} {ours:?}");
+    fn warns_only_about_levels_that_differ_or_are_unknown() {
+        let custom = BrokerConfig::parse(b"messageDelayLevel=1s 24h", 407);
+        let [warning] = &custom.warnings(Some(&[1_000, 3_600_000]))[..] else { panic!() };
+        assert!(warning.contains(r#"is "1s 1d", but --delay-levels is "1s 1h""#), "{warning}");
+        for own_levels in [None, Some(&[][..]), Some(&[1_000, 86_400_000])] {
+            assert_eq!(custom.warnings(own_levels), [""; 0], "{own_levels:?}");
         }
+        for text in ["", "messageDelayLevel=off", "messageDelayLevel=1s,5s"] {
+            let unknown = BrokerConfig::parse(text.as_bytes(), 407);
+            assert_eq!(unknown.warnings(None), [UNAVAILABLE_LEVELS_WARNING], "{text}");
+            assert_eq!(unknown.warnings(Some(&[1_000])), [""; 0], "{text}");
+        }
+        assert_eq!(BrokerConfig::default().warnings(None), [""; 0]);
+    }
+
+    #[test]
+    fn levels_changed_at_run_time_do_not_apply() {
+        let at_start = BrokerConfig::parse(b"messageDelayLevel=1h", 407);
+        let mut changed = BrokerConfig::parse(b"messageDelayLevel=1s", 407);
+        changed.keep_levels_of(&at_start);
+        assert_eq!(changed.levels, DelayLevels::Table(vec![3_600_000]));
+        assert_eq!(changed.warnings(None), [PENDING_LEVELS_WARNING]);
     }
 
     #[test]

@@ -100,6 +100,20 @@ impl BrokerRegistry {
         Arc::clone(all.entry(BrokerId { id: 0, ..broker.clone() }).or_insert_with(create))
     }
 
+    /// The warnings about the cluster's masters. `own_levels` is `--delay-levels`, if given.
+    pub(crate) fn warnings(&self, own_levels: Option<&[i64]>) -> Vec<String> {
+        let masters = self.cluster.masters();
+        let mut warnings = Vec::new();
+        for (broker, metadata) in &*self.by_master.lock() {
+            let state = metadata.config.peek();
+            if let Some(config) = state.value().filter(|_| masters.contains_key(&broker.name)) {
+                let named = |warning| format!("broker {}: {warning}", broker.name);
+                warnings.extend(config.warnings(own_levels).into_iter().map(named));
+            }
+        }
+        warnings
+    }
+
     /// Keeps the configuration of every master up to date. Returns only if a poller panics.
     pub(crate) async fn poll(self: Arc<Self>, settings: PollSettings) -> anyhow::Result<()> {
         let (mut topology, mut without_acl) = (self.cluster.watch(), self.without_acl.subscribe());

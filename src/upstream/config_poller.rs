@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::broker_config::{AccountStatus, BrokerAclMode, BrokerConfig};
+use super::broker_config::{AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels};
 use super::client::Client;
 use super::cluster::Cluster;
 use super::config_cache::{ConfigCache, ConfigState};
@@ -33,8 +33,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct PollSettings {
     pub(crate) acl: Acl,
-    /// `--delay-levels`, to warn about brokers with different levels.
-    pub(crate) levels: Arc<[i64]>,
+    /// `--delay-levels`, if given, to warn about brokers with different levels.
+    pub(crate) own_levels: Option<Arc<[i64]>>,
 }
 
 pub(super) struct ConfigPoller {
@@ -133,7 +133,8 @@ impl ConfigPoller {
                 && !is_current()
             {
                 let BrokerConfig { acl, kind, .. } = config;
-                self.publish(BrokerConfig { acl, kind, ..self.last() }, address);
+                let levels = DelayLevels::NotReadYet;
+                self.publish(BrokerConfig { acl, kind, levels, ..self.last() }, address);
             }
         };
         let config = tokio::select! {
@@ -148,7 +149,11 @@ impl ConfigPoller {
         };
         if self.last().account == AccountStatus::NotNeeded {
             self.publish(
-                BrokerConfig { account: AccountStatus::Unknown, ..config.clone() },
+                BrokerConfig {
+                    account: AccountStatus::Unknown,
+                    levels: DelayLevels::NotReadYet,
+                    ..config.clone()
+                },
                 address,
             );
         }
@@ -165,8 +170,12 @@ impl ConfigPoller {
         self.cache.peek().value().map(|last| BrokerConfig::clone(last)).unwrap_or_default()
     }
 
-    fn publish(&self, config: BrokerConfig, address: &str) {
-        config.report_changes(&self.last(), &self.settings.levels, address, self.pool.metrics());
+    fn publish(&self, mut config: BrokerConfig, address: &str) {
+        if let ConfigState::Current(earlier) = self.cache.peek() {
+            config.keep_levels_of(&earlier);
+        }
+        let own_levels = self.settings.own_levels.as_deref();
+        config.report_changes(&self.last(), own_levels, address, self.pool.metrics());
         let key = (self.master.cluster.clone(), self.master.name.clone());
         self.without_acl.send_if_modified(|brokers| match config.acl {
             BrokerAclMode::Disabled => brokers.insert(key),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rocketmq_timer_proxy::clock::{Clock, EpochMs, SystemClock};
+use rocketmq_timer_proxy::config::DEFAULT_DELAY_LEVELS;
 use rocketmq_timer_proxy::remoting::batch::Entries;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::Frame;
@@ -101,6 +102,11 @@ impl Reply {
             response.header.ext.set(key, Bytes::copy_from_slice(value.as_bytes()));
         }
         response.body = self.body.clone();
+        if request.header.code == GET_BROKER_CONFIG && self.code == 0 {
+            // Every broker reports a level table. A scripted one comes first and takes precedence.
+            let levels = format!("\nmessageDelayLevel={DEFAULT_DELAY_LEVELS}\n");
+            response.body = [&self.body, levels.as_bytes()].concat().into();
+        }
         response
     }
 }

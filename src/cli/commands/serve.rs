@@ -116,8 +116,9 @@ pub(crate) struct ServeArgs {
     )]
     data_dir: PathBuf,
 
-    /// Delay of each level (message property DELAY), level 1 first. Must match the brokers'
-    /// messageDelayLevel, and uses the same syntax. "off" leaves delay levels to the broker.
+    /// Delay of each level (message property DELAY), level 1 first, in the syntax of the brokers'
+    /// messageDelayLevel. Unless this is given, each broker's own table applies, not the stock
+    /// table shown here. "off" leaves delay levels to the broker.
     #[arg(
         long,
         value_name = "LIST",

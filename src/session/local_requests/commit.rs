@@ -14,6 +14,7 @@ mod fetch_half;
 mod locks;
 mod pending_retries;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_numbe
 use crate::acl::{Grant, Signer, is_denial};
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
+use crate::intercept::delay::has_level;
 use crate::intercept::half_message::{
     CommittedMessage, committed_message, destination, has_delay_property,
 };
@@ -342,7 +344,13 @@ impl LocalRequests {
             return Err(CommitError::retry("the disk has not confirmed the write yet"));
         }
         let now_ms = self.now_ms();
-        let Some(message) = committed_message(half, now_ms, &self.parts.policy) else {
+        let policy = match admission.policy(&self.parts.policy) {
+            Err(unknown) if has_level(half.properties()) => {
+                return Err(CommitError::Retry(unknown.remark));
+            }
+            known => known.unwrap_or(Cow::Borrowed(&self.parts.policy)),
+        };
+        let Some(message) = committed_message(half, now_ms, &policy) else {
             return Ok(None);
         };
         // Another proxy that gets a check-back would not find an unjournaled message.

@@ -1,0 +1,42 @@
+//! Chooses the delay level table for a connection's broker. A table is never guessed.
+
+use std::borrow::Cow;
+
+use super::{Admission, Rejection};
+use crate::config::Policy;
+use crate::metrics::why;
+use crate::remoting::code::response::MESSAGE_ILLEGAL;
+use crate::upstream::broker_config::{DelayLevels, UNAVAILABLE_LEVELS_WARNING};
+use crate::upstream::config_cache::ConfigState;
+
+impl Admission {
+    /// The policy with the level table that applies. The error is for messages with a level; the
+    /// `configured` policy is right for all others.
+    pub(crate) fn policy<'a>(&self, configured: &'a Policy) -> Result<Cow<'a, Policy>, Rejection> {
+        let Some(state) = self.state.as_ref().filter(|_| self.uses_broker_levels) else {
+            return Ok(Cow::Borrowed(configured));
+        };
+        let broker = &self.broker.name;
+        let config = state.config.peek();
+        let levels = match &config {
+            ConfigState::Current(config) => &config.levels,
+            // The broker may have restarted with another table.
+            ConfigState::LastKnown(_) | ConfigState::Unknown => &DelayLevels::NotReadYet,
+        };
+        match levels {
+            DelayLevels::Table(table) if *table == configured.delay_levels_ms => {
+                Ok(Cow::Borrowed(configured))
+            }
+            DelayLevels::Table(table) => {
+                Ok(Cow::Owned(Policy { delay_levels_ms: table.clone(), ..configured.clone() }))
+            }
+            DelayLevels::NotReadYet => Err(Rejection::unavailable(format_args!(
+                "broker {broker} has not reported its delay levels"
+            ))),
+            DelayLevels::Unavailable => {
+                let remark = format!("broker {broker}: {UNAVAILABLE_LEVELS_WARNING}");
+                Err(Rejection::new(MESSAGE_ILLEGAL, why::UNAVAILABLE, remark))
+            }
+        }
+    }
+}
