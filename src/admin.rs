@@ -195,7 +195,7 @@ async fn ready(Extract(ServerOptions { state, api, .. }): Extract<ServerOptions>
     let mode = status.map_or(Mode::Hold, |status| status.settings.adoption.mode);
     let missing = missing.into_iter().map(str::to_owned).collect();
     let mut warnings = warnings(&state.metrics, mode, journal);
-    warnings.extend(status.and_then(|status| status.nameservers.list_problem()));
+    warnings.extend(status.into_iter().flat_map(|status| status.cluster_warnings()));
     let body = Ready { ready, missing, warnings };
     (health_status(ready), Json(body)).into_response()
 }

@@ -35,6 +35,7 @@ use crate::shutdown::{Stage, Stopping};
 use crate::store::{LookupError, TopicCount};
 use crate::sync::Mutex;
 use crate::timers::{TimerService, text};
+use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 
@@ -56,6 +57,7 @@ pub(crate) struct StatusService {
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
     pub(crate) likely_successors: watch::Receiver<LikelySuccessors>,
+    pub(crate) broker_registry: Arc<BrokerRegistry>,
     pub(crate) rates: watch::Sender<DeliveryRates>,
     pub(crate) activity: Mutex<ActivityLog>,
     /// Brokers that refuse connections.
@@ -75,6 +77,12 @@ impl StatusService {
 
     pub(super) fn journals(&self) -> Vec<JournalQueue> {
         self.journal.as_ref().map(|journal| journal.describe()).unwrap_or_default()
+    }
+
+    /// The warnings about the address server and the brokers.
+    pub(super) fn cluster_warnings(&self) -> Vec<String> {
+        let brokers = self.broker_registry.warnings(self.settings.own_levels());
+        self.nameservers.list_problem().into_iter().chain(brokers).collect()
     }
 
     /// The dispatcher's overview, in which a broker without a lease counts as failing.
@@ -176,7 +184,7 @@ impl StatusService {
             missing: self.readiness.missing().into_iter().map(str::to_owned).collect(),
             warnings: warnings(&self.metrics, self.settings.adoption.mode, self.journal.as_deref())
                 .into_iter()
-                .chain(self.nameservers.list_problem())
+                .chain(self.cluster_warnings())
                 .chain(stopping)
                 .collect(),
             journals: self.journals(),

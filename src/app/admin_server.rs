@@ -43,6 +43,7 @@ impl App {
             cluster: context.cluster.clone(),
             nameservers: context.nameservers.clone(),
             likely_successors,
+            broker_registry: Arc::clone(&context.brokers),
             rates: watch::Sender::default(),
             activity: Default::default(),
             closed_brokers: self.sessions.closed_brokers(),

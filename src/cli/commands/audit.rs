@@ -29,6 +29,7 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::route::{broker_addresses, queue_count};
 use crate::upstream::address_server;
+use crate::upstream::broker_config::DelayLevels;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -120,7 +121,14 @@ pub(crate) async fn audit(options: &AuditOptions) -> anyhow::Result<ExitCode> {
         }
         let client =
             Client::connect_with(&address, REQUEST_TIMEOUT, &metrics, &connect_options).await;
-        let reader = QueueReader { client: client?, topic: &options.topic };
+        let client = client?;
+        let delay_levels_ms = match &client.broker_config(REQUEST_TIMEOUT).await?.levels {
+            DelayLevels::Table(levels) => levels.clone(),
+            // Messages with a level are then skipped. The broker delays them even without a proxy.
+            DelayLevels::Unavailable | DelayLevels::NotReadYet => Vec::new(),
+        };
+        let policy = Policy { delay_levels_ms, max_delay_ms: i64::MAX, ..Policy::default() };
+        let reader = QueueReader { client, topic: &options.topic, policy };
         for queue in 0..queue_count(&route.body, &broker.name).unwrap_or_default() {
             let read = reader.read(queue, from_ms, &mut findings, &clock).await;
             read.with_context(|| format!("cannot read queue {queue} of broker {}", broker.name))?;
@@ -155,6 +163,7 @@ fn print_report(findings: &AuditFindings, options: &AuditOptions) -> ExitCode {
 struct QueueReader<'a> {
     client: Client,
     topic: &'a str,
+    policy: Policy,
 }
 
 impl QueueReader<'_> {
@@ -165,7 +174,6 @@ impl QueueReader<'_> {
         findings: &mut AuditFindings,
         clock: &SystemClock,
     ) -> anyhow::Result<()> {
-        let policy = Policy { max_delay_ms: i64::MAX, ..Policy::default() };
         let (queue, from) = (queue.to_string(), from_ms.to_string());
         let queue_fields = [("topic", self.topic), ("queueId", &queue)];
         let by_time = [&queue_fields[..], &[("timestamp", &from)]].concat();
@@ -180,7 +188,7 @@ impl QueueReader<'_> {
             let response = self.request(request::PULL_MESSAGE, &pull.concat()).await?;
             let mut rest = response.body.clone();
             while let Some(message) = BrokerMessage::read(&rest) {
-                findings.record(&message, &policy);
+                findings.record(&message, &self.policy);
                 rest.advance(rest.as_ref().get_i32() as usize);
             }
             let next = parse_number_field(&response, "nextBeginOffset")?;

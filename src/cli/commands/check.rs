@@ -1,5 +1,6 @@
 //! `check`: tests whether the proxy can run on this machine with the given `serve` flags.
 
+mod broker_settings;
 mod journal;
 
 use std::net::SocketAddr;
@@ -99,10 +100,11 @@ pub(crate) async fn check(settings: Settings) -> anyhow::Result<ExitCode> {
     }
     for (name, address) in &masters {
         check_broker(&mut report, name, address, &options).await;
+        let options = ConnectOptions { account: account.clone(), ..options.clone() };
         if account.is_some() {
-            let options = ConnectOptions { account: account.clone(), ..options.clone() };
             check_account(&mut report, name, address, &options).await;
         }
+        broker_settings::check_settings(&report, name, address, &options, &settings).await;
     }
     let signed = ConnectOptions { account, ..options };
     journal::check_journal(&mut report, &settings, &masters, &signed).await;
