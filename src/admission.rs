@@ -2,14 +2,16 @@
 //!
 //! ```text
 //! scope ─► check_access ─► broker config ─► choose signer ─► check_signature
-//!       ─► check_size ─► check_topic ─► check_queue ─► Admitted
+//!       ─► check_limits ─► check_topic ─► check_queue ─► check_effective_limit ─► Admitted
 //! ```
 //!
-//! Only `check_topic` has a side effect (it may create the topic), and it runs after authorization.
+//! Only `check_topic` and `check_effective_limit` have side effects (they may create the topic and
+//! store a probe), and they run after authorization.
 //! When every fact is cached, [`Admission::admit`] completes on its first poll. An unknown fact is
 //! awaited briefly; if authorization depends on it, the request is then rejected as retryable.
 
 mod levels;
+mod limits;
 mod rejection;
 mod signing;
 
@@ -149,13 +151,17 @@ impl Admission {
         }
         if let AdmissionAction::Hold { first, largest, .. } = action {
             self.check_signature(state, request, config).await?;
-            self.check_size(largest, config)?;
+            let config = self.check_limits(state, first, largest, config).await?;
             let routable = async {
                 Self::check_topic(state, first, signer).await?;
                 self.check_queue(state, first).await
             };
             // A one-way sender cannot be told, and the topic may exist by the due time.
             routable.await.or_else(|err| if request.is_oneway() { Ok(()) } else { Err(err) })?;
+            if config.may_use_other_size_limit() {
+                self.check_effective_limit(state, request, largest, &config, signer.grant())
+                    .await?;
+            }
         }
         Ok(Admitted { signer, config: config_state })
     }
@@ -261,15 +267,6 @@ impl Admission {
              the message without a transaction"
         );
         Err(Rejection::new(MESSAGE_ILLEGAL, why::HALF, remark))
-    }
-
-    fn check_size(&self, size: StoredSize, config: &BrokerConfig) -> Result<(), Rejection> {
-        let Some(limit) = config.exceeded_limit(size.body, size.overhead) else { return Ok(()) };
-        let remark = format!(
-            "a message with a body of {} bytes is too large for broker {}: its maxMessageSize is {limit}",
-            size.body, self.broker.name
-        );
-        Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark))
     }
 
     /// If the broker does not respond, the message is accepted; delivery retries until it succeeds.

@@ -20,6 +20,7 @@ pub mod pool;
 pub(crate) mod probe_cache;
 mod queue_counts;
 pub(crate) mod signature_probe;
+pub(crate) mod size_probe;
 pub(crate) mod topic_probe;
 
 // Keeps the released module path working.

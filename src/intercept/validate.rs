@@ -13,7 +13,7 @@ use crate::remoting::send::{Send, SendField};
 /// In UTF-16 code units.
 const MAX_TOPIC_UNITS: usize = 127;
 /// Includes the properties that the broker adds.
-const MAX_PROPERTIES_BYTES: usize = 32_767;
+pub(crate) const MAX_PROPERTIES_BYTES: usize = 32_767;
 /// Size of a stored message with IPv4 hosts, excluding its topic, properties and body.
 const FIXED_BYTES: usize = 91;
 /// Fields that every broker version requires.
@@ -26,19 +26,24 @@ const REMOVED_ON_DELIVERY: [&str; 4] =
 /// Size of the `DUE_TIMESTAMP` property that replaces them.
 const DUE_PROPERTY_BYTES: usize = name::DUE_TIMESTAMP.len() + "\u{1}1766000000000\u{2}".len();
 
-/// The size of a message as the broker stores it.
+/// The size of a message as the broker stores it, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct StoredSize {
-    /// Body length in bytes.
     pub(crate) body: usize,
-    /// Bytes stored in addition to the body.
-    pub(crate) overhead: usize,
+    pub(crate) properties: usize,
+    pub(crate) total: usize,
+    pub(crate) has_empty_body: bool,
 }
 
 impl StoredSize {
-    /// Returns the size with the larger total.
+    /// The worst case of two messages, for each limit.
     pub(crate) fn max(self, other: Self) -> Self {
-        if other.body + other.overhead > self.body + self.overhead { other } else { self }
+        Self {
+            body: self.body.max(other.body),
+            properties: self.properties.max(other.properties),
+            total: self.total.max(other.total),
+            has_empty_body: self.has_empty_body || other.has_empty_body,
+        }
     }
 }
 
@@ -84,7 +89,9 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<StoredSize, String>
     }
     Ok(StoredSize {
         body: send.body.len(),
-        overhead: FIXED_BYTES + view.topic().len() + properties,
+        properties,
+        total: FIXED_BYTES + view.topic().len() + properties + send.body.len(),
+        has_empty_body: send.body.is_empty(),
     })
 }
 
@@ -169,10 +176,10 @@ mod tests {
     fn properties_limit_applies_to_the_stored_form() {
         let available = 32_767 - "CLUSTER\u{1}DefaultCluster\u{2}".len();
         let properties_of_len = |len: usize| format!("k\u{1}{}", "v".repeat(len - 2));
-        let overhead = 91 + "T".len() + 32_767;
+        let total = 91 + "T".len() + 32_767 + 4;
         assert_eq!(
             check_with("properties", &properties_of_len(available)),
-            Ok(StoredSize { body: 4, overhead })
+            Ok(StoredSize { body: 4, properties: 32_767, total, has_empty_body: false })
         );
         let expected = "the properties take 32768 bytes on the broker; the limit is 32767";
         assert_eq!(

@@ -45,6 +45,8 @@ pub(crate) struct BrokerConfig {
     pub(crate) acl: BrokerAclMode,
     pub(crate) account: AccountStatus,
     pub(crate) kind: BrokerKind,
+    /// Identifies the last change of any setting at run time. `None` if there was none.
+    pub(crate) last_change: Option<Bytes>,
 }
 
 /// A broker's `messageDelayLevel`.
@@ -89,7 +91,10 @@ impl BrokerConfig {
         let (remark, version) = (response.remark(), response.header.version);
         match response.header.code {
             // A stock broker supports the request, so one that does not has no stock ACL.
-            SUCCESS | REQUEST_CODE_NOT_SUPPORTED => Some(Self::parse(&response.body, version)),
+            SUCCESS | REQUEST_CODE_NOT_SUPPORTED => Some(Self {
+                last_change: last_change(response),
+                ..Self::parse(&response.body, version)
+            }),
             code if acl::is_denial(code, &remark) => {
                 let kind = BrokerKind::of_version(version);
                 let acl = BrokerAclMode::Enforced(remark);
@@ -130,15 +135,13 @@ impl BrokerConfig {
             acl: if acl_enabled { BrokerAclMode::WhiteListed } else { BrokerAclMode::Disabled },
             account: AccountStatus::NotNeeded,
             kind: BrokerKind { version, commit_log },
+            last_change: None,
         }
     }
 
-    /// Returns the size limit if a message exceeds it. `overhead` is the number of bytes stored in
-    /// addition to the body.
-    pub(crate) fn exceeded_limit(&self, body: usize, overhead: usize) -> Option<usize> {
-        let is_body_only = self.kind.has(Capability::LimitsBodyOnly);
-        let size = if is_body_only { body } else { body.saturating_add(overhead) };
-        self.max_message_size.filter(|max_size| size > *max_size)
+    /// Whether the broker may still apply an earlier `maxMessageSize` than the one it reports.
+    pub(crate) fn may_use_other_size_limit(&self) -> bool {
+        self.last_change.is_some() && !self.kind.has(Capability::UpdatesSizeLimit)
     }
 
     /// Keeps the level table that was read `earlier` from the same broker process. A broker reports
@@ -203,6 +206,15 @@ impl BrokerConfig {
     }
 }
 
+/// The configuration's data version, such as `{"counter":1,"timestamp":1766000000000}`, unless
+/// its counter shows that nothing has changed since the broker started.
+fn last_change(response: &Command) -> Option<Bytes> {
+    let version = response.header.ext.get("version")?;
+    let counter = serde_json::from_slice::<serde_json::Value>(version).ok()?["counter"].as_u64()?;
+    // A copy, so that the cache does not keep the whole frame in memory.
+    (counter > 0).then(|| Bytes::copy_from_slice(version))
+}
+
 /// The value of a setting in the response to GET_BROKER_CONFIG.
 pub(crate) fn property<'a>(config: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let mut lines = config.split(|byte| *byte == b'\n');
@@ -245,6 +257,7 @@ mod tests {
                 acl: BrokerAclMode::Disabled,
                 account: AccountStatus::NotNeeded,
                 kind: BrokerKind::of_version(407),
+                last_change: None,
             }
         );
         for text in ["", "maxMessageSize=\n", "maxMessageSize=-1", "xmaxMessageSize=3", "\u{0}"] {
@@ -302,16 +315,21 @@ mod tests {
     }
 
     #[test]
-    fn limit_applies_to_stored_size_up_to_4_9_3() {
-        for (version, body, limit) in [
-            (399, 900, None),
-            (399, 901, Some(1_000)),
-            (401, 1_000, None),
-            (401, 1_001, Some(1_000)),
+    fn reported_size_limit_is_doubted_only_after_a_change_that_may_not_apply() {
+        let request = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
+        for (version, dledger, counter, is_doubted) in [
+            (355, false, 0, false),
+            (355, false, 1, true),
+            (407, false, 1, false),
+            (407, true, 1, true),
         ] {
-            let config = BrokerConfig::parse(b"maxMessageSize=1000", version);
-            assert_eq!(config.exceeded_limit(body, 100), limit, "{version} {body}");
+            let mut response = request.reply(SUCCESS, None);
+            response.header.version = version;
+            let data_version = format!(r#"{{"counter":{counter},"timestamp":5}}"#);
+            response.header.ext.set("version".into(), data_version.into());
+            response.body = format!("enableDLegerCommitLog={dledger}").into();
+            let config = BrokerConfig::from_response(&response).unwrap();
+            assert_eq!(config.may_use_other_size_limit(), is_doubted, "{config:?}");
         }
-        assert_eq!(BrokerConfig::default().exceeded_limit(usize::MAX, 100), None);
     }
 }

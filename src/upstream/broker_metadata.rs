@@ -19,6 +19,7 @@ use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::signature_probe::SignatureProbe;
+use super::size_probe::SizeProbe;
 use super::topic_probe::TopicCache;
 use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
@@ -44,6 +45,7 @@ pub(crate) struct BrokerMetadata {
     pub(crate) config: Arc<ConfigCache>,
     pub(crate) topics: Arc<TopicCache>,
     pub(crate) signatures: SignatureProbe,
+    pub(crate) sizes: SizeProbe,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -94,6 +96,7 @@ impl BrokerRegistry {
                     new_topics,
                 )),
                 signatures: SignatureProbe::new(&broker.name, cluster, pool),
+                sizes: SizeProbe::new(&broker.name, cluster, pool),
             })
         };
         let mut all = self.by_master.lock();

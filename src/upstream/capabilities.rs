@@ -89,6 +89,9 @@ pub(crate) enum Capability {
     /// Applies a `maxMessageSize` that was changed at run time (`CommitLog.updateMaxMessageSize`).
     /// Other brokers report the new value, but keep the old one in some or all of their threads.
     UpdatesSizeLimit,
+    /// Checks the size of a send that sysFlag marks as rolled back, and then shows it to no
+    /// consumer (`CommitLogDispatcherBuildConsumeQueue`, `IndexService`).
+    HidesRolledBack,
     /// Adds no property but `CLUSTER`. `SendMessageProcessor` of 5.x adds several.
     AddsFewProperties,
     /// Stores an empty body, which `HookUtils.checkBeforePutMessage` of 5.x rejects.
@@ -116,6 +119,7 @@ impl Capability {
             Self::ChecksBack => (V4_3_0..=NEWEST, None),
             Self::LimitsBodyOnly => (V4_9_4..=NEWEST, None),
             Self::UpdatesSizeLimit => (V4_9_5..=NEWEST, Some(V4_9_5..=NEWEST)),
+            Self::HidesRolledBack => (V4_2_0..=NEWEST, None),
             Self::AddsFewProperties => (V4_2_0..=V4_9_8, None),
             Self::StoresEmptyBody => (V4_2_0..=V4_9_8, None),
             Self::DefaultsRetryLimit => (V4_9_3..=NEWEST, None),

@@ -13,6 +13,8 @@ use super::broker_config::{AccountStatus, BrokerConfig};
 
 /// How long a request waits for a current value. Clients time out after 3 s.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a request waits for a newer value than the current one.
+const REREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What is known about a broker's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +44,10 @@ struct ConfigEntry {
     /// Requests that can use a last known value share one deadline, so that a broker that stays
     /// silent delays only the first of them.
     deadline: OnceLock<Instant>,
+    /// When the broker was asked for this value.
+    requested: Instant,
+    /// Like `deadline`, for requests that want a newer value.
+    reread_deadline: OnceLock<Instant>,
 }
 
 /// Written by [`super::config_poller`], read by admission.
@@ -49,13 +55,20 @@ pub(crate) struct ConfigCache {
     entry: watch::Sender<ConfigEntry>,
     /// Notified when a request starts to wait.
     pub(super) refresh_needed: Notify,
+    /// Notified when a request wants a newer value than the current one.
+    pub(super) reread_needed: Notify,
 }
 
 impl ConfigCache {
     pub(super) fn new(last_known: Option<Arc<BrokerConfig>>) -> Self {
         let state = last_known.map_or(ConfigState::Unknown, ConfigState::LastKnown);
-        let entry = watch::Sender::new(ConfigEntry { state, deadline: OnceLock::new() });
-        Self { entry, refresh_needed: Notify::new() }
+        let entry = watch::Sender::new(ConfigEntry {
+            state,
+            deadline: OnceLock::new(),
+            requested: Instant::now(),
+            reread_deadline: OnceLock::new(),
+        });
+        Self { entry, refresh_needed: Notify::new(), reread_needed: Notify::new() }
     }
 
     pub(crate) fn peek(&self) -> ConfigState {
@@ -81,8 +94,31 @@ impl ConfigCache {
         self.peek()
     }
 
-    pub(super) fn set(&self, config: BrokerConfig) {
-        self.entry.send_modify(|entry| entry.state = ConfigState::Current(Arc::new(config)));
+    /// The state, after a short wait if the current value is older than `max_age`.
+    pub(crate) async fn refreshed(&self, max_age: Duration) -> ConfigState {
+        let now = Instant::now();
+        let is_recent = |entry: &ConfigEntry| entry.requested + max_age >= now;
+        let deadline = {
+            let entry = self.entry.borrow();
+            if is_recent(&entry) || !entry.state.is_complete() {
+                return entry.state.clone();
+            }
+            *entry.reread_deadline.get_or_init(|| now + REREAD_TIMEOUT)
+        };
+        self.reread_needed.notify_one();
+        if now < deadline {
+            let mut changes = self.entry.subscribe();
+            drop(timeout_at(now + REREAD_TIMEOUT, changes.wait_for(is_recent)).await);
+        }
+        self.peek()
+    }
+
+    pub(super) fn set(&self, config: BrokerConfig, requested: Instant) {
+        self.entry.send_modify(|entry| {
+            entry.state = ConfigState::Current(Arc::new(config));
+            entry.requested = requested;
+            entry.reread_deadline = OnceLock::new();
+        });
     }
 
     /// Marks the value as last known, because the connection to the broker has closed or is new.
@@ -106,7 +142,8 @@ mod tests {
     async fn timeout_neither_sets_nor_clears_the_config() {
         let cache = ConfigCache::new(None);
         assert_eq!(cache.get().await, ConfigState::Unknown);
-        let (state, ()) = tokio::join!(cache.get(), async { cache.set(BrokerConfig::default()) });
+        let (state, ()) =
+            tokio::join!(cache.get(), async { cache.set(BrokerConfig::default(), Instant::now()) });
         assert_eq!(state, ConfigState::Current(Arc::default()));
 
         cache.invalidate();

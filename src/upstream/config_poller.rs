@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::broker_config::{AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels};
 use super::client::Client;
@@ -101,7 +101,10 @@ impl ConfigPoller {
             };
             drop(attempts);
             let is_rejected = account == AccountStatus::Rejected;
-            sleep(if is_rejected { REJECTED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+            let interval = if is_rejected { REJECTED_POLL_INTERVAL } else { POLL_INTERVAL };
+            let earliest = Instant::now() + MIN_INTERVAL;
+            drop(timeout(interval, self.cache.reread_needed.notified()).await);
+            sleep_until(earliest).await;
         }
     }
 
@@ -118,6 +121,8 @@ impl ConfigPoller {
         address: &str,
         is_retry: bool,
     ) -> Option<AccountStatus> {
+        let requested = Instant::now();
+        let publish = |config| self.publish(config, address, requested);
         let fetch = |request| async move {
             BrokerConfig::from_response(&client.call(request, RESPONSE_TIMEOUT).await.ok()?)
         };
@@ -134,7 +139,7 @@ impl ConfigPoller {
             {
                 let BrokerConfig { acl, kind, .. } = config;
                 let levels = DelayLevels::NotReadYet;
-                self.publish(BrokerConfig { acl, kind, levels, ..self.last() }, address);
+                publish(BrokerConfig { acl, kind, levels, ..self.last() });
             }
         };
         let config = tokio::select! {
@@ -144,25 +149,22 @@ impl ConfigPoller {
         };
         let (BrokerAclMode::Enforced(_), Some(account)) = (&config.acl, &self.settings.acl.account)
         else {
-            self.publish(config, address);
+            publish(config);
             return Some(AccountStatus::NotNeeded);
         };
         if self.last().account == AccountStatus::NotNeeded {
-            self.publish(
-                BrokerConfig {
-                    account: AccountStatus::Unknown,
-                    levels: DelayLevels::NotReadYet,
-                    ..config.clone()
-                },
-                address,
-            );
+            publish(BrokerConfig {
+                account: AccountStatus::Unknown,
+                levels: DelayLevels::NotReadYet,
+                ..config.clone()
+            });
         }
         let signed = fetch(account.request(GET_BROKER_CONFIG)).await?;
         let account = match signed.acl {
             BrokerAclMode::Enforced(_) => AccountStatus::Rejected,
             _ => AccountStatus::Accepted,
         };
-        self.publish(BrokerConfig { acl: config.acl, account, ..signed }, address);
+        publish(BrokerConfig { acl: config.acl, account, ..signed });
         Some(account)
     }
 
@@ -170,7 +172,7 @@ impl ConfigPoller {
         self.cache.peek().value().map(|last| BrokerConfig::clone(last)).unwrap_or_default()
     }
 
-    fn publish(&self, mut config: BrokerConfig, address: &str) {
+    fn publish(&self, mut config: BrokerConfig, address: &str, requested: Instant) {
         if let ConfigState::Current(earlier) = self.cache.peek() {
             config.keep_levels_of(&earlier);
         }
@@ -181,6 +183,6 @@ impl ConfigPoller {
             BrokerAclMode::Disabled => brokers.insert(key),
             _ => brokers.remove(&key),
         });
-        self.cache.set(config);
+        self.cache.set(config, requested);
     }
 }

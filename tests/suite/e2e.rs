@@ -7,6 +7,7 @@ mod admission;
 mod backups;
 mod batches;
 mod broker_faults;
+mod broker_settings;
 mod bursts;
 mod chained;
 pub(crate) mod cluster_binding;

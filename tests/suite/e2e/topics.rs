@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rocketmq_timer_proxy::config::Config;
 use rocketmq_timer_proxy::metrics::count;

@@ -1,0 +1,162 @@
+//! Asks a broker whether it stores a message of a given size.
+//!
+//! Some brokers report a `maxMessageSize` that was changed at run time, but keep the old one, and
+//! no request returns that. So once such a broker's configuration has changed, each message that
+//! is larger than all earlier ones is preceded by a probe of its size. The probe is marked as a
+//! rolled back transaction: the broker writes it to the commit log, but to no queue or index.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::broker_config::BrokerConfig;
+use super::capabilities::Capability;
+use super::cluster::Cluster;
+use super::pool::Pool;
+use crate::acl::Grant;
+use crate::remoting::code::request::SEND_MESSAGE_V2;
+use crate::remoting::code::response::{
+    FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT, MESSAGE_ILLEGAL, SERVICE_NOT_AVAILABLE, SUCCESS,
+    SYSTEM_BUSY,
+};
+use crate::remoting::command::Command;
+use crate::sync::Mutex;
+
+/// Clients time out after 3 s.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// No broker has a limit this low.
+const MIN_PROBED_BYTES: usize = 1_024;
+/// Leaves room for the properties that the broker adds.
+const MAX_PADDING_BYTES: usize = 32_000;
+const ROLLED_BACK: &str = "12";
+/// How a broker's remark begins for a message that is too large.
+const TOO_LARGE_PREFIX: &str = "the message is illegal";
+
+/// The sizes of a message's parts, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ProbedSize {
+    pub(crate) body: usize,
+    pub(crate) properties: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SizeVerdict {
+    Fits,
+    TooLarge,
+    /// The broker is unreachable, silent or busy.
+    NoResponse,
+    /// The message is small, or the broker is unknown or rejects the probe for another reason.
+    NotProbed,
+}
+
+/// The largest probe that a broker has stored.
+struct StoredProbe {
+    /// [`BrokerConfig::last_change`] at that time. A restart changes it too.
+    last_change: Option<Bytes>,
+    body: usize,
+    total: usize,
+}
+
+pub(crate) struct SizeProbe {
+    broker: String,
+    cluster: Cluster,
+    pool: Pool,
+    largest: Mutex<Option<StoredProbe>>,
+    /// One probe at a time, since its result may apply to the messages that wait.
+    turn: Semaphore,
+}
+
+impl SizeProbe {
+    pub(super) fn new(broker: &str, cluster: &Cluster, pool: &Pool) -> Self {
+        Self {
+            broker: broker.to_owned(),
+            cluster: cluster.clone(),
+            pool: pool.clone(),
+            largest: Mutex::default(),
+            turn: Semaphore::new(1),
+        }
+    }
+
+    pub(crate) async fn check(
+        &self,
+        topic: &Bytes,
+        size: ProbedSize,
+        config: &BrokerConfig,
+        grant: Option<Grant>,
+    ) -> SizeVerdict {
+        let total = topic.len() + size.properties + size.body;
+        if total < MIN_PROBED_BYTES || !config.kind.has(Capability::HidesRolledBack) {
+            return SizeVerdict::NotProbed;
+        }
+        let is_known_to_fit = || {
+            self.largest.lock().as_ref().is_some_and(|it| {
+                it.last_change == config.last_change && size.body <= it.body && total <= it.total
+            })
+        };
+        if is_known_to_fit() {
+            return SizeVerdict::Fits;
+        }
+        let probe = async {
+            let _turn = self.turn.acquire().await.ok()?;
+            if is_known_to_fit() {
+                return Some(SizeVerdict::Fits);
+            }
+            let verdict = self.send(probe_request(topic, size), grant).await?;
+            if verdict == SizeVerdict::Fits {
+                self.record(config, size.body, total);
+            }
+            Some(verdict)
+        };
+        let verdict = Box::pin(timeout(PROBE_TIMEOUT, probe)).await;
+        verdict.ok().flatten().unwrap_or(SizeVerdict::NoResponse)
+    }
+
+    /// A broker limits either the body or the total, so the maximum of each is valid.
+    fn record(&self, config: &BrokerConfig, body: usize, total: usize) {
+        let mut largest = self.largest.lock();
+        let earlier = largest.take().filter(|it| it.last_change == config.last_change);
+        *largest = Some(StoredProbe {
+            last_change: config.last_change.clone(),
+            body: earlier.as_ref().map_or(body, |it| it.body.max(body)),
+            total: earlier.as_ref().map_or(total, |it| it.total.max(total)),
+        });
+    }
+
+    /// Uses a connection of its own, because a broker closes it on a frame that is too large.
+    async fn send(&self, request: Command, grant: Option<Grant>) -> Option<SizeVerdict> {
+        let client = self.pool.own(&self.cluster.master(&self.broker)?).await.ok()?;
+        let response = client.call(client.sign(request, grant), PROBE_TIMEOUT).await.ok()?;
+        Some(classify(response.header.code, &response.remark()))
+    }
+}
+
+fn probe_request(topic: &Bytes, size: ProbedSize) -> Command {
+    let padding = "x".repeat(size.properties.min(MAX_PADDING_BYTES));
+    // The names take about as much room as the properties that a delivery adds.
+    let properties = format!("WAIT\u{1}false\u{2}RTP_SIZE_PROBE\u{1}{padding}\u{2}");
+    let topic = String::from_utf8_lossy(topic);
+    let fields = [
+        ("a", "RTP_SIZE_PROBE"),
+        ("b", &topic),
+        ("c", ""),
+        ("d", "1"),
+        ("e", "0"),
+        ("f", ROLLED_BACK),
+        ("g", "0"),
+        ("h", "0"),
+        ("i", &properties),
+        ("l", "1"),
+    ];
+    Command::request(SEND_MESSAGE_V2, &fields, vec![0; size.body].into())
+}
+
+fn classify(code: i32, remark: &str) -> SizeVerdict {
+    match code {
+        SUCCESS | FLUSH_DISK_TIMEOUT..=FLUSH_SLAVE_TIMEOUT => SizeVerdict::Fits,
+        MESSAGE_ILLEGAL if remark.starts_with(TOO_LARGE_PREFIX) => SizeVerdict::TooLarge,
+        SYSTEM_BUSY | SERVICE_NOT_AVAILABLE => SizeVerdict::NoResponse,
+        _ => SizeVerdict::NotProbed,
+    }
+}

@@ -1,0 +1,207 @@
+//! The proxy follows each broker's release and settings.
+
+use std::sync::{Arc, Mutex};
+
+use rocketmq_timer_proxy::remoting::command::Command;
+use serde_json::Value;
+
+use super::harness::{Proxy, START, TestClock, cluster_body, hold_all, is_from_proxy, oneway};
+use crate::support::client::send_v2;
+use crate::support::peer::{Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer};
+
+const V4_2_0: i32 = 252;
+const V4_7_1: i32 = 355;
+const V4_9_7: i32 = 407;
+const ROLLED_BACK: &str = "12";
+const DAY_MS: i64 = 86_400_000;
+
+struct BrokerState {
+    version: i32,
+    config: String,
+    /// How often the configuration was changed at run time.
+    changes: u32,
+    /// The size limit in effect.
+    max_body: usize,
+}
+
+struct Broker {
+    state: Arc<Mutex<BrokerState>>,
+    peer: ScriptedPeer,
+}
+
+impl Broker {
+    async fn start(version: i32, config: &str) -> Self {
+        let config = format!("enableDLegerCommitLog=false\n{config}");
+        let state = BrokerState { version, config, changes: 0, max_body: usize::MAX };
+        let state = Arc::new(Mutex::new(state));
+        let shared = Arc::clone(&state);
+        let peer = ScriptedPeer::start(move |seen| shared.lock().unwrap().handle(seen)).await;
+        Self { state, peer }
+    }
+
+    fn change_config(&self, line: &str) {
+        let mut state = self.state.lock().unwrap();
+        state.config = format!("{line}\n{}", state.config);
+        state.changes += 1;
+    }
+
+    fn size_probes(&self) -> usize {
+        self.peer.requests_of(310).iter().filter(|seen| seen.ext("f") == ROLLED_BACK).count()
+    }
+}
+
+impl BrokerState {
+    fn handle(&self, seen: &ReceivedRequest) -> Act {
+        let reply = match seen.code() {
+            GET_BROKER_CONFIG => {
+                let data_version = format!(r#"{{"counter":{},"timestamp":1}}"#, self.changes);
+                Reply::body(self.config.clone()).with("version", &data_version)
+            }
+            310 if seen.request.body.len() > self.max_body => {
+                Reply::code(13).remark("the message is illegal, maybe msg body")
+            }
+            310 => Reply::stored(0, 0),
+            _ => Reply::code(0),
+        };
+        let mut response = reply.to(&seen.request);
+        response.header.version = self.version;
+        Act::Raw(response.encode())
+    }
+}
+
+fn with_level(level: u32) -> Command {
+    send_v2("Orders", 0, &format!("DELAY\u{1}{level}"), "x")
+}
+
+fn with_body(bytes: usize) -> Command {
+    send_v2("Orders", 0, "TIMER_DELAY_SEC\u{1}5", "x".repeat(bytes))
+}
+
+async fn response_to(proxy: &Proxy, send: Command) -> (i32, String) {
+    let header = proxy.client().await.call(send, 1).await.header;
+    (header.code, String::from_utf8(header.remark.unwrap_or_default().to_vec()).unwrap())
+}
+
+async fn warnings(proxy: &Proxy) -> String {
+    let (_, status) = proxy.json("/api/v1/status").await;
+    let warnings = status["warnings"].as_array().into_iter().flatten();
+    warnings.filter_map(Value::as_str).collect()
+}
+
+#[tokio::test]
+async fn brokers_level_table_applies_by_default() {
+    let levels = format!("messageDelayLevel={}2h 1d 2d", "1s ".repeat(17));
+    let broker = Broker::start(V4_9_7, &levels).await;
+    let clock = TestClock::new();
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
+    hold_all(&mut proxy.client().await, vec![with_level(18), with_level(19)]).await;
+    clock.set(START + DAY_MS - 1);
+    proxy.delivered(1).await;
+    clock.set(START + DAY_MS);
+    proxy.delivered(2).await;
+    assert_eq!(warnings(&proxy).await, "");
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn own_level_table_applies_and_the_difference_is_reported() {
+    let broker = Broker::start(V4_9_7, "messageDelayLevel=1d").await;
+    let cluster = cluster_body(&[("broker-a", 0, &broker.peer.address())], "");
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+    let clock = TestClock::new();
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let mut proxy = Proxy::with_config(dir, vec![namesrv.address()], clock.clone(), |config| {
+        config.policy.delay_levels_ms = vec![7_000];
+    })
+    .await;
+    proxy.ready().await;
+    hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
+    clock.advance(7_000);
+    proxy.delivered(1).await;
+    let expected = r#"broker broker-a: its messageDelayLevel is "1d", but --delay-levels is "7s""#;
+    assert!(warnings(&proxy).await.contains(expected), "{}", warnings(&proxy).await);
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn unknown_level_table_is_not_guessed() {
+    let broker = Broker::start(V4_9_7, "messageDelayLevel=?").await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
+    let (code, remark) = response_to(&proxy, with_level(3)).await;
+    assert!(code == 13 && remark.contains("set --delay-levels"), "{code} {remark}");
+    assert!(warnings(&proxy).await.contains("its messageDelayLevel is unknown"));
+
+    let mut client = proxy.client().await;
+    client.send(oneway(with_level(3)), 1).await;
+    let relayed = broker.peer.until_requests(310, 1).await;
+    assert_eq!(relayed[0].ext("i"), "DELAY\u{1}3", "the broker applies its own table");
+    assert!(is_from_proxy(&client.call(with_body(1), 2).await), "other delays need no table");
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn raised_size_limit_applies_at_once_where_the_broker_applies_it() {
+    let broker = Broker::start(V4_9_7, "maxMessageSize=10000").await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
+    assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 13);
+    broker.change_config("maxMessageSize=30000");
+    assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 0);
+    assert_eq!(broker.size_probes(), 0);
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn size_limit_that_is_only_reported_does_not_apply() {
+    let broker = Broker::start(V4_7_1, "maxMessageSize=10000").await;
+    broker.state.lock().unwrap().max_body = 10_000;
+    // The proxy never sees the limit that is in effect.
+    broker.change_config("maxMessageSize=30000");
+    let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
+    let (code, remark) = response_to(&proxy, with_body(20_000)).await;
+    assert!(code == 13 && remark.contains("after the broker restarts"), "{code} {remark}");
+    for bytes in [9_000, 9_000, 5_000, 10] {
+        assert_eq!(response_to(&proxy, with_body(bytes)).await.0, 0);
+    }
+    assert_eq!(broker.size_probes(), 2, "a size that fits is remembered");
+
+    broker.change_config("maxMessageSize=2000");
+    assert_eq!(response_to(&proxy, with_body(9_500)).await.0, 0, "nor does a lower one");
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn delayed_transaction_needs_a_broker_that_is_known_to_check_back() {
+    for (version, name, warning) in [
+        (V4_2_0, "RocketMQ 4.2.0", ""),
+        (999, "version code 999", "broker broker-a: version code 999 is not a supported release"),
+    ] {
+        let broker = Broker::start(version, "").await;
+        let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
+        let half = send_v2("Orders", 0, "TRAN_MSG\u{1}true\u{2}TIMER_DELAY_SEC\u{1}10", "x");
+        let (code, remark) = response_to(&proxy, half).await;
+        assert!(code == 13 && remark.contains(name), "{code} {remark}");
+        assert!(broker.peer.requests_of(310).is_empty());
+        let warnings = warnings(&proxy).await;
+        assert_eq!(warnings.split(" (").next(), Some(warning));
+        proxy.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn delayed_send_to_a_retry_topic_is_held_unless_it_has_a_level() {
+    let broker = Broker::start(V4_9_7, "").await;
+    let clock = TestClock::new();
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let delay = "TIMER_DELAY_SEC\u{1}8\u{2}";
+    let retry = send_v2("%RETRY%g", 0, &format!("{delay}DELAY\u{1}3"), "retry");
+    assert!(!is_from_proxy(&client.call(retry, 1).await));
+    hold_all(&mut client, vec![send_v2("%RETRY%g", 0, delay, "delayed")]).await;
+    assert_eq!(broker.peer.requests_of(310).len(), 1);
+    clock.advance(8_000);
+    proxy.delivered(1).await;
+    assert_eq!(broker.peer.requests_of(310)[1].request.body, "delayed");
+    drop(client);
+    proxy.stop().await;
+}
