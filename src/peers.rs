@@ -96,6 +96,11 @@ impl Peers {
         !self.names.is_empty()
     }
 
+    /// Whether a known peer has the data directory with this id.
+    pub(crate) fn has_store(&self, store: u64) -> bool {
+        self.members.all().contains_key(&format!("{store:x}"))
+    }
+
     pub(crate) fn set_journal(&self, scope: ScopeSource) {
         self.journal.get_or_init(|| scope);
     }

@@ -22,6 +22,7 @@ mod target;
 
 use std::io;
 
+pub(crate) use self::destination::TopicCreation;
 pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
 pub(crate) use self::export::export;
 pub(crate) use self::handoff_files::HandoffFiles;

@@ -17,7 +17,7 @@ use crate::admin::topic_sampler::TopicSampler;
 use crate::config::adoption::Mode;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
-use crate::transfer::{Evacuator, Importer};
+use crate::transfer::{Evacuator, Importer, TopicCreation};
 
 impl App {
     fn spawn_services(
@@ -33,6 +33,7 @@ impl App {
             nameservers: context.nameservers.clone(),
             pool: context.broker_pool.clone(),
             overrides: Arc::clone(&shared.overrides),
+            new_topics: context.brokers.new_topics.clone(),
             data_dir: settings.config.data_dir.clone(),
         });
         let likely_successors = renames.likely_successors();
@@ -62,6 +63,10 @@ impl App {
             files,
             context.cluster.clone(),
             Arc::clone(&shared.overrides),
+            TopicCreation {
+                new_topics: context.brokers.new_topics.clone(),
+                peers: Arc::clone(&peers),
+            },
             context.journal.clone(),
             is_observe_mode,
         ));

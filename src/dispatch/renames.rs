@@ -21,6 +21,7 @@ use crate::upstream::broker_stores::{
 };
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
+use crate::upstream::new_topics::NewTopics;
 use crate::upstream::pool::Pool;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,6 +36,7 @@ pub(crate) struct RenameParts {
     pub(crate) nameservers: NameServers,
     pub(crate) pool: Pool,
     pub(crate) overrides: Arc<OverrideStore>,
+    pub(crate) new_topics: NewTopics,
     pub(crate) data_dir: PathBuf,
 }
 
@@ -57,8 +59,10 @@ impl RenameDetector {
         let file = parts.data_dir.join("broker-stores.json");
         let saved = json_file::read::<BrokerStores>(&file);
         let masters = masters_of(&parts.cluster);
+        let stores = saved.clone().unwrap_or_else(|| BrokerStores::from_masters(&masters));
+        parts.new_topics.set_renamed(stores.former_names());
         Self {
-            stores: saved.clone().unwrap_or_else(|| BrokerStores::from_masters(&masters)),
+            stores,
             parts,
             file,
             saved,
@@ -108,6 +112,7 @@ impl RenameDetector {
         stores.note_running_together(&running);
         self.resolve(&mut stores, &running).await?;
         stores.limit_size(&self.masters);
+        self.parts.new_topics.set_renamed(stores.former_names());
         self.stores = stores;
         if self.saved.as_ref() != Some(&self.stores) {
             json_file::write(&self.file, self.stores.clone()).await?;
@@ -148,8 +153,10 @@ impl RenameDetector {
             {
                 // The table may have changed during the requests.
                 if masters_of(&self.parts.cluster) == self.masters {
-                    self.add_redirect(old, new).await?;
                     stores.rename(old, new);
+                    // First, because deliveries start with the redirect.
+                    self.parts.new_topics.set_renamed(stores.former_names());
+                    self.add_redirect(old, new).await?;
                 }
                 continue;
             }

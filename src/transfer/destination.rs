@@ -1,8 +1,11 @@
-//! Chooses the broker that an imported message is held for.
+//! Chooses the broker that an imported message is held for, and lets it create the topic there.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::dispatch::overrides::{Overrides, redirect_command};
+use crate::peers::Peers;
+use crate::upstream::new_topics::NewTopics;
 
 /// The number of brokers that an error lists.
 const MAX_LISTED: usize = 8;
@@ -37,5 +40,20 @@ impl Destinations {
             cause += &format!(" (other possible targets include {})", others.join(", "));
         }
         Some(cause)
+    }
+}
+
+/// Decides whether the delivery of an imported message may create its topic.
+pub(crate) struct TopicCreation {
+    pub(crate) new_topics: NewTopics,
+    pub(crate) peers: Arc<Peers>,
+}
+
+impl TopicCreation {
+    /// The set to add the topics to. `None` for a peer's messages: they were accepted in this
+    /// cluster, so a missing topic was deleted.
+    pub(super) fn allowed_for(&self, source_store: Option<u64>) -> Option<&NewTopics> {
+        let is_from_peer = source_store.is_some_and(|store| self.peers.has_store(store));
+        (!is_from_peer).then_some(&self.new_topics)
     }
 }

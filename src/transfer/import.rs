@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
 use super::dedup::{self, DuplicateMatch};
-use super::destination::Destinations;
+use super::destination::{Destinations, TopicCreation};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
@@ -42,6 +42,14 @@ pub(crate) enum ImportSource {
 }
 
 impl ImportSource {
+    /// The id of the source's data directory, if it has sent one.
+    fn store(self) -> Option<u64> {
+        match self {
+            Self::Handoff { store, .. } => Some(store),
+            Self::File { .. } | Self::LegacyHandoff => None,
+        }
+    }
+
     /// A handoff's source owns the message, whatever this proxy did with it before.
     fn may_hold_again(self) -> bool {
         matches!(self, Self::Handoff { .. } | Self::File { again: true })
@@ -53,6 +61,7 @@ pub(crate) struct Importer {
     files: Arc<HandoffFiles>,
     cluster: Cluster,
     overrides: Arc<OverrideStore>,
+    topic_creation: TopicCreation,
     journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
@@ -69,10 +78,20 @@ impl Importer {
         files: Arc<HandoffFiles>,
         cluster: Cluster,
         overrides: Arc<OverrideStore>,
+        topic_creation: TopicCreation,
         journal: Option<Arc<Journal>>,
         observe_mode: bool,
     ) -> Self {
-        Self { timers, files, cluster, overrides, journal, observe_mode, permit: Semaphore::new(1) }
+        Self {
+            timers,
+            files,
+            cluster,
+            overrides,
+            topic_creation,
+            journal,
+            observe_mode,
+            permit: Semaphore::new(1),
+        }
     }
 
     /// Settles the receipts that a crash interrupted, while their records still exist.
@@ -246,6 +265,7 @@ impl Importer {
             lines.iter().map(|(_, it)| (&it.hold.lane.topic[..], &it.origins[..])).collect();
         let matches = dedup::find(&self.timers, &wanted).await?;
         let mut submitted = Vec::new();
+        let new_topics = self.topic_creation.allowed_for(source.store());
         // Read after the records, because a compaction writes a tombstone before it removes one.
         let removed = match source.may_hold_again() {
             true => vec![false; lines.len()],
@@ -264,6 +284,9 @@ impl Importer {
             } else if let Some(cause) = destinations.rejection(&hold.lane.broker) {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
+                if let Some(new_topics) = new_topics {
+                    new_topics.insert(hold.lane.broker_name(), &hold.lane.topic);
+                }
                 let (sender, receiver) = oneshot::channel();
                 submitted.push((position, hold.original_id(), receiver));
                 self.timers.store.submit(hold, Box::new(|outcome| drop(sender.send(outcome))));

@@ -132,6 +132,15 @@ impl BrokerStores {
         [name.to_owned()].into_iter().chain(former).collect()
     }
 
+    /// Each former name, with the name that its broker has now.
+    pub(crate) fn former_names(&self) -> BTreeMap<String, String> {
+        let mut names = BTreeMap::new();
+        for (name, record) in &self.brokers {
+            names.extend(record.former_names.iter().map(|former| (former.clone(), name.clone())));
+        }
+        names
+    }
+
     pub(crate) fn rename(&mut self, old: &str, new: &str) {
         let Some(gone) = self.forget(old) else { return };
         let Some(record) = self.brokers.get_mut(new) else { return };

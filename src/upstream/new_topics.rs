@@ -7,11 +7,12 @@
 //!
 //! The set is saved in the background. If an entry is lost, its messages are parked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -32,6 +33,8 @@ type BrokerTopic = (String, String);
 #[derive(Debug, Clone)]
 pub(crate) struct NewTopics {
     topics: watch::Sender<BTreeSet<BrokerTopic>>,
+    /// The current name of each renamed broker, by its former name.
+    renamed: Arc<ArcSwap<BTreeMap<String, String>>>,
     file: Arc<PathBuf>,
 }
 
@@ -48,10 +51,32 @@ impl NewTopics {
     pub(crate) fn load(data_dir: &Path) -> Self {
         let file = data_dir.join("new-topics.json");
         let saved = json_file::read::<NewTopicsFile>(&file).unwrap_or_default();
-        Self { topics: watch::Sender::new(saved.topics), file: Arc::new(file) }
+        Self {
+            topics: watch::Sender::new(saved.topics),
+            renamed: Arc::default(),
+            file: Arc::new(file),
+        }
     }
 
-    pub(crate) fn contains(&self, broker: &str, topic: &[u8]) -> bool {
+    /// Whether a delivery to `broker` may create the topic. `home` is the broker that the producer
+    /// chose. The target of a redirect may never have had the topic, unless it has the same store.
+    pub(crate) fn may_create(
+        &self,
+        topic: &[u8],
+        home: &str,
+        broker: &str,
+        is_redirected: bool,
+    ) -> bool {
+        let is_renamed = || self.renamed.load().get(home).is_some_and(|name| name == broker);
+        self.contains(broker, topic)
+            || is_redirected && (!is_renamed() || self.contains(home, topic))
+    }
+
+    pub(crate) fn set_renamed(&self, renamed: BTreeMap<String, String>) {
+        self.renamed.store(Arc::new(renamed));
+    }
+
+    fn contains(&self, broker: &str, topic: &[u8]) -> bool {
         let topics = self.topics.borrow();
         !topics.is_empty() && topics.contains(&key(broker, topic))
     }
@@ -114,6 +139,30 @@ impl NewTopics {
             }
             looked_up = topics;
             sleep(MIN_LOOKUP_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirect_creates_a_topic_unless_it_leads_to_the_same_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let topics = NewTopics::load(dir.path());
+        topics.set_renamed(BTreeMap::from([("a".to_owned(), "renamed".to_owned())]));
+        topics.insert("a", b"New");
+        for (topic, broker, is_redirected, expected) in [
+            ("Old", "a", false, false),
+            ("New", "a", false, true),
+            ("New", "failover", false, false),
+            ("Old", "other", true, true),
+            ("Old", "renamed", true, false),
+            ("New", "renamed", true, true),
+        ] {
+            let may_create = topics.may_create(topic.as_bytes(), "a", broker, is_redirected);
+            assert_eq!(may_create, expected, "{topic} on {broker}");
         }
     }
 }

@@ -118,11 +118,11 @@ impl LaneState {
         (attempts, may_have_more)
     }
 
-    /// Whether a delivery to `broker` may create the topic there. The target of a redirect may
-    /// never have had it.
+    /// Whether a delivery to `broker` may create the topic there.
     pub(super) fn may_create_topic(&self, new_topics: Option<&NewTopics>, broker: &str) -> bool {
-        self.routing.is_redirected
-            || new_topics.is_none_or(|topics| topics.contains(broker, &self.key.topic))
+        let home = self.key.broker_name();
+        let is_redirected = self.routing.is_redirected;
+        new_topics.is_none_or(|it| it.may_create(&self.key.topic, home, broker, is_redirected))
     }
 
     /// Returns the queue that replaces the producer's choice, if any, or `Err` while blocked.

@@ -340,3 +340,21 @@ async fn delivery_creates_a_topic_that_could_not_be_created_before_a_restart() {
     until("the topic to count as existing", || !is_listed()).await;
     proxy.stop().await;
 }
+
+#[tokio::test]
+async fn delivery_of_an_imported_message_creates_its_topic() {
+    let clock = TestClock::new();
+    let (old, new) = (FakeCluster::start().await, FakeCluster::start().await);
+    let source = old.proxy(&clock).await;
+    hold_all(&mut source.client().await, vec![delayed("Moved", "x")]).await;
+    let (_, export) = source.get("/api/v1/export").await;
+    source.stop().await;
+
+    let target = new.proxy(&clock).await;
+    let import = async { while target.http("POST", "/api/v1/import", &export).await.0 == 503 {} };
+    with_timeout("the import", import).await;
+    clock.advance(5_000);
+    target.delivered(1).await;
+    assert!(new.has("Moved"));
+    target.stop().await;
+}
