@@ -37,19 +37,21 @@ pub(super) const INTERCEPT_REFUSED: MetricInfo = (
      `--max-delay`, or reaches the timeout of a request-reply message), `unreadable` (the delay \
      is not a number, or is negative), `seconds` (a timestamp in seconds instead of \
      milliseconds), `batch` (a message in a batch has a delay that cannot be honored), `half` (a \
-     transactional message has `TIMER_DEL_UNIQKEY` or a level under `--delay-levels off`, or the \
-     store or key index is unavailable), `topic` (the broker rejects the topic or has no such \
-     queue), `illegal` (the message is malformed, or exceeds `maxMessageSize` or `--max-frame`), \
+     transactional message has `TIMER_DEL_UNIQKEY` or a level under `--delay-levels off`, its \
+     broker is not known to check back, or the store or key index is unavailable), `topic` (the broker rejects the topic or has no such \
+     queue), `illegal` (the message is malformed, or exceeds `maxMessageSize` or another \
+     limit), \
      `signature` (the ACL signature is missing or would be invalid at delivery), `unavailable` \
-     (the broker has not responded, so the send cannot be authorized)",
+     (the broker's ACL setting, delay levels or size limit is unknown)",
 );
 
 pub(super) const INTERCEPT_RELAYED: MetricInfo = (
     "intercept_relayed",
     "Sends relayed to the broker although they have a delay property. Label `why`: `past` \
      (already due, or a delay of 0), `bad_level` (`DELAY` is not a number; the broker returns \
-     code 1), `levels_off` (`--delay-levels off`), `system_topic` (a `%RETRY%`, `%DLQ%` or \
-     `RMQ_SYS_` topic), `request` (a request-reply message without a future due time), `slave` \
+     code 1), `levels_off` (`--delay-levels off`, or a one-way send while the broker's levels \
+     are unknown), `system_topic` (an `RMQ_SYS_` topic, or a `%RETRY%` or `%DLQ%` topic with a \
+     level), `request` (a request-reply message without a future due time), `slave` \
      (sent to a slave broker), `bad_delay` (an invalid delay under `--bad-delay relay`), \
      `oneway_unreadable` (an invalid delay in a one-way send), `left_alone` (excluded by \
      `--hold-topics` or `--skip-topics`), `observed` (`--mode observe`). Alert if `bad_delay` or \
@@ -66,7 +68,7 @@ pub(super) const INTERCEPT_DROPPED: MetricInfo = (
 
 pub(super) const INTERCEPT_LEVEL_ABOVE_TABLE: MetricInfo = (
     "intercept_level_above_table",
-    "Held sends whose delay level exceeds the highest level of `--delay-levels`, which is used \
+    "Held sends whose delay level exceeds the highest level of the table, which is used \
      instead. Usually a producer passed seconds as the level. The log names each affected topic \
      once per hour",
 );
@@ -223,8 +225,8 @@ pub(super) const DISPATCH_POSSIBLE_DUPLICATES: MetricInfo = (
 
 pub(super) const DISPATCH_UNWRITABLE: MetricInfo = (
     "dispatch_unwritable",
-    "Queues whose due messages are waiting because the route gives their broker no write \
-     permission or no write queues. Alert above 0, unless the broker is being drained on purpose",
+    "Queues whose due messages are waiting because their broker rejects them for lack of write \
+     permission or write queues. Alert above 0, unless the broker is being drained on purpose",
 );
 
 pub(super) const DISPATCH_LATENESS_SECONDS: MetricInfo = (
