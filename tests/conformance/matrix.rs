@@ -80,7 +80,9 @@ fn run_cases(java: &Java, combination: Combination, report: &mut Report) {
         let outcome = audit(&mut ledger, outcome);
         report.cases.insert(ledger.topic.into(), outcome);
         report.messages += ledger.messages();
-        report.duplicates += ledger.duplicates();
+        if ledger.duplicates() > 0 {
+            report.duplicates.insert(ledger.topic.into(), ledger.duplicates());
+        }
     }
     if report.has_failed() {
         let logs = format!("proxy:\n{}\nbrokers:\n{}", proxy.log(), fixture.stock.logs());
@@ -121,8 +123,10 @@ fn catch<T>(action: impl FnOnce() -> T) -> Result<T, String> {
 fn summary(report: &Report) -> String {
     let verdict = if report.has_failed() { "FAILED" } else { "passed" };
     let Report { seconds, messages, duplicates, .. } = report;
-    let mut text =
-        format!("{verdict} in {seconds} s, {messages} messages, {duplicates} duplicates");
+    let mut text = format!("{verdict} in {seconds} s, {messages} messages");
+    for (case, count) in duplicates {
+        text += &format!(", duplicates in {case}: {count}");
+    }
     for (case, outcome) in &report.cases {
         match outcome {
             Outcome::Passed => {}

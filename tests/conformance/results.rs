@@ -26,9 +26,10 @@ pub(crate) struct Report {
     /// From the header of the broker's responses. Absent if the broker did not start.
     pub(crate) version_code: Option<i64>,
     pub(crate) cases: BTreeMap<String, Outcome>,
-    /// The different messages that the consumer read, and their further copies.
+    /// The different messages that the consumer read.
     pub(crate) messages: usize,
-    pub(crate) duplicates: usize,
+    /// Their further copies, by case.
+    pub(crate) duplicates: BTreeMap<String, usize>,
     pub(crate) seconds: u64,
 }
 

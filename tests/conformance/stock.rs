@@ -17,6 +17,8 @@ pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A topic that every broker has, for sends that test whether it is ready.
 pub(crate) const PROBE_TOPIC: &str = "Probe";
+/// A broker that created this for the consumer would register anew, which undoes `wipeWritePerm`.
+const READERS_RETRY_TOPIC: &str = "%RETRY%readers";
 /// The name of a proxy with a journal, and its topic.
 pub(crate) const JOURNAL_NAME: &str = "a";
 pub(crate) const JOURNAL_TOPIC: &str = "RTP_JOURNAL_a";
@@ -88,9 +90,9 @@ impl Stock {
     pub(crate) fn start(plan: Plan<'_>) -> Self {
         let combination = plan.combination;
         let (namesrv, namesrv_process) = start_namesrv(&options(combination));
-        let topics = plan.topics.iter().chain(&[(PROBE_TOPIC, 1)]);
-        let mut names: Vec<_> = topics.clone().map(|&(name, _)| name).collect();
-        names.push(JOURNAL_TOPIC);
+        let mut names: Vec<_> = plan.topics.iter().map(|&(name, _)| name).collect();
+        names.extend([PROBE_TOPIC, JOURNAL_TOPIC]);
+        let topics = plan.topics.iter().chain(&[(PROBE_TOPIC, 1), (READERS_RETRY_TOPIC, 1)]);
         let mut stock = Self {
             combination,
             namesrv,

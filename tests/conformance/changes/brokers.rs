@@ -9,12 +9,11 @@ use crate::cluster::{BROKER_NAME, route};
 use crate::combination::Combination;
 use crate::fixture::{Fixture, Java};
 use crate::ledger::{Ledger, Promise};
+use crate::proxy::Proxy;
 use crate::stock::Plan;
 use crate::timeout;
 
 const NEW_NAME: &str = "new-broker";
-/// Long enough to kill the broker first.
-const DELAY_MS: i64 = 10_000;
 /// Generous, but shorter than any refresh or retry interval that could hide a wait.
 const MAX_LATENESS_MS: i64 = 10_000;
 
@@ -79,12 +78,12 @@ fn a_renamed_broker_with_the_same_store_gets_its_messages() {
     let mut fixture = start(&java, "");
     let proxy = fixture.proxy(&[]);
     let producer = fixture.producer(proxy.namesrv());
-    let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", DELAY_MS);
+    let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", HOUR_MS);
 
     fixture.stock.restart(&format!("brokerName={NEW_NAME}"));
-    fixture.stock.await_master(NEW_NAME);
+    await_new_name(&fixture, &proxy);
     let mut ledger = Ledger::new(&fixture, TOPIC);
-    ledger.promise(&receipt.body, Promise::Arrives(receipt.sent.sent_ms + DELAY_MS));
+    ledger.promise(&receipt.body, Promise::Arrives(proxy.reschedule(&receipt.path(), 1, 1_000)));
     let violations = ledger.violations();
     assert!(violations.is_empty(), "{violations:?}\n{}", proxy.command(&["status"]).text);
 }
@@ -92,29 +91,49 @@ fn a_renamed_broker_with_the_same_store_gets_its_messages() {
 #[test]
 #[ignore = "./tests/conformance.sh changes"]
 fn a_renamed_broker_with_an_empty_store_needs_a_redirect() {
+    replace_broker(await_new_name);
+}
+
+/// The proxy retries this delivery before the name server can tell it of the change.
+#[test]
+#[ignore = "./tests/conformance.sh changes"]
+fn an_overdue_message_does_not_go_to_another_broker_at_the_same_address() {
+    replace_broker(|_, _| {});
+}
+
+/// Waits until the proxy has seen the change, so that it does not just use the old address.
+fn await_new_name(fixture: &Fixture<'_>, proxy: &Proxy) {
+    fixture.stock.await_master(NEW_NAME);
+    let is_seen = || route(proxy.namesrv(), TOPIC).filter(|route| route.contains(NEW_NAME));
+    poll_until(timeout(), || "the new name in the proxy's route".into(), is_seen);
+}
+
+/// `before_due` runs between the start of the new broker and the due time.
+fn replace_broker(before_due: impl Fn(&Fixture<'_>, &Proxy)) {
     let java = Java::start();
     let mut fixture = start(&java, "");
     let proxy = fixture.proxy(&[]);
     let producer = fixture.producer(proxy.namesrv());
-    let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", DELAY_MS);
+    let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", HOUR_MS);
 
     let store = fixture.stock.new_store("empty");
     fixture.stock.restart(&format!("brokerName={NEW_NAME}\n{store}"));
+    before_due(&fixture, &proxy);
+    let due_ms = proxy.reschedule(&receipt.path(), 1, 1);
     fixture.stock.await_master(NEW_NAME);
     let mut ledger = Ledger::new(&fixture, TOPIC);
     let remedy = format!("redirect {BROKER_NAME} {NEW_NAME}");
     let status = || proxy.command(&["status"]).text;
     let describe = || format!("`{remedy}` in the status: {}", status());
     poll_until(timeout(), describe, || {
+        let names_remedy = status().contains(&remedy);
         assert!(ledger.find(&receipt.body).is_none(), "another broker got the message");
-        status().contains(&remedy).then_some(())
+        names_remedy.then_some(())
     });
 
-    let redirected_ms = now_ms();
+    ledger.promise(&receipt.body, Promise::Arrives(due_ms.max(now_ms())));
     let output = proxy.command(&["redirect", BROKER_NAME, NEW_NAME]);
     assert!(output.succeeded, "{output:?}");
-    let due_ms = receipt.sent.sent_ms + DELAY_MS;
-    ledger.promise(&receipt.body, Promise::Arrives(due_ms.max(redirected_ms)));
     ledger.audit();
 }
 
