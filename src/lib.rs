@@ -88,10 +88,6 @@ pub mod session;
 pub mod shutdown;
 pub mod store;
 mod sync;
-#[cfg(test)]
-#[path = "../tests/support/seed.rs"]
-#[allow(unreachable_pub, reason = "shared with the integration tests")]
-mod test_seed;
 mod timers;
 mod transfer;
 pub mod upstream;

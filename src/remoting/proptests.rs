@@ -78,7 +78,7 @@ fn properties() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(crate::test_seed::seeded_cases(256))]
+    #![proptest_config(test_support::seed::seeded_cases(256))]
 
     #[test]
     fn commands_round_trip(command in command()) {
@@ -274,7 +274,7 @@ impl Encoder<'_> {
 }
 
 proptest! {
-    #![proptest_config(crate::test_seed::seeded_cases(1_000))]
+    #![proptest_config(test_support::seed::seeded_cases(1_000))]
 
     #[test]
     fn scan_has_no_false_negatives(

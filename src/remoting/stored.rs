@@ -167,7 +167,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::test_seed::seeded_cases(256))]
+        #![proptest_config(test_support::seed::seeded_cases(256))]
 
         #[test]
         fn headers_round_trip(

@@ -147,7 +147,7 @@ struct TestRng(u64);
 
 impl TestRng {
     fn new() -> Self {
-        Self(crate::test_seed::seed())
+        Self(test_support::seed::seed())
     }
 
     fn below(&mut self, n: usize) -> usize {

@@ -211,7 +211,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::test_seed::seeded_cases(256))]
+        #![proptest_config(test_support::seed::seeded_cases(256))]
 
         /// No clock change can put a message into a slot that is already loaded or split.
         #[test]

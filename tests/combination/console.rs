@@ -57,7 +57,7 @@ impl Console {
             let tokens = dir.path().join("tokens");
             std::fs::write(&tokens, format!("ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\n"))
                 .unwrap();
-            let mut settings = Settings::new(brokers[0].namesrv(), dir.path());
+            let mut settings = Settings::new(crate::BINARY, brokers[0].namesrv(), dir.path());
             settings.admin.clone_from(admin);
             settings.flags.extend(flags.iter().map(|flag| flag.replace("NAME", name)));
             settings.flags.push(format!("--admin-token-file={}", tokens.display()));

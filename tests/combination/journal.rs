@@ -94,8 +94,9 @@ impl Group {
             let endpoint = Endpoint { namesrv: listen.clone(), admin: admin.clone() };
             let (name, lease) =
                 (format!("--name={name}"), format!("--journal-lease={}ms", lease.as_millis()));
-            let mut settings = Settings { listen, admin, ..Settings::new(namesrv, dir.path()) }
-                .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
+            let mut settings =
+                Settings { listen, admin, ..Settings::new(crate::BINARY, namesrv, dir.path()) }
+                    .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
             settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
             Member { endpoint, settings, process: None, dir }
         });

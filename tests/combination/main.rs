@@ -36,16 +36,11 @@ mod backend;
 #[path = "../interop/browser.rs"]
 #[allow(dead_code, reason = "shared with the interop tests")]
 mod browser;
-#[path = "../support/tls.rs"]
-#[allow(dead_code, unreachable_pub, missing_docs, reason = "shared with other tests")]
-mod certificates;
 mod client;
 mod console;
 mod contract;
 mod directed;
 mod generator;
-#[path = "../support/http.rs"]
-mod http;
 #[path = "../interop"]
 #[allow(dead_code, reason = "shared with the interop tests")]
 mod interop {
@@ -56,8 +51,6 @@ mod journal;
 mod ledger;
 mod model;
 mod pair;
-#[path = "../support/process.rs"]
-mod process;
 mod producer;
 mod proxy;
 mod random;
@@ -65,13 +58,13 @@ mod raw_http;
 mod report;
 mod runner;
 mod scenario;
-#[path = "../support/seed.rs"]
-#[allow(dead_code, unreachable_pub, reason = "shared with other tests")]
-mod seed;
 mod stock;
 mod wire;
 
 use interop::{child_guard, cluster};
+use test_support::{http, process, seed, tls as certificates};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
 
 /// Reads one of the variables listed above.
 fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {

@@ -71,7 +71,7 @@ impl Proxy {
         if setup.observe {
             flags.extend(["--mode", "observe"]);
         }
-        let mut settings = Settings::new(namesrv, dir.path()).flags(&flags);
+        let mut settings = Settings::new(crate::BINARY, namesrv, dir.path()).flags(&flags);
         create_store(&settings.data_dir, 0);
         if let Some(binary) = crate::variable("BINARY") {
             settings.binary = binary;

@@ -20,14 +20,9 @@
 
 mod acl;
 mod cases;
-#[path = "../support/tls.rs"]
-#[allow(dead_code, unreachable_pub, missing_docs, reason = "shared with other tests")]
-mod certificates;
 mod changes;
 mod combination;
 mod fixture;
-#[path = "../support/http.rs"]
-mod http;
 #[path = "../interop"]
 #[allow(dead_code, reason = "shared with the interop tests")]
 mod interop {
@@ -38,8 +33,6 @@ mod interop {
 mod ledger;
 mod matrix;
 mod page;
-#[path = "../support/process.rs"]
-mod process;
 mod proxy;
 mod results;
 mod stock;
@@ -47,6 +40,9 @@ mod stock;
 use std::time::Duration;
 
 use interop::{child_guard, cluster, driver};
+use test_support::{http, process, tls as certificates};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
 
 /// Reads one of the variables listed above.
 fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {

@@ -34,7 +34,7 @@ impl Proxy {
     /// With `accounts`, the proxy gets `--acl file` and an account.
     pub(crate) fn start(namesrv: &str, accounts: Option<&str>, flags: &[&str]) -> Self {
         let dir = tempfile::Builder::new().prefix("conformance-proxy").tempdir().unwrap();
-        let mut settings = Settings::new(namesrv, dir.path()).flags(flags);
+        let mut settings = Settings::new(crate::BINARY, namesrv, dir.path()).flags(flags);
         settings.binary = variable("BINARY").unwrap_or(settings.binary);
         // Outside the ephemeral range, so that they are still free after a restart.
         let port = free_ports(2 + BROKER_PORTS);
@@ -119,8 +119,7 @@ fn outcomes(response: &Value) -> Vec<&str> {
 
 /// Runs the binary to its end.
 pub(crate) fn run(arguments: &[&str]) -> Output {
-    let binary: String =
-        variable("BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_rocketmq-timer-proxy").into());
+    let binary: String = variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
     let output = Command::new(binary).args(arguments).env_clear().output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let text = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));

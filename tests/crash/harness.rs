@@ -63,7 +63,7 @@ pub(crate) fn unique_loopback_ip() -> Ipv4Addr {
 
 /// Settings for a proxy with its own loopback address and all its files in `dir`.
 pub(crate) fn settings(upstream: String, dir: &Path) -> Settings {
-    let mut settings = Settings::new(upstream, dir);
+    let mut settings = Settings::new(crate::BINARY, upstream, dir);
     let ip = unique_loopback_ip();
     settings.listen = format!("{ip}:0");
     settings.admin = format!("{ip}:0");

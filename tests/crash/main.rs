@@ -10,9 +10,6 @@
     reason = "tests and their helpers fail by panicking"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod canary;
 mod graceful_shutdown;
 mod harness;
@@ -24,3 +21,7 @@ mod restart;
 mod startup_checks;
 mod store_failure;
 mod upstream;
+
+use test_support as support;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

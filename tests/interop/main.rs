@@ -15,24 +15,15 @@
 #[allow(dead_code, reason = "shared with the combination tests")]
 mod browser;
 mod cases;
-#[path = "../support/tls.rs"]
-#[allow(
-    dead_code,
-    unreachable_pub,
-    missing_docs,
-    clippy::unwrap_used,
-    reason = "tests/support is shared with other test binaries"
-)]
-mod certificates;
 mod child_guard;
 mod cluster;
 mod driver;
 mod frame_recorder;
 mod harness;
-#[path = "../support/http.rs"]
-mod http;
-#[path = "../support/process.rs"]
-mod process;
 mod proxy;
 mod slow_network;
 mod sockets;
+
+use test_support::{http, process, tls as certificates};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

@@ -39,7 +39,7 @@ impl ProxyProcess {
     ) -> ProxyProcess {
         let dir = tempfile::Builder::new().prefix("interop-proxy").tempdir().expect("a temp dir");
         let broker_ports = free_ports(BROKER_PORTS);
-        let mut settings = change(Settings::new(upstream, dir.path()));
+        let mut settings = change(Settings::new(crate::BINARY, upstream, dir.path()));
         settings.broker_ports = format!("{}-{}", broker_ports, broker_ports + BROKER_PORTS - 1);
         ProxyProcess { process: process::ProxyProcess::start(settings), broker_ports, _dir: dir }
     }

@@ -15,7 +15,7 @@ fn rows<'a>(report: &'a Value, scenario: &str) -> &'a Vec<Value> {
 #[test]
 fn all_scenarios_count_correctly_and_clean_up() {
     let dir = tempfile::tempdir().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
+    let output = Command::new(crate::BINARY)
         .args(["bench", "--json", "--runs", "1", "--slice", "100ms", "--shapes", "2x8"])
         .args(["--rate", "500", "--messages", "300", "--pending", "300", "--near", "50"])
         .arg("--data-dir")
@@ -56,7 +56,7 @@ fn all_scenarios_count_correctly_and_clean_up() {
 fn rejects_a_proxy_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("FORMAT"), "{}").unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
+    let output = Command::new(crate::BINARY)
         .args(["bench", "disk", "--quick", "--data-dir"])
         .arg(dir.path())
         .output()
@@ -73,7 +73,7 @@ fn rejects_a_proxy_data_directory() {
 #[test]
 fn optional_scenarios_count_correctly() {
     let dir = tempfile::tempdir().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
+    let output = Command::new(crate::BINARY)
         .args(["bench", "mixed", "orders", "reclaim", "--json", "--quick", "--slice", "50ms"])
         .args(["--messages", "50", "--pending", "300", "--data-dir"])
         .arg(dir.path())
@@ -96,7 +96,7 @@ fn optional_scenarios_count_correctly() {
 #[test]
 fn the_journal_scenario_says_which_cluster_it_needs() {
     let dir = tempfile::tempdir().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
+    let output = Command::new(crate::BINARY)
         .args(["bench", "journal", "--quick", "--data-dir"])
         .arg(dir.path())
         .output()

@@ -6,7 +6,7 @@ const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
 /// A command for the binary, without inherited environment variables that would affect it.
 fn proxy(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let mut command = Command::new(crate::BINARY);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with(ENV_PREFIX) {
             command.env_remove(name);

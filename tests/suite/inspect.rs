@@ -43,7 +43,7 @@ async fn store_of_three(dir: &Path) -> Store {
 }
 
 fn run(command: &str, dir: &Path) -> Output {
-    let mut proxy = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let mut proxy = Command::new(crate::BINARY);
     proxy.arg(command).arg(dir).env_remove("RUST_LOG").stdin(Stdio::null()).output().unwrap()
 }
 

@@ -6,9 +6,6 @@
     reason = "tests and their helpers fail by panicking"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod bench;
 mod cli;
 mod compat;
@@ -20,5 +17,9 @@ mod inspect;
 mod lint;
 mod namesrv;
 mod session;
-mod test_support;
+mod support_checks;
 mod upstream;
+
+use test_support as support;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

@@ -1,12 +1,5 @@
 //! The HTTP client of the tests. Each request has its own connection.
 
-#![allow(
-    dead_code,
-    unreachable_pub,
-    clippy::unwrap_used,
-    reason = "each test binary uses only part of this module, and a panic here fails the test"
-)]
-
 use std::time::Duration;
 
 use bytes::Bytes;

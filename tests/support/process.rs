@@ -1,15 +1,6 @@
 //! Runs the proxy binary as a child process that can be killed, shut down gracefully and restarted.
 //! It uses only the command line and the ready line, not the library. All calls block.
 
-#![allow(
-    dead_code,
-    unreachable_pub,
-    missing_docs,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "each test binary uses only part of this module, and a panic here fails the test"
-)]
-
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 
@@ -27,7 +18,6 @@ const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 /// Options for starting a proxy.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Defaults to the binary of this build.
     pub binary: PathBuf,
     /// The upstream name servers (`--namesrv`).
     pub upstream: String,
@@ -44,11 +34,12 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Uses free ports on 127.0.0.1 and keeps the data and the log in `dir`.
-    pub fn new(upstream: impl Into<String>, dir: &Path) -> Self {
+    /// Uses free ports on 127.0.0.1 and keeps the data and the log in `dir`. Cargo gives the
+    /// path of this build's binary only to test targets.
+    pub fn new(binary: impl Into<PathBuf>, upstream: impl Into<String>, dir: &Path) -> Self {
         let any = || "127.0.0.1:0".to_owned();
         Self {
-            binary: env!("CARGO_BIN_EXE_rocketmq-timer-proxy").into(),
+            binary: binary.into(),
             upstream: upstream.into(),
             listen: any(),
             admin: any(),

@@ -606,7 +606,7 @@ impl LaneModel {
 }
 
 proptest! {
-    #![proptest_config(crate::test_seed::seeded_cases(256))]
+    #![proptest_config(test_support::seed::seeded_cases(256))]
 
     #[test]
     fn nothing_is_lost_or_started_twice_or_out_of_order(

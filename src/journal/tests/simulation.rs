@@ -154,7 +154,7 @@ fn detects(defect: Defect, is_violation: impl Fn(&Outcome) -> bool) -> bool {
 fn leases_never_overlap_and_every_owner_has_every_acknowledged_message() {
     let (mut takeovers, mut acknowledged, mut misplaced) = (0, 0, 0);
     let seeds = std::env::var("JOURNAL_SEEDS").map_or(SEEDS, |it| it.parse().unwrap());
-    let first_seed = crate::test_seed::seed();
+    let first_seed = test_support::seed::seed();
     for seed in (0..seeds).map(|index| first_seed.wrapping_add(index)) {
         let outcome = Simulation::run(seed, None);
         let Outcome { overlaps, missing, ends_with_owner, .. } = outcome;

@@ -368,7 +368,7 @@ const EXT: &[&str] = &[
 ];
 
 proptest! {
-    #![proptest_config(crate::test_seed::seeded_cases(4_000))]
+    #![proptest_config(test_support::seed::seeded_cases(4_000))]
 
     #[test]
     fn fast_path_matches_general_parser(text in object(MEMBERS, 6), ext in object(EXT, 4)) {

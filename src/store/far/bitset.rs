@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        #![proptest_config(crate::test_seed::seeded_cases(256))]
+        #![proptest_config(test_support::seed::seeded_cases(256))]
 
         #[test]
         fn behaves_like_a_set(len in 0u64..300, steps in prop::collection::vec((0u64..300, any::<bool>()), 0..200)) {

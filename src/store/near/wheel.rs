@@ -170,7 +170,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::test_seed::seeded_cases(256))]
+        #![proptest_config(test_support::seed::seeded_cases(256))]
 
         /// The wheel must release the same messages as the model, at the same time and in order.
         #[test]

@@ -233,7 +233,7 @@ fn fill_for_a_dead_broker(segment_bytes: u64) {
 /// at most once per run and eventually delivered, in order if its lane is ordered.
 #[test]
 fn random_workload_releases_each_message_once_in_order() {
-    let seed = crate::test_seed::seed();
+    let seed = test_support::seed::seed();
     let mut rng = StdRng::seed_from_u64(seed);
     const TOPICS: [(&str, bool); 4] = [("A", false), ("B", true), ("C", true), ("D", false)];
     let dir = tempfile::tempdir().unwrap();

@@ -55,7 +55,7 @@ fn steps() -> impl Strategy<Value = Vec<CrashStep>> {
 }
 
 proptest! {
-    #![proptest_config(crate::test_seed::seeded_cases(24))]
+    #![proptest_config(test_support::seed::seeded_cases(24))]
 
     /// For any sequence of holds, completions, restarts and crashes, every pending message
     /// survives, and no message completed before a graceful shutdown reappears.

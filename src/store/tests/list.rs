@@ -266,7 +266,7 @@ fn step(
 
 #[test]
 fn listings_match_the_model() {
-    let seed = crate::test_seed::seed();
+    let seed = test_support::seed::seed();
     let mut rng = StdRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = StoreFixture::open(options(dir.path()));

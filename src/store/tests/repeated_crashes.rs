@@ -120,7 +120,7 @@ fn assert_recovers(image: &CrashImage) {
 
 #[test]
 fn nothing_is_lost_over_many_crashes_in_a_row() {
-    let seed = crate::test_seed::seed();
+    let seed = test_support::seed::seed();
     let mut rng = StdRng::seed_from_u64(seed);
     let mut image = run_until_crash(None, &mut rng);
     for _ in 0..env_number("KILLS").unwrap_or(DEFAULT_KILLS) {

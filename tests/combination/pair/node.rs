@@ -38,7 +38,8 @@ impl Node {
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let broker = Model::start(Setup::default());
         broker.create_topic(TOPIC);
-        let mut settings = Settings::new(broker.namesrv(), dir.path()).flags(&["--scrub-rate=0B"]);
+        let mut settings =
+            Settings::new(crate::BINARY, broker.namesrv(), dir.path()).flags(&["--scrub-rate=0B"]);
         settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
         configure(&mut settings);
         create_store(&settings.data_dir, next_store());

@@ -65,7 +65,11 @@ fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>
     // These JVMs would make other tests' messages late.
     let _guard = harness::lock();
     let mut group = start(&TOPICS);
-    let proxy = ProxyProcess::start(Settings::new(&group.namesrv, &group.directory("proxy")));
+    let proxy = ProxyProcess::start(Settings::new(
+        crate::BINARY,
+        &group.namesrv,
+        &group.directory("proxy"),
+    ));
     // One process each: a driver runs one command at a time, and sends to a frozen broker block.
     let drivers = TOPICS.map(|name| Driver::start(&group.directory(name), Client::JAVA_4_9_7));
     let kinds = [Kind::Plain, Kind::Delayed, Kind::DelayedTransaction];

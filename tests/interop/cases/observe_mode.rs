@@ -9,7 +9,7 @@ use crate::proxy::ProxyProcess;
 
 /// Runs a CLI command. Returns its combined stdout and stderr, and its exit code.
 fn run_cli(args: &[&str]) -> (String, Option<i32>) {
-    let binary = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
+    let binary = crate::BINARY;
     let output = Command::new(binary).args(args).output().expect("the binary starts");
     let combined = [output.stdout, output.stderr].concat();
     (String::from_utf8_lossy(&combined).into_owned(), output.status.code())

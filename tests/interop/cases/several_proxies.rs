@@ -66,7 +66,7 @@ fn two_proxies_of_the_last_release_are_upgraded_under_load() {
     };
     await_progress();
     for proxy in [&mut first, &mut second] {
-        proxy.replace(env!("CARGO_BIN_EXE_rocketmq-timer-proxy").as_ref(), &[]);
+        proxy.replace(crate::BINARY.as_ref(), &[]);
         await_progress();
     }
     let stats = load.stop();

@@ -46,7 +46,7 @@ fn tls_works_from_stock_clients_to_stock_servers() {
     assert!(!plain.send(&Send::new(&topic, "plain")).ok);
     assert_eq!(harness.stored_count(&topic, 1), 0);
 
-    let mut send = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let mut send = Command::new(crate::BINARY);
     send.args(["send", "--namesrv", &proxy.namesrv, "--topic", &topic, "--tls"]);
     let sent = send.output().expect("the binary starts");
     assert!(sent.status.success(), "{sent:?}");

@@ -92,7 +92,7 @@ fn parse(text: &str) -> BTreeMap<String, Facts> {
 
 /// One run checks all releases, because each step must have the facts of every one.
 async fn check_releases(scenario: Scenario, releases: impl Iterator<Item = Release>) {
-    let binary = Path::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let binary = Path::new(crate::BINARY);
     let mut checker = Checker::default();
     for release in releases {
         for (step, facts) in parse(&release.read(scenario.file_name())) {

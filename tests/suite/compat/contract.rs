@@ -122,7 +122,7 @@ fn collect_process_behavior(contract: &mut Vec<String>) {
     };
     let dir = tempfile::tempdir().unwrap();
     // The proxy starts even though this name server is unreachable.
-    let start = Start::new("127.0.0.1:1", dir.path());
+    let start = Start::new(crate::BINARY, "127.0.0.1:1", dir.path());
     let mut proxy = ProxyProcess::start(start.clone());
     let ready =
         proxy.ready_line.replace(&proxy.namesrv, "IP:PORT").replace(&proxy.admin, "IP:PORT");

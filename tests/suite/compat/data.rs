@@ -157,7 +157,7 @@ impl Replay {
     }
 
     fn import(&self, file: &Path) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+        let mut command = Command::new(crate::BINARY);
         command.args(["import", "--admin", &self.app.admin.to_string()]).arg(file);
         // An import is safe to repeat, and may time out on a loaded machine.
         let imports = |_| {

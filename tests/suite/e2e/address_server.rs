@@ -90,7 +90,7 @@ async fn until_warning(proxy: &Proxy, text: &str) -> Value {
 
 /// Returns stdout with stderr, and whether the command succeeded.
 pub(super) async fn run(args: &[&str]) -> (String, bool) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let mut command = Command::new(crate::BINARY);
     command.args(args);
     let output = spawn_blocking(move || command.output()).await.unwrap().unwrap();
     (String::from_utf8([output.stdout, output.stderr].concat()).unwrap(), output.status.success())

@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Runs `send`. Both variants hold its stderr.
     async fn send(&self, args: &[&str]) -> Result<String, String> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+        let mut command = Command::new(crate::BINARY);
         command.args(["send", "--namesrv", &self.proxy.app.namesrv.to_string()]).args(args);
         let output = spawn_blocking(move || command.output()).await.unwrap().unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();

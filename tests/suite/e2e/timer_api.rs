@@ -247,7 +247,7 @@ async fn invalid_requests_change_nothing() {
 
 /// Runs a CLI command. Returns its exit code and its combined stdout and stderr.
 async fn run_cli(proxy: &Proxy, args: &[&str]) -> (i32, String) {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let mut command = std::process::Command::new(crate::BINARY);
     command.args(args).arg("--admin").arg(proxy.app.admin.to_string());
     let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
     let text = [output.stdout, output.stderr].concat();
@@ -302,9 +302,7 @@ async fn cli_finds_cancels_and_reschedules() {
     proxy.stop().await;
     let (closed, _reserved) = refusing_address();
     let unused = ["topics", "--admin", &closed];
-    let command = std::process::Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
-        .args(unused)
-        .output();
+    let command = std::process::Command::new(crate::BINARY).args(unused).output();
     let output = command.unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");

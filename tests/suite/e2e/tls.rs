@@ -137,12 +137,8 @@ async fn admin_port_can_require_tls_from_operators_and_peers() {
 
     let ca = authority.file.clone();
     let command = ["status", "--admin", &admin, "--admin-ca"].map(str::to_owned);
-    let status = move |ca: PathBuf| {
-        process::Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"))
-            .args(command)
-            .arg(ca)
-            .output()
-    };
+    let status =
+        move |ca: PathBuf| process::Command::new(crate::BINARY).args(command).arg(ca).output();
     let status = spawn_blocking(move || status(ca)).await.unwrap().unwrap();
     let stdout = String::from_utf8_lossy(&status.stdout).into_owned();
     assert!(stdout.starts_with("1 message is pending"), "{status:?}");

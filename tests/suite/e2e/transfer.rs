@@ -21,7 +21,7 @@ async fn run_cli(proxy: &Proxy, args: &[&str]) -> (String, String, Option<i32>) 
 }
 
 async fn run_cli_at(admin: SocketAddr, args: &[&str]) -> (String, String, Option<i32>) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let mut command = Command::new(crate::BINARY);
     command.args(args).args(["--admin", &admin.to_string()]);
     let output = spawn_blocking(move || command.output()).await.unwrap().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -184,7 +184,7 @@ async fn evacuation_retries_until_the_target_confirms() {
     // Let the target's first response through, but cut off the import results.
     relay.set(Fault::CloseAfter(400)).await;
 
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let mut command = Command::new(crate::BINARY);
     command.args(["evacuate", "--to", &relay.address(), "--admin", &source.app.admin.to_string()]);
     let mut evacuate = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(evacuate.stderr.take().unwrap()).lines();

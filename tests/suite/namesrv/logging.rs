@@ -18,7 +18,7 @@ fn namesrv_script(received: &ReceivedRequest) -> Act {
 
 fn start(upstream: &[String]) -> (ProxyProcess, TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    let settings = Settings::new(upstream.join(";"), directory.path());
+    let settings = Settings::new(crate::BINARY, upstream.join(";"), directory.path());
     (ProxyProcess::start(settings), directory)
 }
 

@@ -16,7 +16,7 @@ fn any_hold() -> impl Strategy<Value = Hold> {
 }
 
 proptest! {
-    #![proptest_config(crate::test_seed::seeded_cases(256))]
+    #![proptest_config(test_support::seed::seeded_cases(256))]
 
     #[test]
     fn hold_round_trips(hold in any_hold(), lsn in any::<u64>(), lead in 0usize..5) {

@@ -75,8 +75,8 @@ pub(super) struct Proxy {
 impl Proxy {
     pub(super) fn start(binary: &Path, cluster: &Cluster, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = Settings::new(cluster.name_server.address(), dir.path()).flags(flags);
-        settings.binary = binary.to_owned();
+        let mut settings =
+            Settings::new(binary, cluster.name_server.address(), dir.path()).flags(flags);
         // Keeps unrelated tests off the port of a killed peer.
         settings.admin = "127.31.9.2:0".to_owned();
         let process = ProxyProcess::start(settings);

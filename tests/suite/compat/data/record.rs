@@ -63,8 +63,7 @@ struct Recorder {
 
 impl Recorder {
     fn start_proxy(&self, binary: &Path, dir: &Path) -> ProxyProcess {
-        let mut settings = Settings::new(self.cluster.name_server.address(), dir);
-        settings.binary = binary.to_owned();
+        let mut settings = Settings::new(binary, self.cluster.name_server.address(), dir);
         if self.setup == Setup::ProxyAccount {
             settings.flags = vec![
                 "--acl=file".to_owned(),

@@ -1,14 +1,12 @@
 //! Shared test support: a scripted broker or name server, a fault-injecting relay and a raw client.
-//! Test binaries include it with `#[path]`. It relies on the wire protocol, never on the components
-//! under test.
+//! It relies on the wire protocol, never on the components under test.
 
 #![allow(
-    dead_code,
-    unreachable_pub,
     missing_docs,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "each test binary uses only part of this module, and a panic here fails the test"
+    clippy::new_without_default,
+    reason = "only tests use this crate, and a panic here fails the test"
 )]
 
 pub mod client;
