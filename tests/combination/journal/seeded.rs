@@ -22,6 +22,9 @@ use crate::scenario::{Fault, Setup};
 use crate::wire::request::{END_TRANSACTION, PULL, SEND};
 use crate::wire::response::BUSY;
 
+/// Seed 14 ends with a restored copy, so no later recovery can hide the messages that it lacks.
+/// Choose it anew when the generator changes.
+const FIXED_SEEDS: [u64; 6] = [0, 1, 3, 4, 5, 14];
 const OUTAGES: usize = 4;
 const REQUIRED_COVERAGE: &[&str] = &[
     "cancel: never",
@@ -78,7 +81,7 @@ impl Case for Scenario {
 
 #[test]
 fn random_outages_keep_the_guarantees() {
-    run_seeds(0..6, REQUIRED_COVERAGE, generate, run);
+    run_seeds(FIXED_SEEDS.into_iter(), REQUIRED_COVERAGE, generate, run);
 }
 
 fn generate(seed: u64) -> Scenario {
