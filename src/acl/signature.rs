@@ -15,8 +15,8 @@ use crate::remoting::send::SIGNATURE;
 
 pub(crate) const ACCESS_KEY: &str = "AccessKey";
 const CREDENTIAL_FIELDS: [&str; 4] = [SIGNATURE, ACCESS_KEY, "SecurityToken", "OnsChannel"];
-/// Fields that a signature does not cover. Brokers exclude `_UNIQUE_KEY_QUERY` since 4.7.
-const UNSIGNED_FIELDS: [&str; 2] = [SIGNATURE, "_UNIQUE_KEY_QUERY"];
+/// Whether a signature covers this field of a query differs between releases of clients and brokers.
+const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 
 /// An account's secret key. It is never printed, not even by `Debug`.
 #[derive(Clone)]
@@ -45,7 +45,12 @@ impl Secret {
 
     /// Checks `signature` against the request, comparing in constant time.
     pub(super) fn verify(&self, request: &Command, signature: &[u8]) -> bool {
-        self.signature(request).as_bytes().ct_eq(signature).into()
+        let matches = |unsigned: &[&str]| -> bool {
+            let expected = STANDARD.encode(sign(&self.0, &content_without(request, unsigned)));
+            expected.as_bytes().ct_eq(signature).into()
+        };
+        matches(&[SIGNATURE, UNIQUE_KEY_QUERY])
+            || request.header.ext.get(UNIQUE_KEY_QUERY).is_some() && matches(&[SIGNATURE])
     }
 
     /// Signs a request, replacing any existing credentials.
@@ -60,7 +65,11 @@ impl Secret {
 
 /// The bytes that a signature covers.
 pub(super) fn signed_content(request: &Command) -> Vec<u8> {
-    let covered = |key: &&Bytes| !UNSIGNED_FIELDS.iter().any(|name| *key == name);
+    content_without(request, &[SIGNATURE, UNIQUE_KEY_QUERY])
+}
+
+fn content_without(request: &Command, unsigned: &[&str]) -> Vec<u8> {
+    let covered = |key: &&Bytes| !unsigned.iter().any(|name| *key == name);
     let mut fields: Vec<_> = request.header.ext.iter().filter(|(key, _)| covered(key)).collect();
     fields.sort_unstable_by_key(|(key, _)| *key);
     let mut content = Vec::with_capacity(1_024 + request.body.len());
@@ -84,4 +93,19 @@ pub(super) fn remove_fields(header: &mut Header, names: &[&str]) {
     let ext = std::mem::take(&mut header.ext);
     let kept = ext.iter().filter(|(key, _)| !names.iter().any(|name| *key == name));
     header.ext = kept.map(|(key, value)| (key.clone(), value.clone())).collect::<ExtFields>();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_may_be_signed_with_or_without_its_unique_key_flag() {
+        let secret = Secret::new("12345678");
+        let query = Command::request(12, &[(UNIQUE_KEY_QUERY, "true"), ("key", "k")], Bytes::new());
+        for (content, is_valid) in [("k", true), ("truek", true), ("falsek", false)] {
+            let signature = STANDARD.encode(sign(&secret.0, content.as_bytes()));
+            assert_eq!(secret.verify(&query, signature.as_bytes()), is_valid, "{content}");
+        }
+    }
 }
