@@ -49,7 +49,7 @@ impl Grant {
         Self(())
     }
 
-    /// For reading a broker's configuration, with a request that has no fields.
+    /// For reading a broker's configuration. No client influences that request.
     pub(crate) fn for_broker_config() -> Self {
         Self(())
     }

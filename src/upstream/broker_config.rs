@@ -206,6 +206,12 @@ impl BrokerConfig {
     }
 }
 
+/// A request whose response shows whether the broker demands signatures. It has a field, because
+/// the ACL check of 4.4.0 throws an exception on a request without one.
+pub(crate) fn unsigned_request(code: i32) -> Command {
+    Command::request(code, &[("unused", "0")], Bytes::new())
+}
+
 /// The configuration's data version, such as `{"counter":1,"timestamp":1766000000000}`, unless
 /// its counter shows that nothing has changed since the broker started.
 fn last_change(response: &Command) -> Option<Bytes> {

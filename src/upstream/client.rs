@@ -21,7 +21,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use self::shared_state::{ConnectionState, ReceivedResponse};
 use self::writer::OutgoingFrame;
 use super::UpstreamError;
-use super::broker_config::BrokerConfig;
+use super::broker_config::{BrokerConfig, unsigned_request};
 use super::capabilities::BrokerKind;
 use super::connect_options::ConnectOptions;
 use super::opaque::readdressed;
@@ -268,8 +268,8 @@ impl Client {
         if let Some(config) = self.shared.broker_config.get() {
             return Ok(Arc::clone(config));
         }
-        let request = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
-        let request = self.sign(request, Some(Grant::for_broker_config()));
+        let request =
+            self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
         let response = self.request(request, timeout).await?;
         let config = BrokerConfig::from_response(&response).unwrap_or_else(|| BrokerConfig {
             kind: BrokerKind::of_version(response.header.version),

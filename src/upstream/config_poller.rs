@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::broker_config::{AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels};
+use super::broker_config::{
+    AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels, unsigned_request,
+};
 use super::client::Client;
 use super::cluster::Cluster;
 use super::config_cache::{ConfigCache, ConfigState};
 use super::pool::Pool;
 use crate::acl::Acl;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
-use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::util::backoff::Backoff;
 
@@ -126,7 +126,6 @@ impl ConfigPoller {
         let fetch = |request| async move {
             BrokerConfig::from_response(&client.call(request, RESPONSE_TIMEOUT).await.ok()?)
         };
-        let unsigned = |code| Command::request(code, &[], Bytes::new());
         let is_current = || matches!(self.cache.peek(), ConfigState::Current(_));
         // Any unsigned request shows whether the broker demands signatures. It does not reveal a
         // white list, which makes no difference under `--acl none`.
@@ -134,7 +133,7 @@ impl ConfigPoller {
             if is_retry
                 && !self.settings.acl.authenticates_senders()
                 && !is_current()
-                && let Some(config) = fetch(unsigned(GET_BROKER_RUNTIME_INFO)).await
+                && let Some(config) = fetch(unsigned_request(GET_BROKER_RUNTIME_INFO)).await
                 && !is_current()
             {
                 let BrokerConfig { acl, kind, .. } = config;
@@ -143,7 +142,7 @@ impl ConfigPoller {
             }
         };
         let config = tokio::select! {
-            Some(config) = fetch(unsigned(GET_BROKER_CONFIG)) => config,
+            Some(config) = fetch(unsigned_request(GET_BROKER_CONFIG)) => config,
             Some(config) = async { fallback.await; None } => config,
             else => return None,
         };

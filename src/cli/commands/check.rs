@@ -211,7 +211,7 @@ async fn check_broker(
             Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await?;
         let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
         let response = client.request(request, REQUEST_TIMEOUT).await?;
-        let request = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
+        let request = broker_config::unsigned_request(GET_BROKER_CONFIG);
         let config = BrokerConfig::from_response(&client.request(request, REQUEST_TIMEOUT).await?);
         anyhow::Ok((response, config.unwrap_or_default().acl))
     };
