@@ -89,8 +89,13 @@ pub(super) fn batchable_send(
     if grant.is_some() {
         remove_credentials(&mut send.header);
     }
-    if can_keep_timer && send.header.ext.get(SIGNATURE).is_none() {
-        mark_timer_expired(&mut send.header, due_ms);
+    if version.is_some() && send.header.ext.get(SIGNATURE).is_none() {
+        if can_keep_timer {
+            mark_timer_expired(&mut send.header, due_ms);
+        }
+        if !has(Capability::DefaultsHeaderFlags) {
+            add_missing_flags(&mut send.header);
+        }
     }
     let fallback = original.filter(|original| original.header != send.header);
     Ok((send, Credentials { grant, fallback }))
@@ -103,6 +108,15 @@ fn mark_timer_expired(header: &mut Header, due_ms: EpochMs) {
     let marked =
         Properties::new(&without).with_entries(&[(name::TIMER_OUT_MS, &due_ms.to_string())]);
     header.ext.set(SendField::Properties.key(header.code).into(), marked.into());
+}
+
+fn add_missing_flags(header: &mut Header) {
+    for field in [SendField::UnitMode, SendField::Batch] {
+        let key = field.key(header.code);
+        if header.ext.get(key).is_none() {
+            header.ext.set(key.into(), "false".into());
+        }
+    }
 }
 
 /// Whether the request for this message differs between 4.x and 5.x brokers.
@@ -285,8 +299,16 @@ mod tests {
         ] {
             let (send, _) =
                 batchable_send(&held(310, &[("i", timer)]), None, Some(version)).unwrap();
-            assert_eq!(ext(&send), pairs(&[("i", &expected)]), "{version}");
+            assert_eq!(ext(&send)[0].1, expected, "{version}");
         }
+    }
+
+    #[test]
+    fn adds_the_header_flags_that_5_2_0_requires() {
+        let held = held(310, &[("k", "true")]);
+        let sent = |version| ext(&batchable_send(&held, None, Some(version)).unwrap().0);
+        assert_eq!(sent(441), pairs(&[("k", "true")]));
+        assert_eq!(sent(453), pairs(&[("k", "true"), ("m", "false")]));
     }
 
     #[test]

@@ -198,6 +198,8 @@ impl Connection {
             ("g", &born),
             ("h", "0"),
             ("i", &properties),
+            ("k", "false"),
+            ("m", "false"),
         ];
         let response = self.call(request::SEND_MESSAGE_V2, &ext, body).await?;
         let code = response.header.code;

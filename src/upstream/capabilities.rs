@@ -18,6 +18,7 @@ const V4_9_4: i32 = 401;
 const V4_9_5: i32 = 403;
 const V4_9_8: i32 = 409;
 const V5_0_0: i32 = 413;
+const V5_1_4: i32 = 441;
 const NEWEST: i32 = 515;
 
 /// The releases whose source was checked, with the version code in their response headers.
@@ -50,7 +51,7 @@ const RELEASES: [(i32, &str); 37] = [
     (435, "5.1.1"),
     (437, "5.1.2"),
     (439, "5.1.3"),
-    (441, "5.1.4"),
+    (V5_1_4, "5.1.4"),
     (453, "5.2.0"),
     (473, "5.3.0"),
     (475, "5.3.1"),
@@ -99,6 +100,9 @@ pub(crate) enum Capability {
     /// Accepts a send to a retry topic without `maxReconsumeTimes`. Up to 4.9.2,
     /// `handleRetryAndDLQ` throws an exception.
     DefaultsRetryLimit,
+    /// Accepts a send without `unitMode` or `batch`. `SendMessageRequestHeaderV2` of 5.2.0 throws an
+    /// exception; later releases are not relied on.
+    DefaultsHeaderFlags,
 }
 
 /// The releases that have a capability.
@@ -122,6 +126,7 @@ impl Capability {
             Self::HidesRolledBack => (V4_2_0..=NEWEST, None),
             Self::AddsFewProperties => (V4_2_0..=V4_9_8, None),
             Self::StoresEmptyBody => (V4_2_0..=V4_9_8, None),
+            Self::DefaultsHeaderFlags => (V4_2_0..=V5_1_4, None),
             Self::DefaultsRetryLimit => (V4_9_3..=NEWEST, None),
         };
         Support { releases, except_dledger }

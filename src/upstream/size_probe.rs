@@ -147,7 +147,9 @@ fn probe_request(topic: &Bytes, size: ProbedSize) -> Command {
         ("g", "0"),
         ("h", "0"),
         ("i", &properties),
+        ("k", "false"),
         ("l", "1"),
+        ("m", "false"),
     ];
     Command::request(SEND_MESSAGE_V2, &fields, vec![0; size.body].into())
 }
