@@ -23,9 +23,7 @@ use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
 use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
 use super::master_watch::MasterWatch;
-use super::send_attempt::{
-    SILENCE_TIMEOUT, SendJob, SendOutcome, depends_on_version, prepare_send,
-};
+use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
 use super::send_round::{RequestResult, SendRound};
 use super::source::Source;
 use crate::clock::Clock;
@@ -82,7 +80,7 @@ impl JobQueues {
 
 struct LoadedJobs {
     client: Client,
-    /// `None` while batching is disabled.
+    /// See [`BrokerWorker::needs_config`].
     config: Option<Arc<BrokerConfig>>,
     held: Vec<(Due, Result<Held, ReadError>)>,
 }
@@ -196,6 +194,7 @@ impl<S: Source> BrokerWorker<S> {
             source: self.source.clone(),
             pool: self.pool.clone(),
             master: MasterWatch::lookup(&self.cluster, &self.broker),
+            needs_config: self.needs_config(),
             batch_target: self.batch_support.current(self.clock.monotonic()),
             clock: Arc::clone(&self.clock),
             retries: self.retries.clone(),
@@ -215,12 +214,12 @@ impl<S: Source> BrokerWorker<S> {
         let dues = jobs.iter().map(|job| job.attempt.due).collect();
         let (source, pool) = (self.source.clone(), self.pool.clone());
         let master = MasterWatch::lookup(&self.cluster, &self.broker);
-        let needs_config = self.batch_support.is_enabled();
+        let needs_config = self.needs_config();
         Box::pin(async move {
             let master = master?;
             let client = master.prepare(pool.client(&master.address)).await?;
             let config = match needs_config {
-                true => Some(master.prepare(client.broker_config(SILENCE_TIMEOUT)).await?),
+                true => Some(master.identify(&client).await?),
                 false => None,
             };
             let held = source.read(dues).await;
@@ -232,6 +231,11 @@ impl<S: Source> BrokerWorker<S> {
             }
             Ok(LoadedJobs { client, config, held })
         })
+    }
+
+    /// False only for a library user's dispatcher that sends no batches.
+    fn needs_config(&self) -> bool {
+        self.batch_support.is_enabled() || self.without_acl.is_some()
     }
 
     /// Groups loaded messages into rounds. Jobs that cannot be sent are reported immediately.

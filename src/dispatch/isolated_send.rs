@@ -30,6 +30,7 @@ pub(super) struct IsolatedSend<S> {
     pub(super) pool: Pool,
     /// The broker's master, or the outcome to report if it has none.
     pub(super) master: Result<MasterWatch, SendOutcome>,
+    pub(super) needs_config: bool,
     /// Set if the broker supports batches.
     pub(super) batch_target: Option<Arc<BatchTarget>>,
     pub(super) clock: Arc<dyn Clock>,
@@ -100,8 +101,8 @@ impl<S: Source> IsolatedSend<S> {
             () = self.stopping.reached(Stage::Draining) => return Err(SendOutcome::NotStarted),
         };
         let client = checked?;
-        if self.batch_target.is_some() {
-            let config = master.prepare(client.broker_config(SILENCE_TIMEOUT)).await?;
+        if self.needs_config {
+            let config = master.identify(&client).await?;
             self.batch_target.take_if(|target| !target.applies_to(&config));
         }
         Ok((master, client))

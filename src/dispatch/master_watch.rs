@@ -1,7 +1,10 @@
 //! Binds a delivery attempt to a master, so that the attempt can stop if the master is replaced.
 
-use super::send_attempt::SendOutcome;
+use std::sync::Arc;
+
+use super::send_attempt::{SILENCE_TIMEOUT, SendOutcome};
 use crate::upstream::UpstreamError;
+use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 
@@ -34,6 +37,20 @@ impl MasterWatch {
                 done.map_err(|err| SendOutcome::Unreachable { why: "connect", error: err.to_string() })
             }
             () = self.replaced() => Err(self.replaced_outcome()),
+        }
+    }
+
+    /// Reads the connected broker's configuration, and checks that it is this broker. Another one
+    /// can have the address before the name servers say so.
+    pub(super) async fn identify(&self, client: &Client) -> Result<Arc<BrokerConfig>, SendOutcome> {
+        let config = self.prepare(client.broker_config(SILENCE_TIMEOUT)).await?;
+        match config.name.as_ref().filter(|name| **name != self.broker) {
+            None => Ok(config),
+            Some(other) => {
+                let Self { address, broker, .. } = self;
+                let error = format!("{address} is now broker {other}, not {broker}");
+                Err(SendOutcome::Unreachable { why: "no_master", error })
+            }
         }
     }
 

@@ -45,6 +45,8 @@ pub(crate) struct BrokerConfig {
     pub(crate) acl: BrokerAclMode,
     pub(crate) account: AccountStatus,
     pub(crate) kind: BrokerKind,
+    /// `brokerName`.
+    pub(crate) name: Option<String>,
     /// Identifies the last change of any setting at run time. `None` if there was none.
     pub(crate) last_change: Option<Bytes>,
 }
@@ -135,6 +137,7 @@ impl BrokerConfig {
             acl: if acl_enabled { BrokerAclMode::WhiteListed } else { BrokerAclMode::Disabled },
             account: AccountStatus::NotNeeded,
             kind: BrokerKind { version, commit_log },
+            name: value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
             last_change: None,
         }
     }
@@ -263,6 +266,7 @@ mod tests {
                 acl: BrokerAclMode::Disabled,
                 account: AccountStatus::NotNeeded,
                 kind: BrokerKind::of_version(407),
+                name: Some("a".to_owned()),
                 last_change: None,
             }
         );

@@ -102,6 +102,25 @@ async fn only_brokers_that_are_known_to_store_batches_get_them() {
     }
 }
 
+/// The name servers still list the address for the broker that had it before.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_broker_at_the_same_address_gets_nothing() {
+    let named = |name: &'static str| {
+        move |seen: &ReceivedRequest| match seen.code() {
+            GET_BROKER_CONFIG => Act::Reply(Reply::body(format!("brokerName={name}"))),
+            _ => ack_sends(seen),
+        }
+    };
+    let broker = ScriptedPeer::start(named("b")).await;
+    let harness = start_harness(&broker).await;
+    harness.make_due(vec![harness.store.hold(&send(0, 0), "a", past())]);
+    with_timeout("retries", until(|| harness.retries("no_master") > 2)).await;
+    assert!(broker.requests().is_empty());
+    broker.script(named("a"));
+    broker.close_all();
+    harness.store.until_completed(1).await;
+}
+
 /// The topic is created later. Batching did not cause the rejection, so it stays enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_keeps_its_level_after_topic_rejection() {

@@ -11,6 +11,7 @@ use super::harness::{Proxy, START, TestClock, body_of, hold_all, is_from_proxy, 
 use crate::support::client::{RawClient, send_v2};
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
+use crate::support::with_timeout;
 
 const PULL: i32 = 11;
 
@@ -167,9 +168,13 @@ async fn delivers_all_after_broker_is_down_then_unresponsive() {
 
     relay.set(Fault::BlackHole).await;
     clock.set(START + 4_000);
-    // The first timeout closes the connection, which fails the attempts for all eight queues.
-    let failures = || proxy.retries("timeout") + proxy.retries("closed");
-    until("timeouts", || proxy.retries("timeout") > 0 && failures() >= 8).await;
+    // The broker does not say who it is, so the attempts of all eight queues time out unsent.
+    let has_timed_out = async {
+        while !proxy.get("/api/v1/status").await.1.contains("no response from") {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    with_timeout("a timeout", has_timed_out).await;
     assert!(overdue.get() > 800 && pending() == all);
     assert_eq!(proxy.metrics.dispatch_delivered.get(), 0);
 
