@@ -158,7 +158,7 @@ impl Admission {
             };
             // A one-way sender cannot be told, and the topic may exist by the due time.
             routable.await.or_else(|err| if request.is_oneway() { Ok(()) } else { Err(err) })?;
-            if config.may_use_other_size_limit() {
+            if config.size_limit_needs_probe() {
                 self.check_effective_limit(state, request, largest, &config, signer.grant())
                     .await?;
             }

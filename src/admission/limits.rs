@@ -50,7 +50,7 @@ impl Admission {
         };
         let refreshed = Box::pin(state.config.refreshed(max_age)).await;
         let config = Arc::clone(refreshed.value().unwrap_or(config));
-        if !config.may_use_other_size_limit() {
+        if !config.size_limit_needs_probe() {
             self.check_reported_limit(size, &config)?;
         }
         Ok(config)
@@ -118,7 +118,7 @@ fn exceeded_limit(size: StoredSize, config: &BrokerConfig) -> Option<usize> {
 /// The limits that do not change while a broker runs.
 fn fixed_limit_problem(send: &Command, size: StoredSize, config: &BrokerConfig) -> Option<String> {
     let kind = config.kind;
-    let added = if kind.has(Capability::AddsFewProperties) { 0 } else { ADDED_PROPERTY_BYTES };
+    let added = if kind.has(Capability::AddsOnlyCluster) { 0 } else { ADDED_PROPERTY_BYTES };
     let stored = size.total.saturating_add(DELIVERY_MARGIN + added);
     let file_size = config.commit_log_file_size.unwrap_or(usize::MAX);
     if size.properties + added > MAX_PROPERTIES_BYTES {
@@ -130,7 +130,7 @@ fn fixed_limit_problem(send: &Command, size: StoredSize, config: &BrokerConfig) 
         Some(format!("it takes {stored} bytes; DLedger's limit is {MAX_DLEDGER_MESSAGE_BYTES}"))
     } else if stored.saturating_add(END_OF_FILE_BYTES) > file_size {
         Some(format!("it takes {stored} bytes; mappedFileSizeCommitLog is {file_size}"))
-    } else if lacks_retry_limit(send) && !kind.has(Capability::DefaultsRetryLimit) {
+    } else if lacks_retry_limit(send) && !kind.has(Capability::DefaultsMaxReconsumeTimes) {
         Some("a send to a retry topic needs the property MAX_RECONSUME_TIMES".to_owned())
     } else {
         None

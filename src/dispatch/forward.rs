@@ -64,7 +64,7 @@ pub(super) fn batchable_send(
     let timer = deliver.filter(|_| version.is_some() && !ignores_timers);
     // After a reschedule, or beside another delay property, this time can still be ahead.
     let can_keep_timer =
-        has(Capability::IgnoresExpiredTimers) && timer.is_some_and(|time| time <= due_ms);
+        has(Capability::HonorsTimerOutMs) && timer.is_some_and(|time| time <= due_ms);
     // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
     let would_delay_again = level.is_some() || (!ignores_timers && seconds.or(millis).is_some());
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
@@ -91,7 +91,7 @@ pub(super) fn batchable_send(
     }
     if version.is_some() && send.header.ext.get(SIGNATURE).is_none() {
         if can_keep_timer {
-            mark_timer_expired(&mut send.header, due_ms);
+            add_timer_out_ms(&mut send.header, due_ms);
         }
         if !has(Capability::DefaultsHeaderFlags) {
             add_missing_flags(&mut send.header);
@@ -103,7 +103,7 @@ pub(super) fn batchable_send(
 
 /// Marks a message as a 5.x broker's own timer does. Otherwise the broker would reject it under
 /// `timerWheelEnable=false`, or delay it again if its clock is behind.
-fn mark_timer_expired(header: &mut Header, due_ms: EpochMs) {
+fn add_timer_out_ms(header: &mut Header, due_ms: EpochMs) {
     let without = properties(header).without(&[name::TIMER_OUT_MS]);
     let marked =
         Properties::new(&without).with_entries(&[(name::TIMER_OUT_MS, &due_ms.to_string())]);
@@ -132,7 +132,7 @@ pub(super) fn into_plain(mut send: Command, due_ms: EpochMs) -> Command {
     send
 }
 
-/// Empties the name of the template topic, without which a broker cannot create the send's topic.
+/// Empties `defaultTopic` (usually TBW102), without which a broker cannot create the send's topic.
 ///
 /// A sender's signature covers the concatenated values, sorted by field name. It stays valid
 /// because the value moves to a field that sorts next, and that brokers do not read.

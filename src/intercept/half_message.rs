@@ -40,10 +40,11 @@ pub(crate) fn rewrite_half(
     send: &Command,
     kind: &str,
     due_ms: EpochMs,
-    is_v4: bool,
+    ignores_timers: bool,
 ) -> Option<Command> {
     let original = Send::of(&send.header)?.properties();
-    let is_kept = kind == name::START_DELIVER_TIME || (kind == name::TIMER_DELIVER_MS && is_v4);
+    let is_kept =
+        kind == name::START_DELIVER_TIME || (kind == name::TIMER_DELIVER_MS && ignores_timers);
     let all = Kind::ALL.map(Kind::property).into_iter().chain([name::DUE_TIMESTAMP]);
     let removed: Vec<_> = all.filter(|name| !is_kept || *name != kind).collect();
     let mut properties = original.without(&removed);
@@ -182,10 +183,10 @@ mod tests {
     #[test]
     fn half_message_keeps_only_a_delay_its_broker_ignores() {
         let (start, timer) = ("__STARTDELIVERTIME\u{1}9\u{2}", "TIMER_DELIVER_MS\u{1}9\u{2}");
-        let sent = |text: &str, is_v4| {
+        let sent = |text: &str, ignores_timers| {
             let send = Command::request(310, &[("i", text)], Bytes::new());
             let kind = text.split('\u{1}').next().unwrap();
-            rewrite_half(&send, kind, 9, is_v4).map(|send| properties(&send))
+            rewrite_half(&send, kind, 9, ignores_timers).map(|send| properties(&send))
         };
         assert_eq!((sent(start, false), sent(timer, true)), (None, None), "byte for byte");
         assert_eq!(sent(timer, false), Some(format!("{start}DUE_TIMESTAMP\u{1}9\u{2}")));

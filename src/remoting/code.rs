@@ -107,7 +107,7 @@ pub mod response {
     pub(crate) const INVALID_PARAMETER: i32 = 29;
     /// The queue of a static topic has moved to another broker (5.x).
     pub(crate) const NOT_LEADER_FOR_QUEUE: i32 = 501;
-    /// The broker's quota of light message queues is used up (since 5.5.0).
+    /// The broker's LMQ quota is used up (since 5.5.0).
     pub(crate) const LMQ_QUOTA_EXCEEDED: i32 = 2017;
     /// Returned by a 5.x broker when a message cannot be recalled.
     pub(crate) const ILLEGAL_OPERATION: i32 = 604;

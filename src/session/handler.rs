@@ -122,7 +122,7 @@ impl RequestContext {
             Intent::Hold(messages) | Intent::HoldForOrder(messages) => messages.action(request),
             Intent::Prepare { .. } => self.check_store().map(|()| AdmissionAction::Prepare)?,
             Intent::AwaitLevels { .. } => {
-                return Err(Rejection::unavailable("the connection to the broker has closed"));
+                return Err(Rejection::unavailable("the broker has not reported its delay levels"));
             }
             Intent::Read => AdmissionAction::Read,
             Intent::Cancel => {
@@ -173,9 +173,9 @@ impl RequestContext {
                 self.hold(&request, messages, &admitted, reservation);
             }
             (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
-                let is_v4 = matches!(&config, ConfigState::Current(config) if config.kind.has(Capability::IgnoresTimers));
+                let ignores_timers = matches!(&config, ConfigState::Current(config) if config.kind.has(Capability::IgnoresTimers));
                 self.shared.requests.iter().for_each(|it| it.note_delayed_half(&request));
-                let mut half = rewrite_half(&request, kind, due_ms, is_v4);
+                let mut half = rewrite_half(&request, kind, due_ms, ignores_timers);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())
                 {
                     account.sign(half.get_or_insert_with(|| request.clone()), grant);

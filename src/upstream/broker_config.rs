@@ -47,8 +47,8 @@ pub(crate) struct BrokerConfig {
     pub(crate) kind: BrokerKind,
     /// `brokerName`.
     pub(crate) name: Option<String>,
-    /// Identifies the last change of any setting at run time. `None` if there was none.
-    pub(crate) last_change: Option<Bytes>,
+    /// The configuration's `DataVersion`. `None` unless a setting was changed at run time.
+    pub(crate) data_version: Option<Bytes>,
 }
 
 /// A broker's `messageDelayLevel`.
@@ -94,7 +94,7 @@ impl BrokerConfig {
         match response.header.code {
             // A stock broker supports the request, so one that does not has no stock ACL.
             SUCCESS | REQUEST_CODE_NOT_SUPPORTED => Some(Self {
-                last_change: last_change(response),
+                data_version: data_version(response),
                 ..Self::parse(&response.body, version)
             }),
             code if acl::is_denial(code, &remark) => {
@@ -138,13 +138,13 @@ impl BrokerConfig {
             account: AccountStatus::NotNeeded,
             kind: BrokerKind { version, commit_log },
             name: value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
-            last_change: None,
+            data_version: None,
         }
     }
 
     /// Whether the broker may still apply an earlier `maxMessageSize` than the one it reports.
-    pub(crate) fn may_use_other_size_limit(&self) -> bool {
-        self.last_change.is_some() && !self.kind.has(Capability::UpdatesSizeLimit)
+    pub(crate) fn size_limit_needs_probe(&self) -> bool {
+        self.data_version.is_some() && !self.kind.has(Capability::UpdatesSizeLimit)
     }
 
     /// Keeps the level table that was read `earlier` from the same broker process. A broker reports
@@ -217,7 +217,7 @@ pub(crate) fn unsigned_request(code: i32) -> Command {
 
 /// The configuration's data version, such as `{"counter":1,"timestamp":1766000000000}`, unless
 /// its counter shows that nothing has changed since the broker started.
-fn last_change(response: &Command) -> Option<Bytes> {
+fn data_version(response: &Command) -> Option<Bytes> {
     let version = response.header.ext.get("version")?;
     let counter = serde_json::from_slice::<serde_json::Value>(version).ok()?["counter"].as_u64()?;
     // A copy, so that the cache does not keep the whole frame in memory.
@@ -267,7 +267,7 @@ mod tests {
                 account: AccountStatus::NotNeeded,
                 kind: BrokerKind::of_version(407),
                 name: Some("a".to_owned()),
-                last_change: None,
+                data_version: None,
             }
         );
         for text in ["", "maxMessageSize=\n", "maxMessageSize=-1", "xmaxMessageSize=3", "\u{0}"] {
@@ -339,7 +339,7 @@ mod tests {
             response.header.ext.set("version".into(), data_version.into());
             response.body = format!("enableDLegerCommitLog={dledger}").into();
             let config = BrokerConfig::from_response(&response).unwrap();
-            assert_eq!(config.may_use_other_size_limit(), is_doubted, "{config:?}");
+            assert_eq!(config.size_limit_needs_probe(), is_doubted, "{config:?}");
         }
     }
 }

@@ -79,7 +79,7 @@ pub(crate) enum Capability {
     /// Has no timer of its own, so it ignores the `TIMER_*` properties.
     IgnoresTimers,
     /// `HookUtils.checkIfTimerMessage` ignores those properties beside `TIMER_OUT_MS`.
-    IgnoresExpiredTimers,
+    HonorsTimerOutMs,
     /// Keeps a half message in a system topic, and checks back while its transaction is open.
     ///
     /// `TransactionalMessageService` was added in 4.3.0. Without a check-back, a commit that the
@@ -94,12 +94,12 @@ pub(crate) enum Capability {
     /// consumer (`CommitLogDispatcherBuildConsumeQueue`, `IndexService`).
     HidesRolledBack,
     /// Adds no property but `CLUSTER`. `SendMessageProcessor` of 5.x adds several.
-    AddsFewProperties,
+    AddsOnlyCluster,
     /// Stores an empty body, which `HookUtils.checkBeforePutMessage` of 5.x rejects.
     StoresEmptyBody,
     /// Accepts a send to a retry topic without `maxReconsumeTimes`. Up to 4.9.2,
     /// `handleRetryAndDLQ` throws an exception.
-    DefaultsRetryLimit,
+    DefaultsMaxReconsumeTimes,
     /// Accepts a send without `unitMode` or `batch`. `SendMessageRequestHeaderV2` of 5.2.0 throws an
     /// exception; later releases are not relied on.
     DefaultsHeaderFlags,
@@ -119,15 +119,15 @@ impl Capability {
             Self::AddsCluster => (V4_6_0..=NEWEST, None),
             Self::RemovesWait => (V4_9_1..=V4_9_8, None),
             Self::IgnoresTimers => (V4_2_0..=V4_9_8, None),
-            Self::IgnoresExpiredTimers => (V5_0_0..=NEWEST, None),
+            Self::HonorsTimerOutMs => (V5_0_0..=NEWEST, None),
             Self::ChecksBack => (V4_3_0..=NEWEST, None),
             Self::LimitsBodyOnly => (V4_9_4..=NEWEST, None),
             Self::UpdatesSizeLimit => (V4_9_5..=NEWEST, Some(V4_9_5..=NEWEST)),
             Self::HidesRolledBack => (V4_2_0..=NEWEST, None),
-            Self::AddsFewProperties => (V4_2_0..=V4_9_8, None),
+            Self::AddsOnlyCluster => (V4_2_0..=V4_9_8, None),
             Self::StoresEmptyBody => (V4_2_0..=V4_9_8, None),
             Self::DefaultsHeaderFlags => (V4_2_0..=V5_1_4, None),
-            Self::DefaultsRetryLimit => (V4_9_3..=NEWEST, None),
+            Self::DefaultsMaxReconsumeTimes => (V4_9_3..=NEWEST, None),
         };
         Support { releases, except_dledger }
     }

@@ -53,8 +53,8 @@ pub(crate) enum SizeVerdict {
 
 /// The largest probe that a broker has stored.
 struct StoredProbe {
-    /// [`BrokerConfig::last_change`] at that time. A restart changes it too.
-    last_change: Option<Bytes>,
+    /// [`BrokerConfig::data_version`] at that time. A restart changes it too.
+    data_version: Option<Bytes>,
     body: usize,
     total: usize,
 }
@@ -92,7 +92,7 @@ impl SizeProbe {
         }
         let is_known_to_fit = || {
             self.largest.lock().as_ref().is_some_and(|it| {
-                it.last_change == config.last_change && size.body <= it.body && total <= it.total
+                it.data_version == config.data_version && size.body <= it.body && total <= it.total
             })
         };
         if is_known_to_fit() {
@@ -116,9 +116,9 @@ impl SizeProbe {
     /// A broker limits either the body or the total, so the maximum of each is valid.
     fn record(&self, config: &BrokerConfig, body: usize, total: usize) {
         let mut largest = self.largest.lock();
-        let earlier = largest.take().filter(|it| it.last_change == config.last_change);
+        let earlier = largest.take().filter(|it| it.data_version == config.data_version);
         *largest = Some(StoredProbe {
-            last_change: config.last_change.clone(),
+            data_version: config.data_version.clone(),
             body: earlier.as_ref().map_or(body, |it| it.body.max(body)),
             total: earlier.as_ref().map_or(total, |it| it.total.max(total)),
         });
