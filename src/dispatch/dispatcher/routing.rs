@@ -86,7 +86,8 @@ impl<S: Source> Dispatcher<S> {
         let home = state.routing.home;
         let broker = other.unwrap_or(home);
         // A route only steers producers away. A drained broker still stores what it is sent.
-        let unwritable = choice == Choice::Nobody && state.routing.write_rejected;
+        let is_listed_unwritable = choice == Choice::Nobody;
+        let unwritable = is_listed_unwritable && state.routing.write_rejected;
         let changed = state.routing.unwritable != unwritable;
         let moved = state.broker != broker;
         state.broker = broker;
@@ -116,7 +117,8 @@ impl<S: Source> Dispatcher<S> {
             }
         }
         if changed {
-            if !unwritable {
+            // A mere trial keeps its backoff, or the lookups of two lanes would wake each other.
+            if !is_listed_unwritable {
                 state.lane.hurry(now);
             }
             self.report_unwritable(id, unwritable, now);

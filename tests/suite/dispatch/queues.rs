@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rocketmq_timer_proxy::clock::SystemClock;
+use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 
+use super::failover::route;
 use super::harness::{Harness, lane_config};
-use super::{past, send};
+use super::{past, send, until};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::with_timeout;
 
 /// The remark quotes the topic name, which must not be mistaken for a busy response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,4 +76,31 @@ async fn removed_queue_is_remapped() {
     assert_eq!(lookups[0].ext("topic"), "Orders");
     assert_eq!(harness.retries("queue"), stored["6"] + stored["7"]);
     harness.assert_idle(80);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lanes_of_a_topic_without_queues_keep_their_backoff() {
+    let name_server = ScriptedPeer::name_server(&route(&[("a", 0, 6)]), "{}").await;
+    let broker = ScriptedPeer::start(|seen| match seen.ext("b").as_str() {
+        "Orders" => Act::Reply(Reply::code(1).remark("request queueId[0] is illegal")),
+        _ => Act::Reply(Reply::stored(0, 0)),
+    })
+    .await;
+    let other = ScriptedPeer::broker().await;
+    let hour = Duration::from_secs(3_600);
+    let config = LaneConfig { pause: (hour, hour), ..lane_config() };
+    let brokers = [("a", broker.address()), ("b", other.address())];
+    let harness = Harness::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), config);
+    for queue in [0, 1] {
+        harness.make_due(vec![harness.store.hold(&send(queue, 0), "a", past())]);
+        let is_blocked = || harness.metrics.dispatch_unwritable.get() > 0;
+        broker.until_requests(310, queue as usize + 1).await;
+        with_timeout("a blocked lane", until(is_blocked)).await;
+    }
+    // Enough round trips for a loop to show.
+    for number in 1..=100 {
+        harness.make_due(vec![harness.store.hold(&send_v2("Other", 0, "", "x"), "b", past())]);
+        harness.store.until_completed(number).await;
+    }
+    assert!(broker.requests().len() <= 10, "{}", broker.requests().len());
 }
