@@ -258,8 +258,7 @@ impl Admission {
             return Ok(());
         }
         if kind.version == 0 {
-            let cause = format_args!("broker {broker} has not reported its version");
-            return Err(Rejection::unavailable(cause));
+            return Err(Rejection::version_unknown(broker));
         }
         let remark = format!(
             "broker {broker} ({kind}) is not known to check back on open transactions, so a \

@@ -7,7 +7,6 @@ use crate::config::Policy;
 use crate::metrics::why;
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::upstream::broker_config::{DelayLevels, UNAVAILABLE_LEVELS_WARNING};
-use crate::upstream::config_cache::ConfigState;
 
 impl Admission {
     /// The policy with the level table that applies. The error is for messages with a level; the
@@ -17,12 +16,9 @@ impl Admission {
             return Ok(Cow::Borrowed(configured));
         };
         let broker = &self.broker.name;
-        let config = state.config.peek();
-        let levels = match &config {
-            ConfigState::Current(config) => &config.levels,
-            // The broker may have restarted with another table.
-            ConfigState::LastKnown(_) | ConfigState::Unknown => &DelayLevels::NotReadYet,
-        };
+        // After a reconnect this waits, because the broker may have restarted with another table.
+        let config = state.config.settled();
+        let levels = config.as_ref().map_or(&DelayLevels::NotReadYet, |config| &config.levels);
         match levels {
             DelayLevels::Table(table) if *table == configured.delay_levels_ms => {
                 Ok(Cow::Borrowed(configured))

@@ -27,6 +27,7 @@ const END_OF_FILE_BYTES: usize = 8;
 /// A larger message is checked against a limit that is at most [`MAX_LIMIT_AGE`] old.
 const SMALL_MESSAGE_BYTES: usize = 4_096;
 const MAX_LIMIT_AGE: Duration = Duration::from_secs(1);
+const RESTART_NOTE: &str = "; a higher maxMessageSize applies only after the broker restarts";
 
 impl Admission {
     /// The checks without side effects. Returns the configuration that they used.
@@ -38,7 +39,10 @@ impl Admission {
         config: &Arc<BrokerConfig>,
     ) -> Result<Arc<BrokerConfig>, Rejection> {
         if let Some(problem) = fixed_limit_problem(send, size, config) {
-            return Err(self.illegal(&problem));
+            return Err(match config.kind.version {
+                0 => Rejection::version_unknown(&self.broker.name),
+                _ => self.illegal(&problem),
+            });
         }
         // The limit can be changed at run time.
         let max_age = match exceeded_limit(size, config) {
@@ -50,9 +54,7 @@ impl Admission {
         };
         let refreshed = Box::pin(state.config.refreshed(max_age)).await;
         let config = Arc::clone(refreshed.value().unwrap_or(config));
-        if !config.size_limit_needs_probe() {
-            self.check_reported_limit(size, &config)?;
-        }
+        self.check_reported_limit(size, &config)?;
         Ok(config)
     }
 
@@ -67,22 +69,17 @@ impl Admission {
     ) -> Result<(), Rejection> {
         let probed = ProbedSize { body: size.body, properties: size.properties };
         match state.sizes.check(super::topic_of(send), probed, config, grant).await {
-            SizeVerdict::Fits => Ok(()),
-            SizeVerdict::TooLarge => Err(self.illegal(&format!(
-                "it rejects a body of {} bytes; a maxMessageSize that was changed at run time \
-                 applies only after the broker restarts",
-                size.body
-            ))),
+            SizeVerdict::TooLarge => {
+                Err(self
+                    .illegal(&format!("it rejects a body of {} bytes{RESTART_NOTE}", size.body)))
+            }
             SizeVerdict::NoResponse if !send.is_oneway() => {
-                self.check_reported_limit(size, config)?;
                 Err(Rejection::unavailable(format_args!(
                     "broker {} has not confirmed that it accepts a body of {} bytes",
                     self.broker.name, size.body
                 )))
             }
-            SizeVerdict::NoResponse | SizeVerdict::NotProbed => {
-                self.check_reported_limit(size, config)
-            }
+            SizeVerdict::Fits | SizeVerdict::NoResponse | SizeVerdict::NotProbed => Ok(()),
         }
     }
 
@@ -92,9 +89,10 @@ impl Admission {
         config: &BrokerConfig,
     ) -> Result<(), Rejection> {
         let Some(limit) = exceeded_limit(size, config) else { return Ok(()) };
+        let note = if config.size_limit_needs_probe() { RESTART_NOTE } else { "" };
         let remark = format!(
             "a message with a body of {} bytes is too large for broker {}: its maxMessageSize is \
-             {limit}",
+             {limit}{note}",
             size.body, self.broker.name
         );
         Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark))

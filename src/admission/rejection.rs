@@ -45,6 +45,10 @@ impl Rejection {
         ))
     }
 
+    pub(super) fn version_unknown(broker: &str) -> Self {
+        Self::unavailable(format_args!("broker {broker} has not reported its version"))
+    }
+
     pub(super) fn from_probe(err: ProbeError, broker: &str) -> Self {
         match err {
             ProbeError::Denied { code, remark } => Self::new(code, why::SIGNATURE, remark),

@@ -147,12 +147,17 @@ impl BrokerConfig {
         self.data_version.is_some() && !self.kind.has(Capability::UpdatesSizeLimit)
     }
 
-    /// Keeps the level table that was read `earlier` from the same broker process. A broker reports
-    /// a table that was changed at run time, but goes on using the old one.
-    pub(super) fn keep_levels_of(&mut self, earlier: &Self) {
+    /// Keeps what was read `earlier` from the same broker process, where that is still in effect.
+    /// A broker reports a value that was changed at run time, but may go on using the old one.
+    pub(super) fn keep_values_in_effect(&mut self, earlier: &Self) {
         if matches!(earlier.levels, DelayLevels::Table(_)) && self.levels != earlier.levels {
             self.has_pending_levels = matches!(self.levels, DelayLevels::Table(_));
             self.levels = earlier.levels.clone();
+        }
+        if !self.kind.has(Capability::UpdatesSizeLimit) {
+            // A lower limit applies too, since the broker may restart before the due time.
+            self.max_message_size =
+                self.max_message_size.into_iter().chain(earlier.max_message_size).min();
         }
     }
 
@@ -316,10 +321,11 @@ mod tests {
     }
 
     #[test]
-    fn levels_changed_at_run_time_do_not_apply() {
-        let at_start = BrokerConfig::parse(b"messageDelayLevel=1h", 407);
-        let mut changed = BrokerConfig::parse(b"messageDelayLevel=1s", 407);
-        changed.keep_levels_of(&at_start);
+    fn values_that_are_only_reported_do_not_apply() {
+        let at_start = BrokerConfig::parse(b"messageDelayLevel=1h\nmaxMessageSize=1000", 355);
+        let mut changed = BrokerConfig::parse(b"messageDelayLevel=1s\nmaxMessageSize=2000", 355);
+        changed.keep_values_in_effect(&at_start);
+        assert_eq!(changed.max_message_size, Some(1_000));
         assert_eq!(changed.levels, DelayLevels::Table(vec![3_600_000]));
         assert_eq!(changed.warnings(None), [PENDING_LEVELS_WARNING]);
     }

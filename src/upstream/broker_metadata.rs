@@ -130,6 +130,7 @@ impl BrokerRegistry {
                     cluster: self.cluster.clone(),
                     pool: self.pool.clone(),
                     settings: settings.clone(),
+                    last_complete: Mutex::default(),
                     without_acl: self.without_acl.clone(),
                 };
                 pollers.spawn(poller.run());

@@ -22,7 +22,6 @@ use self::shared_state::{ConnectionState, ReceivedResponse};
 use self::writer::OutgoingFrame;
 use super::UpstreamError;
 use super::broker_config::{BrokerConfig, unsigned_request};
-use super::capabilities::BrokerKind;
 use super::connect_options::ConnectOptions;
 use super::opaque::readdressed;
 use crate::acl::{Grant, ProxyAccount};
@@ -271,10 +270,10 @@ impl Client {
         let request =
             self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
         let response = self.request(request, timeout).await?;
-        let config = BrokerConfig::from_response(&response).unwrap_or_else(|| BrokerConfig {
-            kind: BrokerKind::of_version(response.header.version),
-            ..BrokerConfig::default()
-        });
+        let Some(config) = BrokerConfig::from_response(&response) else {
+            // The broker is busy, for example. It has no capabilities until it is asked again.
+            return Ok(Arc::default());
+        };
         Ok(Arc::clone(self.shared.broker_config.get_or_init(|| Arc::new(config))))
     }
 

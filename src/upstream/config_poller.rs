@@ -19,6 +19,7 @@ use super::pool::Pool;
 use crate::acl::Acl;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
 use crate::remoting::route::BrokerId;
+use crate::sync::Mutex;
 use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -43,6 +44,8 @@ pub(super) struct ConfigPoller {
     pub(super) cluster: Cluster,
     pub(super) pool: Pool,
     pub(super) settings: PollSettings,
+    /// The last configuration that was published in full.
+    pub(super) last_complete: Mutex<BrokerConfig>,
     pub(super) without_acl: watch::Sender<BTreeSet<(String, String)>>,
 }
 
@@ -172,8 +175,17 @@ impl ConfigPoller {
     }
 
     fn publish(&self, mut config: BrokerConfig, address: &str, requested: Instant) {
-        if let ConfigState::Current(earlier) = self.cache.peek() {
-            config.keep_levels_of(&earlier);
+        if config.levels != DelayLevels::NotReadYet {
+            let mut earlier = self.last_complete.lock();
+            let is_same_connection = matches!(self.cache.peek(),
+                ConfigState::Current(last) if last.levels != DelayLevels::NotReadYet);
+            // A restart resets the data version.
+            let is_same_version =
+                config.data_version.is_some() && config.data_version == earlier.data_version;
+            if is_same_connection || is_same_version {
+                config.keep_values_in_effect(&earlier);
+            }
+            *earlier = config.clone();
         }
         let own_levels = self.settings.own_levels.as_deref();
         config.report_changes(&self.last(), own_levels, address, self.pool.metrics());

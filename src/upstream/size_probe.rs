@@ -15,11 +15,11 @@ use super::broker_config::BrokerConfig;
 use super::capabilities::Capability;
 use super::cluster::Cluster;
 use super::pool::Pool;
-use crate::acl::Grant;
+use crate::acl::{Grant, is_denial};
 use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::code::response::{
     FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT, MESSAGE_ILLEGAL, SERVICE_NOT_AVAILABLE, SUCCESS,
-    SYSTEM_BUSY,
+    SYSTEM_BUSY, SYSTEM_ERROR,
 };
 use crate::remoting::command::Command;
 use crate::sync::Mutex;
@@ -159,6 +159,8 @@ fn classify(code: i32, remark: &str) -> SizeVerdict {
         SUCCESS | FLUSH_DISK_TIMEOUT..=FLUSH_SLAVE_TIMEOUT => SizeVerdict::Fits,
         MESSAGE_ILLEGAL if remark.starts_with(TOO_LARGE_PREFIX) => SizeVerdict::TooLarge,
         SYSTEM_BUSY | SERVICE_NOT_AVAILABLE => SizeVerdict::NoResponse,
+        // Older brokers report most transient errors with this code.
+        SYSTEM_ERROR if !is_denial(code, remark) => SizeVerdict::NoResponse,
         _ => SizeVerdict::NotProbed,
     }
 }

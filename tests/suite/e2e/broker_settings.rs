@@ -22,6 +22,7 @@ struct BrokerState {
     changes: u32,
     /// The size limit in effect.
     max_body: usize,
+    is_busy: bool,
 }
 
 struct Broker {
@@ -32,7 +33,8 @@ struct Broker {
 impl Broker {
     async fn start(version: i32, config: &str) -> Self {
         let config = format!("enableDLegerCommitLog=false\n{config}");
-        let state = BrokerState { version, config, changes: 0, max_body: usize::MAX };
+        let state =
+            BrokerState { version, config, changes: 0, max_body: usize::MAX, is_busy: false };
         let state = Arc::new(Mutex::new(state));
         let shared = Arc::clone(&state);
         let peer = ScriptedPeer::start(move |seen| shared.lock().unwrap().handle(seen)).await;
@@ -57,6 +59,7 @@ impl BrokerState {
                 let data_version = format!(r#"{{"counter":{},"timestamp":1}}"#, self.changes);
                 Reply::body(self.config.clone()).with("version", &data_version)
             }
+            310 if self.is_busy => Reply::code(1).remark("[PC_SYNCHRONIZED]broker busy"),
             310 if seen.request.body.len() > self.max_body => {
                 Reply::code(13).remark("the message is illegal, maybe msg body")
             }
@@ -124,6 +127,31 @@ async fn own_level_table_applies_and_the_difference_is_reported() {
 }
 
 #[tokio::test]
+async fn level_table_that_was_changed_at_run_time_applies_only_after_a_restart() {
+    let broker = Broker::start(V4_9_7, "maxMessageSize=10000\nmessageDelayLevel=1d").await;
+    let clock = TestClock::new();
+    let proxy = Proxy::for_broker(&broker.peer.address(), clock.clone()).await;
+    hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
+    broker.change_config("messageDelayLevel=1s");
+    // An oversized message makes the proxy read the configuration again.
+    assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 13);
+    assert!(warnings(&proxy).await.contains("was changed at run time"));
+    for has_restarted in [false, true] {
+        broker.state.lock().unwrap().changes = u32::from(!has_restarted);
+        let accepted = broker.peer.log().accepted;
+        broker.peer.close_all();
+        let is_asked = |seen: &ReceivedRequest| seen.connection >= accepted;
+        broker.peer.until("a new connection", |log| log.requests.iter().any(is_asked)).await;
+        hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
+    }
+    clock.set(START + DAY_MS - 1);
+    proxy.delivered(1).await;
+    clock.set(START + DAY_MS);
+    proxy.delivered(3).await;
+    proxy.stop().await;
+}
+
+#[tokio::test]
 async fn unknown_level_table_is_not_guessed() {
     let broker = Broker::start(V4_9_7, "messageDelayLevel=?").await;
     let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
@@ -165,8 +193,8 @@ async fn size_limit_that_is_only_reported_does_not_apply() {
     }
     assert_eq!(broker.size_probes(), 2, "a size that fits is remembered");
 
-    broker.change_config("maxMessageSize=2000");
-    assert_eq!(response_to(&proxy, with_body(9_500)).await.0, 0, "nor does a lower one");
+    broker.state.lock().unwrap().is_busy = true;
+    assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 2, "no verdict is no acceptance");
     proxy.stop().await;
 }
 

@@ -29,7 +29,8 @@ pub(super) async fn check_settings(
         DelayLevels::Table(levels) => {
             report.pass(&subject, format!("{kind}, delay levels {}", format_levels(levels)));
         }
-        DelayLevels::Unavailable | DelayLevels::NotReadYet => report.warn(
+        DelayLevels::NotReadYet => report.warn(&subject, "not checked: the broker is busy"),
+        DelayLevels::Unavailable => report.warn(
             &subject,
             format!("{kind}; its delay levels and limits cannot be read, so they are not checked"),
         ),
