@@ -66,7 +66,11 @@ pub(super) fn batchable_send(
     let can_keep_timer =
         has(Capability::HonorsTimerOutMs) && timer.is_some_and(|time| time <= due_ms);
     // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
-    let would_delay_again = level.is_some() || (!ignores_timers && seconds.or(millis).is_some());
+    // Earlier releases held such messages for any 4.x build, and a change would strand them.
+    let was_held_for_4x = signer == Signer::SenderVerbatim
+        && version.is_some_and(|it| BrokerKind::of_version(it).predates_5x());
+    let has_live_delay = seconds.or(millis).is_some() && !ignores_timers && !was_held_for_4x;
+    let would_delay_again = level.is_some() || has_live_delay;
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
     let can_send_verbatim = is_signed && !would_delay_again && queue.is_none();
     if can_send_verbatim && signer == Signer::SenderVerbatim {
@@ -251,7 +255,7 @@ mod tests {
         let header = stored::decode(&held.hold.header).unwrap();
         held.hold.header = Signer::SenderVerbatim.encode(&header);
         let changed = pairs(&[("i", "DUE_TIMESTAMP\u{1}77\u{2}"), signed[1], signed[2]]);
-        for (version, sent) in [(407, pairs(&signed)), (479, changed)] {
+        for (version, sent) in [(407, pairs(&signed)), (408, pairs(&signed)), (479, changed)] {
             assert_eq!(
                 ext(&batchable_send(&held, None, Some(version)).unwrap().0),
                 sent,

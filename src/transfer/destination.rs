@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::acl::Signer;
 use crate::dispatch::overrides::{Overrides, redirect_command};
 use crate::peers::Peers;
+use crate::remoting::send::SIGNATURE;
+use crate::store::Hold;
 use crate::upstream::new_topics::NewTopics;
 
 /// The number of brokers that an error lists.
@@ -50,10 +53,22 @@ pub(crate) struct TopicCreation {
 }
 
 impl TopicCreation {
-    /// The set to add the topics to. `None` for a peer's messages: they were accepted in this
-    /// cluster, so a missing topic was deleted.
-    pub(super) fn allowed_for(&self, source_store: Option<u64>) -> Option<&NewTopics> {
+    /// Returns a function to call for each message that is held from this source.
+    ///
+    /// A peer's topics were created when it accepted their messages, so a missing one was deleted.
+    /// That does not apply to a sender's signature, with which the peer could not create a topic.
+    pub(super) fn for_source(&self, source_store: Option<u64>) -> impl Fn(&Hold) {
         let is_from_peer = source_store.is_some_and(|store| self.peers.has_store(store));
-        (!is_from_peer).then_some(&self.new_topics)
+        move |hold| {
+            if !is_from_peer || is_signed_by_sender(hold) {
+                self.new_topics.insert(hold.lane.broker_name(), &hold.lane.topic);
+            }
+        }
     }
+}
+
+fn is_signed_by_sender(hold: &Hold) -> bool {
+    Signer::decode(&hold.header).is_ok_and(|(header, signer)| {
+        signer.grant().is_none() && header.ext.get(SIGNATURE).is_some()
+    })
 }

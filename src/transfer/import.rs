@@ -265,7 +265,7 @@ impl Importer {
             lines.iter().map(|(_, it)| (&it.hold.lane.topic[..], &it.origins[..])).collect();
         let matches = dedup::find(&self.timers, &wanted).await?;
         let mut submitted = Vec::new();
-        let new_topics = self.topic_creation.allowed_for(source.store());
+        let allow_topic_creation = self.topic_creation.for_source(source.store());
         // Read after the records, because a compaction writes a tombstone before it removes one.
         let removed = match source.may_hold_again() {
             true => vec![false; lines.len()],
@@ -284,9 +284,7 @@ impl Importer {
             } else if let Some(cause) = destinations.rejection(&hold.lane.broker) {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
-                if let Some(new_topics) = new_topics {
-                    new_topics.insert(hold.lane.broker_name(), &hold.lane.topic);
-                }
+                allow_topic_creation(&hold);
                 let (sender, receiver) = oneshot::channel();
                 submitted.push((position, hold.original_id(), receiver));
                 self.timers.store.submit(hold, Box::new(|outcome| drop(sender.send(outcome))));

@@ -170,6 +170,11 @@ impl BrokerKind {
         self.release().is_some() && releases.contains(&self.version) && !is_exception
     }
 
+    /// Whether it is a build of 4.x or older. That proves no capability.
+    pub(crate) fn predates_5x(self) -> bool {
+        (1..V5_0_0).contains(&self.version)
+    }
+
     /// What an operator should know about a broker whose release is not in the table.
     pub(crate) fn unlisted_warning(self) -> Option<String> {
         let (_, oldest) = RELEASES[0];
