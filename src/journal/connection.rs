@@ -176,8 +176,8 @@ impl Connection {
         let cause = first_line(&remark);
         ensure!(
             !is_denial(code, &remark),
-            "the broker denies access: {cause}. --access-key needs PUB and SUB on {}, and SUB on \
-             the group TOOLS_CONSUMER",
+            "the broker denies access: {cause}. --access-key needs PUB and SUB (ACL 2.0: and Get) on {}, \
+             and SUB on the group TOOLS_CONSUMER",
             self.topic
         );
         ensure!(code == response::SUCCESS, "the broker responds with code {code}: {cause}");

@@ -29,6 +29,14 @@ pub(crate) fn is_illegal_queue(code: i32, remark: &str) -> bool {
         })
 }
 
+/// Whether a broker's response says that the message or its properties are too large.
+pub(crate) fn is_too_large(code: i32, remark: &str) -> bool {
+    code == response::MESSAGE_ILLEGAL && remark.starts_with("the message is illegal")
+}
+
+/// The sysFlag of a rolled back transaction, which no consumer sees.
+pub(crate) const ROLLED_BACK: &str = "12";
+
 /// The fields of a send, by their long names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendField {

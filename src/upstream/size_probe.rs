@@ -18,10 +18,11 @@ use super::pool::Pool;
 use crate::acl::{Grant, is_denial};
 use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::code::response::{
-    FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT, MESSAGE_ILLEGAL, SERVICE_NOT_AVAILABLE, SUCCESS,
-    SYSTEM_BUSY, SYSTEM_ERROR,
+    FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY,
+    SYSTEM_ERROR,
 };
 use crate::remoting::command::Command;
+use crate::remoting::send::{ROLLED_BACK, is_too_large};
 use crate::sync::Mutex;
 
 /// Clients time out after 3 s.
@@ -30,9 +31,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const MIN_PROBED_BYTES: usize = 1_024;
 /// Leaves room for the properties that the broker adds.
 const MAX_PADDING_BYTES: usize = 32_000;
-const ROLLED_BACK: &str = "12";
-/// How a broker's remark begins for a message that is too large.
-const TOO_LARGE_PREFIX: &str = "the message is illegal";
 
 /// The sizes of a message's parts, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,7 +155,7 @@ fn probe_request(topic: &Bytes, size: ProbedSize) -> Command {
 fn classify(code: i32, remark: &str) -> SizeVerdict {
     match code {
         SUCCESS | FLUSH_DISK_TIMEOUT..=FLUSH_SLAVE_TIMEOUT => SizeVerdict::Fits,
-        MESSAGE_ILLEGAL if remark.starts_with(TOO_LARGE_PREFIX) => SizeVerdict::TooLarge,
+        _ if is_too_large(code, remark) => SizeVerdict::TooLarge,
         SYSTEM_BUSY | SERVICE_NOT_AVAILABLE => SizeVerdict::NoResponse,
         // Older brokers report most transient errors with this code.
         SYSTEM_ERROR if !is_denial(code, remark) => SizeVerdict::NoResponse,

@@ -23,20 +23,22 @@ use super::probe_cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
 use super::queue_counts::QueueCounts;
 use crate::acl::Grant;
 use crate::remoting::code::response::{
-    INVALID_PARAMETER, MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY,
-    SYSTEM_ERROR, TOPIC_NOT_EXIST,
+    INVALID_PARAMETER, MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE,
+    SUBSCRIPTION_GROUP_NOT_EXIST, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR, TOPIC_NOT_EXIST,
 };
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::Header;
 use crate::remoting::route::{queue_count, queues};
-use crate::remoting::send::{SendField, is_illegal_queue};
+use crate::remoting::send::{ROLLED_BACK, Send, SendField, is_illegal_queue, is_too_large};
 use crate::remoting::stored;
 
 /// System topics that appear in routes although brokers reject sends to them.
 const RESERVED_TOPICS: [&str; 3] = ["SCHEDULE_TOPIC_XXXX", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"];
 /// Not negative, because a negative id would let the broker choose a queue.
 const INVALID_QUEUE_ID: &str = "2147483647";
+/// A send to such a topic also needs its consumer group (`autoCreateSubscriptionGroup`).
+const RETRY_PREFIX: &[u8] = b"%RETRY%";
 
 /// The topics of one broker.
 pub(crate) type TopicCache<A = TopicProber> = ProbeCache<A>;
@@ -120,7 +122,7 @@ impl Prober for TopicProber {
                 let remark = format!("topic {topic} is not writable: no broker has a write queue");
                 return Some(ProbeVerdict::Rejected { code: NO_PERMISSION, remark });
             }
-            SUCCESS if is_writable_on(&route.body, &self.broker) && !is_reserved(topic) => {
+            SUCCESS if is_writable_on(&route.body, &self.broker) && !needs_broker_check(topic) => {
                 self.new_topics.remove(&self.broker, topic);
                 return Some(ProbeVerdict::Accepted);
             }
@@ -131,10 +133,17 @@ impl Prober for TopicProber {
         let request = client.sign(probe_request(send)?, *grant);
         let response = client.call(request, RETRY_TIMEOUT).await.ok()?;
         let code = response.header.code;
-        let verdict = classify(code, response.remark());
-        if is_illegal_queue(code, &response.remark()) {
+        let remark = response.remark();
+        let failed_as_intended = match topic.starts_with(RETRY_PREFIX) {
+            true => is_too_large(code, &remark),
+            false => is_illegal_queue(code, &remark),
+        };
+        if failed_as_intended {
             self.new_topics.remove(&self.broker, topic);
-        } else if verdict == Some(ProbeVerdict::Accepted)
+            return Some(ProbeVerdict::Accepted);
+        }
+        let verdict = classify(code, remark);
+        if verdict == Some(ProbeVerdict::Accepted)
             && queue_count(&route.body, &self.broker).is_none()
         {
             self.on_unverified(topic);
@@ -143,8 +152,9 @@ impl Prober for TopicProber {
     }
 }
 
-fn is_reserved(topic: &Bytes) -> bool {
-    RESERVED_TOPICS.iter().any(|name| topic == name)
+/// Whether the broker may reject sends to this topic although it has a route.
+fn needs_broker_check(topic: &Bytes) -> bool {
+    RESERVED_TOPICS.iter().any(|name| topic == name) || topic.starts_with(RETRY_PREFIX)
 }
 
 /// Whether the route has writable queues on this broker. A route without any queues also passes.
@@ -163,9 +173,19 @@ fn has_no_write_queues(route: &[u8]) -> bool {
 /// changed fields invalidate the sender's signature.
 fn probe_request(send: &Bytes) -> Option<Command> {
     let mut header = stored::decode(send).ok()?;
-    for (field, value) in [(SendField::QueueId, INVALID_QUEUE_ID), (SendField::Properties, "")] {
-        let key = field.key(header.code).as_bytes();
-        header.ext.set(Bytes::from_static(key), Bytes::from_static(value.as_bytes()));
+    let changes = match Send::of(&header)?.topic().starts_with(RETRY_PREFIX) {
+        // The broker checks the group after the queue, and the properties' length after that.
+        true => vec![
+            (SendField::SysFlag, ROLLED_BACK.to_owned()),
+            (SendField::Properties, format!("RTP_PROBE\u{1}{}\u{2}", "x".repeat(1 << 15))),
+        ],
+        false => vec![
+            (SendField::QueueId, INVALID_QUEUE_ID.to_owned()),
+            (SendField::Properties, String::new()),
+        ],
+    };
+    for (field, value) in changes {
+        header.ext.set(field.key(header.code).into(), value.into());
     }
     // Since 5.1.0, an empty body causes an exception before the topic is checked.
     Some(Command { serialize: SerializeType::Json, header, body: Bytes::from_static(b"?") })
@@ -175,7 +195,7 @@ fn probe_request(send: &Bytes) -> Option<Command> {
 fn classify(code: i32, remark: String) -> Option<ProbeVerdict> {
     match code {
         SYSTEM_BUSY | SERVICE_NOT_AVAILABLE => None,
-        MESSAGE_ILLEGAL | NO_PERMISSION | TOPIC_NOT_EXIST => {
+        MESSAGE_ILLEGAL | NO_PERMISSION | TOPIC_NOT_EXIST | SUBSCRIPTION_GROUP_NOT_EXIST => {
             Some(ProbeVerdict::Rejected { code, remark })
         }
         SYSTEM_ERROR | INVALID_PARAMETER if is_invalid_name_remark(&remark) => {

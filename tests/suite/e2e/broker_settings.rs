@@ -47,7 +47,7 @@ impl Broker {
         state.changes += 1;
     }
 
-    fn size_probes(&self) -> usize {
+    fn probes(&self) -> usize {
         self.peer.requests_of(310).iter().filter(|seen| seen.ext("f") == ROLLED_BACK).count()
     }
 }
@@ -59,8 +59,11 @@ impl BrokerState {
                 let data_version = format!(r#"{{"counter":{},"timestamp":1}}"#, self.changes);
                 Reply::body(self.config.clone()).with("version", &data_version)
             }
+            310 if seen.ext("b") == "%RETRY%unknown" => {
+                Reply::code(26).remark("subscription group not exist, unknown")
+            }
             310 if self.is_busy => Reply::code(1).remark("[PC_SYNCHRONIZED]broker busy"),
-            310 if seen.request.body.len() > self.max_body => {
+            310 if seen.request.body.len() > self.max_body || seen.ext("i").len() > 32_767 => {
                 Reply::code(13).remark("the message is illegal, maybe msg body")
             }
             310 => Reply::stored(0, 0),
@@ -175,7 +178,7 @@ async fn raised_size_limit_applies_at_once_where_the_broker_applies_it() {
     assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 13);
     broker.change_config("maxMessageSize=30000");
     assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 0);
-    assert_eq!(broker.size_probes(), 0);
+    assert_eq!(broker.probes(), 0);
     proxy.stop().await;
 }
 
@@ -191,7 +194,7 @@ async fn size_limit_that_is_only_reported_does_not_apply() {
     for bytes in [9_000, 9_000, 5_000, 10] {
         assert_eq!(response_to(&proxy, with_body(bytes)).await.0, 0);
     }
-    assert_eq!(broker.size_probes(), 2, "a size that fits is remembered");
+    assert_eq!(broker.probes(), 2, "a size that fits is remembered");
 
     broker.state.lock().unwrap().is_busy = true;
     assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 2, "no verdict is no acceptance");
@@ -226,10 +229,11 @@ async fn delayed_send_to_a_retry_topic_is_held_unless_it_has_a_level() {
     let retry = send_v2("%RETRY%g", 0, &format!("{delay}DELAY\u{1}3"), "retry");
     assert!(!is_from_proxy(&client.call(retry, 1).await));
     hold_all(&mut client, vec![send_v2("%RETRY%g", 0, delay, "delayed")]).await;
-    assert_eq!(broker.peer.requests_of(310).len(), 1);
+    assert_eq!(response_to(&proxy, send_v2("%RETRY%unknown", 0, delay, "x")).await.0, 26);
+    assert_eq!(broker.peer.requests_of(310).len() - broker.probes(), 1);
     clock.advance(8_000);
     proxy.delivered(1).await;
-    assert_eq!(broker.peer.requests_of(310)[1].request.body, "delayed");
+    assert_eq!(broker.peer.requests_of(310).pop().unwrap().request.body, "delayed");
     drop(client);
     proxy.stop().await;
 }
