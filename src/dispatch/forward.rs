@@ -14,7 +14,7 @@ use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::{Header, VERSION_4_9_7};
 use crate::remoting::properties::{Properties, name};
-use crate::remoting::send::{SIGNATURE, SendField};
+use crate::remoting::send::{SIGNATURE, Send, SendField};
 use crate::remoting::stored::StoredError;
 use crate::store::{Held, Hold};
 use crate::upstream::capabilities::{BrokerKind, Capability};
@@ -45,9 +45,9 @@ pub(super) fn batchable_send(
     queue: Option<i32>,
     version: Option<i32>,
 ) -> Result<(Command, Credentials), StoredError> {
-    // A redirect that keeps the queue id also keeps the sender's signature valid.
-    let queue = queue.filter(|queue| *queue != held.hold.lane.queue);
     let (header, signer) = Signer::decode(&held.hold.header)?;
+    // A redirect that keeps the queue id also keeps the sender's signature valid.
+    let queue = queue.filter(|queue| Send::of(&header).is_none_or(|it| it.queue_id() != *queue));
     let mut send = Command { serialize: SerializeType::Json, header, body: held.hold.body.clone() };
     let Hold { due_ms, accepted_ms, .. } = held.hold;
     let [level, seconds, millis, start, deliver] = properties(&send.header).find([
@@ -65,11 +65,11 @@ pub(super) fn batchable_send(
     // After a reschedule, or beside another delay property, this time can still be ahead.
     let can_keep_timer =
         has(Capability::HonorsTimerOutMs) && timer.is_some_and(|time| time <= due_ms);
-    // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
     // Earlier releases held such messages for any 4.x build, and a change would strand them.
     let was_held_for_4x = signer == Signer::SenderVerbatim
         && version.is_some_and(|it| BrokerKind::of_version(it).predates_5x());
     let has_live_delay = seconds.or(millis).is_some() && !ignores_timers && !was_held_for_4x;
+    // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
     let would_delay_again = level.is_some() || has_live_delay;
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
     let can_send_verbatim = is_signed && !would_delay_again && queue.is_none();
