@@ -19,6 +19,12 @@ const MIN_ENTRY_COST: u64 = 1_024;
 /// How long a misplaced entry may take to become readable.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The longest pause after consecutive misplaced entries. A renamed broker's topic has several
+/// writers, which could otherwise misplace each other's entries in lockstep. The queue of a former
+/// name pauses less, because it must get its few entries past a busy one.
+const MAX_COLLISION_PAUSE: Duration = Duration::from_millis(10);
+const MAX_RENAMED_COLLISION_PAUSE: Duration = Duration::from_millis(2);
+
 /// A valid entry.
 pub(super) struct Appended {
     pub(super) code: i32,
@@ -66,6 +72,7 @@ impl Worker {
         key: &JournalKey,
         wait: bool,
     ) -> anyhow::Result<Option<Appended>> {
+        let mut is_retry = false;
         loop {
             // The lease starts before the time in the header, so a successor never underestimates it.
             let (sent, expected) = (since_boot(), self.view.next);
@@ -82,17 +89,31 @@ impl Worker {
                 return Ok(Some(Appended { code, sent }));
             } else if offset < expected {
                 bail!("the queue has lost entries: it ends at offset {offset}, not {expected}");
-            } else if !self.skip_to(connection, offset + 1).await? {
+            }
+            if std::mem::replace(&mut is_retry, true) {
+                sleep(self.collision_pause()).await;
+            }
+            if !self.skip_to(connection, offset + 1).await? {
                 return Ok(None);
             }
         }
     }
 
-    /// Reads up to `end`. Returns false at the first entry that may be valid.
+    fn collision_pause(&mut self) -> Duration {
+        let max = match self.host {
+            Some(_) => MAX_RENAMED_COLLISION_PAUSE,
+            None => MAX_COLLISION_PAUSE,
+        };
+        max.mul_f64(self.rng.random())
+    }
+
+    /// Reads to the end of the queue, and at least up to `end`. Returns false at the first entry that may be valid.
     async fn skip_to(&mut self, connection: &Connection, end: u64) -> anyhow::Result<bool> {
         let mut deadline = Instant::now() + READ_BACK_TIMEOUT;
-        while self.view.next < end {
+        let mut is_at_end = false;
+        while self.view.next < end || !is_at_end {
             let page = self.read(connection).await?.context("the queue has lost entries")?;
+            is_at_end = page.is_last;
             if !page.entries.is_empty() {
                 deadline = Instant::now() + READ_BACK_TIMEOUT;
             } else if Instant::now() < deadline {

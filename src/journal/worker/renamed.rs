@@ -147,6 +147,10 @@ impl Worker {
         }
         // A broker creates a topic with its own name, which stays after a rename.
         let topics = connection.topic_names().await.unwrap_or_default();
+        if self.is_of_other_queue(*offset, body) {
+            // The redirect has arrived during the request.
+            return true;
+        }
         let name = self.name_of_entry(*offset, body, topics);
         let broker = &self.queue.broker;
         let hint = format!(

@@ -17,7 +17,10 @@ pub(super) fn handle(
     topics: &BTreeSet<String>,
 ) -> Option<Packet> {
     let masters = || [master].into_iter().chain(other.map(|address| ("broker-b", address)));
-    let broker = |(name, address): (&str, SocketAddr)| json!({"brokerAddrs": {"0": address}, "brokerName": name, "cluster": CLUSTER});
+    let broker = |(name, address): (&str, SocketAddr)| {
+        let addresses = json!({"0": address});
+        json!({"brokerAddrs": addresses, "brokerName": name, "cluster": CLUSTER})
+    };
     let queues = |(name, _)| json!({"brokerName": name, "perm": 6, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
     let body = match request.code {
         request::ROUTE if topics.contains(request.get("topic")) => json!({
