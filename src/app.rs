@@ -170,11 +170,8 @@ impl App {
         let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness);
         let (services, evacuator) =
             SharedServices::open(&settings, &store, &credentials, &clock, &metrics)?;
-        let broker_pool = Pool::with_options(
-            PoolSettings::brokers(),
-            metrics.clone(),
-            credentials.broker_options(),
-        );
+        let options = credentials.broker_options();
+        let broker_pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
         let dir = &config.data_dir;
         let brokers =
             BrokerRegistry::new(nameservers.clone(), cluster.clone(), broker_pool.clone(), dir);
