@@ -252,8 +252,10 @@ impl<'a> Ledger<'a> {
         self.stored.len()
     }
 
-    pub(crate) fn duplicates(&self) -> usize {
-        self.stored.values().map(|copies| copies.len() - 1).sum()
+    /// The body of each further copy of a message.
+    pub(crate) fn duplicates(&self) -> Vec<String> {
+        let further_copies = self.stored.values().flat_map(|copies| &copies[1..]);
+        further_copies.map(|message| message.body.clone()).collect()
     }
 
     fn missing(&self) -> impl Iterator<Item = (&str, i64)> {

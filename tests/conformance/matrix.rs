@@ -80,8 +80,9 @@ fn run_cases(java: &Java, combination: Combination, report: &mut Report) {
         let outcome = audit(&mut ledger, outcome);
         report.cases.insert(ledger.topic.into(), outcome);
         report.messages += ledger.messages();
-        if ledger.duplicates() > 0 {
-            report.duplicates.insert(ledger.topic.into(), ledger.duplicates());
+        let duplicates = ledger.duplicates();
+        if !duplicates.is_empty() {
+            report.duplicates.insert(ledger.topic.into(), duplicates);
         }
     }
     if report.has_failed() {
@@ -124,8 +125,8 @@ fn summary(report: &Report) -> String {
     let verdict = if report.has_failed() { "FAILED" } else { "passed" };
     let Report { seconds, messages, duplicates, .. } = report;
     let mut text = format!("{verdict} in {seconds} s, {messages} messages");
-    for (case, count) in duplicates {
-        text += &format!(", duplicates in {case}: {count}");
+    for (case, bodies) in duplicates {
+        text += &format!(", duplicates in {case}: {}", bodies.len());
     }
     for (case, outcome) in &report.cases {
         match outcome {

@@ -28,8 +28,8 @@ pub(crate) struct Report {
     pub(crate) cases: BTreeMap<String, Outcome>,
     /// The different messages that the consumer read.
     pub(crate) messages: usize,
-    /// Their further copies, by case.
-    pub(crate) duplicates: BTreeMap<String, usize>,
+    /// The bodies of their further copies, by case.
+    pub(crate) duplicates: BTreeMap<String, Vec<String>>,
     pub(crate) seconds: u64,
 }
 

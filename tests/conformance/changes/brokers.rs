@@ -8,7 +8,7 @@ use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{BROKER_NAME, route};
 use crate::combination::Combination;
 use crate::fixture::{Fixture, Java};
-use crate::ledger::{Ledger, Promise};
+use crate::ledger::{Due, Ledger, Promise};
 use crate::proxy::Proxy;
 use crate::stock::Plan;
 use crate::timeout;
@@ -170,4 +170,10 @@ fn an_import_into_a_cluster_with_other_names_follows_redirects() {
     ledger.promise(&receipt.body, Promise::Arrives(due_ms));
     ledger.audit();
     assert_eq!(ledger.delayed_by_broker(), 0);
+
+    // The control: this broker's own timer does leave its mark.
+    let direct = new.producer(&new.stock.namesrv);
+    ledger.send(&direct, "direct", Due::Now, |send| send.property("TIMER_DELAY_SEC", 2));
+    ledger.audit();
+    assert_eq!(ledger.delayed_by_broker(), 1);
 }

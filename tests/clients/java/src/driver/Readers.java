@@ -69,7 +69,7 @@ final class Readers {
         map.put("body", new String(message.getBody(), StandardCharsets.UTF_8));
         // The marks that a broker's own timer and its delay levels leave. A transaction has a REAL_TOPIC too.
         boolean hasLevelMark = message.getProperty("REAL_TOPIC") != null && message.getProperty("PGROUP") == null;
-        map.put("delayedByBroker", message.getProperty("TIMER_OUT_MS") != null || hasLevelMark);
+        map.put("delayedByBroker", message.getProperty("TIMER_ENQUEUE_MS") != null || hasLevelMark);
         return map;
     }
 
