@@ -55,11 +55,13 @@ impl<'a> Fixture<'a> {
         Proxy::start(&self.stock.namesrv, self.stock.accounts.as_deref(), flags)
     }
 
-    /// A producer in a group of its own, which can also send transactions.
+    /// A producer in a group of its own, which can also send transactions, but creates no topics.
     pub(crate) fn producer(&self, namesrv: &str) -> Producer<'a> {
         let mut options = self.credentials();
         options["transactions"] = json!(true);
         options["timeoutMs"] = json!(20_000);
+        // After a slow route request, a client would otherwise guess the queues from `TBW102`.
+        options["createTopicKey"] = json!("NoTemplate");
         // A broker checks back only after a heartbeat.
         options["heartbeatMs"] = json!(1_000);
         Producer::start_with(self.java, namesrv, &options)

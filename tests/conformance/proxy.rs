@@ -102,7 +102,9 @@ impl Proxy {
         let earliest_ms = now_ms() + delay_ms;
         let body = json!({ "due": format!("{delay_ms}ms") }).to_string();
         let response = self.await_api("PATCH", path, &body, |it| it["complete"] == true);
-        assert_eq!(outcomes(&response), vec!["moved"; count], "{response}");
+        // An undecided attempt can take effect, so a repeated one may find the message delivered.
+        let has_moved = |outcome: &&str| ["moved", "maybe", "delivered"].contains(outcome);
+        assert_eq!(outcomes(&response).into_iter().filter(has_moved).count(), count, "{response}");
         earliest_ms
     }
 

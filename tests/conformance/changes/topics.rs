@@ -1,16 +1,24 @@
 //! Deleted topics.
 
+use serde_json::json;
+
 use super::{CACHE_EXPIRY_MS, PLAN, TOPIC, await_time, mqadmin, start};
 use crate::cases::{HOUR_MS, hold};
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{exchange, route};
-use crate::driver::Send;
+use crate::driver::{Producer, Send};
 use crate::fixture::{Fixture, Java};
 use crate::ledger::{Due, Ledger};
+use crate::proxy::Proxy;
 use crate::stock::Plan;
 use crate::timeout;
 
 const TOPIC_NOT_EXIST: i32 = 17;
+
+/// Its sends name `TBW102`, as by default, so a broker can create their topic.
+fn topic_creating_producer<'a>(java: &'a Java, proxy: &Proxy) -> Producer<'a> {
+    Producer::start_with(java, proxy.namesrv(), &json!({ "timeoutMs": 20_000 }))
+}
 
 fn delete_topic(fixture: &Fixture<'_>) {
     mqadmin(fixture, &format!("deleteTopic -c stock -t {TOPIC}"), "from NameServer success");
@@ -29,7 +37,7 @@ fn a_deleted_topic_stays_deleted_and_its_messages_are_parked() {
     let java = Java::start();
     let fixture = Fixture::start(&java, Plan { topics: &[(TOPIC, 8)], ..PLAN });
     let proxy = fixture.proxy(&["--park-after=2s"]);
-    let producer = fixture.producer(proxy.namesrv());
+    let producer = topic_creating_producer(&java, &proxy);
     let mut ledger = Ledger::new(&fixture, TOPIC);
     let receipts = [(); 8].map(|()| hold(&mut ledger, &producer, "order", HOUR_MS));
     assert!(broker_has_topic(&fixture));
@@ -56,7 +64,7 @@ fn a_delayed_send_to_a_deleted_topic_is_rejected_after_the_cache_expires() {
     let java = Java::start();
     let fixture = start(&java, "autoCreateTopicEnable=false");
     let proxy = fixture.proxy(&[]);
-    let producer = fixture.producer(proxy.namesrv());
+    let producer = topic_creating_producer(&java, &proxy);
     let mut ledger = Ledger::new(&fixture, TOPIC);
     hold(&mut ledger, &producer, "before", HOUR_MS);
 
