@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::admin_commands::DeliveryCounts;
 use self::in_flight::InFlight;
-use self::lane_state::{LaneState, QueueChoice};
+use self::lane_state::{JobOptions, LaneState, QueueChoice};
 use self::route_lookup::RouteCache;
 use self::wake_queue::WakeQueue;
 pub use super::admin_handle::{Controls, ParkedMessage};
@@ -42,7 +42,6 @@ use super::event::DispatchEvent;
 use super::lane::{Lane, LaneConfig};
 use super::overrides::{DeliveryGates, Gate};
 use super::poison_suspects::PoisonSuspects;
-use super::send_attempt::SendJob;
 use super::source::Source;
 use super::unconfirmed_sends::UnconfirmedSends;
 use crate::clock::Clock;
@@ -412,25 +411,12 @@ impl<S: Source> Dispatcher<S> {
             let limit = limit.min(ROUND_BUDGET.saturating_sub(broker.in_flight).max(MIN_ROUND));
             let (attempts, may_have_more) = state.start(slots, limit, &self.suspects, now, wall);
             self.gates.consume(&state.key.topic, attempts.len());
-            let last = attempts.last().map(|attempt| attempt.due.lsn);
+            attempts.iter().for_each(|attempt| self.in_flight.start(attempt.due));
             // Many lanes with a few messages each are a burst too.
-            let is_backlogged = broker.in_flight >= ROUND_BUDGET;
+            let in_burst = broker.in_flight >= ROUND_BUDGET;
             let may_create_topic = state.may_create_topic(self.new_topics.as_ref(), &broker.name);
-            let jobs = attempts.into_iter().map(|mut attempt| {
-                attempt.in_burst |= is_backlogged;
-                let isolated = self.suspects.contains(attempt.due.lsn);
-                self.in_flight.start(attempt.due);
-                // A round counts as one request until its last message finishes. Suspects do not
-                // count, because they use a separate connection.
-                let is_counted = !isolated && (!attempt.together || last == Some(attempt.due.lsn));
-                let permit = state.permit.as_ref().map(|permit| permit.start_attempt());
-                SendJob {
-                    permit,
-                    may_create_topic,
-                    ..SendJob::new(attempt, queue, isolated, is_counted)
-                }
-            });
-            broker.start(jobs.collect());
+            let options = JobOptions { queue, in_burst, may_create_topic };
+            broker.start(state.jobs(attempts, options, &self.suspects));
             if may_have_more {
                 state.is_ready = true;
                 broker.ready.push_back(id);

@@ -8,6 +8,7 @@ use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::{Attempt, Lane};
 use crate::dispatch::permit::DeliveryPermit;
 use crate::dispatch::poison_suspects::PoisonSuspects;
+use crate::dispatch::send_attempt::SendJob;
 use crate::store::LaneKey;
 use crate::upstream::new_topics::NewTopics;
 
@@ -36,6 +37,16 @@ pub(super) enum QueueChoice {
     AwaitingRoute,
     /// The original queue id modulo the current queue count.
     Remapped(i32),
+}
+
+/// What the jobs that a lane starts together have in common.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct JobOptions {
+    /// Replaces the queue that the producer chose.
+    pub(super) queue: Option<i32>,
+    /// Whether the broker has a backlog.
+    pub(super) in_burst: bool,
+    pub(super) may_create_topic: bool,
 }
 
 /// An ongoing series of rejections in a lane.
@@ -116,6 +127,31 @@ impl LaneState {
         }
         attempts.append(&mut batch);
         (attempts, may_have_more)
+    }
+
+    /// Turns the attempts that [`Self::start`] returned into jobs for a broker's worker.
+    pub(super) fn jobs(
+        &self,
+        attempts: Vec<Attempt>,
+        options: JobOptions,
+        suspects: &PoisonSuspects,
+    ) -> Vec<SendJob> {
+        let JobOptions { queue, in_burst, may_create_topic } = options;
+        let last = attempts.last().map(|attempt| attempt.due.lsn);
+        let job = |mut attempt: Attempt| {
+            attempt.in_burst |= in_burst;
+            let isolated = suspects.contains(attempt.due.lsn);
+            // A round counts as one request until its last message finishes. Suspects do not
+            // count, because they use a separate connection.
+            let is_counted = !isolated && (!attempt.together || last == Some(attempt.due.lsn));
+            let permit = self.permit.as_ref().map(|permit| permit.start_attempt());
+            SendJob {
+                permit,
+                may_create_topic,
+                ..SendJob::new(attempt, queue, isolated, is_counted)
+            }
+        };
+        attempts.into_iter().map(job).collect()
     }
 
     /// Whether a delivery to `broker` may create the topic there.
