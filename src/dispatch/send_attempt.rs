@@ -12,6 +12,7 @@ use super::forward::{self, Credentials};
 use super::lane::Attempt;
 use super::permit::PermitGuard;
 use crate::clock::{Clock, EpochMs};
+use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::command::Command;
 use crate::store::{Held, Identity, ReadError};
 use crate::upstream::UpstreamError;
@@ -38,6 +39,8 @@ pub(super) struct SendJob {
     pub(super) isolated: bool,
     /// Set when the message is read.
     pub(super) identity: Option<Identity>,
+    /// Set when the message is read.
+    pub(super) accepted_ms: EpochMs,
     /// Set from the broker's response.
     pub(super) stored_at: Option<QueuePosition>,
     /// Whether any message of its round could share a request. Set when the round is packed.
@@ -65,6 +68,7 @@ impl SendJob {
             may_create_topic: true,
             isolated,
             identity: None,
+            accepted_ms: EpochMs::MAX,
             stored_at: None,
             can_share: None,
             maybe_stored: false,
@@ -118,6 +122,13 @@ impl SendOutcome {
             if crate::acl::is_denial(*code, words))
     }
 
+    pub(super) fn is_topic_missing(&self) -> bool {
+        matches!(
+            self,
+            Self::Judged { judgement: Judgement::RetrySlowly { code: TOPIC_NOT_EXIST, .. }, .. }
+        )
+    }
+
     /// Whether the broker stored or rejected the message, so that the lane can continue.
     pub(super) fn lane_can_continue(&self) -> bool {
         use Judgement::{RetrySlowly, Stored};
@@ -138,6 +149,7 @@ pub(super) fn prepare_send(
     version: Option<i32>,
 ) -> Result<Command, SendOutcome> {
     job.identity = held.as_ref().ok().map(Identity::of);
+    job.accepted_ms = held.as_ref().map_or(EpochMs::MAX, |held| held.hold.accepted_ms);
     let request = match held {
         Ok(held) => {
             forward::batchable_send(held, job.queue, version).map_err(|err| err.to_string())

@@ -18,6 +18,7 @@ use super::send_attempt::{Classifier, SendJob, SendOutcome, deliver};
 use crate::clock::Clock;
 use crate::metrics::{ByWhy, Why};
 use crate::remoting::command::Command;
+use crate::upstream::broker_stores::may_have_new_store;
 use crate::upstream::client::Client;
 
 /// A message below this size is never too large for a single-message batch.
@@ -97,6 +98,15 @@ impl SendRound {
         while let Some(mut group) = self.groups.pop_front() {
             outcome = self.send(&group, &*clock).await;
             if outcome.is_denied() && group.use_fallback() {
+                outcome = self.send(&group, &*clock).await;
+            }
+            if outcome.is_topic_missing()
+                && let [job] = &mut group.jobs[..]
+                && !job.may_create_topic
+                && Box::pin(may_have_new_store(&self.client, job.accepted_ms)).await
+            {
+                // The topic was lost with the broker's store, not deleted.
+                job.may_create_topic = true;
                 outcome = self.send(&group, &*clock).await;
             }
             group.jobs.iter_mut().for_each(|job| job.maybe_stored |= outcome.is_maybe_stored());

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::probe::{ProbeResult, probe_store};
+pub(crate) use self::probe::{ProbeResult, may_have_new_store, probe_store};
 
 /// Beyond this, brokers that are gone are forgotten.
 const MAX_BROKERS: usize = 1_024;

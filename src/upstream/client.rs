@@ -8,13 +8,14 @@ mod reader;
 mod shared_state;
 mod writer;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -25,6 +26,7 @@ use super::broker_config::{BrokerConfig, unsigned_request};
 use super::connect_options::ConnectOptions;
 use super::opaque::readdressed;
 use crate::acl::{Grant, ProxyAccount};
+use crate::clock::EpochMs;
 use crate::metrics::Metrics;
 use crate::net::stream::MaybeTlsStream;
 use crate::remoting::code::request::GET_BROKER_CONFIG;
@@ -47,6 +49,8 @@ struct Inner {
     outgoing: mpsc::Sender<OutgoingFrame>,
     account: Option<Arc<ProxyAccount>>,
     broker_config: OnceLock<Arc<BrokerConfig>>,
+    /// A panic leaves the cell empty.
+    store_start: AssertUnwindSafe<OnceCell<Option<EpochMs>>>,
 }
 
 /// A request, either decoded or as a raw frame.
@@ -147,6 +151,7 @@ impl Client {
             outgoing,
             account: options.account.clone(),
             broker_config: OnceLock::new(),
+            store_start: AssertUnwindSafe(OnceCell::new()),
         });
         Ok(Self { shared })
     }
@@ -275,6 +280,11 @@ impl Client {
             return Ok(Arc::default());
         };
         Ok(Arc::clone(self.shared.broker_config.get_or_init(|| Arc::new(config))))
+    }
+
+    /// Caches, for this connection, when the broker's store was created at the latest.
+    pub(super) fn store_start(&self) -> &OnceCell<Option<EpochMs>> {
+        &self.shared.store_start
     }
 
     /// Number of requests awaiting a response.

@@ -3,6 +3,7 @@
 //! The runtime info's `earliestMessageTimeStamp` would be cheaper, but 4.x reports -1 until the log
 //! has twice `maxMessageSize`, and two brokers can have the same one.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,13 +11,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::LogStart;
 use crate::acl::{Grant, is_denial};
+use crate::clock::EpochMs;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::request::{
     GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, VIEW_MESSAGE_BY_ID,
 };
-use crate::remoting::code::response::SUCCESS;
+use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::upstream::broker_config::property;
+use crate::upstream::capabilities::CommitLog;
 use crate::upstream::client::Client;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,19 +50,13 @@ pub(crate) async fn probe_store(
         Some(_) => return None,
         None => return Some(unknown),
     }
-    let info = call(client, GET_BROKER_RUNTIME_INFO, &[]).await?;
-    let info: serde_json::Value = serde_json::from_slice(&info.body).unwrap_or_default();
-    let number = |name| info["table"][name].as_str()?.parse::<i64>().ok();
-    let boot_time = number("bootTimestamp");
-    let (Some(min), Some(max)) = (number("commitLogMinOffset"), number("commitLogMaxOffset"))
-    else {
-        return Some(unknown);
-    };
-    if max <= 0 {
+    let RuntimeInfo { boot_time, log } = runtime_info(client).await?;
+    let Some(log) = log else { return Some(unknown) };
+    if log.end <= 0 {
         return Some(ProbeResult { log: LogStart::Empty, boot_time });
     }
     let is_dledger = property(&config.body, "enableDLegerCommitLog") == Some(b"true");
-    let first = min.saturating_add(if is_dledger { DLEDGER_HEADER_BYTES } else { 0 });
+    let first = first_offset(log.start, is_dledger);
     // The message may have megabytes, so it is read once per process and log file.
     let is_current = |it: &&ProbeResult| {
         let has_offset = matches!(it.log, LogStart::Message { offset, .. } if offset == first);
@@ -68,12 +65,60 @@ pub(crate) async fn probe_store(
     if let Some(previous) = previous.filter(is_current) {
         return Some(previous.clone());
     }
-    let message = call(client, VIEW_MESSAGE_BY_ID, &[("offset", &first.to_string())]).await?;
+    let message = view(client, first).await?;
     if message.header.code != SUCCESS || BrokerMessage::read(&message.body).is_none() {
         return Some(unknown);
     }
     let log = LogStart::Message { offset: first, digest: xxh3_64(&message.body) };
     Some(ProbeResult { log, boot_time })
+}
+
+/// Whether the broker may have started on an empty store since `time`, by its own clock: it has
+/// restarted, and its commit log has nothing older. False if it does not say.
+pub(crate) async fn may_have_new_store(client: &Client, time: EpochMs) -> bool {
+    let read = || async { read_store_start(client).await.ok_or(()) };
+    let start = client.store_start().get_or_try_init(read).await;
+    start.is_ok_and(|start| start.is_some_and(|start| time <= start))
+}
+
+/// The latest time at which the store can have been created. The outer `None` means no response.
+async fn read_store_start(client: &Client) -> Option<Option<EpochMs>> {
+    let RuntimeInfo { boot_time, log } = runtime_info(client).await?;
+    // A log that has lost its first file is old.
+    let Some((boot_time, log)) = boot_time.zip(log.filter(|log| log.start <= 0)) else {
+        return Some(None);
+    };
+    if log.end <= 0 {
+        return Some(Some(boot_time));
+    }
+    let commit_log = client.broker_config(REQUEST_TIMEOUT).await.ok()?.kind.commit_log;
+    let response = view(client, first_offset(0, commit_log == CommitLog::DLedger)).await?;
+    Some(BrokerMessage::read(&response.body).map(|first| first.stored_ms.min(boot_time)))
+}
+
+struct RuntimeInfo {
+    boot_time: Option<EpochMs>,
+    /// The offsets of the commit log.
+    log: Option<Range<i64>>,
+}
+
+async fn runtime_info(client: &Client) -> Option<RuntimeInfo> {
+    let response = call(client, GET_BROKER_RUNTIME_INFO, &[]).await?;
+    if response.header.code == SYSTEM_BUSY {
+        return None;
+    }
+    let info: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let number = |name| info["table"][name].as_str()?.parse::<i64>().ok();
+    let log = number("commitLogMinOffset").zip(number("commitLogMaxOffset"));
+    Some(RuntimeInfo { boot_time: number("bootTimestamp"), log: log.map(|(min, max)| min..max) })
+}
+
+fn first_offset(log_start: i64, is_dledger: bool) -> i64 {
+    log_start.saturating_add(if is_dledger { DLEDGER_HEADER_BYTES } else { 0 })
+}
+
+async fn view(client: &Client, offset: i64) -> Option<Command> {
+    call(client, VIEW_MESSAGE_BY_ID, &[("offset", &offset.to_string())]).await
 }
 
 async fn call(client: &Client, code: i32, ext: &[(&str, &str)]) -> Option<Command> {

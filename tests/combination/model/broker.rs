@@ -44,6 +44,7 @@ const DEFAULT_OPTIONS: BrokerOptions =
 pub(super) struct Broker {
     setup: Setup,
     port: u16,
+    started_ms: i64,
     pub(super) options: BrokerOptions,
     pub(super) log: Vec<Record>,
     pub(super) queues: Queues,
@@ -58,7 +59,18 @@ impl Broker {
     pub(super) fn new(setup: Setup, port: u16, topics: &[String]) -> Self {
         let topics = topics.iter().cloned().chain([DEFAULT_TOPIC.into()]).collect();
         let (log, queues, timers, open) = Default::default();
-        Self { setup, port, options: DEFAULT_OPTIONS, log, queues, topics, timers, open }
+        let started_ms = now_ms();
+        Self {
+            setup,
+            port,
+            started_ms,
+            options: DEFAULT_OPTIONS,
+            log,
+            queues,
+            topics,
+            timers,
+            open,
+        }
     }
 
     /// `None` where a stock broker sends no response.
@@ -92,8 +104,11 @@ impl Broker {
                 Packet::new(OK, &[]).with_body(json!({"topicConfigTable": topics}).to_string())
             }
             request::RUNTIME_INFO => Packet::new(OK, &[]).with_body(format!(
-                r#"{{"table":{{"commitLogDiskRatio":"{}"}}}}"#,
-                self.options.disk_usage
+                r#"{{"table":{{"commitLogDiskRatio":"{}","bootTimestamp":"{}",
+                "commitLogMinOffset":"0","commitLogMaxOffset":"{}"}}}}"#,
+                self.options.disk_usage,
+                self.started_ms,
+                self.log.len() * RECORD_SIZE
             )),
             code => Packet::error(UNSUPPORTED, format!("request type {code} not supported")),
         })

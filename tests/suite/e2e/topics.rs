@@ -8,6 +8,7 @@ use std::time::Duration;
 use rocketmq_timer_proxy::config::Config;
 use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
+use serde_json::json;
 
 use super::harness::{
     Proxy, START, TestClock, body_of, cluster_body, hold_all, is_from_proxy, oneway, until,
@@ -33,6 +34,8 @@ struct State {
     grown: bool,
     /// Overrides how the broker handles topic probes.
     probe_action: Option<Act>,
+    /// When the broker started. Its commit log is empty.
+    boot_ms: i64,
 }
 
 impl FakeCluster {
@@ -99,6 +102,14 @@ impl State {
 
     /// Like a stock broker, validates and creates the topic before it checks the queue id.
     fn store(&mut self, seen: &ReceivedRequest) -> Act {
+        if seen.code() == 28 {
+            let table = json!({"table": {
+                "bootTimestamp": self.boot_ms.to_string(),
+                "commitLogMinOffset": "-1",
+                "commitLogMaxOffset": "0",
+            }});
+            return Act::Reply(Reply::body(table.to_string()));
+        }
         if !matches!(seen.code(), 10 | 310) {
             return Act::Reply(Reply::code(0));
         }
@@ -357,4 +368,17 @@ async fn delivery_of_an_imported_message_creates_its_topic() {
     target.delivered(1).await;
     assert!(new.has("Moved"));
     target.stop().await;
+}
+
+#[tokio::test]
+async fn delivery_creates_a_topic_that_was_lost_with_the_brokers_store() {
+    let (clock, fake) = (TestClock::new(), FakeCluster::start().await);
+    let proxy = fake.proxy(&clock).await;
+    hold_all(&mut proxy.client().await, vec![delayed("Lost", "x")]).await;
+    *fake.state.lock().unwrap() = State { boot_ms: START + 1_000, ..State::default() };
+    fake.broker.close_all();
+    clock.advance(5_000);
+    proxy.delivered(1).await;
+    assert!(fake.has("Lost"));
+    proxy.stop().await;
 }
