@@ -90,6 +90,11 @@ impl Group {
         if times.iter().any(|time| time < earliest_ms) {
             report.add(Violation::Early, &details);
         }
+        if let Some(unknown_ms) = message.unknown_ms
+            && times.iter().all(|time| *time > unknown_ms)
+        {
+            report.add(Violation::WrongResponse, format!("unknown at {unknown_ms}: {details}"));
+        }
         let content = |it: &Record| (it.body.clone(), it.queue, it.get("KEYS").to_owned());
         if copies.iter().any(|copy| content(copy) != content(record)) {
             report.add(Violation::Altered, &details);

@@ -47,6 +47,8 @@ pub(super) struct SentMessage {
     pub(super) id: String,
     pub(super) earliest_ms: i64,
     pub(super) promise: Promise,
+    /// When a proxy first said that it does not know the message.
+    pub(super) unknown_ms: Option<i64>,
 }
 
 pub(super) struct Producer {
@@ -113,6 +115,7 @@ impl Producer {
                 response: response.clone(),
                 record,
                 kind,
+                unknown_ms: None,
             });
         }
         first
@@ -204,14 +207,17 @@ impl Producer {
         .into()
     }
 
-    /// An acknowledged message that is not due yet is neither unknown nor delivered.
+    /// An acknowledged message that is not due yet is neither unknown nor delivered. A later one
+    /// may be unknown once the broker has it, because a lost disk takes its history along.
     fn check_outcome(&mut self, what: &str, at: Side, index: Index, outcome: &str) {
-        let SentMessage { record, kind, earliest_ms, promise, .. } = &self.messages[index];
+        let SentMessage { record, kind, earliest_ms, promise, unknown_ms, .. } =
+            &mut self.messages[index];
         let line = format!("{at}: {what} of {} -> {outcome}", record.key());
         let is_held = *promise == Promise::Arrives && *kind != Kind::Half;
-        if is_held && (outcome == "unknown" || (outcome == "delivered" && now_ms() < *earliest_ms))
-        {
+        if is_held && ["unknown", "delivered"].contains(&outcome) && now_ms() < *earliest_ms {
             self.report.add(Violation::WrongResponse, &line);
+        } else if is_held && outcome == "unknown" {
+            unknown_ms.get_or_insert_with(now_ms);
         }
         self.trace(line);
         self.report.count(format!("{}: {outcome}", what.split(' ').next().unwrap()));
