@@ -1,6 +1,6 @@
 //! Recognizes the proxy in a list of name servers. Operators publish it there for their clients.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use tokio::net::lookup_host;
 
@@ -39,13 +39,20 @@ impl OwnAddress {
     }
 
     fn is_own_ip(&self, ip: IpAddr) -> bool {
-        // Only an address of this machine can be bound.
-        let is_local = || UdpSocket::bind((ip, 0)).is_ok();
         ip == self.listen.ip()
             || ip.is_unspecified()
             || self.advertise.parse() == Ok(ip)
-            || (self.listen.ip().is_unspecified() && is_local())
+            || (self.listen.ip().is_unspecified() && is_local(ip))
     }
+}
+
+/// Whether the kernel would send from `ip` to `ip`. Nothing is sent. That an address can be bound
+/// proves nothing, because `ip_nonlocal_bind` allows any.
+fn is_local(ip: IpAddr) -> bool {
+    // IPv4 may choose another local source, but checks a bound one. IPv6 does neither.
+    let source = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };
+    let Ok(socket) = UdpSocket::bind((source, 0)) else { return false };
+    socket.connect((ip, 9)).is_ok() && socket.local_addr().is_ok_and(|it| it.ip() == ip)
 }
 
 #[cfg(test)]
