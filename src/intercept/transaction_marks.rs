@@ -5,6 +5,9 @@
 //! and a replaced broker reuses old ones. The identity is a hash of what a check-back preserves.
 //! The offset only separates two identical half messages born in the same millisecond, if neither
 //! commit follows a check-back.
+//!
+//! A broker may be renamed before it checks back, so a check-back also searches for a mark without
+//! the broker's name.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -36,16 +39,21 @@ impl TransactionMarks {
     pub(crate) fn of(half: &BrokerMessage, broker: &str, is_check_back: bool) -> Self {
         let properties =
             half.properties().find(IDENTIFYING_PROPERTIES).map(Option::unwrap_or_default);
-        let (mut hash, born) = (Xxh3::new(), half.born_ms.to_le_bytes());
-        for part in properties.into_iter().chain([&born, broker.as_bytes(), &half.body]) {
-            hash.update(&(part.len() as u64).to_le_bytes());
-            hash.update(part);
-        }
-        let any = format!("{MARK_PREFIX}t{:x}", hash.digest128());
+        let born = half.born_ms.to_le_bytes();
+        let mark_on = |broker: &str| {
+            let mut hash = Xxh3::new();
+            for part in properties.into_iter().chain([&born, broker.as_bytes(), &half.body]) {
+                hash.update(&(part.len() as u64).to_le_bytes());
+                hash.update(part);
+            }
+            format!("{MARK_PREFIX}t{:x}", hash.digest128())
+        };
+        let any = mark_on(broker);
+        let anywhere = mark_on("");
         let (checked, at_offset) = (format!("{any}.c"), format!("{any}@{}", half.log_offset));
         let (written, mut searched) = match is_check_back {
-            true => (vec![any.clone(), checked], vec![any]),
-            false => (vec![any, at_offset.clone()], vec![at_offset, checked]),
+            true => (vec![any.clone(), checked, anywhere.clone()], vec![any, anywhere]),
+            false => (vec![any, at_offset.clone(), anywhere], vec![at_offset, checked]),
         };
         // The marks of release 89519ed, except the one that consists of an offset alone.
         let key = String::from_utf8_lossy(properties[0]);
@@ -103,6 +111,15 @@ mod tests {
         ] {
             assert!(!is_repeat((&first, false), (&other, false)), "{other:?}");
             assert!(!is_repeat((&first, false), (&other, true)), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_check_back_matches_under_another_broker_name() {
+        let written = TransactionMarks::of(&sample(), "old", false).written;
+        for is_check_back in [true, false] {
+            let searched = TransactionMarks::of(&sample(), "new", is_check_back).searched;
+            assert_eq!(searched.iter().any(|mark| written.contains(mark)), is_check_back);
         }
     }
 
