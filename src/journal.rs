@@ -19,6 +19,7 @@ mod entry;
 pub(crate) mod fuzz;
 mod header;
 mod keys;
+mod location;
 mod outbox;
 mod owner_state;
 mod queue;

@@ -26,7 +26,7 @@ use crate::config::adoption::Mode;
 use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
 use crate::dispatch::override_store::OverrideStore;
-use crate::dispatch::renames::LikelySuccessors;
+use crate::dispatch::renames::MissingBrokers;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
@@ -56,7 +56,7 @@ pub(crate) struct StatusService {
     pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
-    pub(crate) likely_successors: watch::Receiver<LikelySuccessors>,
+    pub(crate) missing_brokers: watch::Receiver<MissingBrokers>,
     pub(crate) broker_registry: Arc<BrokerRegistry>,
     pub(crate) rates: watch::Sender<DeliveryRates>,
     pub(crate) activity: Mutex<ActivityLog>,
@@ -157,8 +157,9 @@ impl StatusService {
         let mut status = diagnosis::status(&topics, &overview, &masters, self.timers.now_ms());
         if !self.cluster.bound().borrow().is_foreign() {
             let overrides = self.overrides.current();
-            let successors = self.likely_successors.borrow();
-            missing_brokers::add_commands(&mut status.causes, &masters, &overrides, &successors);
+            let clusters = self.cluster.master_clusters();
+            let missing = self.missing_brokers.borrow();
+            missing_brokers::add_commands(&mut status.causes, &clusters, &overrides, &missing);
         }
         if let Some(doubt) = &*self.timers.in_doubt.load() {
             status.in_doubt = doubt.ids.len() as u64;

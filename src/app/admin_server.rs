@@ -36,14 +36,14 @@ impl App {
             new_topics: context.brokers.new_topics.clone(),
             data_dir: settings.config.data_dir.clone(),
         });
-        let likely_successors = renames.likely_successors();
+        let missing_brokers = renames.missing_brokers();
         self.tasks.spawn(renames.run().map(Ok));
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
             cluster: context.cluster.clone(),
             nameservers: context.nameservers.clone(),
-            likely_successors,
+            missing_brokers,
             broker_registry: Arc::clone(&context.brokers),
             rates: watch::Sender::default(),
             activity: Default::default(),

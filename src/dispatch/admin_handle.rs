@@ -121,7 +121,7 @@ impl Controls {
     pub(crate) async fn set_overrides(&self, overrides: Overrides) {
         // A stopped dispatcher needs no overrides.
         let _applied: Option<()> =
-            self.request(|reply| DispatchCommand::SetOverrides(overrides, reply)).await;
+            self.request(|reply| DispatchCommand::SetOverrides(Box::new(overrides), reply)).await;
     }
 
     async fn request<T>(
@@ -142,5 +142,5 @@ pub(super) enum DispatchCommand {
     Overview(oneshot::Sender<Overview>),
     DeliveryStatuses(Vec<Lsn>, oneshot::Sender<BTreeMap<Lsn, DeliveryStatus>>),
     InFlight(oneshot::Sender<Vec<Due>>),
-    SetOverrides(Overrides, oneshot::Sender<()>),
+    SetOverrides(Box<Overrides>, oneshot::Sender<()>),
 }

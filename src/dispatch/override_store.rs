@@ -16,12 +16,17 @@ use crate::disk::json_file;
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;
 
+/// Gets the overrides before and after a change.
+type Observer = Box<dyn Fn(&Overrides, &Overrides) + Send + Sync>;
+
 /// The persistent overrides.
 pub(crate) struct OverrideStore {
     file: PathBuf,
     clock: Arc<dyn Clock>,
     /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
+    /// Called before a change reaches the dispatcher.
+    pub(crate) observer: OnceLock<Observer>,
     current: ArcSwap<Overrides>,
     version: AtomicU64,
     /// Serializes changes.
@@ -34,12 +39,25 @@ impl OverrideStore {
         let file = data_dir.join("steering.json");
         let current = ArcSwap::from_pointee(json_file::try_read(&file)?.unwrap_or_default());
         let (version, write_lock) = (AtomicU64::new(0), Semaphore::new(1));
-        Ok(Self { file, clock, controls: Arc::default(), current, version, write_lock })
+        Ok(Self {
+            file,
+            clock,
+            controls: Arc::default(),
+            observer: OnceLock::new(),
+            current,
+            version,
+            write_lock,
+        })
     }
 
     /// Returns the overrides currently in effect.
     pub(crate) fn current(&self) -> Overrides {
         Overrides::clone(&self.current.load()).pruned(self.clock.wall_ms())
+    }
+
+    /// Cheaper than [`Self::current`], but may include expired pauses.
+    pub(crate) fn snapshot(&self) -> Arc<Overrides> {
+        self.current.load_full()
     }
 
     /// The number of changes since startup.
@@ -83,7 +101,10 @@ impl OverrideStore {
             )));
         }
         json_file::write(&self.file, overrides.clone()).await?;
-        self.current.store(Arc::new(overrides.clone()));
+        let before = self.current.swap(Arc::new(overrides.clone()));
+        if let Some(observer) = self.observer.get() {
+            observer(&before, &overrides);
+        }
         self.version.fetch_add(1, Ordering::AcqRel);
         let Some(controls) = self.controls.get() else { return Ok(()) };
         controls.set_overrides(overrides.clone()).await;

@@ -2,6 +2,7 @@
 //!
 //! Persisted by [`super::override_store`] and enforced by [`super::dispatcher`].
 
+mod locations;
 mod redirects;
 mod replication;
 
@@ -12,7 +13,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub(crate) use self::redirects::redirect_command;
+pub(crate) use self::locations::QueueMove;
+pub(crate) use self::redirects::{default_target, redirect_command, suggest_redirect};
 pub(crate) use self::replication::Override;
 use self::replication::Versions;
 use super::permit::{DeliveryPermit, PermitSource};
@@ -34,6 +36,12 @@ pub(crate) struct Overrides {
     /// The redirects that do not wait for a journal's lease: target broker by source broker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) forced: BTreeMap<String, String>,
+    /// The current name of each renamed broker, by its former name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) renamed: BTreeMap<String, String>,
+    /// Where each journal queue of a renamed broker was last continued, by broker and journal.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) moves: BTreeMap<String, BTreeMap<String, QueueMove>>,
     #[serde(default)]
     pub(crate) versions: Versions,
     /// For each paused topic, a time after which this proxy has started no delivery. Not

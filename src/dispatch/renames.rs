@@ -1,6 +1,7 @@
 //! Redirects the messages of a broker that has returned with its store under a new name.
 //!
 //! The redirect is an ordinary override. It is set once, so an operator can change or remove it.
+//! The rename is recorded beside it, and tells the journal where the old queues are.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,8 +29,14 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// For brokers that have not responded, or have no message yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// For each broker without a master, the one that has probably replaced it.
-pub(crate) type LikelySuccessors = BTreeMap<String, String>;
+/// What is known about the brokers without a master, by name.
+pub(crate) type MissingBrokers = BTreeMap<String, MissingBroker>;
+
+pub(crate) struct MissingBroker {
+    pub(crate) cluster: String,
+    /// The broker that has probably replaced it.
+    pub(crate) likely_successor: Option<String>,
+}
 
 pub(crate) struct RenameParts {
     pub(crate) cluster: Cluster,
@@ -51,7 +58,7 @@ pub(crate) struct RenameDetector {
     /// The responses in the current round, and in the one before it.
     running: BTreeMap<String, ProbeResult>,
     previous: BTreeMap<String, ProbeResult>,
-    successors: watch::Sender<LikelySuccessors>,
+    missing: watch::Sender<MissingBrokers>,
 }
 
 impl RenameDetector {
@@ -70,12 +77,12 @@ impl RenameDetector {
             next_round: Instant::now(),
             running: BTreeMap::new(),
             previous: BTreeMap::new(),
-            successors: watch::Sender::default(),
+            missing: watch::Sender::default(),
         }
     }
 
-    pub(crate) fn likely_successors(&self) -> watch::Receiver<LikelySuccessors> {
-        self.successors.subscribe()
+    pub(crate) fn missing_brokers(&self) -> watch::Receiver<MissingBrokers> {
+        self.missing.subscribe()
     }
 
     pub(crate) async fn run(mut self) {
@@ -140,7 +147,7 @@ impl RenameDetector {
 
     /// Redirects each broker that has exactly one proven successor, and publishes the likely ones.
     async fn resolve(&self, stores: &mut BrokerStores, running: &[&String]) -> std::io::Result<()> {
-        let mut likely = LikelySuccessors::new();
+        let mut likely = BTreeMap::new();
         let candidates = stores.candidates(&self.masters, running);
         for candidates in candidates.chunk_by(|a, b| a.old == b.old) {
             let routes = self.routes_of(&stores.names_of(&candidates[0].old)).await;
@@ -166,7 +173,11 @@ impl RenameDetector {
             let best = candidates.iter().max_by_key(rank);
             likely.extend(best.map(|it| (it.old.clone(), it.new.clone())));
         }
-        self.successors.send_replace(likely);
+        let missing = stores.missing(&self.masters).map(|(name, master)| {
+            let cluster = master.cluster.clone();
+            (name.clone(), MissingBroker { cluster, likely_successor: likely.remove(name) })
+        });
+        self.missing.send_replace(missing.collect());
         Ok(())
     }
 
@@ -184,6 +195,7 @@ impl RenameDetector {
         let from = old.to_owned();
         let to = new.to_owned();
         let change = move |all: &mut Overrides| {
+            all.record_rename(&from, &to, now_ms);
             all.replace_target(&from, &to, now_ms);
             // An operator's choice takes precedence.
             if !all.redirects.contains_key(&from) {
@@ -199,13 +211,18 @@ impl RenameDetector {
     /// A former name is in use again, so its new messages must not go to `successor`.
     async fn remove_redirect(&self, name: &str, successor: &str) -> std::io::Result<()> {
         let overrides = &self.parts.overrides;
-        if overrides.current().redirects.get(name).is_none_or(|to| to != successor) {
-            return Ok(());
-        }
         let now_ms = overrides.now_ms();
         let from = name.to_owned();
-        overrides.change(move |all| all.set(&from, Override::Redirect(None), now_ms)).await?;
-        tracing::warn!(broker = name, "a former broker name is in use again; removed its redirect");
+        let to = successor.to_owned();
+        let change = move |all: &mut Overrides| {
+            all.set(&from, Override::Renamed(None), now_ms);
+            if all.redirects.get(&from) == Some(&to) {
+                all.set(&from, Override::Redirect(None), now_ms);
+            }
+        };
+        overrides.change(change).await?;
+        let redirected_to = overrides.current().redirects.remove(name);
+        tracing::warn!(broker = name, redirected_to, "a former broker name is in use again");
         Ok(())
     }
 }

@@ -125,15 +125,15 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// `host` is the broker to connect to, if that is not the queue's own.
+    /// `other_broker` is the broker to connect to, if that is not the queue's own.
     pub(super) async fn open(
         (pool, cluster, clock): (&Pool, &Cluster, &Arc<dyn Clock>),
         (topic, broker): (&str, &str),
-        host: Option<&str>,
+        other_broker: Option<&str>,
         has_account: bool,
     ) -> anyhow::Result<Self> {
-        let former_name = host.map(|_| broker.to_owned());
-        let broker = host.unwrap_or(broker);
+        let former_name = other_broker.map(|_| broker.to_owned());
+        let broker = other_broker.unwrap_or(broker);
         let address = cluster.master(broker).context("the broker has no master")?;
         let mut this = Self {
             client: pool.own(&address).await?,

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::connection::{BrokerFacts, topic_of};
 use super::copies::Copies;
+use super::location::Location;
 use super::outbox::{Confirmation, Mode, Outbox};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
@@ -54,9 +55,13 @@ pub(super) struct Report {
     /// The topic does not exist or was retired, so no other proxy has its messages.
     pub(super) is_unused: bool,
     pub(super) has_name_conflict: bool,
-    /// The worker uses the target of the broker's redirect.
-    pub(super) is_renamed: bool,
-    /// The messages were counted while this proxy owned the renamed queue, and none was left.
+    /// The worker uses a broker with another name than the queue's.
+    pub(super) is_on_other_broker: bool,
+    /// The other brokers on which the queue was not found or has ended, oldest first.
+    pub(super) ruled_out: Vec<Location>,
+    /// This process has read the queue to its end as a standby.
+    pub(super) has_been_read: bool,
+    /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,
     /// How to recover the topic's entries that were written under a broker name without a queue.
     pub(super) former_name_hint: Option<String>,

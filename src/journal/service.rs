@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::context::JournalContext;
+use super::copies::Copies;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
@@ -25,6 +26,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// An import may be many megabytes.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const FORMER_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct Journal {
     pub(super) context: Arc<JournalContext>,
@@ -105,6 +107,22 @@ impl Journal {
         join_all(brokers.map(flush)).await.into_iter().collect()
     }
 
+    /// Waits until the store has this proxy's messages from the queues of renamed brokers. An
+    /// import could not recognize them as duplicates before.
+    pub(crate) async fn await_former_queues(&self) -> Result<(), String> {
+        let deadline = Instant::now() + IMPORT_TIMEOUT;
+        let is_missing = |queue: &Queue| {
+            queue.is_own() && !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced)
+        };
+        while let Some((queue, _)) = self.former_queues().iter().find(|it| is_missing(&it.0)) {
+            if Instant::now() >= deadline {
+                return Err(queue.unavailable());
+            }
+            sleep(FORMER_QUEUE_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Whether a queue that is not in this store has had a message with one of these marks.
     pub(crate) async fn has_transaction(
         &self,
@@ -112,27 +130,19 @@ impl Journal {
         topic: &[u8],
         marks: &[String],
     ) -> Result<bool, String> {
-        let (started, deadline) = (since_boot(), Instant::now() + CATCH_UP_TIMEOUT);
+        let started = since_boot();
+        let mut all_copies = Vec::new();
         for queue in self.queues_of(broker) {
-            let copies = loop {
-                // In this order: the worker drops the copies only when the store has them, or after
-                // it has cleared the time.
-                let (mode, copies) = (queue.mode(), queue.copies.load_full());
-                let is_current = queue.report.lock().caught_up_at >= Some(started);
-                let is_unchanged = copies.is_some() == queue.copies.load().is_some();
-                match mode {
-                    Mode::Journaled if queue.outbox.lock().is_writable() => break copies,
-                    Mode::Forced | Mode::Retired => break copies,
-                    Mode::Local if is_current && is_unchanged => break copies,
-                    // Waiting for a handback would release both proxies at the same instant.
-                    Mode::Local if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                    _ => {
-                        let name = &queue.journal;
-                        return Err(format!("cannot tell yet whether {name} has held the message"));
-                    }
-                }
-            };
-            let Some(copies) = copies else { continue };
+            all_copies.extend(self.current_copies(&queue, started).await?);
+        }
+        // Only now, because the broker's own queues tell of its former names.
+        for (queue, _) in self.former_queues().iter().filter(|(_, at)| at == broker) {
+            all_copies.extend(self.current_copies(queue, started).await?);
+        }
+        // The broker may have had any other name, if its rename has not been recognized yet.
+        let others = self.queues.all().into_iter().filter(|queue| queue.broker != broker);
+        all_copies.extend(others.filter_map(|queue| queue.copies.load_full()));
+        for copies in all_copies {
             let (topic, marks) = (Bytes::copy_from_slice(topic), marks.to_vec());
             let found = spawn_blocking(move || copies.has_transaction(&topic, &marks)).await;
             if found.map_err(|err| err.to_string())?.map_err(|err| err.to_string())? {
@@ -140,6 +150,34 @@ impl Journal {
             }
         }
         Ok(false)
+    }
+
+    /// Waits until the store or the copies have every entry that was stored before `since`.
+    async fn current_copies(
+        &self,
+        queue: &Queue,
+        since: Duration,
+    ) -> Result<Option<Arc<Copies>>, String> {
+        loop {
+            // In this order: the worker drops the copies only when the store has them, or after
+            // it has cleared the time.
+            let (mode, copies) = (queue.mode(), queue.copies.load_full());
+            let is_current = queue.report.lock().caught_up_at >= Some(since);
+            let is_unchanged = copies.is_some() == queue.copies.load().is_some();
+            match mode {
+                Mode::Journaled if queue.outbox.lock().is_writable() => return Ok(copies),
+                Mode::Forced | Mode::Retired => return Ok(copies),
+                Mode::Local if is_current && is_unchanged => return Ok(copies),
+                // Waiting for a handback would release both proxies at the same instant.
+                Mode::Local if since_boot() < since + CATCH_UP_TIMEOUT => {
+                    sleep(POLL_INTERVAL).await;
+                }
+                _ => {
+                    let name = &queue.journal;
+                    return Err(format!("cannot tell yet whether {name} has held the message"));
+                }
+            }
+        }
     }
 
     /// The queues on a broker that this proxy owns or follows.
@@ -177,12 +215,14 @@ impl Journal {
             return false;
         }
         let masters = self.context.parts.cluster.masters();
-        let is_starting = masters.keys().any(|broker| {
-            let queue = self.queues.of_lane(broker);
+        let is_unclaimed = |queue: &Queue| {
             let report = queue.report.lock();
             let has_failed = report.problem.is_some() && !report.has_name_conflict;
             !matches!(report.role, Role::Owner | Role::Retired) && !has_failed
-        });
+        };
+        // In this order: the load of a queue restores the redirects.
+        let is_starting = masters.keys().any(|broker| is_unclaimed(&self.queues.of_lane(broker)))
+            || self.former_queues().iter().any(|(queue, _)| queue.is_own() && is_unclaimed(queue));
         self.has_started.store(!is_starting && !masters.is_empty(), Ordering::Release);
         is_starting
     }

@@ -99,6 +99,10 @@ impl JournalSetup {
         for state in &states {
             queues.get(&state.journal, &state.broker).outbox.lock().set_mode(Mode::Journaled);
         }
+        let observed = Arc::clone(&queues);
+        let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);
+        // Only the journal sets it, and a proxy has one.
+        drop(context.parts.overrides.observer.set(Box::new(observer)));
         let journal = Arc::new(Journal::new(context, queues));
         let scope_of = Arc::downgrade(&journal);
         let peers = &journal.context.parts.peers;

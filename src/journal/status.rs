@@ -17,12 +17,14 @@ const DAY: Duration = Duration::from_hours(24);
 const MAX_LAG: Duration = Duration::from_secs(5);
 
 impl Journal {
-    /// Leaves out the queues of brokers that are gone, unless they have messages.
+    /// Leaves out the queues of brokers that are gone, unless they have messages or may be on a
+    /// renamed broker.
     fn relevant_queues(&self) -> Vec<Arc<Queue>> {
         let (mut queues, masters) = (self.queues.all(), self.context.parts.cluster.masters());
         queues.retain(|queue| {
             masters.contains_key(&queue.broker)
                 || queue.mode() != Mode::Local
+                || self.context.possible_location(queue).is_some()
                 || queue.report.lock().totals.messages > 0
                 || queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0)
         });

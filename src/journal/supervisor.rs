@@ -29,7 +29,7 @@ pub(super) struct Supervisor {
     /// The saved states of the queues that have no worker yet.
     states: Vec<OwnerState>,
     started: HashSet<String>,
-    /// The version of the overrides whose redirects have queues.
+    /// The version of the overrides whose former broker names have queues.
     overrides_version: Option<u64>,
     tasks: JoinSet<()>,
 }
@@ -69,13 +69,11 @@ impl Supervisor {
         let context = &self.journal.context;
         let Some(log_end) = context.store().recovered_end() else { return };
         let settings = &context.settings;
-        let mut brokers: Vec<_> = context.parts.cluster.masters().into_keys().collect();
         let version = context.parts.overrides.version();
         if self.overrides_version.replace(version) != Some(version) {
-            // The target of a redirect may have the queues of the source, if that was renamed.
-            brokers.extend(context.parts.overrides.current().redirects.into_keys());
+            self.journal.add_former_queues();
         }
-        for broker in &brokers {
+        for broker in context.parts.cluster.masters().keys() {
             for name in settings.standby_for.iter().chain([&settings.name]) {
                 self.journal.queues.get(name, broker);
             }
@@ -105,7 +103,7 @@ async fn sample(journal: Arc<Journal>) {
             let coverage = if report.has_expired_base { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
             replay_bytes.push(report.replay_bytes);
-            if report.is_renamed && report.role == Role::Owner {
+            if report.is_on_other_broker && report.role == Role::Owner {
                 renamed.insert(&queue.lane_broker);
             }
         }

@@ -9,6 +9,7 @@
 
 mod append;
 mod load;
+mod moves;
 mod old_copies;
 mod owner;
 mod read;
@@ -31,6 +32,7 @@ use super::connection::Connection;
 use super::context::JournalContext;
 use super::entry::EntryCodec;
 use super::header::Base;
+use super::location::Location;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
 use super::queue::{Queue, Queues, Report};
@@ -50,10 +52,10 @@ pub(super) struct Worker {
     context: Arc<JournalContext>,
     queue: Arc<Queue>,
     queues: Arc<Queues>,
-    /// The target of the broker's redirect, while the queue is looked for or continued there.
-    host: Option<String>,
-    /// A target that does not have the queue, or where it has ended.
-    absent_at: Option<String>,
+    /// Set while the queue is looked for or continued on a broker with another name.
+    location: Option<Location>,
+    /// Only a redirect has led to the entries, so they may be those of a clone.
+    may_be_clone: bool,
     metrics: QueueMetrics,
     codec: EntryCodec,
     rng: StdRng,
@@ -103,8 +105,8 @@ impl Worker {
             old_copies: None,
             load: None,
             backoff: RECONNECT_BACKOFF,
-            host: None,
-            absent_at: None,
+            location: None,
+            may_be_clone: false,
             context,
             queue,
             queues,
@@ -144,24 +146,24 @@ impl Worker {
     }
 
     async fn run_connection(&mut self) -> anyhow::Result<()> {
-        self.host = self.redirect_target();
-        self.absent_at.take_if(|target| self.host.as_ref() != Some(target));
+        self.location = self.context.other_location(&self.queue);
+        self.may_be_clone &= self.location.as_ref().is_some_and(|it| !it.is_recorded);
         self.report(|it| {
-            it.is_renamed = self.host.is_some();
+            it.is_on_other_broker = self.location.is_some();
             it.is_empty = false;
         });
-        if self.is_absent() && self.view.last.is_none() {
+        if self.is_ruled_out() && self.view.last.is_none() {
             return self.idle().await;
         }
         let (parts, topic) = (&self.context.parts, self.queue.topic());
         let connection = Connection::open(
             (&parts.pool, &parts.cluster, &parts.clock),
             (&topic, &self.queue.broker),
-            self.host.as_deref(),
+            self.location.as_ref().map(|it| it.broker.as_str()),
             self.context.keys.is_encrypting(),
         )
         .await?;
-        if !self.find_at_target(&connection).await? {
+        if !self.find_at_location(&connection).await? {
             return Ok(());
         }
         let previous = self.report(|it| it.facts.replace(connection.facts));
@@ -171,7 +173,7 @@ impl Worker {
         self.ensure_topic(&connection).await?;
         self.view.restart_timeout(since_boot());
         self.is_verified = false;
-        while !self.is_done() && !self.is_absent() {
+        while !self.is_done() && !self.is_ruled_out() && self.follow_location() {
             match self.state {
                 Some(_) => self.resume(&connection).await?,
                 None => self.stand_by(&connection).await?,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::acl::Signer;
-use crate::dispatch::overrides::{Overrides, redirect_command};
+use crate::dispatch::overrides::{Overrides, default_target, suggest_redirect};
 use crate::peers::Peers;
 use crate::remoting::send::SIGNATURE;
 use crate::store::Hold;
@@ -15,6 +15,7 @@ const MAX_LISTED: usize = 8;
 
 /// The brokers and redirects at the start of an import.
 pub(super) struct Destinations {
+    /// The cluster of each master.
     pub(super) masters: BTreeMap<String, String>,
     pub(super) overrides: Overrides,
 }
@@ -31,15 +32,18 @@ impl Destinations {
 
     /// Why a message cannot be held for `broker`. Any is accepted while no broker is known.
     pub(super) fn rejection(&self, broker: &str) -> Option<String> {
-        let example = self.masters.keys().next().filter(|_| !self.masters.contains_key(broker))?;
+        if self.masters.is_empty() || self.masters.contains_key(broker) {
+            return None;
+        }
         let mut cause = format!("there is no broker {broker} in this cluster");
         if let Some(to) = self.overrides.redirects.get(broker) {
             cause += &format!(", and its redirect target {to} has no master");
         }
-        let command = redirect_command(broker, example);
-        cause += &format!("; run `{command}` at the importing proxy, then repeat this command");
+        let target = default_target(broker, None, &self.masters);
+        let command = suggest_redirect(broker, target, &self.masters);
+        cause += &format!("; run {command} at the importing proxy, then repeat this command");
         let others: Vec<_> = self.masters.keys().skip(1).take(MAX_LISTED).cloned().collect();
-        if !others.is_empty() {
+        if target.is_some() && !others.is_empty() {
             cause += &format!(" (other possible targets include {})", others.join(", "));
         }
         Some(cause)

@@ -144,6 +144,9 @@ impl Importer {
             self.sync().await?;
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
+            if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
+                journal.await_former_queues().await.map_err(TransferError::JournalUnavailable)?;
+            }
             match source {
                 ImportSource::Handoff { store, sequence } => {
                     self.receive(lines, &destinations, (store, sequence), &mut results).await?
@@ -162,8 +165,10 @@ impl Importer {
 
     /// Assigns the messages of missing brokers to the targets of their redirects.
     fn redirect(&self, lines: &mut [ImportLine]) -> Destinations {
-        let destinations =
-            Destinations { masters: self.cluster.masters(), overrides: self.overrides.current() };
+        let destinations = Destinations {
+            masters: self.cluster.master_clusters(),
+            overrides: self.overrides.current(),
+        };
         for (_, ImportedMessage { hold, .. }) in lines {
             if let Some(to) = destinations.replacement(&hold.lane.broker) {
                 hold.lane.broker.clone_from(to);

@@ -130,7 +130,7 @@ impl TargetClient {
             }
         }
         for (from, to) in &own.redirects {
-            if let Some(to) = redirect_to_copy(&brokers, from, to) {
+            if let Some(to) = missing_redirect(&brokers, from, to) {
                 let query = RedirectQuery { from: from.clone(), to: to.clone(), force: None };
                 requests.push(Request::new(Method::PUT, path::REDIRECTS).query(&query));
             }
@@ -154,7 +154,7 @@ impl TargetClient {
 
 /// Where the target must redirect `from`, given its `brokers`. A cluster that has neither broker
 /// gets the redirect only through its own one for `to`; otherwise its import names the remedy.
-fn redirect_to_copy<'a>(brokers: &'a [Broker], from: &str, to: &'a String) -> Option<&'a String> {
+fn missing_redirect<'a>(brokers: &'a [Broker], from: &str, to: &'a String) -> Option<&'a String> {
     let find = |name: &str| brokers.iter().find(|it| it.broker == name);
     let has_master = |name: &str| find(name).is_some_and(|it| it.address.is_some());
     if find(from).is_some_and(|it| it.redirected_to.is_some()) {

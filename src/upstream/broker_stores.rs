@@ -126,6 +126,15 @@ impl BrokerStores {
         candidates
     }
 
+    /// The brokers without a master, and their last one.
+    pub(crate) fn missing<'a>(
+        &'a self,
+        masters: &'a Masters,
+    ) -> impl Iterator<Item = (&'a String, &'a Master)> {
+        let gone = self.brokers.iter().filter(|(name, _)| !masters.contains_key(*name));
+        gone.map(|(name, record)| (name, &record.master))
+    }
+
     /// A broker's last name, and those before it.
     pub(crate) fn names_of(&self, name: &str) -> Vec<String> {
         let former = self.brokers.get(name).into_iter().flat_map(|it| it.former_names.clone());

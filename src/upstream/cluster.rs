@@ -172,6 +172,13 @@ impl Cluster {
         masters.map(|(broker, address)| (broker.name.clone(), address.clone())).collect()
     }
 
+    /// The cluster of each master, by broker name.
+    pub(crate) fn master_clusters(&self) -> BTreeMap<String, String> {
+        let table = self.table.borrow();
+        let masters = table.keys().filter(|broker| broker.id == 0);
+        masters.map(|broker| (broker.name.clone(), broker.cluster.clone())).collect()
+    }
+
     /// Address of the master with this broker name, if held messages are bound to its cluster.
     pub fn master(&self, broker_name: &str) -> Option<String> {
         let (table, binding) = (self.table.borrow(), self.binding.borrow());
@@ -443,11 +450,11 @@ impl ClusterPoller {
     }
 }
 
-fn cluster_request() -> Request {
+pub(super) fn cluster_request() -> Request {
     Request::Command(Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new()))
 }
 
-fn parse_brokers(response: UpstreamResponse) -> Result<Addresses, String> {
+pub(super) fn parse_brokers(response: UpstreamResponse) -> Result<Addresses, String> {
     let Command { header, body, .. } = response.into_command();
     if header.code != SUCCESS {
         let remark = header.remark.unwrap_or_default();

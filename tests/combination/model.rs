@@ -128,6 +128,14 @@ impl Model {
         state.connections.drain(..).for_each(|socket| socket.close());
     }
 
+    /// Like a rename, but nothing shows that it is the same broker.
+    pub(crate) fn restart_as_clone(&self, name: &'static str) {
+        let mut state = self.state();
+        let former = std::mem::replace(&mut state.name, name);
+        state.broker.topics.remove(former);
+        state.connections.drain(..).for_each(|socket| socket.close());
+    }
+
     pub(crate) fn configure(&self, change: impl FnOnce(&mut BrokerOptions)) {
         change(&mut self.state().broker.options);
     }
@@ -154,6 +162,17 @@ impl Model {
         let mut state = self.state();
         state.broker.queues.get(topic, 0).records.truncate(offset);
         state.connections.drain(..).for_each(|socket| socket.close());
+    }
+
+    /// Returns a function that puts the present messages of queue 0 back, as the start of a copy
+    /// of the store does.
+    pub(crate) fn snapshot(&self, topic: &'static str) -> impl FnOnce(&Self) + use<> {
+        let records = self.state().broker.queues.get(topic, 0).records.clone();
+        move |model: &Self| {
+            let mut state = model.state();
+            state.broker.queues.get(topic, 0).records = records;
+            state.connections.drain(..).for_each(|socket| socket.close());
+        }
     }
 
     pub(crate) fn set_changed_secrets(&self, accounts: &[Account]) {

@@ -223,7 +223,7 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
     let name_warning =
         unknown_name("broker", &from, &known).filter(|_| all.body.overdue == Some(0));
     let name_warning =
-        name_warning.map(|it| format!("imports will follow this redirect, but {it}"));
+        name_warning.map(|it| format!("unless the name is from an export, check it: {it}"));
     all.body.warning = name_warning.or(journal_warning);
     Ok(all)
 }
@@ -231,7 +231,9 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
 pub(crate) async fn undo_redirect(State(api): Api, mut call: ApiCall) -> Reply<RedirectSet> {
     let from = check_length("from", call.query::<UndoRedirectQuery>()?.from, MAX_NAME_BYTES)?;
     call.run_on_all(async {
-        set(&api, &from, Override::Redirect(None))
+        let source = from.clone();
+        let now_ms = api.timers.now_ms();
+        apply(&api, move |all| all.remove_redirect(&source, now_ms))
             .await
             .map(|()| RedirectSet { from, ..RedirectSet::default() })
     })

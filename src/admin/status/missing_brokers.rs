@@ -4,40 +4,48 @@ use std::collections::BTreeMap;
 
 use super::diagnosis::{FORCE_HINT, redirect_remedy};
 use crate::api::status::{Cause, CauseKind};
-use crate::dispatch::overrides::{Overrides, redirect_command};
-use crate::dispatch::renames::LikelySuccessors;
+use crate::dispatch::overrides::{Overrides, default_target, redirect_command, suggest_redirect};
+use crate::dispatch::renames::MissingBrokers;
 
+/// `masters` has the cluster of each master.
 pub(super) fn add_commands(
     causes: &mut [Cause],
     masters: &BTreeMap<String, String>,
     overrides: &Overrides,
-    successors: &LikelySuccessors,
+    missing: &MissingBrokers,
 ) {
     for cause in causes {
-        let Some(from) = cause.broker.as_ref().filter(|name| !masters.contains_key(*name)) else {
+        let Some(from) = &cause.broker else { continue };
+        if let Some(cluster) = masters.get(from) {
+            if cause.kind == CauseKind::BrokerFailing {
+                let to = default_target(from, Some(cluster), masters);
+                cause.remedy = to.map(|to| redirect_remedy(from, to));
+            }
             continue;
-        };
+        }
+        let is_blocked = matches!(cause.kind, CauseKind::NoLease | CauseKind::BrokerFailing);
+        if !is_blocked || masters.is_empty() {
+            continue;
+        }
         let has_master = |name: &&String| masters.contains_key(*name);
+        let known = missing.get(from);
         let redirected = overrides.redirects.get(from).filter(has_master);
-        let successor = successors.get(from).filter(has_master);
-        let Some(to) = redirected.or(successor).or(masters.keys().next()) else { continue };
-        let command = redirect_command(from, to);
-        let hint = match cause.kind {
-            CauseKind::NoLease if redirected.is_some() => {
-                format!("if it is lost for good, run `{command} --force`")
+        let successor = known.and_then(|it| it.likely_successor.as_ref()).filter(has_master);
+        let same_cluster = default_target(from, known.map(|it| &it.cluster), masters);
+        let to = redirected.or(successor).or(same_cluster);
+        let command = suggest_redirect(from, to, masters);
+        let hint = match to {
+            Some(to) if cause.kind == CauseKind::NoLease && redirected.is_some() => {
+                format!("if it is lost for good, run `{} --force`", redirect_command(from, to))
             }
-            CauseKind::NoLease | CauseKind::BrokerFailing if successor == Some(to) => {
-                format!(
-                    "{to} is new, but may be another broker; if it replaces {from}, run `{command}`"
-                )
-            }
-            CauseKind::NoLease | CauseKind::BrokerFailing => {
-                format!("if it will not return under this name, run `{command}`")
-            }
-            _ => continue,
+            Some(to) if successor == Some(to) => format!(
+                "{to} is new, but its store could not be matched with that of {from}; if it \
+                 replaces {from}, run {command}"
+            ),
+            _ => format!("if it will not return under this name, run {command}"),
         };
         // A plain redirect is safe with a journal too: it needs the lease.
-        cause.remedy = redirected.is_none().then(|| redirect_remedy(from, to));
+        cause.remedy = to.filter(|_| redirected.is_none()).map(|to| redirect_remedy(from, to));
         cause.why = format!("{} ({hint})", cause.why.trim_end_matches(FORCE_HINT));
     }
 }

@@ -56,7 +56,7 @@ impl<S: Source> Dispatcher<S> {
             }
             DispatchCommand::InFlight(reply) => drop(reply.send(self.in_flight.messages())),
             DispatchCommand::SetOverrides(overrides, reply) => {
-                self.set_overrides(overrides);
+                self.set_overrides(*overrides);
                 let _ignored = reply.send(());
             }
         }

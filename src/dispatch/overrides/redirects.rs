@@ -1,7 +1,12 @@
 //! Keeps redirects pointing to brokers that exist, and formats the command that sets one.
 
+use std::collections::BTreeMap;
+
 use super::{Override, Overrides};
 use crate::clock::EpochMs;
+
+/// The number of brokers that a suggestion lists.
+const MAX_LISTED: usize = 8;
 
 impl Overrides {
     /// Points the redirects that lead to `old` to `new`, because deliveries follow only one.
@@ -18,11 +23,51 @@ impl Overrides {
             self.set(&from, value, now_ms);
         }
     }
+
+    /// Removes a broker's redirect, and points its former names back to it if they went along.
+    pub(crate) fn remove_redirect(&mut self, broker: &str, now_ms: EpochMs) {
+        let target = self.redirects.get(broker).cloned();
+        for (former, current) in self.renamed.clone() {
+            if current == broker
+                && target.is_some()
+                && self.redirects.get(&former) == target.as_ref()
+            {
+                self.set(&former, Override::Redirect(Some(current)), now_ms);
+            }
+        }
+        self.set(broker, Override::Redirect(None), now_ms);
+    }
 }
 
 /// The subcommand and its arguments, ready to be pasted into a shell.
 pub(crate) fn redirect_command(from: &str, to: &str) -> String {
     format!("redirect {} {}", shell_word(from), shell_word(to))
+}
+
+/// Another master of the same cluster. If that is unknown, all masters must be in one.
+/// `masters` has the cluster of each master.
+pub(crate) fn default_target<'a>(
+    from: &str,
+    cluster: Option<&String>,
+    masters: &'a BTreeMap<String, String>,
+) -> Option<&'a String> {
+    let only = masters.values().next().filter(|first| masters.values().all(|it| it == *first));
+    let cluster = cluster.or(only)?;
+    masters.iter().find(|(name, its)| *name != from && *its == cluster).map(|(name, _)| name)
+}
+
+/// The quoted command for `to`, or else with a placeholder and the masters to choose from.
+pub(crate) fn suggest_redirect(
+    from: &str,
+    to: Option<&String>,
+    masters: &BTreeMap<String, String>,
+) -> String {
+    if let Some(to) = to {
+        return format!("`{}`", redirect_command(from, to));
+    }
+    let describe = |(name, cluster)| format!("{name} in cluster {cluster}");
+    let listed: Vec<_> = masters.iter().take(MAX_LISTED).map(describe).collect();
+    format!("`{}` with a broker such as {}", redirect_command(from, "TARGET"), listed.join(" or "))
 }
 
 fn shell_word(text: &str) -> String {
@@ -48,6 +93,33 @@ mod tests {
         let redirects: Vec<_> = all.redirects.iter().map(|(a, b)| format!("{a}>{b}")).collect();
         assert_eq!(redirects, ["forced>new", "other>x", "plain>new"]);
         assert!(all.is_forced("forced") && !all.is_forced("plain"));
+    }
+
+    #[test]
+    fn a_former_name_returns_to_its_broker_when_the_redirect_is_removed() {
+        let mut all = Overrides::default();
+        all.record_rename("old", "new", 1);
+        for from in ["old", "new", "unrelated"] {
+            all.set(from, Override::Redirect(Some("other".into())), 2);
+        }
+        all.remove_redirect("new", 3);
+        let redirects: Vec<_> = all.redirects.iter().map(|(a, b)| format!("{a}>{b}")).collect();
+        assert_eq!(redirects, ["old>new", "unrelated>other"]);
+    }
+
+    #[test]
+    fn a_target_in_another_cluster_is_never_suggested() {
+        let suggest = |cluster: Option<&str>, masters: &[(&str, &str)]| {
+            let masters = masters.iter().map(|&(name, of)| (name.into(), of.into())).collect();
+            let to = default_target("x", cluster.map(String::from).as_ref(), &masters);
+            suggest_redirect("x", to, &masters)
+        };
+        let two = [("a", "C"), ("b", "D")];
+        let choice = "`redirect x TARGET` with a broker such as a in cluster C or b in cluster D";
+        assert_eq!(suggest(Some("D"), &two), "`redirect x b`");
+        assert_eq!(suggest(Some("E"), &two), choice);
+        assert_eq!(suggest(None, &two), choice);
+        assert_eq!(suggest(None, &[("a", "C"), ("b", "C")]), "`redirect x a`");
     }
 
     #[test]

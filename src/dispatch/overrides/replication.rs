@@ -21,6 +21,8 @@ pub(crate) struct Versions {
     redirects: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     forced: BTreeMap<String, i64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    renamed: BTreeMap<String, i64>,
 }
 
 /// A new value for a topic or broker; `None` removes the override.
@@ -30,14 +32,17 @@ pub(crate) enum Override {
     Redirect(Option<String>),
     /// A redirect that does not wait for a journal's lease.
     ForcedRedirect(String),
+    /// The current name of a renamed broker.
+    Renamed(Option<String>),
 }
 
 impl Overrides {
     pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
-        let Self { paused, rates, redirects, forced, versions, .. } = self;
+        let Self { paused, rates, redirects, forced, renamed, versions, .. } = self;
         match value {
             Override::Pause(value) => set((paused, &mut versions.paused), name, value, now_ms),
             Override::Rate(value) => set((rates, &mut versions.rates), name, value, now_ms),
+            Override::Renamed(value) => set((renamed, &mut versions.renamed), name, value, now_ms),
             Override::Redirect(value) => {
                 if forced.contains_key(name) {
                     set((forced, &mut versions.forced), name, None, now_ms);
@@ -57,7 +62,19 @@ impl Overrides {
         merge((&mut self.rates, &mut own.rates), &other.rates, &versions.rates);
         merge((&mut self.redirects, &mut own.redirects), &other.redirects, &versions.redirects);
         merge((&mut self.forced, &mut own.forced), &other.forced, &versions.forced);
+        merge((&mut self.renamed, &mut own.renamed), &other.renamed, &versions.renamed);
+        self.merge_moves(other);
         self.rates.retain(|_, rate| *rate > 0);
+    }
+
+    /// Only the renames and the moves of queues.
+    pub(crate) fn locations(&self) -> Self {
+        Self {
+            renamed: self.renamed.clone(),
+            moves: self.moves.clone(),
+            versions: Versions { renamed: self.versions.renamed.clone(), ..Versions::default() },
+            ..Self::default()
+        }
     }
 
     /// Whether merging `other` would change anything.
@@ -69,7 +86,9 @@ impl Overrides {
 
     /// Number of overrides and remembered removals.
     pub(crate) fn entry_count(&self) -> usize {
-        self.versions.paused.len() + self.versions.rates.len() + self.versions.redirects.len()
+        let Versions { paused, rates, redirects, renamed, .. } = &self.versions;
+        let moves: usize = self.moves.values().map(BTreeMap::len).sum();
+        paused.len() + rates.len() + redirects.len() + renamed.len() + moves
     }
 
     pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {
@@ -80,6 +99,7 @@ impl Overrides {
             .redirects
             .retain(|name, at| *at > oldest_ms || self.redirects.contains_key(name));
         self.versions.forced.retain(|name, at| *at > oldest_ms || self.forced.contains_key(name));
+        self.versions.renamed.retain(|name, at| *at > oldest_ms || self.renamed.contains_key(name));
     }
 }
 

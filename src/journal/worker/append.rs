@@ -100,7 +100,7 @@ impl Worker {
     }
 
     fn collision_pause(&mut self) -> Duration {
-        let max = match self.host {
+        let max = match self.location {
             Some(_) => MAX_RENAMED_COLLISION_PAUSE,
             None => MAX_COLLISION_PAUSE,
         };

@@ -52,7 +52,7 @@ impl Worker {
             return Ok(());
         };
         let has_new_owner = old.truncated_at.is_some() && header.owner != old.owner;
-        if self.is_truncated() {
+        if self.is_truncated() || self.missed_move().is_some() {
             return Ok(());
         } else if header.lineage != old.lineage || has_new_owner {
             // A proxy without the owner's directory has taken what was left of the queue.

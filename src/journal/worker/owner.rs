@@ -46,6 +46,7 @@ impl Worker {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
         self.state.iter_mut().for_each(|state| state.needs_reset |= was_retired);
         self.register_process().await?;
+        self.record_move().await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.report(|it| (it.is_compacting, it.rewrite_problem) = (false, None));
         let mut session = Session::default();
@@ -72,6 +73,9 @@ impl Worker {
         session: &mut Session,
     ) -> anyhow::Result<bool> {
         self.poll_load().await?;
+        if self.move_by_successor().is_some() {
+            return Ok(false);
+        }
         let Some((state, last)) = self.state.as_ref().zip(self.view.header()) else {
             return Ok(false);
         };
@@ -162,12 +166,13 @@ impl Worker {
             };
             let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
             let mut outbox = self.queue.outbox.lock();
+            let may_deliver = session.release.is_none() && self.move_by_successor().is_none();
             outbox.limit_due_times(until_ms);
             outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
                 last_number: if is_last_part { batch.last_number } else { 0 },
                 code: wait.then_some(appended.code),
-                lease: session.release.is_none().then_some(appended.sent + lease),
+                lease: may_deliver.then_some(appended.sent + lease),
             });
             drop(outbox);
             session.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
@@ -294,7 +299,8 @@ impl Worker {
     ) -> anyhow::Result<bool> {
         let is_retiring = header.kind == EntryKind::Retire;
         // The former name may return, and its new messages must then be journaled.
-        let is_ending = self.host.is_some() && !self.queue.wants_retire.load(Ordering::Acquire);
+        let is_automatic =
+            self.location.is_some() && !self.queue.wants_retire.load(Ordering::Acquire);
         if is_retiring {
             self.start_generation(&mut header, &self.context.keys.current());
         }
@@ -302,7 +308,7 @@ impl Worker {
             return Ok(false);
         }
         if is_retiring {
-            self.forget_queue(if is_ending { Mode::Local } else { Mode::Retired }).await?;
+            self.forget_queue(if is_automatic { Mode::Local } else { Mode::Retired }).await?;
             tracing::info!(
                 journal = self.queue.journal,
                 broker = self.queue.broker,

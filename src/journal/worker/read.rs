@@ -34,7 +34,7 @@ pub(super) struct QueueTail {
     /// An entry after `last`.
     pub(super) unreadable: Option<Unreadable>,
     /// The latest entry after `last` whose tag does not match, with its offset.
-    pub(super) unauthentic: Option<(u64, Bytes)>,
+    pub(super) tag_mismatch: Option<(u64, Bytes)>,
 }
 
 impl QueueTail {
@@ -89,7 +89,7 @@ impl Worker {
     /// Searches backwards for the last valid entry.
     pub(super) async fn read_tail(&self, connection: &Connection) -> anyhow::Result<QueueTail> {
         let (min, max) = connection.bounds().await?;
-        let mut tail = QueueTail { min, max, last: None, unreadable: None, unauthentic: None };
+        let mut tail = QueueTail { min, max, last: None, unreadable: None, tag_mismatch: None };
         let (mut end, mut count, mut unreadable) = (max, 1, 0);
         while end > tail.min && unreadable < MAX_UNREADABLE {
             let (start, mut bodies) = (end.saturating_sub(count).max(tail.min), Vec::new());
@@ -118,7 +118,7 @@ impl Worker {
                         unreadable += 1;
                     }
                     Entry::Invalid if is_framed(body) => {
-                        tail.unauthentic.get_or_insert_with(|| (offset, body.clone()));
+                        tail.tag_mismatch.get_or_insert_with(|| (offset, body.clone()));
                     }
                     Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
                 }

@@ -1,9 +1,10 @@
 //! Continues a queue on a broker that has returned under a new name.
 //!
 //! The topic then has the entries of two queues. Each entry's tag covers its broker name, so each
-//! queue skips the other's, and keeps its own owner and lease. A redirect only says where to look:
-//! the proof of the same store is a valid entry of the old name.
+//! queue skips the other's, and keeps its own owner and lease. A clone has such entries too, so the
+//! proof of the same store is the last known entry, or a recorded rename.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -15,72 +16,101 @@ use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::dispatch::overrides::redirect_command;
 use crate::journal::connection::Connection;
-use crate::journal::entry::{Entry, EntryCodec};
+use crate::journal::entry::{Entry, EntryCodec, digest};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_RULED_OUT: usize = 16;
+/// A retire entry makes standbys forget which transactions were held, so it waits until brokers
+/// have stopped checking back, which takes about 15 minutes.
+const MIN_CONTINUATION_MS: i64 = 3_600_000;
 
 impl Worker {
-    /// The target of the broker's redirect, if only that has a master.
-    pub(super) fn redirect_target(&self) -> Option<String> {
-        let parts = &self.context.parts;
-        if parts.cluster.master(&self.queue.broker).is_some() {
-            return None;
-        }
-        let target = parts.overrides.current().redirects.remove(&self.queue.broker)?;
-        parts.cluster.master(&target).map(|_| target)
+    /// Whether the queue has ended on the other broker, or was not found there.
+    pub(super) fn is_ruled_out(&self) -> bool {
+        let Some(location) = &self.location else { return false };
+        self.report(|it| it.ruled_out.contains(location))
     }
 
-    /// Whether the queue has ended at the redirect's target, or has never been there.
-    pub(super) fn is_absent(&self) -> bool {
-        self.host.is_some() && self.host == self.absent_at
+    fn rule_out(&self) {
+        let Some(location) = &self.location else { return };
+        self.report(|it| {
+            it.ruled_out.retain(|other| other.broker != location.broker);
+            it.ruled_out.drain(..it.ruled_out.len().saturating_sub(MAX_RULED_OUT - 1));
+            it.ruled_out.push(location.clone());
+        });
     }
 
-    /// Returns whether the redirect's target has the queue. If not, fails unless this proxy has
-    /// none of its messages.
-    pub(super) async fn find_at_target(&mut self, connection: &Connection) -> anyhow::Result<bool> {
-        let Some(target) = self.host.clone() else { return Ok(true) };
-        if self.has_known_entry(connection).await? || self.has_any_entry(connection).await? {
-            self.absent_at = None;
-            if self.view.last.is_none() {
-                self.clear_warnings_of(&target);
-            }
-            return Ok(true);
-        }
-        self.absent_at.clone_from(&self.host);
-        ensure!(
-            self.view.last.is_none(),
-            "the broker has no master, and {target} does not have its journal"
-        );
-        Ok(false)
+    /// Adopts what has been recorded since the connection was opened. Returns false if the queue
+    /// must be looked for on another broker.
+    pub(super) fn follow_location(&mut self) -> bool {
+        let Some(used) = &self.location else { return true };
+        let latest = self.context.other_location(&self.queue);
+        let Some(latest) = latest.filter(|it| it.broker == used.broker) else { return false };
+        self.may_be_clone &= !latest.is_recorded;
+        self.location = Some(latest);
+        true
     }
 
-    /// Until this queue was known, the target's own queue took its entries for foreign ones.
-    fn clear_warnings_of(&self, target: &str) {
-        let queue = self.queues.get(&self.queue.journal, target);
-        let mut report = queue.report.lock();
-        report.former_name_hint = None;
-        report.invalid_entries = 0;
-    }
-
-    async fn has_known_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
-        let Some(last) = &self.view.last else { return Ok(false) };
-        let (min, max) = connection.bounds().await?;
-        for offset in [last.offset, last.header.base.offset] {
-            if (min..max).contains(&offset)
-                && let Some(body) = connection.pull(offset, 1).await?.bodies.first()
-                && matches!(self.codec.open(offset, body, &self.context.keys), Entry::Valid(_))
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// This may read the whole topic, so it is done once, and a forced redirect does not wait.
-    async fn has_any_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
-        if self.is_absent() {
+    /// Returns whether the other broker has the queue. If not, fails unless this proxy knows none
+    /// of its entries.
+    pub(super) async fn find_at_location(
+        &mut self,
+        connection: &Connection,
+    ) -> anyhow::Result<bool> {
+        let Some(location) = self.location.clone() else { return Ok(true) };
+        let is_unknown = self.view.last.is_none();
+        let may_search = (is_unknown || location.is_recorded) && !self.is_ruled_out();
+        if !(self.has_last_entry(connection).await?
+            || (may_search && self.has_any_entry(connection).await?))
+        {
+            self.rule_out();
+            let other = &location.broker;
+            ensure!(is_unknown, "the broker has no master, and {other} does not have its journal");
             return Ok(false);
         }
+        self.report(|it| it.ruled_out.retain(|other| other.broker != location.broker));
+        if is_unknown {
+            // An operator who follows the hint has confirmed the rename.
+            let had_hint = self.clear_warnings_of(&location.broker);
+            self.may_be_clone = !location.is_recorded && !had_hint;
+        }
+        Ok(true)
+    }
+
+    /// Why a standby must not load entries that only a redirect has led to.
+    pub(super) fn explain_possible_clone(&self) -> Option<String> {
+        let other = &self.location.as_ref().filter(|_| self.may_be_clone)?.broker;
+        let broker = &self.queue.broker;
+        Some(format!(
+            "{other} has entries of this queue, but may be a clone that lacks later cancels and \
+             deliveries. Start {broker} or the queue's owner. If {other} is {broker} under a new \
+             name, run `journal --force-takeover {}`",
+            self.queue.journal
+        ))
+    }
+
+    /// Until this queue was known, the other broker's own queue took its entries for foreign ones.
+    /// Returns whether it has suggested a redirect.
+    fn clear_warnings_of(&self, broker: &str) -> bool {
+        let queue = self.queues.get(&self.queue.journal, broker);
+        let mut report = queue.report.lock();
+        report.invalid_entries = 0;
+        report.former_name_hint.take().is_some()
+    }
+
+    async fn has_last_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
+        let Some(last) = &self.view.last else { return Ok(false) };
+        let (min, max) = connection.bounds().await?;
+        if !(min..max).contains(&last.offset) {
+            return Ok(false);
+        }
+        let pulled = connection.pull(last.offset, 1).await?;
+        Ok(pulled.bodies.first().is_some_and(|body| digest(body) == last.digest))
+    }
+
+    /// An unreadable entry may be this queue's, so it counts. The search may read the whole topic,
+    /// so a forced redirect does not wait for it.
+    async fn has_any_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
         let is_forced = || self.context.parts.overrides.current().is_forced(&self.queue.broker);
         let forced = async {
             while !is_forced() {
@@ -90,13 +120,15 @@ impl Worker {
         tokio::select! {
             biased;
             () = forced, if self.state.is_some() => bail!("the broker has no master"),
-            tail = self.read_tail(connection) => Ok(tail?.last.is_some()),
+            tail = self.read_tail(connection) => {
+                tail.map(|it| it.last.is_some() || it.unreadable.is_some())
+            }
         }
     }
 
     /// Leaves a queue that has been retired under its former name: no new message can get into it.
     pub(super) fn leave_ended_queue(&mut self) {
-        self.absent_at.clone_from(&self.host);
+        self.rule_out();
         self.drop_replay();
         self.view.last = None;
     }
@@ -110,9 +142,14 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether the queue has a former name and no messages left.
+    /// Whether the queue has a former name, and is no longer needed. A requested compaction would
+    /// drop the completed transactions from it anyway.
     pub(super) fn should_end(&self) -> bool {
-        self.host.is_some() && self.report(|it| it.is_empty)
+        if self.location.is_none() || !self.report(|it| it.is_empty) {
+            return false;
+        }
+        let age_ms = self.last_move().map(|it| self.context.wall_ms().saturating_sub(it.at_ms));
+        age_ms >= Some(MIN_CONTINUATION_MS) || self.queue.wants_compaction.load(Ordering::Acquire)
     }
 
     /// The one of these broker names under which the entry is valid.
@@ -139,7 +176,8 @@ impl Worker {
         connection: &Connection,
         tail: &QueueTail,
     ) -> bool {
-        let Some((offset, body)) = tail.unauthentic.as_ref().filter(|_| tail.last.is_none()) else {
+        let Some((offset, body)) = tail.tag_mismatch.as_ref().filter(|_| tail.last.is_none())
+        else {
             return false;
         };
         if self.is_of_other_queue(*offset, body) {
@@ -153,11 +191,14 @@ impl Worker {
         }
         let name = self.name_of_entry(*offset, body, topics);
         let broker = &self.queue.broker;
-        let hint = format!(
+        let mut hint = format!(
             "the topic has entries from another broker name, whose messages are not recovered: if \
              this broker was renamed, run `{}`",
             redirect_command(name.as_deref().unwrap_or("FORMER_NAME"), broker)
         );
+        if name.is_none() {
+            hint += ", with the name from the broker's earlier logs or configuration";
+        }
         tracing::error!(journal = self.queue.journal, broker, "{hint}");
         self.report(|it| it.former_name_hint = Some(hint));
         name.is_some()

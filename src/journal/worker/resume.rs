@@ -52,6 +52,9 @@ impl Worker {
             if let Some(why) = self.view.unreadable.filter(|_| !self.may_skip_unreadable()) {
                 self.skip_or_fail(&self.explain(why))?;
             }
+            if let Some(missed) = self.move_by_successor() {
+                self.skip_or_fail(&self.explain_outdated(&missed))?;
+            }
             if self.may_resume() {
                 return self.own(connection).await;
             }

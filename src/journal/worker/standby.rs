@@ -67,14 +67,14 @@ struct OwnerWatch {
 }
 
 impl Worker {
-    /// Returns when this proxy has claimed the queue, or is done.
+    /// Returns when this proxy has claimed the queue, is done, or must use another broker.
     pub(super) async fn stand_by(&mut self, connection: &Connection) -> anyhow::Result<()> {
         if self.replay.is_none() || !self.verify_view(connection).await? {
             self.start_replay(connection).await?;
         }
         self.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
-        while !self.is_done() {
+        while !self.is_done() && self.follow_location() {
             let (started, started_ms) = (since_boot(), self.context.wall_ms());
             let Some(is_last) = self.copy_page(connection).await? else {
                 self.start_replay(connection).await?;
@@ -84,6 +84,7 @@ impl Worker {
                 continue;
             }
             self.backoff.reset();
+            self.adopt_locations().await?;
             self.resolve_old_copies().await?;
             self.watch_owner(&mut watch, started_ms);
             let is_unused = self.view.unreadable.is_none()
@@ -92,13 +93,14 @@ impl Worker {
             if is_unused && self.queue.wants_retire.load(Ordering::Acquire) {
                 return self.forget_queue(Mode::Retired).await;
             }
-            if is_unused && self.host.is_some() {
+            if is_unused && self.location.is_some() {
                 self.leave_ended_queue();
                 return Ok(());
             }
             let obstacle = self.obstacle();
             self.set_problem(obstacle.clone().or_else(|| self.name_conflict(&watch)));
-            if obstacle.is_none() && self.context.parts.stopping.stage() == Stage::Running {
+            let is_running = self.context.parts.stopping.stage() == Stage::Running;
+            if obstacle.is_none() && is_running && !self.awaits_other_queues() {
                 if self.may_claim() {
                     match self.claim(connection).await? {
                         true => return Ok(()),
@@ -250,7 +252,10 @@ impl Worker {
         }
         let cause = match (replay.gap, self.view.unreadable) {
             (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
-            (None, None) if !self.is_truncated() => return None,
+            (None, None) if !self.is_truncated() => match self.missed_move() {
+                Some(missed) => self.explain_outdated(&missed),
+                None => self.explain_possible_clone().filter(|_| replay.copies.len() > 0)?,
+            },
             _ => format!(
                 "the broker has lost entries, or they are corrupt; a running owner writes them \
                  again. {}",
@@ -288,8 +293,9 @@ impl Worker {
     async fn claim(&mut self, connection: &Connection) -> anyhow::Result<bool> {
         self.set_old_copies_aside().await?;
         let previous = self.view.header().cloned();
-        let has_gap =
-            self.view.unreadable.is_some() || self.replay.iter().any(|it| it.gap.is_some());
+        let has_gap = self.view.unreadable.is_some()
+            || self.replay.iter().any(|it| it.gap.is_some())
+            || self.missed_move().is_some();
         let is_complete = !has_gap && self.replay.as_ref().is_some_and(Replay::is_complete);
         let (owner, key) = (self.rng.random(), self.owners_key());
         let coverage = Coverage::starting_at(self.queue.outbox.lock().stored_end());

@@ -218,7 +218,7 @@ async fn status_names_the_redirect_if_it_may_be_another_broker() {
         hold(&mut proxy, "a", 1).await;
         let proxy = site.restart(proxy, &[("z", after), ("b", store(3))]).await;
         site.clock.advance(1_000);
-        let hint = "may be another broker; if it replaces a, run `redirect a z`";
+        let hint = "could not be matched with that of a; if it replaces a, run `redirect a z`";
         let has_hint = |status: &Value| status["causes"][0]["why"].to_string().contains(hint);
         let status = until_json(&proxy, "/api/v1/status", has_hint).await;
         assert_eq!(status["causes"][0]["remedy"]["path"], "/api/v1/redirects?from=a&to=z");

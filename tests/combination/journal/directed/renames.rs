@@ -2,13 +2,16 @@
 
 use serde_json::Value;
 
-use super::Test;
+use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, NAMES, Side, TOPIC};
+use crate::model::Model;
 use crate::runner::TIMEOUT;
-use crate::scenario::Setup;
+use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
+use crate::wire::request::END_TRANSACTION;
+use crate::wire::response::BUSY;
 
 impl Test {
     /// What the proxy `at` reports about the queues of `a`.
@@ -38,6 +41,31 @@ impl Test {
         poll_until(TIMEOUT, || format!("{:?}", self.queues(at)), || is_alone().then_some(()));
     }
 
+    /// Without a compaction, the empty queue of a former name stays for an hour.
+    fn end_former_queue(&self, at: Side, current: &str) {
+        let is_alone = || {
+            self.group.api(at, "POST", "journal/compact?name=a", "");
+            matches!(&self.queues(at)[..], [it] if it["broker"] == current).then_some(())
+        };
+        poll_until(TIMEOUT, || format!("{:?}", self.queues(at)), is_alone);
+    }
+
+    #[track_caller]
+    fn await_problem(&self, at: Side, broker: &str, text: &str) -> Value {
+        self.await_queue(at, broker, |it| it["problems"].to_string().contains(text))
+    }
+
+    #[track_caller]
+    fn redirect(&self, from: &str, to: &str) {
+        let path = format!("redirects?from={from}&to={to}");
+        let is_set = || (self.group.api(A, "PUT", &path, "").status == 200).then_some(());
+        poll_until(TIMEOUT, || path.clone(), is_set);
+    }
+
+    fn pending(&self, at: Side) -> Value {
+        self.group.api(at, "GET", "status", "").json()["pending"].take()
+    }
+
     fn rename(&mut self, name: &'static str) {
         self.broker.rename_broker(name);
         self.producer.disconnect();
@@ -61,7 +89,7 @@ fn a_renamed_brokers_queue_keeps_its_lease_and_its_standby() {
     test.await_messages(B, "broker-a", 1);
     test.await_messages(B, "broker-c", 1);
     test.deliver(B, taken_over);
-    test.await_only_queue(B, "broker-c");
+    test.end_former_queue(B, "broker-c");
     test.group.start(A);
     test.await_messages(A, "broker-c", 1);
     test.producer.disconnect();
@@ -73,7 +101,7 @@ fn a_renamed_brokers_queue_keeps_its_lease_and_its_standby() {
 fn a_former_name_that_returns_is_journaled_again() {
     let mut test = Test::single();
     test.rename("broker-c");
-    test.await_only_queue(A, "broker-c");
+    test.end_former_queue(A, "broker-c");
     test.await_messages(A, "broker-c", 0);
     test.hold();
     test.rename("broker-a");
@@ -139,4 +167,141 @@ fn an_import_for_another_broker_name_is_journaled_on_the_target() {
     test.await_messages(A, "broker-c", 1);
     test.await_only_queue(A, "broker-c");
     assert_eq!(test.broker.read_topic(TOPIC).len(), 0);
+}
+
+#[test]
+fn a_check_back_after_a_rename_does_not_restore_a_cancelled_transaction() {
+    for at in [A, B] {
+        let mut test = Test::pair();
+        test.broker.inject(&[END_TRANSACTION], Fault::Reject(BUSY));
+        let [kept, cancelled] = [(); 2].map(|()| test.producer.send(A, Kind::Half, HOUR));
+        for index in [kept, cancelled] {
+            test.producer.end(Some(A), index, Decision::Commit);
+        }
+        test.await_queue(B, "broker-a", |it| it["copies"] == 2);
+        assert_eq!(test.producer.cancel(A, By::UniqueKey, cancelled), "never");
+        test.rename("broker-c");
+        test.await_messages(A, "broker-c", 0);
+        test.await_queue(B, "broker-c", |it| it["role"] == "standby");
+        test.broker.heal();
+        let is_closed = || {
+            test.producer.connect(at)?;
+            test.broker.open_halves().is_empty().then_some(())
+        };
+        poll_until(TIMEOUT, || "the rollbacks".into(), is_closed);
+        assert_eq!(test.pending(A), 1);
+        test.finish();
+    }
+}
+
+#[test]
+fn the_original_of_a_renamed_copy_does_not_restore_its_messages() {
+    let mut test = Test::single();
+    let cancelled = test.hold();
+    let restore_original = test.broker.snapshot(JOURNAL_A);
+    test.rename("broker-c");
+    test.await_messages(A, "broker-c", 0);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.end_former_queue(A, "broker-c");
+    test.group.stop(A);
+    restore_original(&test.broker);
+    test.rename("broker-a");
+    test.group.start(A);
+    let queue = test.await_problem(A, "broker-a", "outdated: it was continued on broker-c");
+    assert_eq!((&queue["role"], &queue["copies"]), (&"standby".into(), &1.into()));
+
+    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    let queue = test.await_queue(A, "broker-a", |it| it["role"] == "owner");
+    assert_eq!(queue["incomplete"], true);
+}
+
+#[test]
+fn a_former_owner_does_not_resume_on_the_original_of_a_renamed_copy() {
+    let mut test = Test::pair();
+    let cancelled = test.hold();
+    test.await_queue(B, "broker-a", |it| it["copies"] == 1);
+    test.group.crash(A);
+    let restore_original = test.broker.snapshot(JOURNAL_A);
+    test.rename("broker-c");
+    test.await_queue(B, "broker-c", |_| true);
+    test.await_messages(B, "broker-a", 1);
+    // It applies here, although the silent peer leaves it undecided.
+    test.producer.try_cancel(B, By::Id, cancelled);
+    let has_ended = || {
+        test.group.api(B, "POST", "journal/compact?name=a", "");
+        test.queues(B).iter().all(|it| it["broker"] != "broker-a").then_some(())
+    };
+    poll_until(TIMEOUT, || format!("{:?}", test.queues(B)), has_ended);
+    restore_original(&test.broker);
+    test.rename("broker-a");
+    test.await_problem(B, "broker-a", "outdated");
+    test.group.start(A);
+    assert_eq!(test.await_problem(A, "broker-a", "outdated")["role"], "waiting");
+}
+
+#[test]
+fn a_redirect_to_a_clone_grants_no_lease_and_blocks_imports() {
+    let mut test = Test::single();
+    let [cancelled, _kept] = [(); 2].map(|()| test.hold());
+    let export = test.group.api(A, "GET", "export", "").body;
+    let restore_clone = test.broker.snapshot(JOURNAL_A);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.group.stop(A);
+    restore_clone(&test.broker);
+    test.broker.restart_as_clone("broker-c");
+    test.group.start(A);
+    test.await_queue(A, "broker-c", |it| it["role"] == "owner");
+    test.redirect("broker-a", "broker-c");
+    test.await_problem(A, "broker-a", "broker-c does not have its journal");
+
+    test.group.lose(A);
+    test.group.start(A);
+    test.await_problem(A, "broker-a", "may be a clone");
+    let import = test.group.api(A, "POST", "import", &export);
+    assert!(import.status == 409 && import.body.contains("may be a clone"), "{}", import.body);
+    assert_eq!(test.pending(A), 0);
+}
+
+#[test]
+fn a_queue_follows_the_rename_and_not_an_operators_redirect() {
+    let mut test = Test::single();
+    test.hold();
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    test.await_messages(A, "broker-b", 0);
+    test.redirect("broker-a", "broker-b");
+    test.rename("broker-c");
+    test.await_messages(A, "broker-c", 0);
+    test.await_messages(A, "broker-a", 1);
+    test.group.lose(A);
+    test.group.start(A);
+    test.await_messages(A, "broker-a", 1);
+}
+
+#[test]
+fn a_backup_that_is_imported_during_a_recovery_restores_nothing() {
+    let mut test = Test::single();
+    let [cancelled, _kept] = [(); 2].map(|()| test.hold());
+    let export = test.group.api(A, "GET", "export", "").body;
+    test.rename("broker-c");
+    test.await_messages(A, "broker-c", 0);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.group.lose(A);
+    test.group.start(A);
+    let is_imported = || (test.group.api(A, "POST", "import", &export).status == 200).then_some(());
+    poll_until(TIMEOUT, || "the import".into(), is_imported);
+    test.await_messages(A, "broker-a", 1);
+    assert_eq!(test.pending(A), 1);
+    test.finish();
+}
+
+#[test]
+fn an_unreadable_entry_may_belong_to_a_former_name() {
+    let mut test = Test::single();
+    test.group.stop(A);
+    let newer_entry = |at: u64| [&b"RTPJ\0\x02"[..], &at.to_be_bytes()].concat();
+    test.broker.append(JOURNAL_A, newer_entry);
+    test.group.start(A);
+    test.redirect("former", "broker-a");
+    test.await_problem(A, "former", "newer release (version 2)");
 }
