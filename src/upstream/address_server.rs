@@ -4,6 +4,7 @@
 //! `{"format":1,"url":"http://…","addresses":["10.0.0.1:9876"]}`.
 
 mod own_address;
+mod removed_servers;
 mod response;
 
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::own_address::OwnAddress;
+use self::removed_servers::RemovedServers;
 use super::nameservers::NameServers;
 use crate::api::client::{AdminClient, ClientError, Request};
 use crate::config::address_server::AddressServerUrl;
@@ -83,6 +85,8 @@ pub(crate) struct AddressServerPoller {
     /// The contents of the file.
     saved: Option<SavedList>,
     is_failing: bool,
+    /// `None` during the first request: the saved servers may be those of another site.
+    removed: Option<RemovedServers>,
 }
 
 impl AddressServerPoller {
@@ -99,8 +103,10 @@ impl AddressServerPoller {
         if let Some(saved) = &saved {
             nameservers.set_addresses(&saved.addresses);
         }
-        let mut poller = Self { url, own, nameservers, file, saved, is_failing: false };
+        let mut poller =
+            Self { url, own, nameservers, file, saved, is_failing: false, removed: None };
         poller.poll().await;
+        poller.removed = Some(RemovedServers::default());
         poller
     }
 
@@ -129,10 +135,16 @@ impl AddressServerPoller {
             tracing::info!(url = %self.url, "the address server has recovered");
         }
         self.nameservers.set_list_problem(None);
-        if self.nameservers.set_addresses(&addresses) {
-            tracing::info!(name_servers = addresses.join(";"), "the name server list has changed");
+        let mut used = addresses.clone();
+        if let Some(removed) = &mut self.removed {
+            used.extend(removed.still_needed(&self.nameservers, &addresses).await);
         }
-        let list = SavedList { url: self.url.to_string(), addresses: self.nameservers.addresses() };
+        if self.nameservers.set_addresses(&used) {
+            tracing::info!(name_servers = used.join(";"), "the name server list has changed");
+        }
+        let mut listed = self.nameservers.addresses();
+        listed.retain(|address| addresses.contains(address));
+        let list = SavedList { url: self.url.to_string(), addresses: listed };
         if self.saved.as_ref() == Some(&list) {
             return;
         }

@@ -342,11 +342,11 @@ impl NameServers {
     /// Runs an idempotent read on one name server, without changing the current server.
     pub(super) async fn read_from(
         &self,
-        server: &NameServer,
+        address: &str,
         request: Request,
     ) -> Result<UpstreamResponse, UpstreamError> {
         let time_limit = self.shared.settings.read_within;
-        let client = connect(&self.shared.pool, &server.address, time_limit).await?;
+        let client = connect(&self.shared.pool, address, time_limit).await?;
         client.start(request, time_limit, Silence::Ends).await?.answer().await
     }
 

@@ -32,7 +32,7 @@ impl StandbyPoller {
             let nameservers = nameservers.clone();
             self.requests.spawn(async move {
                 let requested = Instant::now();
-                let response = nameservers.read_from(&server, cluster_request()).await;
+                let response = nameservers.read_from(&server.address, cluster_request()).await;
                 let brokers = response.ok().and_then(|response| parse_brokers(response).ok());
                 StandbyResponse { server: server.id, requested, brokers }
             });

@@ -1,5 +1,6 @@
 //! `--namesrv` with the URL of an HTTP address server.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,9 +11,9 @@ use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::harness::{Proxy, TestClock, hold_all, namesrv_for, until};
+use super::harness::{Proxy, TestClock, cluster_body, hold_all, namesrv_for, until};
 use super::timer_api::order;
-use crate::support::peer::ScriptedPeer;
+use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::with_timeout;
 
 struct AddressServer {
@@ -166,6 +167,23 @@ async fn is_not_ready_without_a_list_and_keeps_the_last_valid_one() {
     }
     server.list(&namesrv.address());
     until_json(&proxy, "/api/v1/status", |it| it["warnings"].is_null()).await;
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_name_server_stays_until_the_brokers_have_moved() {
+    let (broker, old) = cluster().await;
+    let new = namesrv_for(&[]).await;
+    let server = AddressServer::start(&old.address()).await;
+    let mut proxy = Proxy::start(server.url.clone(), TestClock::new()).await;
+    proxy.ready().await;
+    server.list(&new.address());
+    let both = json!(BTreeSet::from([old.address(), new.address()]));
+    until_json(&proxy, "/api/v1/status", |it| it["nameServers"] == both).await;
+
+    let body = cluster_body(&[("broker-a", 0, &broker.address())], "");
+    new.script(move |_| Act::Reply(Reply::body(body.clone())));
+    until_json(&proxy, "/api/v1/status", |it| it["nameServers"] == json!([new.address()])).await;
     proxy.stop().await;
 }
 
