@@ -19,6 +19,8 @@ use super::message_fidelity::{
 const DELAY_MS: i64 = 4_000;
 /// How long the proxy stays suspended after the due time.
 const SUSPEND_PAST_DUE_MS: i64 = 1_500;
+/// Enough further messages in the queue to make a burst.
+const BACKLOG: usize = 256;
 
 #[test]
 fn batching_preserves_messages_from_java_4_9_7() {
@@ -86,6 +88,10 @@ fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
             (single, batched)
         })
         .collect();
+    let filler = || Send::new(&topic, "backlog").property("__STARTDELIVERTIME", due);
+    let backlog: Vec<Send> = std::iter::repeat_with(filler).take(BACKLOG).collect();
+    proxied.must_send(&Send::batch(&backlog));
+    let total = 2 * pairs.len() + BACKLOG;
     // The store passes a message to the wheel after acknowledging it, so suspending the proxy now
     // could split the last one from its batch. The next acknowledgment comes after that step.
     let barrier = Send::new(&topic, "barrier").property("__STARTDELIVERTIME", due + 3_600_000);
@@ -97,7 +103,7 @@ fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
     proxy.signal(Signal::CONT);
 
     for consumer in &consumers {
-        let messages = consumer.messages(2 * pairs.len(), RECEIVE_TIMEOUT);
+        let messages = consumer.messages(total, RECEIVE_TIMEOUT);
         if proxy.metric("dispatch_retries_total") > 0 {
             return false;
         }
@@ -127,7 +133,7 @@ fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
         let expected = if key == "one" { 4 } else { 2 };
         assert_eq!(harness.query_key(&topic, key).len(), expected, "{key}");
     }
-    assert_eq!(harness.stored_count(&topic, 1), i64::try_from(2 * pairs.len()).expect("in range"));
+    assert_eq!(harness.stored_count(&topic, 1), i64::try_from(total).expect("in range"));
     true
 }
 
