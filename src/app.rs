@@ -439,6 +439,7 @@ impl AppContext {
             stopping: self.stopping.clone(),
             timers: Arc::clone(&self.services.timers),
             peers: Arc::clone(&self.services.peers),
+            overrides: Arc::clone(&self.services.overrides),
         });
         session::SessionShared::with_extras(parts, self.session_extras(requests))
     }

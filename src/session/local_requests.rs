@@ -28,6 +28,7 @@ use crate::acl::Grant;
 use crate::admission::{Admission, Admitted};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
+use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -113,6 +114,7 @@ pub(crate) struct LocalRequestParts {
     pub(crate) stopping: Stopping,
     pub(crate) timers: Arc<TimerService>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) overrides: Arc<OverrideStore>,
 }
 
 /// The connection on which a request arrived.

@@ -10,6 +10,7 @@
 //! A commit is never forwarded on a guess. If a step fails, the commit stays open and is retried
 //! here, because brokers stop checking back after about 15 minutes.
 
+mod end_half;
 mod fetch_half;
 mod locks;
 mod pending_retries;
@@ -23,11 +24,12 @@ use dashmap::DashSet;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 
+use self::end_half::{forward, roll_back};
 use self::fetch_half::{broker_would_commit, fetch_half};
 use self::locks::TransactionLocks;
 use self::pending_retries::{OpenCommit, OpenCommits};
 use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number};
-use crate::acl::{Grant, Signer, is_denial};
+use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
 use crate::intercept::delay::has_level;
@@ -39,9 +41,7 @@ use crate::intercept::order::is_ordered;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::metrics::{Metrics, Why};
 use crate::remoting::broker_message::BrokerMessage;
-use crate::remoting::code::response::{
-    SERVICE_NOT_AVAILABLE, SLAVE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY,
-};
+use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
@@ -49,7 +49,6 @@ use crate::remoting::stored;
 use crate::shutdown::Stage;
 use crate::store::{Found, Held, HistoryQuery, Hold, LookupError, Lsn, Outcome};
 use crate::timers::PendingCommit;
-use crate::upstream::client::Client;
 use crate::util::backoff::Backoff;
 
 /// Values of `commitOrRollback`.
@@ -217,11 +216,12 @@ impl LocalRequests {
         }
     }
 
-    async fn retry(&self, mut commit: Commit, open: OpenCommit) {
+    async fn retry(&self, mut commit: Commit, mut open: OpenCommit) {
         let (mut backoff, started) = (RETRY_BACKOFF, Instant::now());
         commit.open_since = Some(started);
         let cause = loop {
             sleep(backoff.next()).await;
+            self.follow_rename(&mut commit, &mut open);
             let _lock = self.commits.locks.acquire(commit.key.clone()).await;
             if open.is_resolved() {
                 return;
@@ -249,6 +249,17 @@ impl LocalRequests {
         }
     }
 
+    /// A broker that has returned under a new name still has the half message.
+    fn follow_rename(&self, commit: &mut Commit, open: &mut OpenCommit) {
+        let overrides = self.parts.overrides.snapshot();
+        if self.parts.cluster.master(&commit.key.0).is_none()
+            && let Some(current) = overrides.renamed.get(&commit.key.0)
+        {
+            commit.key.0.clone_from(current);
+            open.move_to(&commit.key);
+        }
+    }
+
     fn log_incomplete(&self, commit: &Commit, cause: &str) {
         if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
             let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
@@ -272,7 +283,10 @@ impl LocalRequests {
             && admission.scope(real_topic(&half)) == HoldScope::Held
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);
         if is_delayed && !*is_held && ext_number(request, "commitOrRollback") == Some(COMMIT) {
-            let holding = self.hold_once(&half, request, admission, *open_since).await?;
+            // A check-back under the new name may have come first.
+            let is_check_back = is_check_back(request) || key.0 != admission.broker.name;
+            let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
+            let holding = self.hold_once(&half, marks, request, admission, *open_since).await?;
             *is_held = holding.is_some();
             if let Some(Holding::Here(record)) = holding {
                 *unreplicated = record;
@@ -284,8 +298,21 @@ impl LocalRequests {
         } else {
             forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;
         }
-        self.commits.open.resolve(key, request);
+        self.resolve(key, request);
         Ok(())
+    }
+
+    /// A check-back also ends the retries under a name that the broker may have had before.
+    fn resolve(&self, key: &TransactionKey, request: &Command) {
+        self.commits.open.resolve(key, request);
+        if !is_check_back(request) {
+            return;
+        }
+        for (former, target) in &self.parts.overrides.snapshot().redirects {
+            if *target == key.0 && self.parts.cluster.master(former).is_none() {
+                self.commits.open.resolve(&(former.clone(), key.1.clone()), request);
+            }
+        }
     }
 
     /// The half message is the only replicated copy until the journal has the record.
@@ -308,6 +335,7 @@ impl LocalRequests {
     async fn hold_once(
         &self,
         half: &BrokerMessage,
+        marks: TransactionMarks,
         request: &Command,
         admission: &Admission,
         open_since: Option<Instant>,
@@ -322,7 +350,6 @@ impl LocalRequests {
             // The store has failed, so a record found now may be missing after a restart.
             return Err(CommitError::Retry(cause));
         }
-        let marks = TransactionMarks::of(half, &admission.broker.name, is_check_back(request));
         let unconfirmed = &self.commits.unconfirmed;
         let (journal, may_be_repeated) =
             (self.parts.journal.as_ref(), is_check_back(request) || open_since.is_some());
@@ -428,52 +455,6 @@ impl LocalRequests {
             Ok(Outcome::Refused(why)) => Err(CommitError::retry(why)),
             Err(_) => Err(CommitError::retry("shutting down")),
         }
-    }
-}
-
-/// Removes the half message of a held transaction from the broker.
-async fn roll_back(
-    client: &Client,
-    commit: &Command,
-    grant: Option<Grant>,
-    timeout: Duration,
-) -> Result<(), CommitError> {
-    let mut rollback = commit.clone();
-    rollback.header.ext.set("commitOrRollback".into(), ROLLBACK.to_string().into());
-    let response =
-        client.call(client.sign(rollback, grant), timeout).await.map_err(CommitError::retry)?;
-    match response.header.code {
-        SUCCESS => Ok(()),
-        code => Err(CommitError::Retry(format!(
-            "cannot remove the half message: code {code}: {}",
-            response.remark()
-        ))),
-    }
-}
-
-/// Sends the client's request to the broker. The grant is for clients that are authorized by their
-/// address, which the broker does not see.
-async fn forward(
-    client: &Client,
-    request: &Command,
-    grant: Option<Grant>,
-    timeout: Duration,
-) -> Result<(), CommitError> {
-    if !client.is_open() {
-        return Err(CommitError::retry("the connection to the broker has closed"));
-    }
-    let mut result = client.call(request.clone(), timeout).await;
-    if grant.is_some() && result.as_ref().is_ok_and(|it| is_denial(it.header.code, &it.remark())) {
-        result = client.call(client.sign(request.clone(), grant), timeout).await;
-    }
-    match result.map(|response| (response.header.code, response.remark())) {
-        Ok((SUCCESS, _)) => Ok(()),
-        Ok((code @ (SYSTEM_BUSY | SLAVE_NOT_AVAILABLE | SERVICE_NOT_AVAILABLE), remark)) => {
-            Err(CommitError::Retry(format!("code {code}: {remark}")))
-        }
-        Ok((code, remark)) => Err(CommitError::Final { code, remark }),
-        // It may have been executed, and a broker delivers once per commit.
-        Err(err) => Err(CommitError::Final { code: SYSTEM_BUSY, remark: err.to_string() }),
     }
 }
 

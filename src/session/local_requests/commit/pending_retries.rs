@@ -54,12 +54,16 @@ impl OpenCommits {
     ) -> Option<OpenCommit> {
         let _permit = Arc::clone(&self.capacity).try_acquire_owned().ok()?;
         let entry = Arc::new(offset_of(request));
+        self.push(key, (Arc::clone(&entry), pending));
+        Some(OpenCommit { registry: Arc::clone(self), key: key.clone(), entry, _permit })
+    }
+
+    fn push(&self, key: &TransactionKey, retry: Retry) {
         let first = || {
             self.gauge.inc();
             Vec::new()
         };
-        self.lock().entry(key.clone()).or_insert_with(first).push((Arc::clone(&entry), pending));
-        Some(OpenCommit { registry: Arc::clone(self), key: key.clone(), entry, _permit })
+        self.lock().entry(key.clone()).or_insert_with(first).push(retry);
     }
 
     pub(super) fn contains(&self, key: &TransactionKey) -> bool {
@@ -72,14 +76,16 @@ impl OpenCommits {
         self.retain(key, |entry| entry.zip(offset_of(request)).is_some_and(|(a, b)| a != b));
     }
 
-    fn retain(&self, key: &TransactionKey, keep: impl Fn(&RetryToken) -> bool) {
+    /// Returns the retries that it has removed.
+    fn retain(&self, key: &TransactionKey, keep: impl Fn(&RetryToken) -> bool) -> Vec<Retry> {
         let mut all = self.lock();
-        let Some(entries) = all.get_mut(key) else { return };
-        entries.retain(|(entry, _)| keep(entry));
+        let Some(entries) = all.get_mut(key) else { return Vec::new() };
+        let removed = entries.extract_if(.., |(entry, _)| !keep(entry)).collect();
         if entries.is_empty() {
             all.remove(key);
             self.gauge.dec();
         }
+        removed
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<TransactionKey, Vec<Retry>>> {
@@ -93,6 +99,14 @@ impl OpenCommit {
         for (entry, pending) in self.registry.lock().get_mut(&self.key).into_iter().flatten() {
             pending.take_if(|_| Arc::ptr_eq(entry, &self.entry));
         }
+    }
+
+    /// Registers the retry under its broker's new name, unless it is resolved.
+    pub(super) fn move_to(&mut self, key: &TransactionKey) {
+        for retry in self.registry.retain(&self.key, |entry| !Arc::ptr_eq(entry, &self.entry)) {
+            self.registry.push(key, retry);
+        }
+        self.key = key.clone();
     }
 
     /// Whether another request has completed the transaction.
