@@ -120,6 +120,10 @@ impl Model {
         self.state().other_broker = Some(other.state().address);
     }
 
+    pub(crate) fn remove_other_broker(&self) {
+        self.state().other_broker = None;
+    }
+
     /// Restarts the broker under a new name. Its store keeps the topic with its former name.
     pub(crate) fn rename_broker(&self, name: &'static str) {
         let mut state = self.state();

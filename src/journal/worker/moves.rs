@@ -10,7 +10,10 @@ use anyhow::Context;
 
 use super::Worker;
 use crate::dispatch::overrides::{Overrides, QueueMove};
+use crate::journal::connection::Connection;
+use crate::journal::header::EntryKind;
 use crate::journal::outbox::Mode;
+use crate::journal::queue::Queue;
 
 impl Worker {
     pub(super) fn last_move(&self) -> Option<QueueMove> {
@@ -69,11 +72,45 @@ impl Worker {
         let mut queues = self.queues.all();
         queues.retain(|it| it.journal == self.queue.journal && it.mode() == Mode::Local);
         queues.retain(|it| self.context.parts.cluster.master(&it.broker).is_some());
-        has_copies
+        (has_copies || self.view.last.is_none())
             && queues.iter().any(|queue| {
                 let report = queue.report.lock();
                 !report.has_been_read && report.problem.is_none()
             })
+    }
+
+    /// A new broker may have taken the name of a renamed one that still has the queue. A claim of
+    /// the new broker's empty queue would hide those messages.
+    pub(super) async fn explain_reused_name(&self) -> anyhow::Result<Option<String>> {
+        let Queue { journal, broker, skips_unreadable, .. } = &*self.queue;
+        let is_unknown = self.queue.is_own() && self.view.last.is_none() && self.location.is_none();
+        let has_returned = self.last_move().is_some_and(|it| it.to == *broker);
+        if !is_unknown || has_returned || skips_unreadable.load(Ordering::Acquire) {
+            return Ok(None);
+        }
+        let parts = &self.context.parts;
+        let overrides = parts.overrides.snapshot();
+        let mut others = overrides.recorded_locations(journal, broker);
+        others.retain(|it| *it != broker && parts.cluster.master(it).is_some());
+        others.dedup();
+        for other in others {
+            let connection = Connection::open(
+                (&parts.pool, &parts.cluster, &parts.clock),
+                (&self.queue.topic(), other),
+                None,
+                self.context.keys.is_encrypting(),
+            )
+            .await?;
+            let tail = self.read_tail(&connection).await?;
+            if tail.last.is_some_and(|it| it.header.kind != EntryKind::Retire) {
+                return Ok(Some(format!(
+                    "{other} had the name {broker}, and still has this queue: stop the new \
+                     {broker} until the queue is recovered. To give its messages up, run `journal \
+                     --force-takeover {journal}`"
+                )));
+            }
+        }
+        Ok(None)
     }
 
     pub(super) fn explain_outdated(&self, missed: &QueueMove) -> String {

@@ -28,6 +28,8 @@ use crate::store::HoldError;
 const MAX_SKEW_MS: i64 = 100;
 /// Skew is reported once this many consecutive entries show it.
 const SKEW_SAMPLES: u32 = 5;
+/// How often a renamed broker is searched again, which may read its whole topic.
+const REUSED_NAME_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The copies, and how far they can be trusted.
 pub(super) struct Replay {
@@ -97,10 +99,17 @@ impl Worker {
                 self.leave_ended_queue();
                 return Ok(());
             }
+            // Before the search for a reused name, which depends on what those queues record.
+            let awaits_other_queues = self.awaits_other_queues();
+            if let Some(problem) = self.explain_reused_name().await? {
+                self.set_problem(Some(problem));
+                sleep(REUSED_NAME_INTERVAL).await;
+                continue;
+            }
             let obstacle = self.obstacle();
             self.set_problem(obstacle.clone().or_else(|| self.name_conflict(&watch)));
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
-            if obstacle.is_none() && is_running && !self.awaits_other_queues() {
+            if obstacle.is_none() && is_running && !awaits_other_queues {
                 if self.may_claim() {
                     match self.claim(connection).await? {
                         true => return Ok(()),

@@ -10,7 +10,7 @@ use crate::journal::{A, B, NAMES, Side, TOPIC};
 use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
-use crate::wire::request::END_TRANSACTION;
+use crate::wire::request::{END_TRANSACTION, VIEW};
 use crate::wire::response::BUSY;
 
 impl Test {
@@ -195,6 +195,23 @@ fn a_check_back_after_a_rename_does_not_restore_a_cancelled_transaction() {
 }
 
 #[test]
+fn an_open_commit_completes_on_the_renamed_broker_without_a_check_back() {
+    let mut test = Test::single();
+    let index = test.producer.send(A, Kind::Half, HOUR);
+    test.broker.exhaust_check_backs();
+    test.broker.inject(&[VIEW], Fault::Reject(BUSY));
+    test.producer.end(Some(A), index, Decision::Commit);
+    let status = |test: &Test| test.group.api(A, "GET", "status", "").body;
+    let is_open = |test: &Test| status(test).contains("commits have not completed");
+    poll_until(TIMEOUT, || status(&test), || is_open(&test).then_some(()));
+    test.rename("broker-c");
+    test.broker.heal();
+    poll_until(TIMEOUT, || status(&test), || (!is_open(&test)).then_some(()));
+    test.await_messages(A, "broker-a", 1);
+    assert_eq!(test.producer.cancel(A, By::UniqueKey, index), "never");
+}
+
+#[test]
 fn the_original_of_a_renamed_copy_does_not_restore_its_messages() {
     let mut test = Test::single();
     let cancelled = test.hold();
@@ -276,6 +293,29 @@ fn a_queue_follows_the_rename_and_not_an_operators_redirect() {
     test.group.lose(A);
     test.group.start(A);
     test.await_messages(A, "broker-a", 1);
+}
+
+#[test]
+fn a_new_broker_with_a_former_name_does_not_hide_its_queue() {
+    let mut test = Test::new(Setup::default());
+    test.rename("broker-b");
+    test.group.start(A);
+    test.await_messages(A, "broker-b", 0);
+    test.hold();
+    test.rename("broker-c");
+    test.await_messages(A, "broker-c", 0);
+    test.hold();
+    test.await_messages(A, "broker-c", 1);
+    test.group.lose(A);
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    test.group.start(A);
+    test.await_problem(A, "broker-b", "broker-c had the name broker-b, and still has this queue");
+
+    test.broker.remove_other_broker();
+    drop(other);
+    test.await_messages(A, "broker-b", 1);
+    assert_eq!(test.pending(A), 2);
 }
 
 #[test]
