@@ -13,6 +13,9 @@ use crate::dispatch::overrides::Overrides;
 use crate::store::TopicCount;
 use crate::timers::text;
 
+/// Part of a broker's response to a request that has no signature.
+const UNSIGNED_REMARK: &str = "No accessKey is configured";
+
 /// A message counts as late once it has been overdue for this long.
 const LATE_AFTER_MS: i64 = 1_000;
 pub(super) const FORCE_HINT: &str = " (if the broker is lost for good, use `redirect --force`)";
@@ -166,6 +169,11 @@ pub(super) fn causes(
         let remark = remark.lines().next().unwrap_or_default();
         let why = match by {
             Some(other) => format!("its messages go to {other}, which rejects them: {remark}"),
+            None if remark.contains(UNSIGNED_REMARK) => format!(
+                "rejects messages that were sent without a signature, before its ACL was enabled: \
+                 cancel them by due time, and resend the backup with `send --from FILE \
+                 --access-key KEY` ({remark})"
+            ),
             None => format!("rejects messages: {remark}"),
         };
         let path = query("/api/v1/parked/redrive", &[("topic", &topic)]);
