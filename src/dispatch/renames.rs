@@ -194,14 +194,7 @@ impl RenameDetector {
         let now_ms = self.parts.overrides.now_ms();
         let from = old.to_owned();
         let to = new.to_owned();
-        let change = move |all: &mut Overrides| {
-            all.record_rename(&from, &to, now_ms);
-            all.replace_target(&from, &to, now_ms);
-            // An operator's choice takes precedence.
-            if !all.redirects.contains_key(&from) {
-                all.set(&from, Override::Redirect(Some(to)), now_ms);
-            }
-        };
+        let change = move |all: &mut Overrides| all.follow_rename(&from, &to, now_ms);
         self.parts.overrides.change(change).await?;
         let redirected_to = self.parts.overrides.current().redirects.remove(old);
         tracing::warn!(old, new, redirected_to, "a broker has returned under a new name");

@@ -43,6 +43,16 @@ pub(super) struct Queue {
     pub(super) skips_unreadable: AtomicBool,
 }
 
+/// How to recover the messages of a queue that has another broker name.
+#[derive(Debug, Clone)]
+pub(super) struct FormerNameHint {
+    pub(super) text: String,
+    /// Where `entry` is.
+    pub(super) offset: u64,
+    /// The topic's last entry. The hint stays until a queue recognizes it.
+    pub(super) entry: bytes::Bytes,
+}
+
 /// What the worker and the sampler report about a queue.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Report {
@@ -64,7 +74,7 @@ pub(super) struct Report {
     /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,
     /// How to recover the topic's entries that were written under a broker name without a queue.
-    pub(super) former_name_hint: Option<String>,
+    pub(super) former_name_hint: Option<FormerNameHint>,
     pub(super) load_problem: Option<String>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,

@@ -63,7 +63,7 @@ impl Journal {
                 as u64,
             compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
             compacting: report.is_compacting && report.role.is_owner(),
-            incomplete: report.is_incomplete,
+            incomplete: report.is_incomplete || report.former_name_hint.is_some(),
             problems: problems(queue, &report, lag),
             proxy: None,
         }
@@ -187,7 +187,7 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
              the former owner's data directory exists, start a proxy on it"
                 .to_owned()
         }),
-        report.former_name_hint.clone(),
+        report.former_name_hint.as_ref().map(|hint| hint.text.clone()),
         (report.invalid_entries > 0).then(|| {
             format!(
                 "{} foreign, forged or unreadable entries were skipped: check who writes to {}",

@@ -222,8 +222,8 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
     });
     let name_warning =
         unknown_name("broker", &from, &known).filter(|_| all.body.overdue == Some(0));
-    let name_warning =
-        name_warning.map(|it| format!("unless the name is from an export, check it: {it}"));
+    let name_warning = name_warning
+        .map(|it| format!("unless the name is from an export or a journal, check it: {it}"));
     all.body.warning = name_warning.or(journal_warning);
     Ok(all)
 }

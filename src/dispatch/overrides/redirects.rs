@@ -9,6 +9,16 @@ use crate::clock::EpochMs;
 const MAX_LISTED: usize = 8;
 
 impl Overrides {
+    /// Records a rename, and redirects all former names of the broker to the new one.
+    pub(crate) fn follow_rename(&mut self, old: &str, new: &str, now_ms: EpochMs) {
+        self.record_rename(old, new, now_ms);
+        self.replace_target(old, new, now_ms);
+        // An operator's choice takes precedence.
+        if !self.redirects.contains_key(old) {
+            self.set(old, Override::Redirect(Some(new.to_owned())), now_ms);
+        }
+    }
+
     /// Points the redirects that lead to `old` to `new`, because deliveries follow only one.
     pub(crate) fn replace_target(&mut self, old: &str, new: &str, now_ms: EpochMs) {
         let affected = self.redirects.iter().filter(|(_, to)| *to == old);

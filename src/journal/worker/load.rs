@@ -32,6 +32,8 @@ struct Loader {
     context: Arc<JournalContext>,
     queue: Arc<Queue>,
     copies: Arc<Copies>,
+    /// The broker's current name, if it is not the queue's.
+    new_name: Option<String>,
     /// The former owner may have delivered the messages that were due by then.
     delivered_until_ms: EpochMs,
 }
@@ -40,7 +42,8 @@ impl Worker {
     pub(super) fn start_load(&mut self, delivered_until_ms: EpochMs) {
         let Some(replay) = self.replay.take() else { return };
         let (context, queue) = (Arc::clone(&self.context), Arc::clone(&self.queue));
-        let loader = Loader { context, queue, copies: replay.copies, delivered_until_ms };
+        let new_name = self.location.as_ref().map(|it| it.broker.clone());
+        let loader = Loader { context, queue, copies: replay.copies, new_name, delivered_until_ms };
         let task = tokio::spawn(async move {
             let result = loader.run(replay.overrides).await;
             loader.queue.wakeup.notify_one();
@@ -79,12 +82,33 @@ impl Worker {
 }
 
 impl Loader {
+    /// A queue on a renamed broker tells which other names that broker has had. After the loss of a
+    /// disk, nothing else leads to their queues.
+    async fn restore_overrides(&self, restored: &Overrides) -> std::io::Result<()> {
+        let overrides = &self.context.parts.overrides;
+        let cluster = &self.context.parts.cluster;
+        overrides.merge(std::slice::from_ref(restored)).await?;
+        let Some(new) = self.new_name.clone() else { return Ok(()) };
+        let Queue { journal, broker, .. } = &*self.queue;
+        let mut names = restored.recorded_locations(journal, broker);
+        names.push(broker);
+        let known = overrides.snapshot();
+        names.retain(|it| cluster.master(it).is_none() && known.renamed.get(*it) != Some(&new));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = names.into_iter().cloned().collect();
+        let now_ms = overrides.now_ms();
+        let change = move |all: &mut Overrides| {
+            names.iter().for_each(|old| all.follow_rename(old, &new, now_ms));
+        };
+        overrides.change(change).await
+    }
+
     async fn run(&self, overrides: Overrides) -> anyhow::Result<()> {
         let (started, store) = (Instant::now(), self.context.store());
         // A paused topic must stay paused.
-        while let Err(err) =
-            self.context.parts.overrides.merge(std::slice::from_ref(&overrides)).await
-        {
+        while let Err(err) = self.restore_overrides(&overrides).await {
             self.wait_after(&format!("cannot write steering.json: {err}")).await;
         }
         let (mut page, mut cursor) = self.read_page(vec![MESSAGES]).await?;

@@ -17,6 +17,7 @@ use crate::api::journal::Role;
 use crate::dispatch::overrides::redirect_command;
 use crate::journal::connection::Connection;
 use crate::journal::entry::{Entry, EntryCodec, digest};
+use crate::journal::queue::FormerNameHint;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RULED_OUT: usize = 16;
@@ -89,13 +90,23 @@ impl Worker {
         ))
     }
 
-    /// Until this queue was known, the other broker's own queue took its entries for foreign ones.
-    /// Returns whether it has suggested a redirect.
+    /// Until this queue was known, the other queues in its topic took its entries for foreign ones.
+    /// Returns whether the broker's own queue has suggested a redirect.
     fn clear_warnings_of(&self, broker: &str) -> bool {
+        for queue in self.queues.all().iter().filter(|it| it.journal == self.queue.journal) {
+            if self.context.other_location(queue).is_some_and(|it| it.broker == broker) {
+                queue.report.lock().invalid_entries = 0;
+            }
+        }
         let queue = self.queues.get(&self.queue.journal, broker);
         let mut report = queue.report.lock();
         report.invalid_entries = 0;
-        report.former_name_hint.take().is_some()
+        let had_hint = report.former_name_hint.is_some();
+        // The entry may be of yet another name.
+        report.former_name_hint.take_if(|hint| {
+            self.name_of_entry(hint.offset, &hint.entry, vec![self.queue.broker.clone()]).is_some()
+        });
+        had_hint
     }
 
     async fn has_last_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
@@ -200,6 +211,7 @@ impl Worker {
             hint += ", with the name from the broker's earlier logs or configuration";
         }
         tracing::error!(journal = self.queue.journal, broker, "{hint}");
+        let hint = FormerNameHint { text: hint, offset: *offset, entry: body.clone() };
         self.report(|it| it.former_name_hint = Some(hint));
         name.is_some()
     }

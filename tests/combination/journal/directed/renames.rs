@@ -131,6 +131,28 @@ fn an_empty_directory_names_the_redirect_that_recovers_a_former_name() {
 }
 
 #[test]
+fn one_redirect_recovers_the_queues_of_all_former_names() {
+    for name in ["broker-a", "broker-c"] {
+        let mut test = Test::single();
+        test.hold();
+        test.rename("broker-c");
+        test.await_messages(A, "broker-c", 0);
+        test.hold();
+        test.await_messages(A, "broker-a", 1);
+        test.await_messages(A, "broker-c", 1);
+        test.group.lose(A);
+        test.rename("broker-d");
+        test.group.start(A);
+        assert_eq!(test.await_problem(A, "broker-d", "run `redirect broker-")["incomplete"], true);
+        test.redirect(name, "broker-d");
+        test.await_messages(A, "broker-a", 1);
+        test.await_messages(A, "broker-c", 1);
+        test.await_messages(A, "broker-d", 0);
+        test.finish();
+    }
+}
+
+#[test]
 fn another_store_grants_no_lease_until_the_redirect_is_forced() {
     let mut test = Test::single();
     let message = test.hold();
@@ -312,8 +334,10 @@ fn a_new_broker_with_a_former_name_does_not_hide_its_queue() {
     test.group.start(A);
     test.await_problem(A, "broker-b", "broker-c had the name broker-b, and still has this queue");
 
+    // A running proxy would remember the stopped broker for 40 s.
+    test.group.lose(A);
     test.broker.remove_other_broker();
-    drop(other);
+    test.group.start(A);
     test.await_messages(A, "broker-b", 1);
     assert_eq!(test.pending(A), 2);
 }
