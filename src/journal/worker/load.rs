@@ -32,8 +32,8 @@ struct Loader {
     context: Arc<JournalContext>,
     queue: Arc<Queue>,
     copies: Arc<Copies>,
-    /// The broker's current name, if it is not the queue's.
-    new_name: Option<String>,
+    /// The current name of the broker that has the queue.
+    current_name: String,
     /// The former owner may have delivered the messages that were due by then.
     delivered_until_ms: EpochMs,
 }
@@ -42,8 +42,9 @@ impl Worker {
     pub(super) fn start_load(&mut self, delivered_until_ms: EpochMs) {
         let Some(replay) = self.replay.take() else { return };
         let (context, queue) = (Arc::clone(&self.context), Arc::clone(&self.queue));
-        let new_name = self.location.as_ref().map(|it| it.broker.clone());
-        let loader = Loader { context, queue, copies: replay.copies, new_name, delivered_until_ms };
+        let current_name = self.location.as_ref().map_or(&queue.broker, |it| &it.broker).clone();
+        let loader =
+            Loader { context, queue, copies: replay.copies, current_name, delivered_until_ms };
         let task = tokio::spawn(async move {
             let result = loader.run(replay.overrides).await;
             loader.queue.wakeup.notify_one();
@@ -82,13 +83,13 @@ impl Worker {
 }
 
 impl Loader {
-    /// A queue on a renamed broker tells which other names that broker has had. After the loss of a
-    /// disk, nothing else leads to their queues.
+    /// A queue tells which other names its broker has had. After the loss of a disk, nothing else
+    /// leads to their queues.
     async fn restore_overrides(&self, restored: &Overrides) -> std::io::Result<()> {
         let overrides = &self.context.parts.overrides;
         let cluster = &self.context.parts.cluster;
         overrides.merge(std::slice::from_ref(restored)).await?;
-        let Some(new) = self.new_name.clone() else { return Ok(()) };
+        let new = self.current_name.clone();
         let Queue { journal, broker, .. } = &*self.queue;
         let mut names = restored.recorded_locations(journal, broker);
         names.push(broker);

@@ -153,6 +153,23 @@ fn one_redirect_recovers_the_queues_of_all_former_names() {
 }
 
 #[test]
+fn an_empty_directory_recovers_the_queue_of_a_name_that_was_given_up() {
+    let mut test = Test::single();
+    test.hold();
+    test.rename("broker-c");
+    test.await_messages(A, "broker-c", 0);
+    test.hold();
+    test.await_messages(A, "broker-a", 1);
+    test.await_messages(A, "broker-c", 1);
+    test.group.lose(A);
+    test.rename("broker-a");
+    test.group.start(A);
+    test.await_messages(A, "broker-c", 1);
+    test.await_messages(A, "broker-a", 1);
+    test.finish();
+}
+
+#[test]
 fn another_store_grants_no_lease_until_the_redirect_is_forced() {
     let mut test = Test::single();
     let message = test.hold();
