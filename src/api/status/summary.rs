@@ -84,6 +84,11 @@ impl Status {
                         "{name} does not own its journal yet, so its messages are not counted here"
                     )
                 }
+                Role::Waiting if name == journal && it.copies > 0 => format!(
+                    "{name} cannot load the messages of its journal on {}, so they are not counted \
+                     here",
+                    it.broker
+                ),
                 _ => continue,
             };
             parts.insert(part);

@@ -316,6 +316,12 @@ fn a_redirect_to_a_clone_grants_no_lease_and_blocks_imports() {
     let import = test.group.api(A, "POST", "import", &export);
     assert!(import.status == 409 && import.body.contains("may be a clone"), "{}", import.body);
     assert_eq!(test.pending(A), 0);
+
+    test.broker.replace_broker();
+    test.broker.restart_as_clone("broker-d");
+    let status = || test.group.api(A, "GET", "status", "").body;
+    let summary = "a cannot load the messages of its journal on broker-a";
+    poll_until(TIMEOUT, status, || status().contains(summary).then_some(()));
 }
 
 #[test]
