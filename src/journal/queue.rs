@@ -49,8 +49,10 @@ pub(super) struct FormerNameHint {
     pub(super) text: String,
     /// Where `entry` is.
     pub(super) offset: u64,
-    /// The topic's last entry. The hint stays until a queue recognizes it.
+    /// The hint stays until a queue recognizes this entry.
     pub(super) entry: bytes::Bytes,
+    /// Otherwise the topic has been used under its new name, and may be a clone's.
+    pub(super) is_of_last_entry: bool,
 }
 
 /// What the worker and the sampler report about a queue.

@@ -171,6 +171,9 @@ impl Worker {
             tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
         }
         self.ensure_topic(&connection).await?;
+        if let Err(err) = self.inspect_first_entry(&connection).await {
+            tracing::warn!(broker = self.queue.broker, topic, %err, "cannot read the first entry");
+        }
         self.view.restart_timeout(since_boot());
         self.is_verified = false;
         while !self.is_done() && !self.is_ruled_out() && self.follow_location() {

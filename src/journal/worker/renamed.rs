@@ -16,7 +16,7 @@ use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::dispatch::overrides::redirect_command;
 use crate::journal::connection::Connection;
-use crate::journal::entry::{Entry, EntryCodec, digest};
+use crate::journal::entry::{Entry, EntryCodec, digest, is_framed};
 use crate::journal::queue::FormerNameHint;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -101,7 +101,7 @@ impl Worker {
         let queue = self.queues.get(&self.queue.journal, broker);
         let mut report = queue.report.lock();
         report.invalid_entries = 0;
-        let had_hint = report.former_name_hint.is_some();
+        let had_hint = report.former_name_hint.as_ref().is_some_and(|hint| hint.is_of_last_entry);
         // The entry may be of yet another name.
         report.former_name_hint.take_if(|hint| {
             self.name_of_entry(hint.offset, &hint.entry, vec![self.queue.broker.clone()]).is_some()
@@ -191,16 +191,50 @@ impl Worker {
         else {
             return false;
         };
-        if self.is_of_other_queue(*offset, body) {
+        self.report_other_name(connection, *offset, body, true).await
+    }
+
+    /// Repeats that report after a restart, for as long as the broker keeps the entries.
+    pub(super) async fn inspect_first_entry(&self, connection: &Connection) -> anyhow::Result<()> {
+        let has_hint = self.report(|it| it.former_name_hint.is_some());
+        if self.state.is_none() || self.location.is_some() || has_hint {
+            return Ok(());
+        }
+        let (min, max) = connection.bounds().await?;
+        if min >= max {
+            return Ok(());
+        }
+        let pulled = connection.pull(min, 1).await?;
+        let Some(body) = pulled.bodies.first().filter(|body| is_framed(body)) else {
+            return Ok(());
+        };
+        let known = self.context.parts.overrides.snapshot().possible_former_names();
+        if matches!(self.codec.open(min, body, &self.context.keys), Entry::Invalid)
+            && self.name_of_entry(min, body, known.into_iter().collect()).is_none()
+        {
+            self.report_other_name(connection, min, body, false).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the name under which the entry was written is known.
+    async fn report_other_name(
+        &self,
+        connection: &Connection,
+        offset: u64,
+        body: &Bytes,
+        is_of_last_entry: bool,
+    ) -> bool {
+        if self.is_of_other_queue(offset, body) {
             return true;
         }
         // A broker creates a topic with its own name, which stays after a rename.
         let topics = connection.topic_names().await.unwrap_or_default();
-        if self.is_of_other_queue(*offset, body) {
+        if self.is_of_other_queue(offset, body) {
             // The redirect has arrived during the request.
             return true;
         }
-        let name = self.name_of_entry(*offset, body, topics);
+        let name = self.name_of_entry(offset, body, topics);
         let broker = &self.queue.broker;
         let mut hint = format!(
             "the topic has entries from another broker name, whose messages are not recovered: if \
@@ -211,7 +245,7 @@ impl Worker {
             hint += ", with the name from the broker's earlier logs or configuration";
         }
         tracing::error!(journal = self.queue.journal, broker, "{hint}");
-        let hint = FormerNameHint { text: hint, offset: *offset, entry: body.clone() };
+        let hint = FormerNameHint { text: hint, offset, entry: body.clone(), is_of_last_entry };
         self.report(|it| it.former_name_hint = Some(hint));
         name.is_some()
     }

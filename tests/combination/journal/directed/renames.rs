@@ -131,6 +131,24 @@ fn an_empty_directory_names_the_redirect_that_recovers_a_former_name() {
 }
 
 #[test]
+fn the_warning_of_a_former_name_survives_a_restart() {
+    let mut test = Test::single();
+    test.hold();
+    test.group.lose(A);
+    test.rename("broker-c");
+    test.group.start(A);
+    test.await_queue(A, "broker-c", |it| it["role"] == "owner");
+    test.group.stop(A);
+    test.group.start(A);
+    test.await_problem(A, "broker-c", "run `redirect broker-a broker-c`");
+    test.redirect("broker-a", "broker-c");
+    test.await_problem(A, "broker-a", "may be a clone");
+    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    test.await_queue(A, "broker-a", |it| it["role"] == "owner" && it["messages"] == 1);
+    test.await_messages(A, "broker-c", 0);
+}
+
+#[test]
 fn one_redirect_recovers_the_queues_of_all_former_names() {
     for name in ["broker-a", "broker-c"] {
         let mut test = Test::single();
