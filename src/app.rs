@@ -439,7 +439,7 @@ impl AppContext {
             stopping: self.stopping.clone(),
             timers: Arc::clone(&self.services.timers),
             peers: Arc::clone(&self.services.peers),
-            overrides: Arc::clone(&self.services.overrides),
+            broker_names: self.services.overrides.clone(),
         });
         session::SessionShared::with_extras(parts, self.session_extras(requests))
     }

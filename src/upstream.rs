@@ -4,6 +4,7 @@
 pub(crate) mod address_server;
 pub(crate) mod broker_config;
 pub(crate) mod broker_metadata;
+pub(crate) mod broker_names;
 pub(crate) mod broker_stores;
 pub(crate) mod capabilities;
 pub mod client;

@@ -12,6 +12,7 @@ use super::admin_handle::Controls;
 use super::overrides::Overrides;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::json_file;
+use crate::upstream::broker_names::BrokerNames;
 
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;
@@ -117,5 +118,17 @@ impl OverrideStore {
             self.current.store(Arc::new(overrides));
         }
         Ok(())
+    }
+}
+
+impl BrokerNames for OverrideStore {
+    fn current_name(&self, former: &str) -> Option<String> {
+        self.snapshot().renamed.get(former).cloned()
+    }
+
+    fn redirected_to(&self, broker: &str) -> Vec<String> {
+        let overrides = self.snapshot();
+        let redirects = overrides.redirects.iter().filter(|(_, target)| *target == broker);
+        redirects.map(|(source, _)| source.clone()).collect()
     }
 }

@@ -3,20 +3,9 @@
 use std::sync::Arc;
 
 use super::context::JournalContext;
-use super::queue::{Queue, Queues};
+use super::queue::{Location, Queue, Queues};
 use super::service::Journal;
-use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
-
-/// A broker that may have the queue of another broker name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Location {
-    pub(super) broker: String,
-    /// Whether a rename or a move leads here, rather than only a redirect.
-    pub(super) is_recorded: bool,
-    /// The time of the queue's last move. A search is repeated after another one.
-    moved_ms: Option<EpochMs>,
-}
 
 impl JournalContext {
     /// `None` if the queue's own broker has a master, or no other candidate has one.

@@ -11,7 +11,6 @@ use tokio::sync::{Notify, oneshot};
 
 use super::connection::{BrokerFacts, topic_of};
 use super::copies::Copies;
-use super::location::Location;
 use super::outbox::{Confirmation, Mode, Outbox};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
@@ -41,6 +40,16 @@ pub(super) struct Queue {
     pub(super) wants_retire: AtomicBool,
     pub(super) wants_compaction: AtomicBool,
     pub(super) skips_unreadable: AtomicBool,
+}
+
+/// A broker that may have the queue of another broker name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Location {
+    pub(super) broker: String,
+    /// Whether a rename or a move leads here, rather than only a redirect.
+    pub(super) is_recorded: bool,
+    /// The time of the queue's last move. A search is repeated after another one.
+    pub(super) moved_ms: Option<EpochMs>,
 }
 
 /// How to recover the messages of a queue that has another broker name.

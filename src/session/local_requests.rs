@@ -28,7 +28,6 @@ use crate::acl::Grant;
 use crate::admission::{Admission, Admitted};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
-use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -39,6 +38,7 @@ use crate::remoting::route::BrokerId;
 use crate::shutdown::Stopping;
 use crate::store::Store;
 use crate::timers::TimerService;
+use crate::upstream::broker_names::BrokerNames;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::cluster_binding::ClusterBinding;
 use crate::upstream::order::OrderTopics;
@@ -114,7 +114,7 @@ pub(crate) struct LocalRequestParts {
     pub(crate) stopping: Stopping,
     pub(crate) timers: Arc<TimerService>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) overrides: Arc<OverrideStore>,
+    pub(crate) broker_names: Arc<dyn BrokerNames>,
 }
 
 /// The connection on which a request arrived.

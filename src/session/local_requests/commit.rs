@@ -251,11 +251,10 @@ impl LocalRequests {
 
     /// A broker that has returned under a new name still has the half message.
     fn follow_rename(&self, commit: &mut Commit, open: &mut OpenCommit) {
-        let overrides = self.parts.overrides.snapshot();
         if self.parts.cluster.master(&commit.key.0).is_none()
-            && let Some(current) = overrides.renamed.get(&commit.key.0)
+            && let Some(current) = self.parts.broker_names.current_name(&commit.key.0)
         {
-            commit.key.0.clone_from(current);
+            commit.key.0 = current;
             open.move_to(&commit.key);
         }
     }
@@ -308,9 +307,9 @@ impl LocalRequests {
         if !is_check_back(request) {
             return;
         }
-        for (former, target) in &self.parts.overrides.snapshot().redirects {
-            if *target == key.0 && self.parts.cluster.master(former).is_none() {
-                self.commits.open.resolve(&(former.clone(), key.1.clone()), request);
+        for former in self.parts.broker_names.redirected_to(&key.0) {
+            if self.parts.cluster.master(&former).is_none() {
+                self.commits.open.resolve(&(former, key.1.clone()), request);
             }
         }
     }
