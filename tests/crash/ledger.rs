@@ -186,10 +186,15 @@ impl Ledger {
         let reported = Properties::new(&properties).get("DUE_TIMESTAMP");
         let reported = reported.and_then(|due| std::str::from_utf8(due).ok()?.parse().ok());
         let due_ms = reported.filter(|due| (earliest..=at_ms).contains(due)).unwrap_or(earliest);
-        let expected = match request.header.code {
+        let mut expected = match request.header.code {
             320 => in_batch(&entry.plan.delivered_in_batch(due_ms)),
             _ => entry.plan.delivered(due_ms),
         };
+        // A delivery names a default topic only while its own topic may still need to be created.
+        let default_topic = SendField::DefaultTopic.key(request.header.code);
+        if entry.plan.kind != DelayKind::Plain && ext(default_topic).is_some_and(Bytes::is_empty) {
+            expected.header.ext.set(default_topic.into(), Bytes::new());
+        }
         if let Some(difference) = difference(&expected, request) {
             entry.altered = Some(difference);
         }
