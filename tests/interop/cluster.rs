@@ -29,7 +29,7 @@ pub(crate) const JVM_FLAGS: &[&str] = &[
     "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED",
 ];
 
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// One name server and one master. Both are killed on drop or when the test process exits.
 pub(crate) struct Cluster {
