@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::relay::Mode;
 use super::step::{By, Evacuation, Fault};
-use super::{A, Pair, Peers, Side, TOPIC};
+use super::{A, B, Pair, Peers, Side, TOPIC};
 use crate::child_guard::now_ms;
 use crate::process::Settings;
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
@@ -66,6 +66,10 @@ impl Pair {
 
     /// Leaves all messages of A in doubt, and B unreachable for it.
     fn interrupt_handoff(&mut self, fault: Fault) {
+        // The key indexes open after the ready line, and the evacuation is not retried.
+        for side in [A, B] {
+            self.get(side, "timers?key=none");
+        }
         assert_eq!(self.evacuate_while(Evacuation::of(A).with(fault, Mode::DropAll), |_| {}), 504);
     }
 
