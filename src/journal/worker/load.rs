@@ -93,6 +93,7 @@ impl Loader {
         let Queue { journal, broker, .. } = &*self.queue;
         let mut names = restored.recorded_locations(journal, broker);
         names.push(broker);
+        names.retain(|it| **it != new);
         let known = overrides.snapshot();
         names.retain(|it| cluster.master(it).is_none() && known.renamed.get(*it) != Some(&new));
         if names.is_empty() {
