@@ -44,14 +44,16 @@ impl MasterWatch {
     /// can have the address before the name servers say so.
     pub(super) async fn identify(&self, client: &Client) -> Result<Arc<BrokerConfig>, SendOutcome> {
         let config = self.prepare(client.broker_config(SILENCE_TIMEOUT)).await?;
-        match config.name.as_ref().filter(|name| **name != self.broker) {
-            None => Ok(config),
-            Some(other) => {
-                let Self { address, broker, .. } = self;
-                let error = format!("{address} is now broker {other}, not {broker}");
-                Err(SendOutcome::Unreachable { why: "no_master", error })
-            }
+        let Some(other) = config.name_other_than(&self.broker) else { return Ok(config) };
+        // The name may have been changed at run time, which leaves the connection open.
+        let latest = self.prepare(client.read_broker_config(SILENCE_TIMEOUT)).await?;
+        if latest.is_some_and(|it| it.name.is_some() && it.name_other_than(&self.broker).is_none())
+        {
+            return Ok(config);
         }
+        let Self { address, broker, .. } = self;
+        let error = format!("{address} is now broker {other}, not {broker}");
+        Err(SendOutcome::Unreachable { why: "no_master", error })
     }
 
     /// Runs a send on an unpooled connection, and retires that if the master is replaced. The send

@@ -142,6 +142,12 @@ impl BrokerConfig {
         }
     }
 
+    /// The broker's name, if it is known and is not the one that the name servers list. Those keep
+    /// the spaces at its end, which [`property`] removes.
+    pub(crate) fn name_other_than(&self, listed: &str) -> Option<&str> {
+        self.name.as_deref().filter(|name| *name != listed.trim_ascii())
+    }
+
     /// Whether the broker may still apply an earlier `maxMessageSize` than the one it reports.
     pub(crate) fn size_limit_needs_probe(&self) -> bool {
         self.data_version.is_some() && !self.kind.has(Capability::UpdatesSizeLimit)

@@ -272,14 +272,21 @@ impl Client {
         if let Some(config) = self.shared.broker_config.get() {
             return Ok(Arc::clone(config));
         }
-        let request =
-            self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
-        let response = self.request(request, timeout).await?;
-        let Some(config) = BrokerConfig::from_response(&response) else {
-            // The broker is busy, for example. It has no capabilities until it is asked again.
+        let Some(config) = self.read_broker_config(timeout).await? else {
+            // It has no capabilities until it is asked again.
             return Ok(Arc::default());
         };
         Ok(Arc::clone(self.shared.broker_config.get_or_init(|| Arc::new(config))))
+    }
+
+    /// Asks the broker for its configuration now. `None` if it is busy, for example.
+    pub(crate) async fn read_broker_config(
+        &self,
+        timeout: Duration,
+    ) -> Result<Option<BrokerConfig>, UpstreamError> {
+        let request =
+            self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
+        Ok(BrokerConfig::from_response(&self.request(request, timeout).await?))
     }
 
     /// Caches, for this connection, when the broker's store was created at the latest.

@@ -10,15 +10,12 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::LogStart;
-use crate::acl::{Grant, is_denial};
+use crate::acl::Grant;
 use crate::clock::EpochMs;
 use crate::remoting::broker_message::BrokerMessage;
-use crate::remoting::code::request::{
-    GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, VIEW_MESSAGE_BY_ID,
-};
+use crate::remoting::code::request::{GET_BROKER_RUNTIME_INFO, VIEW_MESSAGE_BY_ID};
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
-use crate::upstream::broker_config::property;
 use crate::upstream::capabilities::CommitLog;
 use crate::upstream::client::Client;
 
@@ -41,22 +38,19 @@ pub(crate) async fn probe_store(
     previous: Option<&ProbeResult>,
 ) -> Option<ProbeResult> {
     let unknown = ProbeResult { log: LogStart::Unknown, boot_time: None };
-    let config = call(client, GET_BROKER_CONFIG, &[]).await?;
-    if config.header.code != SUCCESS {
-        return is_denial(config.header.code, &config.remark()).then_some(unknown);
+    let config = client.read_broker_config(REQUEST_TIMEOUT).await.ok()??;
+    if config.name_other_than(name).is_some() {
+        return None;
     }
-    match property(&config.body, "brokerName") {
-        Some(reported) if reported == name.as_bytes() => {}
-        Some(_) => return None,
-        None => return Some(unknown),
+    if config.name.is_none() {
+        return Some(unknown);
     }
     let RuntimeInfo { boot_time, log } = runtime_info(client).await?;
     let Some(log) = log else { return Some(unknown) };
     if log.end <= 0 {
         return Some(ProbeResult { log: LogStart::Empty, boot_time });
     }
-    let is_dledger = property(&config.body, "enableDLegerCommitLog") == Some(b"true");
-    let first = first_offset(log.start, is_dledger);
+    let first = first_offset(log.start, config.kind.commit_log);
     // The message may have megabytes, so it is read once per process and log file.
     let is_current = |it: &&ProbeResult| {
         let has_offset = matches!(it.log, LogStart::Message { offset, .. } if offset == first);
@@ -91,8 +85,8 @@ async fn read_store_start(client: &Client) -> Option<Option<EpochMs>> {
     if log.end <= 0 {
         return Some(Some(boot_time));
     }
-    let commit_log = client.broker_config(REQUEST_TIMEOUT).await.ok()?.kind.commit_log;
-    let response = view(client, first_offset(0, commit_log == CommitLog::DLedger)).await?;
+    let config = client.read_broker_config(REQUEST_TIMEOUT).await.ok()??;
+    let response = view(client, first_offset(0, config.kind.commit_log)).await?;
     Some(BrokerMessage::read(&response.body).map(|first| first.stored_ms.min(boot_time)))
 }
 
@@ -104,24 +98,28 @@ struct RuntimeInfo {
 
 async fn runtime_info(client: &Client) -> Option<RuntimeInfo> {
     let response = call(client, GET_BROKER_RUNTIME_INFO, &[]).await?;
-    if response.header.code == SYSTEM_BUSY {
-        return None;
-    }
     let info: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let number = |name| info["table"][name].as_str()?.parse::<i64>().ok();
     let log = number("commitLogMinOffset").zip(number("commitLogMaxOffset"));
     Some(RuntimeInfo { boot_time: number("bootTimestamp"), log: log.map(|(min, max)| min..max) })
 }
 
-fn first_offset(log_start: i64, is_dledger: bool) -> i64 {
-    log_start.saturating_add(if is_dledger { DLEDGER_HEADER_BYTES } else { 0 })
+fn first_offset(log_start: i64, commit_log: CommitLog) -> i64 {
+    log_start.saturating_add(if commit_log == CommitLog::DLedger {
+        DLEDGER_HEADER_BYTES
+    } else {
+        0
+    })
 }
 
 async fn view(client: &Client, offset: i64) -> Option<Command> {
     call(client, VIEW_MESSAGE_BY_ID, &[("offset", &offset.to_string())]).await
 }
 
+/// `None` if the broker is silent or busy, which says nothing about its store.
 async fn call(client: &Client, code: i32, ext: &[(&str, &str)]) -> Option<Command> {
     let request = Command::request(code, ext, Bytes::new());
-    client.call(client.sign(request, Some(Grant::for_store_probe())), REQUEST_TIMEOUT).await.ok()
+    let request = client.sign(request, Some(Grant::for_store_probe()));
+    let response = client.call(request, REQUEST_TIMEOUT).await.ok()?;
+    (response.header.code != SYSTEM_BUSY).then_some(response)
 }

@@ -102,15 +102,16 @@ async fn only_brokers_that_are_known_to_store_batches_get_them() {
     }
 }
 
+fn named(name: &'static str) -> impl Fn(&ReceivedRequest) -> Act {
+    move |seen| match seen.code() {
+        GET_BROKER_CONFIG => Act::Reply(Reply::body(format!("brokerName={name}"))),
+        _ => ack_sends(seen),
+    }
+}
+
 /// The name servers still list the address for the broker that had it before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_broker_at_the_same_address_gets_nothing() {
-    let named = |name: &'static str| {
-        move |seen: &ReceivedRequest| match seen.code() {
-            GET_BROKER_CONFIG => Act::Reply(Reply::body(format!("brokerName={name}"))),
-            _ => ack_sends(seen),
-        }
-    };
     let broker = ScriptedPeer::start(named("b")).await;
     let harness = start_harness(&broker).await;
     harness.make_due(vec![harness.store.hold(&send(0, 0), "a", past())]);
@@ -118,6 +119,17 @@ async fn another_broker_at_the_same_address_gets_nothing() {
     assert!(broker.requests().is_empty());
     broker.script(named("a"));
     broker.close_all();
+    harness.store.until_completed(1).await;
+}
+
+/// `mqadmin updateBrokerConfig` closes no connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_that_is_renamed_at_run_time_gets_its_messages() {
+    let broker = ScriptedPeer::start(named("b")).await;
+    let harness = start_harness(&broker).await;
+    harness.make_due(vec![harness.store.hold(&send(0, 0), "a", past())]);
+    with_timeout("a retry", until(|| harness.retries("no_master") > 0)).await;
+    broker.script(named("a"));
     harness.store.until_completed(1).await;
 }
 

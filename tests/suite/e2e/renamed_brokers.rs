@@ -18,6 +18,8 @@ struct Store {
     first_ms: Option<i64>,
     /// Each broker that has run on the store has created a topic with its name.
     topics: Vec<&'static str>,
+    /// Whether requests for a message get code 2.
+    is_busy: bool,
 }
 
 #[derive(Clone)]
@@ -36,7 +38,7 @@ struct Site {
 }
 
 fn store(first_ms: i64) -> Store {
-    Store { first_ms: Some(first_ms), topics: Vec::new() }
+    Store { first_ms: Some(first_ms), ..Store::default() }
 }
 
 fn stored_message(stored_ms: i64) -> Vec<u8> {
@@ -56,6 +58,7 @@ fn broker_response(broker: &Registration, request: &ReceivedRequest) -> Act {
     Act::Reply(match (request.code(), broker.store.first_ms) {
         (26, _) => Reply::body(format!("brokerName={}\n", broker.name)),
         (28, _) => Reply::body(info.to_string()),
+        (33, _) if broker.store.is_busy => Reply::code(2),
         (33, Some(first_ms)) => Reply::body(stored_message(first_ms)),
         _ => return ack_sends(request),
     })
@@ -191,7 +194,7 @@ async fn a_store_without_messages_is_recognized_by_its_former_name() {
     site.run(&[("a", Store::default())]);
     let mut proxy = site.proxy("empty").await;
     hold(&mut proxy, "a", 1).await;
-    let renamed = Store { first_ms: None, topics: vec!["a"] };
+    let renamed = Store { topics: vec!["a"], ..Store::default() };
     let proxy = site.restart(proxy, &[("b", renamed.clone())]).await;
     site.clock.advance(1_000);
     proxy.delivered(1).await;
@@ -246,5 +249,36 @@ async fn an_operators_redirect_takes_precedence() {
     let proxy = site.restart(proxy, &[("y", store(3)), ("x", store(2))]).await;
     assert_eq!(proxy.http("PUT", "/api/v1/redirects?from=b&to=y", "").await.0, 200);
     until_redirects(&proxy, json!({"a": "x", "b": "y", "old": "y"})).await;
+    proxy.stop().await;
+}
+
+/// A 4.x broker keeps the spaces at the end of a line in its configuration file.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_that_ends_in_a_space_is_the_brokers_own() {
+    let site = Site::start().await;
+    site.run(&[("a ", store(1))]);
+    let mut proxy = site.proxy("digest").await;
+    hold(&mut proxy, "a ", 1).await;
+    site.clock.advance(1_000);
+    proxy.delivered(1).await;
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_broker_is_asked_again_before_its_topics_count() {
+    let site = Site::start().await;
+    site.run(&[("a", store(1))]);
+    let mut proxy = site.proxy("digest").await;
+    hold(&mut proxy, "a", 1).await;
+    let copied_topics = Store { topics: vec!["a"], ..store(2) };
+    let busy = Store { is_busy: true, ..copied_topics.clone() };
+    let earlier_requests = site.machines[0].requests_of(33).len();
+    let proxy = site.restart(proxy, &[("z", busy)]).await;
+    site.machines[0].until_requests(33, earlier_requests + 1).await;
+    site.run(&[("z", copied_topics)]);
+    site.clock.advance(1_000);
+    let has_hint = |status: &Value| status["causes"].to_string().contains("could not be matched");
+    until_json(&proxy, "/api/v1/status", has_hint).await;
+    assert_eq!(site.deliveries().concat(), [""; 0]);
     proxy.stop().await;
 }
