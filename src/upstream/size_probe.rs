@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::broker_config::BrokerConfig;
+use super::broker_config::{BrokerAclMode, BrokerConfig};
 use super::capabilities::Capability;
 use super::cluster::Cluster;
 use super::pool::Pool;
@@ -45,7 +45,7 @@ pub(crate) enum SizeVerdict {
     TooLarge,
     /// The broker is unreachable, silent or busy.
     NoResponse,
-    /// The message is small, or the broker is unknown or rejects the probe for another reason.
+    /// The message is small, or the broker is unknown or would reject the probe for another reason.
     NotProbed,
 }
 
@@ -85,7 +85,8 @@ impl SizeProbe {
         grant: Option<Grant>,
     ) -> SizeVerdict {
         let total = topic.len() + size.properties + size.body;
-        if total < MIN_PROBED_BYTES || !config.kind.has(Capability::HidesRolledBack) {
+        let is_denied = grant.is_none() && matches!(config.acl, BrokerAclMode::Enforced(_));
+        if total < MIN_PROBED_BYTES || is_denied || !config.kind.has(Capability::HidesRolledBack) {
             return SizeVerdict::NotProbed;
         }
         let is_known_to_fit = || {

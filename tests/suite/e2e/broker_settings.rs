@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::Value;
 
@@ -23,6 +24,7 @@ struct BrokerState {
     /// The size limit in effect.
     max_body: usize,
     is_busy: bool,
+    has_acl: bool,
 }
 
 struct Broker {
@@ -33,8 +35,14 @@ struct Broker {
 impl Broker {
     async fn start(version: i32, config: &str) -> Self {
         let config = format!("enableDLegerCommitLog=false\n{config}");
-        let state =
-            BrokerState { version, config, changes: 0, max_body: usize::MAX, is_busy: false };
+        let state = BrokerState {
+            version,
+            config,
+            changes: 0,
+            max_body: usize::MAX,
+            is_busy: false,
+            has_acl: false,
+        };
         let state = Arc::new(Mutex::new(state));
         let shared = Arc::clone(&state);
         let peer = ScriptedPeer::start(move |seen| shared.lock().unwrap().handle(seen)).await;
@@ -55,6 +63,9 @@ impl Broker {
 impl BrokerState {
     fn handle(&self, seen: &ReceivedRequest) -> Act {
         let reply = match seen.code() {
+            _ if self.has_acl && seen.request.header.ext.get("Signature").is_none() => {
+                Reply::code(1).remark("org.apache.rocketmq.acl.common.AclException")
+            }
             GET_BROKER_CONFIG => {
                 let data_version = format!(r#"{{"counter":{},"timestamp":1}}"#, self.changes);
                 Reply::body(self.config.clone()).with("version", &data_version)
@@ -198,6 +209,30 @@ async fn size_limit_that_is_only_reported_does_not_apply() {
 
     broker.state.lock().unwrap().is_busy = true;
     assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 2, "no verdict is no acceptance");
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn size_probe_that_cannot_be_signed_is_not_sent() {
+    let broker = Broker::start(V4_7_1, "maxMessageSize=10000").await;
+    broker.state.lock().unwrap().has_acl = true;
+    broker.change_config("brokerPermission=6");
+    let cluster = cluster_body(&[("broker-a", 0, &broker.peer.address())], "");
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let secret = dir.path().join("secret");
+    std::fs::write(&secret, "12345678").unwrap();
+    let account = ("timer-proxy".to_owned(), secret);
+    let with_account = |settings: &mut Settings| settings.acl.own = Some(account);
+    let mut proxy =
+        Proxy::with_settings(dir, vec![namesrv.address()], TestClock::new(), with_account).await;
+    proxy.ready().await;
+    let delay = format!("__STARTDELIVERTIME\u{1}{}", START + DAY_MS);
+    let mut send = send_v2("Orders", 0, &delay, "x".repeat(2_000));
+    send.header.ext.set("AccessKey".into(), "shop-orders".into());
+    send.header.ext.set("Signature".into(), "s".into());
+    hold_all(&mut proxy.client().await, vec![send]).await;
+    assert_eq!(broker.probes(), 0);
     proxy.stop().await;
 }
 
