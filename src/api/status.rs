@@ -403,6 +403,10 @@ impl Merge for AuditLog {
 pub(crate) struct Config {
     /// The effective value of each flag.
     pub(crate) config: BTreeMap<String, String>,
+    /// Unless `--delay-levels` is given: the table of each master, which applies instead of the one
+    /// in `config`. Null for a broker whose table is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) broker_delay_levels: Option<BTreeMap<String, Option<String>>>,
 }
 
 /// What the caller may do.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::broker_config::{BrokerConfig, DelayLevels};
 use super::cluster::Cluster;
 use super::config_cache::ConfigCache;
 use super::config_poller::{ConfigPoller, PollSettings};
@@ -21,6 +22,7 @@ use super::pool::Pool;
 use super::signature_probe::SignatureProbe;
 use super::size_probe::SizeProbe;
 use super::topic_probe::TopicCache;
+use crate::config::format_levels;
 use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
@@ -105,16 +107,30 @@ impl BrokerRegistry {
 
     /// The warnings about the cluster's masters. `own_levels` is `--delay-levels`, if given.
     pub(crate) fn warnings(&self, own_levels: Option<&[i64]>) -> Vec<String> {
-        let masters = self.cluster.masters();
         let mut warnings = Vec::new();
-        for (broker, metadata) in &*self.by_master.lock() {
-            let state = metadata.config.peek();
-            if let Some(config) = state.value().filter(|_| masters.contains_key(&broker.name)) {
-                let named = |warning| format!("broker {}: {warning}", broker.name);
-                warnings.extend(config.warnings(own_levels).into_iter().map(named));
-            }
+        for (broker, config) in self.master_configs() {
+            let named = |warning| format!("broker {broker}: {warning}");
+            warnings.extend(config.warnings(own_levels).into_iter().map(named));
         }
         warnings
+    }
+
+    /// The level table of each master in the syntax of `--delay-levels`, if it is known.
+    pub(crate) fn delay_levels(&self) -> BTreeMap<String, Option<String>> {
+        let table = |config: &BrokerConfig| match &config.levels {
+            DelayLevels::Table(levels) => Some(format_levels(levels)),
+            DelayLevels::NotReadYet | DelayLevels::Unavailable => None,
+        };
+        self.master_configs().into_iter().map(|(name, config)| (name, table(&config))).collect()
+    }
+
+    /// The last known configuration of each master by name, or an empty one.
+    fn master_configs(&self) -> BTreeMap<String, Arc<BrokerConfig>> {
+        let config_of = |(name, cluster): (String, String)| {
+            let metadata = self.get(&BrokerId { cluster, name: name.clone(), id: 0 });
+            (name, metadata.config.peek().value().cloned().unwrap_or_default())
+        };
+        self.cluster.master_clusters().into_iter().map(config_of).collect()
     }
 
     /// Keeps the configuration of every master up to date. Returns only if a poller panics.

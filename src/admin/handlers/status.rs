@@ -121,14 +121,12 @@ pub(crate) async fn late(
 
 pub(crate) async fn config(State(api): Api, call: ApiCall) -> Result<Json<Config>, Problem> {
     call.query::<NoQuery>()?;
+    let settings = &api.status.settings;
+    let flags = settings.flags().into_iter();
+    let uses_broker_levels = settings.own_levels().is_none();
     Ok(Json(Config {
-        config: api
-            .status
-            .settings
-            .flags()
-            .into_iter()
-            .map(|(flag, value)| (flag.to_owned(), value))
-            .collect(),
+        config: flags.map(|(flag, value)| (flag.to_owned(), value)).collect(),
+        broker_delay_levels: uses_broker_levels.then(|| api.status.broker_registry.delay_levels()),
     }))
 }
 

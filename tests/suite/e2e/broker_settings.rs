@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::remoting::command::Command;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::harness::{Proxy, START, TestClock, cluster_body, hold_all, is_from_proxy, oneway};
 use crate::support::client::send_v2;
@@ -117,6 +117,9 @@ async fn brokers_level_table_applies_by_default() {
     clock.set(START + DAY_MS);
     proxy.delivered(2).await;
     assert_eq!(warnings(&proxy).await, "");
+    let (_, config) = proxy.json("/api/v1/config").await;
+    let table = format!("{}2h 1d 2d", "1s ".repeat(17));
+    assert_eq!(config["brokerDelayLevels"], json!({"broker-a": table}));
     proxy.stop().await;
 }
 
@@ -137,6 +140,7 @@ async fn own_level_table_applies_and_the_difference_is_reported() {
     proxy.delivered(1).await;
     let expected = r#"broker broker-a: its messageDelayLevel is "1d", but --delay-levels is "7s""#;
     assert!(warnings(&proxy).await.contains(expected), "{}", warnings(&proxy).await);
+    assert_eq!(proxy.json("/api/v1/config").await.1.get("brokerDelayLevels"), None);
     proxy.stop().await;
 }
 
