@@ -75,6 +75,31 @@ fn unknown_name(kind: &str, name: &str, known: &[String]) -> Option<String> {
     if known.iter().any(|it| it == name) {
         return None;
     }
+    let hints = spelling_hints(name, known);
+    Some(format!("no {kind} {name:?} is known, so this has no effect yet.{hints}"))
+}
+
+/// The warning for a redirect's source that has no master, due messages or journal queue.
+fn unknown_source(from: &str, to: &str, known: &[String], has_journal: bool) -> Option<String> {
+    if known.iter().any(|it| it == from) {
+        return None;
+    }
+    let recovery = match has_journal {
+        true => format!(
+            " If it is a former name of {to}, its journal is recovered from there, as `journal` \
+             will show."
+        ),
+        false => String::new(),
+    };
+    let hints = spelling_hints(from, known);
+    Some(format!(
+        "no broker {from:?} is known.{recovery} The redirect applies to any messages that are held \
+         or imported for it.{hints}"
+    ))
+}
+
+/// Sentences that help to correct a mistyped name. Each starts with a space.
+fn spelling_hints(name: &str, known: &[String]) -> String {
     let distance =
         |other: &&String| strsim::osa_distance(&name.to_lowercase(), &other.to_lowercase());
     let nearest = known
@@ -83,7 +108,7 @@ fn unknown_name(kind: &str, name: &str, known: &[String]) -> Option<String> {
         .map(|it| format!(" The nearest name is {it:?}."))
         .unwrap_or_default();
     let wildcards = if name.contains(['*', '?']) { " Wildcards are not expanded." } else { "" };
-    Some(format!("no {kind} {name:?} is known, so this has no effect yet.{wildcards}{nearest}"))
+    format!("{wildcards}{nearest}")
 }
 
 pub(crate) async fn pause(
@@ -183,6 +208,14 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
     let brokers = api.status.brokers().await.map(|it| it.brokers).unwrap_or_default();
     let overdue =
         Some(brokers.iter().find(|it| it.broker == from).map_or(0, |it| it.overdue + it.parked));
+    // Read first, because any redirect makes the journal look for a queue of its source.
+    let known: Vec<_> = brokers
+        .into_iter()
+        .filter(|it| it.address.is_some() || it.overdue > 0)
+        .map(|it| it.broker)
+        .chain(api.status.journals().into_iter().map(|queue| queue.broker))
+        .collect();
+    let name_warning = unknown_source(&from, &to, &known, api.status.journal.is_some());
     let local = async {
         let value = match is_forced {
             true => Override::ForcedRedirect(to.clone()),
@@ -201,11 +234,6 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
     let mut all = call.run_on_all(local).await?;
-    let known: Vec<_> = brokers
-        .into_iter()
-        .filter(|it| it.address.is_some() || it.overdue > 0)
-        .map(|it| it.broker)
-        .collect();
     let journal_warning = api.status.journal.as_ref().map(|_| match is_forced {
         true => format!(
             "while the journal on {from} cannot be written, messages are delivered without a lease. \
@@ -220,11 +248,7 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
              journal. Otherwise add --force, which can duplicate messages"
         ),
     });
-    let name_warning =
-        unknown_name("broker", &from, &known).filter(|_| all.body.overdue == Some(0));
-    let name_warning = name_warning
-        .map(|it| format!("unless the name is from an export or a journal, check it: {it}"));
-    all.body.warning = name_warning.or(journal_warning);
+    all.body.warning = name_warning.filter(|_| all.body.overdue == Some(0)).or(journal_warning);
     Ok(all)
 }
 
@@ -279,6 +303,18 @@ mod tests {
             let warning = unknown_name("topic", name, &known).unwrap();
             assert!(warning.ends_with("nearest name is \"Orders\"."), "{warning}");
             assert_eq!(warning.contains("Wildcards"), name == "Orders*");
+        }
+    }
+
+    #[test]
+    fn a_redirect_of_an_unknown_name_may_start_a_recovery() {
+        let known = ["new".to_owned()];
+        assert_eq!(unknown_source("new", "other", &known, true), None);
+        for has_journal in [true, false] {
+            let warning = unknown_source("old", "new", &known, has_journal).unwrap();
+            assert_eq!(warning.contains("former name of new, its journal is"), has_journal);
+            assert!(!warning.contains("no effect"), "{warning}");
+            assert!(warning.ends_with("nearest name is \"new\"."), "{warning}");
         }
     }
 }
