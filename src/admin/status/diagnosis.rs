@@ -172,7 +172,7 @@ pub(super) fn causes(
             None if remark.contains(UNSIGNED_REMARK) => format!(
                 "rejects messages that were sent without a signature, before its ACL was enabled: \
                  cancel them by due time, and resend the backup with `send --from FILE \
-                 --access-key KEY` ({remark})"
+                 --access-key KEY --secret-key-file FILE` ({remark})"
             ),
             None => format!("rejects messages: {remark}"),
         };
@@ -407,6 +407,15 @@ mod tests {
                 "{topic} {broker}"
             );
         }
+    }
+
+    #[test]
+    fn remedy_for_unsigned_messages_has_the_whole_account() {
+        let mut overview = overview();
+        let rejection = overview.backlogs.values_mut().find_map(|it| it.last_rejection.as_mut());
+        rejection.unwrap().remark = format!("AclException: {UNSIGNED_REMARK}");
+        let why = waiting_reason(&causes(&[], &overview, &masters()), "x", "a").unwrap();
+        assert!(why.contains("--access-key KEY --secret-key-file FILE`"), "{why}");
     }
 
     #[test]
