@@ -17,14 +17,14 @@ use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use self::account_entry::{AccountDefinition, AclAction, RETRY_PREFIX, parse_whitelist};
+use self::account_entry::{AccountDefinition, AclAction, parse_whitelist};
 use super::ip_whitelist::IpWhitelist;
 use super::signature::ACCESS_KEY;
 use super::yaml::{Node, Value, decode, parse};
 use crate::config::Invalid;
 use crate::remoting::code::request::QUERY_MESSAGE;
 use crate::remoting::command::Command;
-use crate::remoting::send::{SIGNATURE, Send, SendField};
+use crate::remoting::send::{RETRY_PREFIX, SIGNATURE, Send, SendField};
 
 /// Enough for 10,000 accounts.
 const MAX_ACL_FILE_BYTES: u64 = 8 << 20;

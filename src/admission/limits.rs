@@ -10,7 +10,7 @@ use crate::intercept::validate::{MAX_PROPERTIES_BYTES, StoredSize};
 use crate::metrics::why;
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
-use crate::remoting::send::{Send, SendField};
+use crate::remoting::send::{Send, SendField, is_retry_topic};
 use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_metadata::BrokerMetadata;
 use crate::upstream::capabilities::{Capability, CommitLog};
@@ -137,7 +137,7 @@ fn fixed_limit_problem(send: &Command, size: StoredSize, config: &BrokerConfig) 
 
 fn lacks_retry_limit(send: &Command) -> bool {
     Send::of(&send.header).is_some_and(|send| {
-        send.topic().starts_with(b"%RETRY%") && send.field(SendField::MaxReconsumeTimes).is_none()
+        is_retry_topic(send.topic()) && send.field(SendField::MaxReconsumeTimes).is_none()
     })
 }
 

@@ -17,7 +17,7 @@ use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::scan::body_names_a_delay;
-use crate::remoting::send::Send;
+use crate::remoting::send::{Send, is_retry_topic};
 
 /// How to handle a send.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,7 +111,7 @@ pub(crate) fn always_relay_reason(send: &Send<'_>, master: bool) -> Option<&'sta
         return Some(why::SLAVE);
     }
     // A client that sends a failed message back always sets a level, and copies its old delay.
-    let is_retry = is_retry_topic(send.topic()) && has_level(send.properties());
+    let is_retry = is_group_topic(send.topic()) && has_level(send.properties());
     (is_retry || is_system_topic(send.topic())).then_some(why::SYSTEM_TOPIC)
 }
 
@@ -121,8 +121,8 @@ pub(crate) fn is_system_topic(topic: &[u8]) -> bool {
 }
 
 /// The retry or dead-letter topic of a consumer group.
-fn is_retry_topic(topic: &[u8]) -> bool {
-    topic.starts_with(b"%RETRY%") || topic.starts_with(b"%DLQ%")
+fn is_group_topic(topic: &[u8]) -> bool {
+    is_retry_topic(topic) || topic.starts_with(b"%DLQ%")
 }
 
 /// Reads `TRAN_MSG` as a broker does, like Java's `Boolean.parseBoolean`.

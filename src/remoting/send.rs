@@ -34,6 +34,13 @@ pub(crate) fn is_too_large(code: i32, remark: &str) -> bool {
     code == response::MESSAGE_ILLEGAL && remark.starts_with("the message is illegal")
 }
 
+/// Followed by a consumer group, the name of that group's retry topic.
+pub(crate) const RETRY_PREFIX: &str = "%RETRY%";
+
+pub(crate) fn is_retry_topic(topic: &[u8]) -> bool {
+    topic.starts_with(RETRY_PREFIX.as_bytes())
+}
+
 /// The sysFlag of a rolled back transaction, which no consumer sees.
 pub(crate) const ROLLED_BACK: &str = "12";
 

@@ -30,15 +30,15 @@ use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::Header;
 use crate::remoting::route::{queue_count, queues};
-use crate::remoting::send::{ROLLED_BACK, Send, SendField, is_illegal_queue, is_too_large};
+use crate::remoting::send::{
+    ROLLED_BACK, Send, SendField, is_illegal_queue, is_retry_topic, is_too_large,
+};
 use crate::remoting::stored;
 
 /// System topics that appear in routes although brokers reject sends to them.
 const RESERVED_TOPICS: [&str; 3] = ["SCHEDULE_TOPIC_XXXX", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"];
 /// Not negative, because a negative id would let the broker choose a queue.
 const INVALID_QUEUE_ID: &str = "2147483647";
-/// A send to such a topic also needs its consumer group (`autoCreateSubscriptionGroup`).
-const RETRY_PREFIX: &[u8] = b"%RETRY%";
 
 /// The topics of one broker.
 pub(crate) type TopicCache<A = TopicProber> = ProbeCache<A>;
@@ -134,7 +134,7 @@ impl Prober for TopicProber {
         let response = client.call(request, RETRY_TIMEOUT).await.ok()?;
         let code = response.header.code;
         let remark = response.remark();
-        let failed_as_intended = match topic.starts_with(RETRY_PREFIX) {
+        let failed_as_intended = match is_retry_topic(topic) {
             true => is_too_large(code, &remark),
             false => is_illegal_queue(code, &remark),
         };
@@ -152,9 +152,10 @@ impl Prober for TopicProber {
     }
 }
 
-/// Whether the broker may reject sends to this topic although it has a route.
+/// Whether the broker may reject sends to this topic although it has a route. A retry topic also
+/// needs its consumer group (`autoCreateSubscriptionGroup`).
 fn needs_broker_check(topic: &Bytes) -> bool {
-    RESERVED_TOPICS.iter().any(|name| topic == name) || topic.starts_with(RETRY_PREFIX)
+    RESERVED_TOPICS.iter().any(|name| topic == name) || is_retry_topic(topic)
 }
 
 /// Whether the route has writable queues on this broker. A route without any queues also passes.
@@ -173,7 +174,7 @@ fn has_no_write_queues(route: &[u8]) -> bool {
 /// changed fields invalidate the sender's signature.
 fn probe_request(send: &Bytes) -> Option<Command> {
     let mut header = stored::decode(send).ok()?;
-    let changes = match Send::of(&header)?.topic().starts_with(RETRY_PREFIX) {
+    let changes = match is_retry_topic(Send::of(&header)?.topic()) {
         // The broker checks the group after the queue, and the properties' length after that.
         true => vec![
             (SendField::SysFlag, ROLLED_BACK.to_owned()),

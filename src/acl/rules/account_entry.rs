@@ -5,11 +5,10 @@ use std::collections::HashMap;
 use crate::acl::ip_whitelist::{IpWhitelist, java_trim};
 use crate::acl::signature::Secret;
 use crate::acl::yaml::{Node, Value};
+use crate::remoting::send::RETRY_PREFIX;
 
 /// Brokers reject keys and secrets with fewer UTF-16 code units.
 const MIN_CREDENTIAL_LEN: usize = 7;
-/// A consumer group and its retry topic are one resource, named by this prefix and the group.
-pub(super) const RETRY_PREFIX: &str = "%RETRY%";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AclAction {
@@ -36,6 +35,7 @@ impl AccountDefinition {
         let access_key = credential(account, "accessKey")?;
         let secret = Secret::new(&credential(account, "secretKey")?);
         let mut resources = HashMap::new();
+        // A consumer group and its retry topic are one resource.
         for (list, prefix) in [("groupPerms", RETRY_PREFIX), ("topicPerms", "")] {
             for entry in field(account, list)?.map_or(Ok(&[][..]), Node::list)? {
                 let (text, line) = (entry.text()?, entry.line);
