@@ -15,7 +15,7 @@ use crate::remoting::send::SIGNATURE;
 
 pub(crate) const ACCESS_KEY: &str = "AccessKey";
 const CREDENTIAL_FIELDS: [&str; 4] = [SIGNATURE, ACCESS_KEY, "SecurityToken", "OnsChannel"];
-/// Whether a signature covers this field of a query differs between releases of clients and brokers.
+/// Releases of clients and brokers differ in whether a signature covers this field of a query.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 
 /// An account's secret key. It is never printed, not even by `Debug`.

@@ -38,11 +38,11 @@ pub(super) const INTERCEPT_REFUSED: MetricInfo = (
      is not a number, or is negative), `seconds` (a timestamp in seconds instead of \
      milliseconds), `batch` (a message in a batch has a delay that cannot be honored), `half` (a \
      transactional message has `TIMER_DEL_UNIQKEY` or a level under `--delay-levels off`, its \
-     broker is not known to check back, or the store or key index is unavailable), `topic` (the broker rejects the topic or has no such \
-     queue), `illegal` (the message is malformed, or exceeds `maxMessageSize` or another \
-     limit), \
-     `signature` (the ACL signature is missing or would be invalid at delivery), `unavailable` \
-     (the broker's ACL setting, delay levels or size limit is unknown)",
+     broker is not known to check back, or the store or key index is unavailable), `topic` (the \
+     broker rejects the topic or has no such queue), `illegal` (the message is malformed, or \
+     exceeds `maxMessageSize` or another limit), `signature` (the ACL signature is missing or \
+     would be invalid at delivery), `unavailable` (the broker's ACL setting, delay levels or size \
+     limit is unknown)",
 );
 
 pub(super) const INTERCEPT_RELAYED: MetricInfo = (

@@ -173,7 +173,10 @@ impl RequestContext {
                 self.hold(&request, messages, &admitted, reservation);
             }
             (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
-                let ignores_timers = matches!(&config, ConfigState::Current(config) if config.kind.has(Capability::IgnoresTimers));
+                let ignores_timers = match &config {
+                    ConfigState::Current(config) => config.kind.has(Capability::IgnoresTimers),
+                    ConfigState::LastKnown(_) | ConfigState::Unknown => false,
+                };
                 self.shared.requests.iter().for_each(|it| it.note_delayed_half(&request));
                 let mut half = rewrite_half(&request, kind, due_ms, ignores_timers);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())

@@ -100,8 +100,8 @@ pub(crate) enum Capability {
     /// Accepts a send to a retry topic without `maxReconsumeTimes`. Up to 4.9.2,
     /// `handleRetryAndDLQ` throws an exception.
     DefaultsMaxReconsumeTimes,
-    /// Accepts a send without `unitMode` or `batch`. `SendMessageRequestHeaderV2` of 5.2.0 throws an
-    /// exception; later releases are not relied on.
+    /// Accepts a send without `unitMode` or `batch`. `SendMessageRequestHeaderV2` of 5.2.0 throws
+    /// an exception; later releases are not relied on.
     DefaultsHeaderFlags,
 }
 
