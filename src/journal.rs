@@ -15,6 +15,7 @@ mod context;
 mod copies;
 mod coverage;
 mod entry;
+mod former_names;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod header;

@@ -20,6 +20,7 @@ impl AppContext {
             overrides: Arc::clone(&self.services.overrides),
             peers: Arc::clone(&self.services.peers),
             cluster: self.cluster.clone(),
+            nameservers: self.nameservers.clone(),
             pool: self.broker_pool.clone(),
             clock: Arc::clone(&self.clock),
             metrics: self.metrics.clone(),

@@ -13,8 +13,7 @@ const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Journal {
     fn named(&self, name: &str) -> Result<Vec<Arc<Queue>>, String> {
-        let queues: Vec<_> =
-            self.queues.all().into_iter().filter(|it| it.journal == name).collect();
+        let queues = self.queues.of_journal(name);
         if queues.is_empty() {
             return Err(format!("this proxy neither owns nor follows a journal named {name:?}"));
         }
@@ -76,13 +75,24 @@ impl Journal {
     /// silent for the takeover timeout.
     pub(crate) fn force_takeover(&self, name: &str) -> Result<(), String> {
         let mut queues = self.named(name)?;
+        let partial: Vec<_> =
+            queues.iter().filter(|it| self.misses_former_names(it)).cloned().collect();
         queues.retain(|queue| queue.report.lock().problem.is_some());
-        if queues.is_empty() {
+        if queues.is_empty() && partial.is_empty() {
             return Err(format!(
                 "nothing blocks a takeover of {name}; it happens once its owner is silent"
             ));
         }
+        // A queue that could not be read keeps its checks for when its broker returns: the operator
+        // has not seen what they find.
+        let is_read = |queue: &Arc<Queue>| {
+            queue.mode() != Mode::Local || queue.report.lock().caught_up_at.is_some()
+        };
+        if queues.iter().any(is_read) || !partial.is_empty() {
+            queues.retain(is_read);
+        }
         queues.iter().for_each(|queue| queue.skips_unreadable.store(true, Ordering::Release));
+        partial.iter().for_each(|queue| queue.report.lock().former_names.is_accepted = true);
         Ok(())
     }
 }

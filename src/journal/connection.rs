@@ -150,6 +150,10 @@ impl Connection {
         Ok(this)
     }
 
+    pub(super) fn topic(&self) -> &str {
+        &self.topic
+    }
+
     fn is_master(&self) -> bool {
         self.cluster.master(&self.broker).as_ref() == Some(&self.address)
             && self.former_name.iter().all(|name| self.cluster.master(name).is_none())

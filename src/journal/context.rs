@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::connection::Connection;
 use super::keys::Keyring;
 use super::owner_state::ProcessRecord;
 use crate::clock::Clock;
@@ -15,6 +16,7 @@ use crate::shutdown::Stopping;
 use crate::store::Store;
 use crate::timers::TimerService;
 use crate::upstream::cluster::Cluster;
+use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 
 /// The services that the journal depends on.
@@ -23,6 +25,7 @@ pub(crate) struct JournalParts {
     pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) cluster: Cluster,
+    pub(crate) nameservers: NameServers,
     pub(crate) pool: Pool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
@@ -51,6 +54,18 @@ impl JournalContext {
     /// Whether this process must give its queues up for good.
     pub(super) fn is_finished(&self) -> bool {
         self.is_closing.load(Ordering::Acquire) || self.store().poisoned().is_some()
+    }
+
+    /// `other_broker` is the broker to connect to, if that is not `broker`.
+    pub(super) async fn connect(
+        &self,
+        topic: &str,
+        broker: &str,
+        other_broker: Option<&str>,
+    ) -> anyhow::Result<Connection> {
+        let JournalParts { pool, cluster, clock, .. } = &self.parts;
+        let has_account = self.keys.is_encrypting();
+        Connection::open((pool, cluster, clock), (topic, broker), other_broker, has_account).await
     }
 
     pub(super) fn copies_dir(&self) -> PathBuf {

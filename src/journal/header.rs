@@ -8,7 +8,7 @@
 //! u8 count of former owners, each: u64 owner │ coverage
 //! ```
 //!
-//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling.
+//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 4 unrecorded names.
 
 use std::time::Duration;
 
@@ -73,6 +73,9 @@ pub(super) struct EntryHeader {
     pub(super) is_last_part: bool,
     /// The broker has lost entries, and the owner is writing all pending messages again.
     pub(super) is_refilling: bool,
+    /// The topic may have entries of a broker name that the overrides do not lead to.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_unrecorded_names: bool,
     /// The writer's `--name`.
     pub(super) writer: String,
     pub(super) base: Base,
@@ -119,7 +122,11 @@ impl EntryHeader {
         out.put_u32(self.lease_ms);
         out.put_u8(self.kind as u8);
         out.put_u32(self.part);
-        out.put_u8(u8::from(self.is_last_part) | u8::from(self.is_refilling) << 1);
+        out.put_u8(
+            u8::from(self.is_last_part)
+                | u8::from(self.is_refilling) << 1
+                | u8::from(self.has_unrecorded_names) << 2,
+        );
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
         put_u64s(out, [self.base.offset, self.base.sequence, self.base.written]);
@@ -171,6 +178,7 @@ impl EntryHeader {
             part,
             is_last_part: flags & 1 != 0,
             is_refilling: flags & 2 != 0,
+            has_unrecorded_names: flags & 4 != 0,
             writer,
             base,
             coverage,

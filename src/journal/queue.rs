@@ -11,6 +11,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::connection::{BrokerFacts, topic_of};
 use super::copies::Copies;
+use super::former_names::FormerNames;
 use super::outbox::{Confirmation, Mode, Outbox};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
@@ -52,18 +53,6 @@ pub(super) struct Location {
     pub(super) moved_ms: Option<EpochMs>,
 }
 
-/// How to recover the messages of a queue that has another broker name.
-#[derive(Debug, Clone)]
-pub(super) struct FormerNameHint {
-    pub(super) text: String,
-    /// Where `entry` is.
-    pub(super) offset: u64,
-    /// The hint stays until a queue recognizes this entry.
-    pub(super) entry: bytes::Bytes,
-    /// Otherwise the topic has been used under its new name, and may be a clone's.
-    pub(super) is_of_last_entry: bool,
-}
-
 /// What the worker and the sampler report about a queue.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Report {
@@ -80,12 +69,11 @@ pub(super) struct Report {
     pub(super) is_on_other_broker: bool,
     /// The other brokers on which the queue was not found or has ended, oldest first.
     pub(super) ruled_out: Vec<Location>,
-    /// This process has read the queue to its end as a standby.
+    /// This process has read the queue to its end as a standby, or has found it unused.
     pub(super) has_been_read: bool,
     /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,
-    /// How to recover the topic's entries that were written under a broker name without a queue.
-    pub(super) former_name_hint: Option<FormerNameHint>,
+    pub(super) former_names: FormerNames,
     pub(super) load_problem: Option<String>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
@@ -189,6 +177,12 @@ impl Queues {
             true => self.of_lane(broker),
             false => self.of_lane(&LaneKey::taken_over(broker, journal)),
         }
+    }
+
+    pub(super) fn of_journal(&self, journal: &str) -> Vec<Arc<Queue>> {
+        let mut queues = self.all();
+        queues.retain(|queue| queue.journal == journal);
+        queues
     }
 
     /// Sorted by journal and broker.

@@ -97,7 +97,11 @@ impl JournalSetup {
         prepare_directory(&context).context("cannot prepare journal/ in the data directory")?;
         let states = read_states(&context.data_dir)?;
         for state in &states {
-            queues.get(&state.journal, &state.broker).outbox.lock().set_mode(Mode::Journaled);
+            let queue = queues.get(&state.journal, &state.broker);
+            queue.outbox.lock().set_mode(Mode::Journaled);
+            if state.last.header.has_unrecorded_names {
+                queue.report.lock().former_names.search_once();
+            }
         }
         let observed = Arc::clone(&queues);
         let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);

@@ -44,6 +44,7 @@ impl Journal {
             _ => None,
         };
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
+        let former_names = self.context.former_name_warnings(&self.queues, queue);
         JournalQueue {
             journal: queue.journal.clone(),
             broker: queue.broker.clone(),
@@ -63,8 +64,8 @@ impl Journal {
                 as u64,
             compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
             compacting: report.is_compacting && report.role.is_owner(),
-            incomplete: report.is_incomplete || report.former_name_hint.is_some(),
-            problems: problems(queue, &report, lag),
+            incomplete: report.is_incomplete || !former_names.is_empty(),
+            problems: [problems(queue, &report, lag), former_names].concat(),
             proxy: None,
         }
     }
@@ -111,6 +112,12 @@ impl Journal {
         }
     }
 
+    /// Whether a lookup may miss messages that a redirect would recover.
+    pub(super) fn misses_former_names(&self, queue: &Queue) -> bool {
+        let is_accepted = queue.report.lock().former_names.is_accepted;
+        !is_accepted && !self.context.former_name_warnings(&self.queues, queue).is_empty()
+    }
+
     /// Which journals a response of this proxy covers.
     pub(super) fn scope(&self) -> JournalScope {
         let name = self.context.settings.name.clone();
@@ -124,7 +131,11 @@ impl Journal {
             let has_copies = queue.copies.load().is_some();
             let is_in_store = !has_copies && matches!(queue.mode(), Mode::Journaled | Mode::Forced);
             let journal = queue.journal.clone();
-            if role == Role::Owner {
+            if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
+                partial.insert(journal.clone());
+                scope.changing.insert(journal);
+                continue;
+            } else if role == Role::Owner {
                 scope.owned.insert(journal);
                 continue;
             }
@@ -187,7 +198,6 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
              the former owner's data directory exists, start a proxy on it"
                 .to_owned()
         }),
-        report.former_name_hint.as_ref().map(|hint| hint.text.clone()),
         (report.invalid_entries > 0).then(|| {
             format!(
                 "{} foreign, forged or unreadable entries were skipped: check who writes to {}",

@@ -10,6 +10,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::coverage::Coverage;
+use super::former_names::FormerNameSearch;
 use super::owner_state::OwnerState;
 use super::service::Journal;
 use super::worker::Worker;
@@ -85,6 +86,12 @@ impl Supervisor {
                     |it: &mut OwnerState| it.journal == queue.journal && it.broker == queue.broker;
                 let state = self.states.extract_if(.., is_its).next();
                 let queues = Arc::clone(&self.journal.queues);
+                let search = FormerNameSearch {
+                    context: Arc::clone(context),
+                    queues: Arc::clone(&queues),
+                    queue: Arc::clone(&queue),
+                };
+                self.tasks.spawn(search.run());
                 let worker = Worker::new(Arc::clone(context), queues, queue, state);
                 self.tasks.spawn(worker.run(log_end.0));
             }

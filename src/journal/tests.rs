@@ -87,6 +87,7 @@ fn header() -> EntryHeader {
         part: 0,
         is_last_part: true,
         is_refilling: false,
+        has_unrecorded_names: false,
         writer: "proxy-b".to_owned(),
         base: Base { offset: 8, sequence: 9, written: 10_000, wall_ms: NOW_MS - 11, key_id: 12 },
         coverage: Coverage { filled: 13, start: 14, end: 15 },

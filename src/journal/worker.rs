@@ -18,6 +18,7 @@ mod renamed;
 mod resume;
 mod rewrite;
 mod standby;
+mod unread_brokers;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -170,9 +171,6 @@ impl Worker {
             tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
         }
         self.ensure_topic(&connection).await?;
-        if let Err(err) = self.inspect_first_entry(&connection).await {
-            tracing::warn!(broker = self.queue.broker, topic, %err, "cannot read the first entry");
-        }
         self.view.restart_timeout(since_boot());
         self.is_verified = false;
         while !self.is_done() && !self.is_ruled_out() && self.follow_location() {
@@ -193,6 +191,7 @@ impl Worker {
             }
             let is_unused = max == 0 && self.view.last.is_none();
             self.report(|it| (it.is_unused, it.caught_up_at) = (is_unused, Some(started)));
+            self.report(|it| it.has_been_read |= is_unused);
             if self.queue.is_own() || !is_unused {
                 connection.create_topic().await?;
                 tracing::info!(

@@ -37,6 +37,8 @@ struct State {
     address: SocketAddr,
     /// The address of `broker-b`.
     other_broker: Option<SocketAddr>,
+    /// Whether routes leave `broker-b` out.
+    other_lacks_topics: bool,
     broker: Broker,
     /// The number of replacements so far.
     generation: usize,
@@ -73,6 +75,7 @@ impl Model {
             name: "broker-a",
             address,
             other_broker: None,
+            other_lacks_topics: false,
             broker: Broker::new(setup, address.port(), &[]),
             generation: 0,
             archive: Vec::new(),
@@ -118,6 +121,12 @@ impl Model {
     /// Lists the broker of `other` as `broker-b`, with the same topics.
     pub(crate) fn add_broker(&self, other: &Self) {
         self.state().other_broker = Some(other.state().address);
+    }
+
+    /// Lists the broker of `other` as `broker-b`, in no route.
+    pub(crate) fn add_broker_without_topics(&self, other: &Self) {
+        self.add_broker(other);
+        self.state().other_lacks_topics = true;
     }
 
     pub(crate) fn remove_other_broker(&self) {
@@ -324,6 +333,7 @@ impl State {
                     (self.name, self.address),
                     self.other_broker,
                     &self.broker.topics,
+                    self.other_lacks_topics,
                 );
             }
             Role::Broker { generation } if generation != self.generation => return None,

@@ -4,6 +4,7 @@
 //! owner records a move in the overrides before it continues a queue under another broker name.
 //! Its next entry has the overrides: a copy of the queue without that move is outdated.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use anyhow::Context;
@@ -12,7 +13,6 @@ use super::Worker;
 use crate::dispatch::overrides::{Overrides, QueueMove};
 use crate::journal::connection::Connection;
 use crate::journal::header::EntryKind;
-use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
 
 impl Worker {
@@ -62,55 +62,75 @@ impl Worker {
             let overrides = &self.context.parts.overrides;
             overrides.merge(&[locations]).await.context("cannot write steering.json")?;
         }
-        self.report(|it| it.has_been_read = true);
+        self.follow_unrecorded_names();
+        let is_readable = self.view.unreadable.is_none() && !replay.has_unreadable_gap();
+        self.report(|it| it.has_been_read |= is_readable);
         Ok(())
-    }
-
-    /// After the loss of a disk, only the journal's queue on another broker may tell of a move.
-    pub(super) fn awaits_other_queues(&self) -> bool {
-        let has_copies = self.replay.as_ref().is_some_and(|replay| replay.copies.len() > 0);
-        let mut queues = self.queues.all();
-        queues.retain(|it| it.journal == self.queue.journal && it.mode() == Mode::Local);
-        queues.retain(|it| self.context.parts.cluster.master(&it.broker).is_some());
-        (has_copies || self.view.last.is_none())
-            && queues.iter().any(|queue| {
-                let report = queue.report.lock();
-                !report.has_been_read && report.problem.is_none()
-            })
     }
 
     /// A new broker may have taken the name of a renamed one that still has the queue. A claim of
     /// the new broker's empty queue would hide those messages.
-    pub(super) async fn explain_reused_name(&self) -> anyhow::Result<Option<String>> {
+    pub(super) async fn explain_reused_name(&self) -> Option<String> {
         let Queue { journal, broker, skips_unreadable, .. } = &*self.queue;
         let is_unknown = self.queue.is_own() && self.view.last.is_none() && self.location.is_none();
         let has_returned = self.last_move().is_some_and(|it| it.to == *broker);
         if !is_unknown || has_returned || skips_unreadable.load(Ordering::Acquire) {
-            return Ok(None);
+            return None;
         }
+        for other in self.former_holders() {
+            let cause = match self.has_queue_on(&other).await {
+                Ok(false) => continue,
+                Ok(true) => format!(
+                    "still has this queue: stop the new {broker} until the queue is recovered"
+                ),
+                Err(err) => format!("may still have this queue ({err:#}): start or repair {other}"),
+            };
+            return Some(format!(
+                "{other} had the name {broker}, and {cause}. To give its messages up, run `journal \
+                 --force-takeover {journal}`"
+            ));
+        }
+        None
+    }
+
+    /// The current names of the other brokers that have had this queue.
+    fn former_holders(&self) -> BTreeSet<String> {
+        let Queue { journal, broker, .. } = &*self.queue;
         let parts = &self.context.parts;
         let overrides = parts.overrides.snapshot();
-        let mut others = overrides.recorded_locations(journal, broker);
-        others.retain(|it| *it != broker && parts.cluster.master(it).is_some());
-        others.dedup();
-        for other in others {
-            let connection = Connection::open(
-                (&parts.pool, &parts.cluster, &parts.clock),
-                (&self.queue.topic(), other),
-                None,
-                self.context.keys.is_encrypting(),
-            )
-            .await?;
-            let tail = self.read_tail(&connection).await?;
-            if tail.last.is_some_and(|it| it.header.kind != EntryKind::Retire) {
-                return Ok(Some(format!(
-                    "{other} had the name {broker}, and still has this queue: stop the new \
-                     {broker} until the queue is recovered. To give its messages up, run `journal \
-                     --force-takeover {journal}`"
-                )));
+        let ruled_out = self.report(|it| it.ruled_out.clone());
+        let mut names = BTreeSet::new();
+        for name in overrides.recorded_locations(journal, broker) {
+            if parts.cluster.master(name).is_some() {
+                names.insert(name.clone());
+            } else if let Some(current) = overrides.renamed.get(name) {
+                names.insert(current.clone());
+            } else if ruled_out.iter().all(|it| it.broker != *name) {
+                names.insert(name.clone());
             }
         }
-        Ok(None)
+        for queue in self.queues.of_journal(journal) {
+            if queue.report.lock().former_names.contains(broker) {
+                names.insert(self.context.current_name(&queue));
+            }
+        }
+        names.remove(broker);
+        names
+    }
+
+    /// An unreadable entry may be this queue's, so it counts.
+    async fn has_queue_on(&self, other: &str) -> anyhow::Result<bool> {
+        let parts = &self.context.parts;
+        let connection = Connection::open(
+            (&parts.pool, &parts.cluster, &parts.clock),
+            (&self.queue.topic(), other),
+            None,
+            self.context.keys.is_encrypting(),
+        )
+        .await?;
+        let tail = self.read_tail(&connection).await?;
+        let is_open = tail.last.is_some_and(|it| it.header.kind != EntryKind::Retire);
+        Ok(is_open || tail.unreadable.is_some())
     }
 
     pub(super) fn explain_outdated(&self, missed: &QueueMove) -> String {

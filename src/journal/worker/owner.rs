@@ -45,6 +45,7 @@ impl Worker {
     pub(super) async fn own(&mut self, connection: &Connection) -> anyhow::Result<()> {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
         self.state.iter_mut().for_each(|state| state.needs_reset |= was_retired);
+        self.follow_unrecorded_names();
         self.register_process().await?;
         self.record_move().await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
@@ -135,6 +136,8 @@ impl Worker {
         let batch = self.queue.outbox.lock().batch(header.coverage.end, part_bytes);
         let mut batch = batch.unwrap_or(Batch { end: header.coverage.end, ..Batch::default() });
         header.coverage.end = batch.end;
+        // Before the overrides are read, so that the flag ends only after they have the names.
+        header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
         let version = overrides.version();
         if session.overrides_version.replace(version) != Some(version) {
             put_overrides(&mut batch.records, &overrides.current());
@@ -205,7 +208,8 @@ impl Worker {
         }
         let (now, changes) = (since_boot(), header.changes);
         let interval = if changes == session.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
-        if now >= session.saved.0 + interval && self.save_in_background() {
+        let is_flag_changed = header.has_unrecorded_names != previous.has_unrecorded_names;
+        if (is_flag_changed || now >= session.saved.0 + interval) && self.save_in_background() {
             session.saved = (now, changes);
         }
         if had_problem {

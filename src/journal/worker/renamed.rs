@@ -14,10 +14,8 @@ use tokio::time::sleep;
 use super::read::QueueTail;
 use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
-use crate::dispatch::overrides::redirect_command;
 use crate::journal::connection::Connection;
-use crate::journal::entry::{Entry, EntryCodec, digest, is_framed};
-use crate::journal::queue::FormerNameHint;
+use crate::journal::entry::digest;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RULED_OUT: usize = 16;
@@ -101,12 +99,7 @@ impl Worker {
         let queue = self.queues.get(&self.queue.journal, broker);
         let mut report = queue.report.lock();
         report.invalid_entries = 0;
-        let had_hint = report.former_name_hint.as_ref().is_some_and(|hint| hint.is_of_last_entry);
-        // The entry may be of yet another name.
-        report.former_name_hint.take_if(|hint| {
-            self.name_of_entry(hint.offset, &hint.entry, vec![self.queue.broker.clone()]).is_some()
-        });
-        had_hint
+        report.former_names.trusts_redirects
     }
 
     async fn has_last_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
@@ -159,94 +152,58 @@ impl Worker {
         if self.location.is_none() || !self.report(|it| it.is_empty) {
             return false;
         }
+        if !self.context.former_name_warnings(&self.queues, &self.queue).is_empty() {
+            return false;
+        }
         let age_ms = self.last_move().map(|it| self.context.wall_ms().saturating_sub(it.at_ms));
         age_ms >= Some(MIN_CONTINUATION_MS) || self.queue.wants_compaction.load(Ordering::Acquire)
     }
 
-    /// The one of these broker names under which the entry is valid.
-    fn name_of_entry(&self, offset: u64, body: &Bytes, names: Vec<String>) -> Option<String> {
-        let topic = self.queue.topic();
-        names.into_iter().find(|name| {
-            let entry = EntryCodec::new(&topic, name).open(offset, body, &self.context.keys);
-            matches!(entry, Entry::Valid(_) | Entry::HandbackRequest(_))
-        })
+    fn other_queue_names(&self) -> Vec<String> {
+        let queues = self.queues.of_journal(&self.queue.journal);
+        let names = queues.iter().map(|queue| queue.broker.clone());
+        names.filter(|name| *name != self.queue.broker).collect()
     }
 
     /// Whether the entry belongs to this journal's queue under another known broker name.
     pub(super) fn is_of_other_queue(&self, offset: u64, body: &Bytes) -> bool {
-        let mut queues = self.queues.all();
-        queues.retain(|it| it.journal == self.queue.journal && it.broker != self.queue.broker);
-        let names = queues.iter().map(|queue| queue.broker.clone()).collect();
-        self.name_of_entry(offset, body, names).is_some()
+        let names = self.other_queue_names();
+        self.context.name_of_entry(&self.queue.topic(), (offset, body), &names).is_some()
     }
 
-    /// Returns whether the topic has been used only under another broker name. If no queue of that
-    /// name is known, as after the loss of the data directory, reports how to recover its messages.
+    /// Starts the search for former names if the topic was last written under another one, before a
+    /// claim hides that. Returns whether it has been used only under other names.
     pub(super) async fn inspect_other_name(
         &self,
         connection: &Connection,
         tail: &QueueTail,
     ) -> bool {
-        let Some((offset, body)) = tail.tag_mismatch.as_ref().filter(|_| tail.last.is_none())
-        else {
+        let Some((offset, body)) = &tail.tag_mismatch else { return false };
+        let known = self.other_queue_names();
+        let name = self.context.identify(connection, &known, (*offset, body)).await;
+        let is_new_name = tail.last.is_none();
+        // After an entry of this queue, one without a name is taken for a forged or corrupt one.
+        let is_unrecorded =
+            name.as_ref().is_some_and(|it| !self.context.is_recorded_name(&self.queue, it));
+        if !is_new_name && !is_unrecorded {
             return false;
-        };
-        self.report_other_name(connection, *offset, body, true).await
+        }
+        // Checked again, because a redirect may have arrived during the request.
+        let suggests_redirect = is_new_name && !self.is_of_other_queue(*offset, body);
+        self.report(|it| {
+            it.former_names.search_again();
+            it.former_names.trusts_redirects = suggests_redirect;
+            if let Some(name) = &name {
+                it.former_names.add(name.clone(), *offset);
+            }
+        });
+        is_new_name && name.is_some()
     }
 
-    /// Repeats that report after a restart, for as long as the broker keeps the entries.
-    pub(super) async fn inspect_first_entry(&self, connection: &Connection) -> anyhow::Result<()> {
-        let has_hint = self.report(|it| it.former_name_hint.is_some());
-        if self.state.is_none() || self.location.is_some() || has_hint {
-            return Ok(());
+    /// Takes over the search that an earlier owner or process has left open.
+    pub(super) fn follow_unrecorded_names(&self) {
+        if self.view.header().is_some_and(|it| it.has_unrecorded_names) {
+            self.report(|it| it.former_names.search_once());
         }
-        let (min, max) = connection.bounds().await?;
-        if min >= max {
-            return Ok(());
-        }
-        let pulled = connection.pull(min, 1).await?;
-        let Some(body) = pulled.bodies.first().filter(|body| is_framed(body)) else {
-            return Ok(());
-        };
-        let known = self.context.parts.overrides.snapshot().possible_former_names();
-        if matches!(self.codec.open(min, body, &self.context.keys), Entry::Invalid)
-            && self.name_of_entry(min, body, known.into_iter().collect()).is_none()
-        {
-            self.report_other_name(connection, min, body, false).await;
-        }
-        Ok(())
-    }
-
-    /// Returns whether the name under which the entry was written is known.
-    async fn report_other_name(
-        &self,
-        connection: &Connection,
-        offset: u64,
-        body: &Bytes,
-        is_of_last_entry: bool,
-    ) -> bool {
-        if self.is_of_other_queue(offset, body) {
-            return true;
-        }
-        // A broker creates a topic with its own name, which stays after a rename.
-        let topics = connection.topic_names().await.unwrap_or_default();
-        if self.is_of_other_queue(offset, body) {
-            // The redirect has arrived during the request.
-            return true;
-        }
-        let name = self.name_of_entry(offset, body, topics);
-        let broker = &self.queue.broker;
-        let mut hint = format!(
-            "the topic has entries from another broker name, whose messages are not recovered: if \
-             this broker was renamed, run `{}`",
-            redirect_command(name.as_deref().unwrap_or("FORMER_NAME"), broker)
-        );
-        if name.is_none() {
-            hint += ", with the name from the broker's earlier logs or configuration";
-        }
-        tracing::error!(journal = self.queue.journal, broker, "{hint}");
-        let hint = FormerNameHint { text: hint, offset, entry: body.clone(), is_of_last_entry };
-        self.report(|it| it.former_name_hint = Some(hint));
-        name.is_some()
     }
 }

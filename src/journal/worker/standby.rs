@@ -9,6 +9,7 @@ use rand::Rng;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::unread_brokers::Wait;
 use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
@@ -28,8 +29,8 @@ use crate::store::HoldError;
 const MAX_SKEW_MS: i64 = 100;
 /// Skew is reported once this many consecutive entries show it.
 const SKEW_SAMPLES: u32 = 5;
-/// How often a renamed broker is searched again, which may read its whole topic.
-const REUSED_NAME_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a claim that waits for another broker is checked, which may read its whole topic.
+const BLOCKED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The copies, and how far they can be trusted.
 pub(super) struct Replay {
@@ -47,6 +48,10 @@ pub(super) struct Replay {
 impl Replay {
     pub(super) fn is_complete(&self) -> bool {
         self.expired_before.is_none() && self.gap.is_none()
+    }
+
+    pub(super) fn has_unreadable_gap(&self) -> bool {
+        matches!(self.gap, Some((_, Some(_))))
     }
 
     /// Whether starting again at this entry's base gives a better result.
@@ -99,18 +104,19 @@ impl Worker {
                 self.leave_ended_queue();
                 return Ok(());
             }
-            // Before the search for a reused name, which depends on what those queues record.
-            let awaits_other_queues = self.awaits_other_queues();
-            if let Some(problem) = self.explain_reused_name().await? {
+            let obstacle = self.obstacle();
+            // Decided once, so that no claim skips the check of the other brokers.
+            let may_claim = obstacle.is_none() && self.may_claim();
+            let wait = if may_claim { self.check_other_brokers(&watch).await } else { None };
+            if let Some(Wait::Blocked(problem)) = wait {
                 self.set_problem(Some(problem));
-                sleep(REUSED_NAME_INTERVAL).await;
+                sleep(BLOCKED_INTERVAL).await;
                 continue;
             }
-            let obstacle = self.obstacle();
             self.set_problem(obstacle.clone().or_else(|| self.name_conflict(&watch)));
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
-            if obstacle.is_none() && is_running && !awaits_other_queues {
-                if self.may_claim() {
+            if obstacle.is_none() && is_running && wait.is_none() {
+                if may_claim {
                     match self.claim(connection).await? {
                         true => return Ok(()),
                         false => continue,
@@ -123,6 +129,20 @@ impl Worker {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// An owner that has written during this connection has shown that this copy is the current one.
+    async fn check_other_brokers(&self, watch: &OwnerWatch) -> Option<Wait> {
+        if watch.is_alive {
+            return None;
+        }
+        // First, because the other checks depend on what those brokers record.
+        let wait = self.await_unread_brokers().await;
+        match self.explain_reused_name().await {
+            Some(problem) => Some(Wait::Blocked(problem)),
+            // Another queue may have recorded a move since the caller looked for an obstacle.
+            None => wait.or_else(|| self.obstacle().map(Wait::Blocked)),
+        }
     }
 
     /// Discards the copies, and positions the view at the start of the last complete pass.
@@ -315,6 +335,7 @@ impl Worker {
             }
         };
         (header.part, header.is_last_part, header.is_refilling) = (0, true, false);
+        header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
         if previous.as_ref().is_none_or(|previous| previous.kind == EntryKind::Retire) {
             self.start_generation(&mut header, &key);
         }

@@ -1,9 +1,11 @@
 //! Directed scenarios against the model broker.
 
 mod bad_input;
+mod former_names;
 mod lifecycle;
 mod renames;
 mod takeover;
+mod unread_brokers;
 
 use serde_json::Value;
 

@@ -15,7 +15,9 @@ pub(super) fn handle(
     master: (&str, SocketAddr),
     other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
+    other_lacks_topics: bool,
 ) -> Option<Packet> {
+    let other = other.filter(|_| !(other_lacks_topics && request.code == request::ROUTE));
     let masters = || [master].into_iter().chain(other.map(|address| ("broker-b", address)));
     let broker = |(name, address): (&str, SocketAddr)| {
         let addresses = json!({"0": address});

@@ -15,7 +15,7 @@ use crate::wire::response::BUSY;
 
 impl Test {
     /// What the proxy `at` reports about the queues of `a`.
-    fn queues(&self, at: Side) -> Vec<Value> {
+    pub(super) fn queues(&self, at: Side) -> Vec<Value> {
         let body = self.group.api(at, "GET", "journal", "").json();
         let mut queues = body["journals"].as_array().cloned().unwrap_or_default();
         queues.retain(|it| it["journal"] == "a" && it["name"] == NAMES[at]);
@@ -23,26 +23,31 @@ impl Test {
     }
 
     #[track_caller]
-    fn await_queue(&self, at: Side, broker: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    pub(super) fn await_queue(
+        &self,
+        at: Side,
+        broker: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Value {
         let find =
             || self.queues(at).into_iter().find(|it| it["broker"] == broker && condition(it));
         poll_until(TIMEOUT, || format!("the queue on {broker}: {:?}", self.queues(at)), find)
     }
 
     #[track_caller]
-    fn await_messages(&self, at: Side, broker: &str, count: u64) {
+    pub(super) fn await_messages(&self, at: Side, broker: &str, count: u64) {
         let has_all = |it: &Value| it["messages"] == count && it["unprotected"] == 0;
-        let queue = self.await_queue(at, broker, |it| it["role"] == "owner" && has_all(it));
-        assert_eq!(queue["problems"], Value::Array(Vec::new()));
+        let is_healthy = |it: &Value| it["problems"] == Value::Array(Vec::new());
+        self.await_queue(at, broker, |it| it["role"] == "owner" && has_all(it) && is_healthy(it));
     }
 
-    fn await_only_queue(&self, at: Side, broker: &str) {
+    pub(super) fn await_only_queue(&self, at: Side, broker: &str) {
         let is_alone = || matches!(&self.queues(at)[..], [it] if it["broker"] == broker);
         poll_until(TIMEOUT, || format!("{:?}", self.queues(at)), || is_alone().then_some(()));
     }
 
     /// Without a compaction, the empty queue of a former name stays for an hour.
-    fn end_former_queue(&self, at: Side, current: &str) {
+    pub(super) fn end_former_queue(&self, at: Side, current: &str) {
         let is_alone = || {
             self.group.api(at, "POST", "journal/compact?name=a", "");
             matches!(&self.queues(at)[..], [it] if it["broker"] == current).then_some(())
@@ -51,22 +56,27 @@ impl Test {
     }
 
     #[track_caller]
-    fn await_problem(&self, at: Side, broker: &str, text: &str) -> Value {
+    pub(super) fn await_problem(&self, at: Side, broker: &str, text: &str) -> Value {
         self.await_queue(at, broker, |it| it["problems"].to_string().contains(text))
     }
 
     #[track_caller]
-    fn redirect(&self, from: &str, to: &str) {
+    pub(super) fn redirect(&self, from: &str, to: &str) {
         let path = format!("redirects?from={from}&to={to}");
         let is_set = || (self.group.api(A, "PUT", &path, "").status == 200).then_some(());
         poll_until(TIMEOUT, || path.clone(), is_set);
     }
 
-    fn pending(&self, at: Side) -> Value {
+    #[track_caller]
+    pub(super) fn force_takeover(&self) {
+        assert_eq!(self.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    }
+
+    pub(super) fn pending(&self, at: Side) -> Value {
         self.group.api(at, "GET", "status", "").json()["pending"].take()
     }
 
-    fn rename(&mut self, name: &'static str) {
+    pub(super) fn rename(&mut self, name: &'static str) {
         self.broker.rename_broker(name);
         self.producer.disconnect();
     }

@@ -1,0 +1,126 @@
+//! Delays a claim until the journal's queues on the other brokers have been read. After the loss of
+//! a disk, only they can tell that this copy is outdated, or that this broker's name was reused.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::Worker;
+use crate::journal::outbox::Mode;
+use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
+use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
+use crate::remoting::command::Command;
+use crate::remoting::route::broker_addresses;
+use crate::upstream::client::Request;
+
+/// Why a claim must wait.
+pub(super) enum Wait {
+    /// Another queue is being read.
+    Reading,
+    /// It may last until an operator acts.
+    Blocked(String),
+}
+
+/// A broker whose queue may record a move.
+struct UnreadBroker {
+    name: String,
+    /// `None` while it is being read.
+    problem: Option<String>,
+}
+
+impl Worker {
+    /// `None` if no other broker can object to a claim.
+    pub(super) async fn await_unread_brokers(&self) -> Option<Wait> {
+        let has_copies = self.replay.as_ref().is_some_and(|replay| replay.copies.len() > 0);
+        let is_forced = self.queue.skips_unreadable.load(Ordering::Acquire);
+        if is_forced || !(has_copies || self.view.last.is_none()) {
+            return None;
+        }
+        let mut unread = self.unread_brokers();
+        if unread.iter().any(|it| it.problem.is_some()) {
+            let unused = self.brokers_without_topic().await;
+            unread.retain(|it| it.problem.is_none() || !unused.contains(&it.name));
+        }
+        let Some((other, cause)) =
+            unread.iter().find_map(|it| Some((&it.name, it.problem.as_ref()?)))
+        else {
+            return (!unread.is_empty()).then_some(Wait::Reading);
+        };
+        let risk = match has_copies {
+            true => "restore delivered or cancelled messages",
+            false => "hide messages",
+        };
+        Some(Wait::Blocked(format!(
+            "waiting for the journal on {other}, which may record that this queue has moved \
+             ({cause}). Repair {other}, or run `journal --force-takeover {}`, which can {risk} if \
+             a broker was renamed",
+            self.queue.journal
+        )))
+    }
+
+    fn unread_brokers(&self) -> Vec<UnreadBroker> {
+        let cluster = &self.context.parts.cluster;
+        let mut listed: BTreeSet<_> =
+            cluster.watch().borrow().keys().map(|broker| broker.name.clone()).collect();
+        listed.remove(&self.queue.broker);
+        let masters = cluster.masters();
+        let queues = self.queues.of_journal(&self.queue.journal);
+        let inspect = |name: String| {
+            let queue = queues.iter().find(|it| it.broker == name);
+            // This directory has saved what the queues that it owns have recorded.
+            if queue.is_some_and(|it| it.mode() != Mode::Local) {
+                return None;
+            }
+            let report = queue.map(|it| it.report.lock().clone());
+            let is_searching = report.as_ref().is_some_and(|it| it.former_names.is_searching());
+            let is_read = report.as_ref().is_some_and(|it| it.has_been_read);
+            if is_read && !(is_searching && self.view.last.is_none()) {
+                return None;
+            } else if !masters.contains_key(&name) {
+                let problem = Some("the broker has no master".to_owned());
+                return Some(UnreadBroker { name, problem });
+            }
+            // A master of another cluster has no queue of this journal.
+            cluster.master(&name)?;
+            let report = report?;
+            let problem = if is_read { report.former_names.problem } else { report.problem };
+            Some(UnreadBroker { name, problem })
+        };
+        listed.into_iter().filter_map(inspect).collect()
+    }
+
+    /// The brokers that have registered at a name server, and at none with the journal's topic. So
+    /// a broken broker does not block a journal that it has never had.
+    async fn brokers_without_topic(&self) -> BTreeSet<String> {
+        let topic = self.queue.topic();
+        // In this order: a broker registers together with its topics.
+        let registered = self.brokers_in(GET_BROKER_CLUSTER_INFO, &[]).await;
+        let routes = self.brokers_in(GET_ROUTEINFO_BY_TOPIC, &[("topic", &topic)]).await;
+        let mut unused = BTreeSet::new();
+        for (server, names) in registered {
+            if routes.iter().any(|(other, _)| *other == server) {
+                unused.extend(names);
+            }
+        }
+        unused.retain(|name| routes.iter().all(|(_, names)| !names.contains(name)));
+        unused
+    }
+
+    /// The broker names in the response of each name server that gives one.
+    async fn brokers_in(&self, code: i32, ext: &[(&str, &str)]) -> Vec<(String, Vec<String>)> {
+        let request = Request::Command(Command::request(code, ext, Bytes::new()));
+        let mut lists = Vec::new();
+        for (server, response) in self.context.parts.nameservers.ask_all(&request).await {
+            let Ok(response) = response.map(|it| it.into_command()) else { continue };
+            match (response.header.code, broker_addresses(&response.body)) {
+                (SUCCESS, Ok(all)) => {
+                    lists.push((server, all.into_keys().map(|it| it.name).collect()))
+                }
+                (TOPIC_NOT_EXIST, _) => lists.push((server, Vec::new())),
+                _ => {}
+            }
+        }
+        lists
+    }
+}
