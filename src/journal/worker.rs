@@ -155,14 +155,9 @@ impl Worker {
         if self.is_ruled_out() && self.view.last.is_none() {
             return self.idle().await;
         }
-        let (parts, topic) = (&self.context.parts, self.queue.topic());
-        let connection = Connection::open(
-            (&parts.pool, &parts.cluster, &parts.clock),
-            (&topic, &self.queue.broker),
-            self.location.as_ref().map(|it| it.broker.as_str()),
-            self.context.keys.is_encrypting(),
-        )
-        .await?;
+        let topic = self.queue.topic();
+        let other_broker = self.location.as_ref().map(|it| it.broker.as_str());
+        let connection = self.context.connect(&topic, &self.queue.broker, other_broker).await?;
         if !self.find_at_location(&connection).await? {
             return Ok(());
         }

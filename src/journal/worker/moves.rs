@@ -11,7 +11,6 @@ use anyhow::Context;
 
 use super::Worker;
 use crate::dispatch::overrides::{Overrides, QueueMove};
-use crate::journal::connection::Connection;
 use crate::journal::header::EntryKind;
 use crate::journal::queue::Queue;
 
@@ -69,8 +68,9 @@ impl Worker {
     }
 
     /// A new broker may have taken the name of a renamed one that still has the queue. A claim of
-    /// the new broker's empty queue would hide those messages.
-    pub(super) async fn explain_reused_name(&self) -> Option<String> {
+    /// the new broker's empty queue would hide those messages. Asks the brokers that had the name,
+    /// and returns why the claim must wait.
+    pub(super) async fn check_reused_name(&self) -> Option<String> {
         let Queue { journal, broker, skips_unreadable, .. } = &*self.queue;
         let is_unknown = self.queue.is_own() && self.view.last.is_none() && self.location.is_none();
         let has_returned = self.last_move().is_some_and(|it| it.to == *broker);
@@ -120,14 +120,7 @@ impl Worker {
 
     /// An unreadable entry may be this queue's, so it counts.
     async fn has_queue_on(&self, other: &str) -> anyhow::Result<bool> {
-        let parts = &self.context.parts;
-        let connection = Connection::open(
-            (&parts.pool, &parts.cluster, &parts.clock),
-            (&self.queue.topic(), other),
-            None,
-            self.context.keys.is_encrypting(),
-        )
-        .await?;
+        let connection = self.context.connect(&self.queue.topic(), other, None).await?;
         let tail = self.read_tail(&connection).await?;
         let is_open = tail.last.is_some_and(|it| it.header.kind != EntryKind::Retire);
         Ok(is_open || tail.unreadable.is_some())

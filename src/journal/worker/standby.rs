@@ -138,7 +138,7 @@ impl Worker {
         }
         // First, because the other checks depend on what those brokers record.
         let wait = self.await_unread_brokers().await;
-        match self.explain_reused_name().await {
+        match self.check_reused_name().await {
             Some(problem) => Some(Wait::Blocked(problem)),
             // Another queue may have recorded a move since the caller looked for an obstacle.
             None => wait.or_else(|| self.obstacle().map(Wait::Blocked)),
