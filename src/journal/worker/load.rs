@@ -42,7 +42,7 @@ impl Worker {
     pub(super) fn start_load(&mut self, delivered_until_ms: EpochMs) {
         let Some(replay) = self.replay.take() else { return };
         let (context, queue) = (Arc::clone(&self.context), Arc::clone(&self.queue));
-        let current_name = self.location.as_ref().map_or(&queue.broker, |it| &it.broker).clone();
+        let current_name = self.connected_broker().to_owned();
         let loader =
             Loader { context, queue, copies: replay.copies, current_name, delivered_until_ms };
         let task = tokio::spawn(async move {

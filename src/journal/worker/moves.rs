@@ -24,7 +24,7 @@ impl Worker {
     /// has chosen this copy over the one that another owner has continued.
     pub(super) async fn record_move(&self) -> anyhow::Result<()> {
         let Some(state) = &self.state else { return Ok(()) };
-        let to = self.location.as_ref().map_or(&self.queue.broker, |it| &it.broker).clone();
+        let to = self.connected_broker().to_owned();
         let from = self.last_move().map_or_else(|| self.queue.broker.clone(), |it| it.to);
         let has_moved = match self.move_by_successor() {
             Some(_) => self.queue.skips_unreadable.load(Ordering::Acquire),

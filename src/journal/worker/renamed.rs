@@ -24,6 +24,11 @@ const MAX_RULED_OUT: usize = 16;
 const MIN_CONTINUATION_MS: i64 = 3_600_000;
 
 impl Worker {
+    /// The current name of the broker on which this worker uses the queue.
+    pub(super) fn connected_broker(&self) -> &str {
+        self.location.as_ref().map_or(&self.queue.broker, |it| &it.broker)
+    }
+
     /// Whether the queue has ended on the other broker, or was not found there.
     pub(super) fn is_ruled_out(&self) -> bool {
         let Some(location) = &self.location else { return false };
