@@ -91,15 +91,12 @@ impl Loader {
         overrides.merge(std::slice::from_ref(restored)).await?;
         let new = self.current_name.clone();
         let Queue { journal, broker, .. } = &*self.queue;
-        let mut names = restored.recorded_locations(journal, broker);
-        names.push(broker);
-        names.retain(|it| **it != new);
+        let mut names = earlier_names(restored, journal, broker, &new);
         let known = overrides.snapshot();
-        names.retain(|it| cluster.master(it).is_none() && known.renamed.get(*it) != Some(&new));
+        names.retain(|it| cluster.master(it).is_none() && known.renamed.get(it) != Some(&new));
         if names.is_empty() {
             return Ok(());
         }
-        let names: Vec<_> = names.into_iter().cloned().collect();
         let now_ms = overrides.now_ms();
         let change = move |all: &mut Overrides| {
             names.iter().for_each(|old| all.follow_rename(old, &new, now_ms));
@@ -187,5 +184,27 @@ impl Loader {
     async fn wait_after(&self, cause: &str) {
         self.queue.report.lock().load_problem = Some(cause.to_owned());
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// The names under which the queue was written, except `current`. That broker may be without a
+/// master for a moment, and must not be redirected to itself.
+fn earlier_names(restored: &Overrides, journal: &str, broker: &str, current: &str) -> Vec<String> {
+    let recorded = restored.recorded_locations(journal, broker).into_iter().map(String::as_str);
+    recorded.chain([broker]).filter(|name| *name != current).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_is_never_its_own_earlier_name() {
+        let mut restored = Overrides::default();
+        assert!(earlier_names(&restored, "a", "old", "old").is_empty());
+        restored.record_rename("old", "new", 1);
+        assert_eq!(earlier_names(&restored, "a", "old", "new"), ["old"]);
+        assert_eq!(earlier_names(&restored, "a", "old", "old"), ["new"]);
+        assert_eq!(earlier_names(&restored, "a", "old", "newer"), ["new", "old"]);
     }
 }
