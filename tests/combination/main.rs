@@ -62,13 +62,6 @@ mod stock;
 mod wire;
 
 use interop::{child_guard, cluster};
-use test_support::{http, process, seed, tls as certificates};
+use test_support::{http, process, seed, tls as certificates, variable};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
-
-/// Reads one of the variables listed above.
-fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
-    let name = format!("ROCKETMQ_TIMER_PROXY_TEST_{name}");
-    let value = std::env::var(&name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name}: invalid value {value:?}")))
-}

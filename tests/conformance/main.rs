@@ -40,16 +40,9 @@ mod stock;
 use std::time::Duration;
 
 use interop::{child_guard, cluster, driver};
-use test_support::{http, process, tls as certificates};
+use test_support::{http, process, tls as certificates, variable};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
-
-/// Reads one of the variables listed above.
-fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
-    let name = format!("ROCKETMQ_TIMER_PROXY_TEST_{name}");
-    let value = std::env::var(&name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name}: invalid value {value:?}")))
-}
 
 /// How long to wait for something that must happen. It is not a limit on lateness.
 fn timeout() -> Duration {

@@ -79,3 +79,10 @@ pub fn refusing_address() -> (String, TcpSocket) {
 pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
+
+/// Reads the environment variable `ROCKETMQ_TIMER_PROXY_TEST_{name}`. Panics if it is invalid.
+pub fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let name = format!("ROCKETMQ_TIMER_PROXY_TEST_{name}");
+    let value = std::env::var(&name).ok()?;
+    Some(value.parse().unwrap_or_else(|_| panic!("{name}: invalid value {value:?}")))
+}
