@@ -9,14 +9,6 @@ use crate::wire::request::PULL;
 use crate::wire::response::BUSY;
 
 impl Test {
-    /// Starts `a` on an empty directory, after a rename that no proxy has seen.
-    fn lose_disk_and_rename(&mut self, name: &'static str) {
-        self.group.lose(A);
-        self.rename(name);
-        self.group.start(A);
-        self.await_queue(A, name, |it| it["role"] == "owner");
-    }
-
     #[track_caller]
     fn await_suggestion(&self, from: &str, to: &str) {
         let queue = self.await_problem(A, to, &format!("run `redirect {from} {to}`"));

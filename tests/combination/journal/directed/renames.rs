@@ -76,6 +76,30 @@ impl Test {
         self.group.api(at, "GET", "status", "").json()["pending"].take()
     }
 
+    /// Starts `a` on an empty directory, after a rename that no proxy has seen.
+    pub(super) fn lose_disk_and_rename(&mut self, name: &'static str) {
+        self.group.lose(A);
+        self.rename(name);
+        self.group.start(A);
+        self.await_queue(A, name, |it| it["role"] == "owner");
+    }
+
+    /// Renames the broker, and waits until `a` owns the empty queue of the new name.
+    #[track_caller]
+    pub(super) fn rename_and_await(&mut self, name: &'static str) {
+        self.rename(name);
+        self.await_messages(A, name, 0);
+    }
+
+    /// Holds one message on `broker-a`, and one after its rename to `broker-c`.
+    fn hold_under_two_names(&mut self) {
+        self.hold();
+        self.rename_and_await("broker-c");
+        self.hold();
+        self.await_messages(A, "broker-a", 1);
+        self.await_messages(A, "broker-c", 1);
+    }
+
     pub(super) fn rename(&mut self, name: &'static str) {
         self.broker.rename_broker(name);
         self.producer.disconnect();
@@ -86,8 +110,7 @@ impl Test {
 fn a_renamed_brokers_queue_keeps_its_lease_and_its_standby() {
     let mut test = Test::pair();
     let [delivered, cancelled, taken_over] = [(); 3].map(|()| test.hold());
-    test.rename("broker-c");
-    test.await_messages(A, "broker-c", 0);
+    test.rename_and_await("broker-c");
     test.await_messages(A, "broker-a", 3);
     let new = test.hold();
     test.deliver(A, delivered);
@@ -114,8 +137,7 @@ fn a_former_name_that_returns_is_journaled_again() {
     test.end_former_queue(A, "broker-c");
     test.await_messages(A, "broker-c", 0);
     test.hold();
-    test.rename("broker-a");
-    test.await_messages(A, "broker-a", 0);
+    test.rename_and_await("broker-a");
     test.hold();
     test.await_messages(A, "broker-c", 1);
     test.replace_machine();
@@ -128,9 +150,7 @@ fn a_former_name_that_returns_is_journaled_again() {
 fn an_empty_directory_names_the_redirect_that_recovers_a_former_name() {
     let mut test = Test::single();
     let message = test.hold();
-    test.group.lose(A);
-    test.rename("broker-c");
-    test.group.start(A);
+    test.lose_disk_and_rename("broker-c");
     let command = "run `redirect broker-a broker-c`";
     test.await_queue(A, "broker-c", |it| it["problems"].to_string().contains(command));
     assert_eq!(test.group.api(A, "PUT", "redirects?from=broker-a&to=broker-c", "").status, 200);
@@ -144,16 +164,13 @@ fn an_empty_directory_names_the_redirect_that_recovers_a_former_name() {
 fn the_warning_of_a_former_name_survives_a_restart() {
     let mut test = Test::single();
     test.hold();
-    test.group.lose(A);
-    test.rename("broker-c");
-    test.group.start(A);
-    test.await_queue(A, "broker-c", |it| it["role"] == "owner");
+    test.lose_disk_and_rename("broker-c");
     test.group.stop(A);
     test.group.start(A);
     test.await_problem(A, "broker-c", "run `redirect broker-a broker-c`");
     test.redirect("broker-a", "broker-c");
     test.await_problem(A, "broker-a", "may be a clone");
-    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    test.force_takeover();
     test.await_queue(A, "broker-a", |it| it["role"] == "owner" && it["messages"] == 1);
     test.await_messages(A, "broker-c", 0);
 }
@@ -162,15 +179,8 @@ fn the_warning_of_a_former_name_survives_a_restart() {
 fn one_redirect_recovers_the_queues_of_all_former_names() {
     for name in ["broker-a", "broker-c"] {
         let mut test = Test::single();
-        test.hold();
-        test.rename("broker-c");
-        test.await_messages(A, "broker-c", 0);
-        test.hold();
-        test.await_messages(A, "broker-a", 1);
-        test.await_messages(A, "broker-c", 1);
-        test.group.lose(A);
-        test.rename("broker-d");
-        test.group.start(A);
+        test.hold_under_two_names();
+        test.lose_disk_and_rename("broker-d");
         assert_eq!(test.await_problem(A, "broker-d", "run `redirect broker-")["incomplete"], true);
         test.redirect(name, "broker-d");
         test.await_messages(A, "broker-a", 1);
@@ -183,15 +193,8 @@ fn one_redirect_recovers_the_queues_of_all_former_names() {
 #[test]
 fn an_empty_directory_recovers_the_queue_of_a_name_that_was_given_up() {
     let mut test = Test::single();
-    test.hold();
-    test.rename("broker-c");
-    test.await_messages(A, "broker-c", 0);
-    test.hold();
-    test.await_messages(A, "broker-a", 1);
-    test.await_messages(A, "broker-c", 1);
-    test.group.lose(A);
-    test.rename("broker-a");
-    test.group.start(A);
+    test.hold_under_two_names();
+    test.lose_disk_and_rename("broker-a");
     test.await_messages(A, "broker-c", 1);
     test.await_messages(A, "broker-a", 1);
     test.finish();
@@ -247,8 +250,7 @@ fn a_check_back_after_a_rename_does_not_restore_a_cancelled_transaction() {
         }
         test.await_queue(B, "broker-a", |it| it["copies"] == 2);
         assert_eq!(test.producer.cancel(A, By::UniqueKey, cancelled), "never");
-        test.rename("broker-c");
-        test.await_messages(A, "broker-c", 0);
+        test.rename_and_await("broker-c");
         test.await_queue(B, "broker-c", |it| it["role"] == "standby");
         test.broker.heal();
         let is_closed = || {
@@ -283,8 +285,7 @@ fn the_original_of_a_renamed_copy_does_not_restore_its_messages() {
     let mut test = Test::single();
     let cancelled = test.hold();
     let restore_original = test.broker.snapshot(JOURNAL_A);
-    test.rename("broker-c");
-    test.await_messages(A, "broker-c", 0);
+    test.rename_and_await("broker-c");
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.end_former_queue(A, "broker-c");
     test.group.stop(A);
@@ -294,7 +295,7 @@ fn the_original_of_a_renamed_copy_does_not_restore_its_messages() {
     let queue = test.await_problem(A, "broker-a", "outdated: it was continued on broker-c");
     assert_eq!((&queue["role"], &queue["copies"]), (&"standby".into(), &1.into()));
 
-    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    test.force_takeover();
     let queue = test.await_queue(A, "broker-a", |it| it["role"] == "owner");
     assert_eq!(queue["incomplete"], true);
 }
@@ -360,8 +361,7 @@ fn a_queue_follows_the_rename_and_not_an_operators_redirect() {
     test.broker.add_broker(&other);
     test.await_messages(A, "broker-b", 0);
     test.redirect("broker-a", "broker-b");
-    test.rename("broker-c");
-    test.await_messages(A, "broker-c", 0);
+    test.rename_and_await("broker-c");
     test.await_messages(A, "broker-a", 1);
     test.group.lose(A);
     test.group.start(A);
@@ -375,8 +375,7 @@ fn a_new_broker_with_a_former_name_does_not_hide_its_queue() {
     test.group.start(A);
     test.await_messages(A, "broker-b", 0);
     test.hold();
-    test.rename("broker-c");
-    test.await_messages(A, "broker-c", 0);
+    test.rename_and_await("broker-c");
     test.hold();
     test.await_messages(A, "broker-c", 1);
     test.group.lose(A);
@@ -398,8 +397,7 @@ fn a_backup_that_is_imported_during_a_recovery_restores_nothing() {
     let mut test = Test::single();
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());
     let export = test.group.api(A, "GET", "export", "").body;
-    test.rename("broker-c");
-    test.await_messages(A, "broker-c", 0);
+    test.rename_and_await("broker-c");
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.group.lose(A);
     test.group.start(A);

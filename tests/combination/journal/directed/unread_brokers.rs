@@ -38,8 +38,7 @@ fn an_outdated_copy_waits_for_the_broker_that_has_recorded_the_move() {
     for entry in test.broker.read_topic(JOURNAL_A) {
         original.append(JOURNAL_A, |_| entry.body.to_vec());
     }
-    test.rename("broker-b");
-    test.await_messages(A, "broker-b", 0);
+    test.rename_and_await("broker-b");
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.end_former_queue(A, "broker-b");
 
@@ -55,8 +54,7 @@ fn an_outdated_copy_waits_for_the_broker_that_has_recorded_the_move() {
 fn a_reused_name_waits_for_the_broker_that_had_it() {
     let mut test = Test::single();
     test.hold();
-    test.rename("broker-b");
-    test.await_messages(A, "broker-b", 0);
+    test.rename_and_await("broker-b");
     test.await_messages(A, "broker-a", 1);
 
     let (test, moved) = after_a_move(test, Model::start(Setup::default()));
@@ -71,8 +69,7 @@ fn a_reused_name_waits_for_a_recorded_broker_without_a_master() {
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     test.hold();
-    test.rename("broker-c");
-    test.await_messages(A, "broker-c", 0);
+    test.rename_and_await("broker-c");
     test.await_messages(A, "broker-a", 1);
     test.await_messages(A, "broker-b", 0);
     // An owner's first entry has the overrides.
