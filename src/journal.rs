@@ -21,6 +21,7 @@ pub(crate) mod fuzz;
 mod header;
 mod keys;
 mod location;
+mod name_search;
 mod outbox;
 mod owner_state;
 mod queue;

@@ -10,7 +10,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::coverage::Coverage;
-use super::former_names::FormerNameSearch;
+use super::name_search::FormerNameSearch;
 use super::owner_state::OwnerState;
 use super::service::Journal;
 use super::worker::Worker;

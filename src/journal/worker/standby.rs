@@ -131,7 +131,7 @@ impl Worker {
         Ok(())
     }
 
-    /// An owner that has written during this connection has shown that this copy is the current one.
+    /// An owner that has written during this connection has shown that this copy is current.
     async fn check_other_brokers(&self, watch: &OwnerWatch) -> Option<Wait> {
         if watch.is_alive {
             return None;

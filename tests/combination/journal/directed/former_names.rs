@@ -15,9 +15,9 @@ impl Test {
         assert_eq!(queue["incomplete"], true);
     }
 
-    fn is_cancel_complete(&self) -> bool {
+    fn is_not_found(&self) -> bool {
         let path = format!("timers?topic={TOPIC}&key=none");
-        self.group.api(A, "DELETE", &path, "").json()["complete"] == true
+        self.group.api(A, "DELETE", &path, "").status == 404
     }
 }
 
@@ -93,8 +93,8 @@ fn cancels_are_incomplete_until_a_former_name_is_given_up() {
     test.hold();
     test.lose_disk_and_rename("broker-c");
     test.await_suggestion("broker-a", "broker-c");
-    assert!(!test.is_cancel_complete());
+    assert!(!test.is_not_found());
     test.force_takeover();
-    poll_until(TIMEOUT, || "a complete cancel".into(), || test.is_cancel_complete().then_some(()));
+    poll_until(TIMEOUT, || "status 404".into(), || test.is_not_found().then_some(()));
     test.await_suggestion("broker-a", "broker-c");
 }
