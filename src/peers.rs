@@ -5,6 +5,7 @@
 
 mod fan_out;
 mod members;
+mod resolver;
 mod responses;
 mod sync;
 
@@ -15,15 +16,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashSet;
-use futures_util::future::join_all;
 use hyper::Method;
 use rand::Rng;
-use tokio::net::lookup_host;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 pub(crate) use self::fan_out::FanOut;
 pub(crate) use self::members::PeerMembers;
-use crate::api::client::{AdminClient, Request, Response};
+use self::resolver::Resolver;
+use crate::api::client::{AdminClient, ConnectionPool, Request, Response};
 use crate::api::journal::JournalScope;
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
@@ -34,7 +34,6 @@ use crate::util::random::new_rng;
 
 /// The timeout for requests that a peer handles within a second.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
-const DNS_TIMEOUT: Duration = Duration::from_millis(450);
 /// While a request is in flight, the peer is pinged, to tell a slow request from a frozen process.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 const PING_TIMEOUT: Duration = Duration::from_millis(1_100);
@@ -50,6 +49,8 @@ pub(crate) type ScopeSource = Box<dyn Fn() -> Option<JournalScope> + Send + Sync
 pub(crate) struct Peers {
     /// The entries of `--peers`.
     names: Vec<String>,
+    resolver: Resolver,
+    connections: ConnectionPool,
     /// The ids of this process and of its data directory.
     pub(crate) process: String,
     pub(crate) store: String,
@@ -78,6 +79,8 @@ impl Peers {
         token: TokenSource,
     ) -> std::io::Result<Self> {
         Ok(Self {
+            resolver: Resolver::new(&names),
+            connections: ConnectionPool::default(),
             names,
             process: new_rng().random::<u64>().to_string(),
             store: format!("{store:x}"),
@@ -146,22 +149,18 @@ impl Peers {
 
     /// The addresses to try, and the names that do not resolve.
     async fn candidates(&self) -> (Vec<Candidate>, BTreeSet<String>) {
-        let (mut all, mut unresolved) = (BTreeMap::new(), BTreeSet::new());
+        let resolution = self.resolver.resolve(&self.names).await;
+        let mut all = BTreeMap::new();
         let mut add = |address, name: &str, is_configured| {
             all.insert(address, Candidate { client: self.client(address, name), is_configured });
         };
         self.members.all().values().for_each(|member| add(member.address, &member.name, false));
-        let lookups =
-            join_all(self.names.iter().map(|name| timeout(DNS_TIMEOUT, lookup_host(name))));
-        for (name, found) in self.names.iter().zip(lookups.await) {
-            match found {
-                Ok(Ok(addresses)) => addresses.for_each(|address| add(address, name, true)),
-                _ => drop(unresolved.insert(name.clone())),
-            }
-        }
+        resolution.addresses.iter().for_each(|(address, name)| add(*address, name, true));
         all.retain(|address, _| !self.own_addresses.contains(address));
-        self.suspects.retain(|address| all.contains_key(address));
-        (all.into_values().collect(), unresolved)
+        if !self.suspects.is_empty() {
+            self.suspects.retain(|address| all.contains_key(address));
+        }
+        (all.into_values().collect(), resolution.unresolved.clone())
     }
 
     /// `None` if the peer does not respond.
@@ -191,19 +190,25 @@ impl Peers {
         request: &Request,
         limit: Duration,
     ) -> anyhow::Result<Response> {
-        let (client, ping) = (&peer.client, Request::get(path::LIVE));
+        let client = &peer.client;
+        // For a remembered address, only a new connection shows who has it now.
+        let send = async |request: &Request, limit| match peer.is_configured {
+            true => self.connections.send(client, request, limit).await,
+            false => client.send(request, limit).await,
+        };
+        let ping = async |limit| send(&Request::get(path::LIVE), limit).await;
         let is_suspect = self.suspects.contains(&client.address);
         let mut ping_timeout = if is_suspect { SUSPECT_PING_TIMEOUT } else { PING_TIMEOUT };
         if !peer.is_configured {
             // Another host may have taken over the address, and must not get the token or request.
-            let store = client.send(&ping, ping_timeout).await?.header(header::STORE);
+            let store = ping(ping_timeout).await?.header(header::STORE);
             let is_member = store.is_some_and(|store| self.members.all().contains_key(&store));
             anyhow::ensure!(is_member, "another server has the peer's address now");
         }
         let watchdog = async {
             loop {
                 sleep(PING_INTERVAL).await;
-                match client.send(&ping, ping_timeout).await {
+                match ping(ping_timeout).await {
                     Ok(_) => ping_timeout = PING_TIMEOUT,
                     Err(err) => break err,
                 }
@@ -211,7 +216,7 @@ impl Peers {
         };
         tokio::select! {
             biased;
-            response = client.send(request, limit) => Ok(response?),
+            response = send(request, limit) => Ok(response?),
             err = watchdog => Err(err.into()),
         }
     }

@@ -1,4 +1,7 @@
-//! The HTTP client for the admin API and address servers. Each request has its own connection.
+//! The HTTP client for the admin API and address servers. Each request has its own connection,
+//! unless it is sent through a [`ConnectionPool`].
+
+mod pool;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,7 +10,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::client::conn::http1::handshake;
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::HOST;
 use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -17,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use self::pool::ConnectionPool;
 use super::header;
 use super::problem::Problem;
 use crate::net::stream::MaybeTlsStream;
@@ -132,56 +137,86 @@ pub(crate) struct AdminClient {
     pub(crate) tls: Option<Arc<UpstreamConnector>>,
 }
 
+/// An HTTP connection, which is closed on drop.
+struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    /// If it fails, so does the request.
+    _task: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+/// The time limit of a request.
+#[derive(Clone, Copy)]
+struct Deadline {
+    at: Instant,
+    timeout: Duration,
+}
+
+impl Deadline {
+    fn after(timeout: Duration) -> Self {
+        Self { at: Instant::now() + timeout, timeout }
+    }
+
+    async fn limit<T>(self, step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let timed_out = |_| anyhow!("timed out after {:?}", self.timeout);
+        timeout_at(self.at, step).await.map_err(timed_out).flatten()
+    }
+}
+
 impl AdminClient {
     pub(crate) async fn send(
         &self,
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, ClientError> {
-        let deadline = Instant::now() + timeout;
-        let timed_out = |_| anyhow!("timed out after {timeout:?}");
-        let stream = timeout_at(deadline, self.connect()).await.map_err(timed_out).flatten();
-        let exchange = self.exchange(stream.map_err(ClientError::NoEffect)?, request);
-        timeout_at(deadline, exchange)
-            .await
-            .map_err(timed_out)
-            .flatten()
-            .map_err(ClientError::NoResponse)
+        let (response, _) = self.connect_and_send(request, Deadline::after(timeout)).await?;
+        Ok(response)
     }
 
-    async fn connect(&self) -> anyhow::Result<MaybeTlsStream> {
+    async fn connect_and_send(
+        &self,
+        request: &Request,
+        deadline: Deadline,
+    ) -> Result<(Response, Connection), ClientError> {
+        let mut connection = deadline.limit(self.connect()).await.map_err(ClientError::NoEffect)?;
+        let exchange = async {
+            let response = connection.sender.send_request(self.encode(request)?).await?;
+            read_body(response, request.max_response_bytes).await
+        };
+        let response = deadline.limit(exchange).await.map_err(ClientError::NoResponse)?;
+        Ok((response, connection))
+    }
+
+    async fn connect(&self) -> anyhow::Result<Connection> {
         let socket = TcpStream::connect(self.address).await?;
-        Ok(match &self.tls {
+        socket.set_nodelay(true)?;
+        let stream = match &self.tls {
             Some(tls) => tls.handshake(&self.name, socket).await?,
             None => MaybeTlsStream::from(socket),
-        })
+        };
+        let (sender, task) = handshake(TokioIo::new(stream.into_stream())).await?;
+        Ok(Connection { sender, _task: AbortOnDropHandle::new(tokio::spawn(task)) })
     }
 
-    async fn exchange(
-        &self,
-        stream: MaybeTlsStream,
-        request: &Request,
-    ) -> anyhow::Result<Response> {
+    fn encode(&self, request: &Request) -> anyhow::Result<hyper::Request<Full<Bytes>>> {
         let mut builder = hyper::Request::builder().method(&request.method).uri(&request.target);
         if request.headers.iter().all(|(name, _)| *name != HOST) {
             builder = builder.header(HOST, self.address.to_string());
         }
-        let limit = request.max_response_bytes;
         for (name, value) in &request.headers {
             builder = builder.header(*name, value);
         }
-        let request = builder.body(Full::new(request.body.clone()))?;
-        let (mut sender, connection) = handshake(TokioIo::new(stream.into_stream())).await?;
-        // If the connection fails, so does the request.
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let (parts, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, limit).collect().await;
-        let body = body.map_err(|err| match err.is::<LengthLimitError>() {
-            true => anyhow!("the response has more than {limit} bytes"),
-            false => anyhow!("cannot read the response: {err}"),
-        })?;
-        Ok(Response(hyper::Response::from_parts(parts, body.to_bytes())))
+        Ok(builder.body(Full::new(request.body.clone()))?)
     }
+}
+
+async fn read_body(response: hyper::Response<Incoming>, limit: usize) -> anyhow::Result<Response> {
+    let (parts, body) = response.into_parts();
+    let body = Limited::new(body, limit).collect().await;
+    let body = body.map_err(|err| match err.is::<LengthLimitError>() {
+        true => anyhow!("the response has more than {limit} bytes"),
+        false => anyhow!("cannot read the response: {err}"),
+    })?;
+    Ok(Response(hyper::Response::from_parts(parts, body.to_bytes())))
 }
 
 #[cfg(test)]

@@ -9,9 +9,10 @@ use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
+use super::Peers;
 use super::members::Member;
+use super::resolver::DNS_TIMEOUT;
 use super::responses::{LOCAL, Responses};
-use super::{DNS_TIMEOUT, Peers};
 use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, unexpected};
 use crate::api::journal::JournalScope;

@@ -51,6 +51,7 @@ impl Peers {
             if others.iter().any(|theirs| theirs.is_behind(&own, overrides.now_ms())) {
                 fan_out.send(|_| Request::new(Method::PUT, path::OVERRIDES).json(&own)).await;
             }
+            self.connections.close_expired();
             sleep(SYNC_INTERVAL).await;
         }
     }
