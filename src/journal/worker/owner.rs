@@ -48,12 +48,24 @@ impl Worker {
         self.follow_unrecorded_names();
         self.register_process().await?;
         self.record_move().await?;
+        self.probe_if_forced(connection).await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.report(|it| (it.is_compacting, it.rewrite_problem) = (false, None));
         let mut session = Session::default();
         while self.step(connection, &mut session).await? {}
         self.queue.outbox.lock().revoke_lease();
         self.set_role(Role::Waiting);
+        Ok(())
+    }
+
+    /// A forced redirect applies until the broker accepts an entry. Otherwise one that serves only
+    /// reads would suspend deliveries and cancels during every attempt to write.
+    async fn probe_if_forced(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker);
+        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
+        if is_forced && is_loaded && self.queue.mode() == Mode::Forced {
+            self.announce_refill(connection).await?;
+        }
         Ok(())
     }
 

@@ -194,3 +194,25 @@ fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
     assert_eq!(arrived, [test.producer.messages[redirected].record.key()]);
     test.finish();
 }
+
+#[test]
+fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
+    let mut test = Test::new(Setup::default());
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    test.start_owner();
+    let cancelled = test.hold();
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    test.group.api(A, "PUT", "redirects?from=broker-a&to=broker-b&force=true", "");
+    test.await_queue(A, "broker-a", |it| it["role"] == "forced");
+
+    test.broker.inject(&[SEND], Fault::DropRequest);
+    let hits = test.broker.fault_hits().len();
+    let is_writing = || (test.broker.fault_hits().len() > hits).then_some(());
+    poll_until(TIMEOUT, || "an entry".into(), is_writing);
+    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "maybe");
+
+    // The journal resumes although the redirect is still set.
+    test.broker.heal();
+    test.await_messages(A, "broker-a", 0);
+}
