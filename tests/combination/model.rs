@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use self::broker::Broker;
 pub(crate) use self::broker::{BrokerOptions, COMMITTED};
+use self::namesrv::OtherRole;
 use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::now_ms;
@@ -38,7 +39,7 @@ struct State {
     /// The address of `broker-b`.
     other_broker: Option<SocketAddr>,
     /// Whether routes leave `broker-b` out.
-    other_lacks_topics: bool,
+    other_role: OtherRole,
     broker: Broker,
     /// The number of replacements so far.
     generation: usize,
@@ -75,7 +76,7 @@ impl Model {
             name: "broker-a",
             address,
             other_broker: None,
-            other_lacks_topics: false,
+            other_role: OtherRole::Master,
             broker: Broker::new(setup, address.port(), &[]),
             generation: 0,
             archive: Vec::new(),
@@ -123,10 +124,16 @@ impl Model {
         self.state().other_broker = Some(other.state().address);
     }
 
-    /// Lists the broker of `other` as `broker-b`, in no route.
+    /// Lists the broker of `other` as `broker-b`, with only the topic of that name.
     pub(crate) fn add_broker_without_topics(&self, other: &Self) {
         self.add_broker(other);
-        self.state().other_lacks_topics = true;
+        self.state().other_role = OtherRole::MasterWithoutTopics;
+    }
+
+    /// Lists the broker of `other` as a slave of `broker-b`, whose master has never registered.
+    pub(crate) fn add_slave(&self, other: &Self) {
+        self.add_broker(other);
+        self.state().other_role = OtherRole::Slave;
     }
 
     pub(crate) fn remove_other_broker(&self) {
@@ -333,7 +340,7 @@ impl State {
                     (self.name, self.address),
                     self.other_broker,
                     &self.broker.topics,
-                    self.other_lacks_topics,
+                    self.other_role,
                 );
             }
             Role::Broker { generation } if generation != self.generation => return None,

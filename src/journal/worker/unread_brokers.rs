@@ -1,14 +1,14 @@
 //! Delays a claim until the journal's queues on the other brokers have been read. After the loss of
 //! a disk, only they can tell that this copy is outdated, or that this broker's name was reused.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
 use super::Worker;
 use crate::journal::outbox::Mode;
-use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
+use crate::remoting::code::request::GET_ROUTEINFO_BY_TOPIC;
 use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
 use crate::remoting::command::Command;
 use crate::remoting::route::broker_addresses;
@@ -37,10 +37,11 @@ impl Worker {
         if is_forced || !(has_copies || self.view.last.is_none()) {
             return None;
         }
-        let mut unread = self.unread_brokers();
-        if unread.iter().any(|it| it.problem.is_some()) {
-            let unused = self.brokers_without_topic().await;
-            unread.retain(|it| it.problem.is_none() || !unused.contains(&it.name));
+        let mut unread = Vec::new();
+        for broker in self.unread_brokers() {
+            if broker.problem.is_none() || !self.lacks_topic(&broker.name).await {
+                unread.push(broker);
+            }
         }
         let Some((other, cause)) =
             unread.iter().find_map(|it| Some((&it.name, it.problem.as_ref()?)))
@@ -90,37 +91,33 @@ impl Worker {
         listed.into_iter().filter_map(inspect).collect()
     }
 
-    /// The brokers that have registered at a name server, and at none with the journal's topic. So
-    /// a broken broker does not block a journal that it has never had.
-    async fn brokers_without_topic(&self) -> BTreeSet<String> {
-        let topic = self.queue.topic();
-        // In this order: a broker registers together with its topics.
-        let registered = self.brokers_in(GET_BROKER_CLUSTER_INFO, &[]).await;
-        let routes = self.brokers_in(GET_ROUTEINFO_BY_TOPIC, &[("topic", &topic)]).await;
-        let mut unused = BTreeSet::new();
-        for (server, names) in registered {
-            if routes.iter().any(|(other, _)| *other == server) {
-                unused.extend(names);
-            }
-        }
-        unused.retain(|name| routes.iter().all(|(_, names)| !names.contains(name)));
-        unused
+    /// Whether the broker has registered its topics at a name server, and at none with the
+    /// journal's. So a broken broker does not block a journal that it has never had.
+    ///
+    /// Every master registers a topic with its own name. Being listed is not enough: a slave
+    /// registers no topics, so a name server that has restarted without the master knows none.
+    async fn lacks_topic(&self, broker: &str) -> bool {
+        // In this order: a master registers its topics together.
+        let knows_topics = self.is_in_routes(broker, broker).await;
+        let has_topic = self.is_in_routes(broker, &self.queue.topic()).await;
+        let is_witness = |server| knows_topics.get(server) == Some(&true);
+        has_topic.keys().any(is_witness) && !has_topic.values().any(|has_topic| *has_topic)
     }
 
-    /// The broker names in the response of each name server that gives one.
-    async fn brokers_in(&self, code: i32, ext: &[(&str, &str)]) -> Vec<(String, Vec<String>)> {
-        let request = Request::Command(Command::request(code, ext, Bytes::new()));
-        let mut lists = Vec::new();
-        for (server, response) in self.context.parts.nameservers.ask_all(&request).await {
+    /// Whether the topic's route has this broker, for each name server that responds.
+    async fn is_in_routes(&self, broker: &str, topic: &str) -> BTreeMap<String, bool> {
+        let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], Bytes::new());
+        let nameservers = &self.context.parts.nameservers;
+        let mut by_server = BTreeMap::new();
+        for (server, response) in nameservers.ask_all(&Request::Command(request)).await {
             let Ok(response) = response.map(|it| it.into_command()) else { continue };
-            match (response.header.code, broker_addresses(&response.body)) {
-                (SUCCESS, Ok(all)) => {
-                    lists.push((server, all.into_keys().map(|it| it.name).collect()))
-                }
-                (TOPIC_NOT_EXIST, _) => lists.push((server, Vec::new())),
-                _ => {}
-            }
+            let is_listed = match (response.header.code, broker_addresses(&response.body)) {
+                (SUCCESS, Ok(all)) => all.keys().any(|it| it.name == broker),
+                (TOPIC_NOT_EXIST, _) => false,
+                _ => continue,
+            };
+            by_server.insert(server, is_listed);
         }
-        lists
+        by_server
     }
 }

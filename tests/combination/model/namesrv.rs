@@ -9,23 +9,41 @@ use crate::scenario::QUEUES;
 use crate::wire::{Packet, request, response};
 
 pub(super) const CLUSTER: &str = "model";
+const OTHER: &str = "broker-b";
+
+/// How the second broker has registered.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum OtherRole {
+    Master,
+    /// Only with the topic that is named after it.
+    MasterWithoutTopics,
+    /// Without any topic.
+    Slave,
+}
 
 pub(super) fn handle(
     request: &Packet,
     master: (&str, SocketAddr),
     other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
-    other_lacks_topics: bool,
+    other_role: OtherRole,
 ) -> Option<Packet> {
-    let other = other.filter(|_| !(other_lacks_topics && request.code == request::ROUTE));
-    let masters = || [master].into_iter().chain(other.map(|address| ("broker-b", address)));
+    let is_route = request.code == request::ROUTE;
+    let is_own_topic = is_route && request.get("topic") == OTHER;
+    let other = other.filter(|_| match other_role {
+        OtherRole::Master => true,
+        OtherRole::MasterWithoutTopics => !is_route || is_own_topic,
+        OtherRole::Slave => !is_route,
+    });
+    let masters = || [master].into_iter().chain(other.map(|address| (OTHER, address)));
     let broker = |(name, address): (&str, SocketAddr)| {
-        let addresses = json!({"0": address});
+        let id = if name == OTHER && other_role == OtherRole::Slave { "1" } else { "0" };
+        let addresses = json!({id: address});
         json!({"brokerAddrs": addresses, "brokerName": name, "cluster": CLUSTER})
     };
     let queues = |(name, _)| json!({"brokerName": name, "perm": 6, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
     let body = match request.code {
-        request::ROUTE if topics.contains(request.get("topic")) => json!({
+        request::ROUTE if topics.contains(request.get("topic")) || is_own_topic => json!({
             "brokerDatas": Value::from_iter(masters().map(broker)),
             "filterServerTable": {},
             "queueDatas": Value::from_iter(masters().map(queues)),

@@ -123,3 +123,17 @@ fn a_standby_that_has_seen_the_owner_does_not_wait_for_a_broken_broker() {
     test.group.start(A);
     test.await_messages(A, "broker-a", 1);
 }
+
+/// A name server that has restarted while a master is down knows only the slave, and no topics.
+#[test]
+fn a_slave_without_topics_does_not_show_that_its_master_lacks_the_journal() {
+    let mut test = Test::single();
+    test.hold();
+    test.group.lose(A);
+    let slave = Model::start(Setup::default());
+    test.broker.add_slave(&slave);
+    test.group.start(A);
+    test.await_problem(A, "broker-a", WAITING);
+    test.force_takeover();
+    test.await_messages(A, "broker-a", 1);
+}
