@@ -71,28 +71,32 @@ impl Journal {
         Ok(())
     }
 
-    /// Lets blocked queues be claimed without their unreadable entries. The owner must still be
-    /// silent for the takeover timeout.
+    /// Lets blocked queues be claimed despite their obstacles, and accepts that messages of former
+    /// names are missing. The owner must still be silent for the takeover timeout.
+    ///
+    /// A queue that cannot be read keeps its checks for when its broker returns: the operator has
+    /// not seen what they find.
     pub(crate) fn force_takeover(&self, name: &str) -> Result<(), String> {
-        let mut queues = self.named(name)?;
-        let partial: Vec<_> =
-            queues.iter().filter(|it| self.misses_former_names(it)).cloned().collect();
-        queues.retain(|queue| queue.report.lock().problem.is_some());
-        if queues.is_empty() && partial.is_empty() {
-            return Err(format!(
-                "nothing blocks a takeover of {name}; it happens once its owner is silent"
-            ));
+        let queues = self.named(name)?;
+        let mut has_effect = false;
+        for queue in &queues {
+            if queue.report.lock().has_obstacle {
+                queue.skips_unreadable.store(true, Ordering::Release);
+                has_effect = true;
+            }
+            if self.misses_former_names(queue) {
+                queue.report.lock().former_names.is_accepted = true;
+                has_effect = true;
+            }
         }
-        // A queue that could not be read keeps its checks for when its broker returns: the operator
-        // has not seen what they find.
-        let is_read = |queue: &Arc<Queue>| {
-            queue.mode() != Mode::Local || queue.report.lock().caught_up_at.is_some()
-        };
-        if queues.iter().any(is_read) || !partial.is_empty() {
-            queues.retain(is_read);
+        if has_effect {
+            return Ok(());
         }
-        queues.iter().for_each(|queue| queue.skips_unreadable.store(true, Ordering::Release));
-        partial.iter().for_each(|queue| queue.report.lock().former_names.is_accepted = true);
-        Ok(())
+        Err(match queues.iter().find(|queue| queue.report.lock().problem.is_some()) {
+            Some(queue) => format!("a forced takeover does not help: {}", queue.unavailable()),
+            None => {
+                format!("nothing blocks a takeover of {name}; it happens once its owner is silent")
+            }
+        })
     }
 }

@@ -62,6 +62,8 @@ pub(super) struct Report {
     pub(super) facts: Option<BrokerFacts>,
     /// Why the worker makes no progress.
     pub(super) problem: Option<String>,
+    /// The problem is one that an operator can overrule with a forced takeover.
+    pub(super) has_obstacle: bool,
     /// The topic does not exist or was retired, so no other proxy has its messages.
     pub(super) is_unused: bool,
     pub(super) has_name_conflict: bool,

@@ -48,6 +48,11 @@ const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Durat
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MISSING_TOPIC_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A problem that an operator can overrule with a forced takeover.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Obstacle(String);
+
 pub(super) struct Worker {
     context: Arc<JournalContext>,
     queue: Arc<Queue>,
@@ -126,7 +131,7 @@ impl Worker {
             self.queue.outbox.lock().revoke_lease();
             self.set_role(Role::Waiting);
             let err = self.work_offline().await.err().unwrap_or(err);
-            self.set_problem(Some(format!("{err:#}")));
+            self.report_problem(Some(format!("{err:#}")), err.is::<Obstacle>());
             self.context.parts.cluster.request_refresh();
             sleep(self.backoff.next()).await;
         }
@@ -286,9 +291,20 @@ impl Worker {
         self.report(|it| it.role = role);
     }
 
-    /// Logs the problem when it changes.
     fn set_problem(&self, problem: Option<String>) {
-        let previous = self.report(|it| std::mem::replace(&mut it.problem, problem.clone()));
+        self.report_problem(problem, false);
+    }
+
+    fn set_obstacle(&self, cause: String) {
+        self.report_problem(Some(cause), true);
+    }
+
+    /// Logs the problem when it changes.
+    fn report_problem(&self, problem: Option<String>, is_obstacle: bool) {
+        let previous = self.report(|it| {
+            it.has_obstacle = is_obstacle;
+            std::mem::replace(&mut it.problem, problem.clone())
+        });
         let (journal, broker) = (&self.queue.journal, &self.queue.broker);
         match problem {
             _ if problem == previous => {}

@@ -145,7 +145,10 @@ impl Worker {
     /// Waits for a change of the brokers or the redirect.
     pub(super) async fn idle(&mut self) -> anyhow::Result<()> {
         self.set_role(Role::Waiting);
-        self.report(|it| it.problem = None);
+        self.report(|it| {
+            it.problem = None;
+            it.has_obstacle = false;
+        });
         self.work_offline().await?;
         sleep(IDLE_INTERVAL).await;
         Ok(())

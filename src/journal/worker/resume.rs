@@ -8,7 +8,7 @@ use anyhow::bail;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{POLL_INTERVAL, Worker};
+use super::{Obstacle, POLL_INTERVAL, Worker};
 use crate::clock::since_boot;
 use crate::journal::connection::Connection;
 use crate::journal::entry::Entry;
@@ -81,7 +81,7 @@ impl Worker {
     /// Goes on without some entries if the operator has asked for that.
     fn skip_or_fail(&mut self, cause: &str) -> anyhow::Result<()> {
         if !self.queue.skips_unreadable.load(Ordering::Acquire) {
-            bail!("{cause}");
+            bail!(Obstacle(cause.to_owned()));
         }
         self.must_wait = true;
         self.state.iter_mut().for_each(|state| state.needs_reset = true);

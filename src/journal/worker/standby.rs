@@ -109,11 +109,14 @@ impl Worker {
             let may_claim = obstacle.is_none() && self.may_claim();
             let wait = if may_claim { self.check_other_brokers(&watch).await } else { None };
             if let Some(Wait::Blocked(problem)) = wait {
-                self.set_problem(Some(problem));
+                self.set_obstacle(problem);
                 sleep(BLOCKED_INTERVAL).await;
                 continue;
             }
-            self.set_problem(obstacle.clone().or_else(|| self.name_conflict(&watch)));
+            match &obstacle {
+                Some(cause) => self.set_obstacle(cause.clone()),
+                None => self.set_problem(self.name_conflict(&watch)),
+            }
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running && wait.is_none() {
                 if may_claim {

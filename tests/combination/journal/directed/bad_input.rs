@@ -8,10 +8,11 @@ use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Promise};
 use crate::journal::{A, B, Side, copy_dir};
+use crate::model::{INJECTED, Model};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Kind, Setup};
 use crate::wire::Record;
-use crate::wire::request::SEND;
+use crate::wire::request::{CONFIG, PULL, SEND};
 use crate::wire::response::{BUSY, NO_SLAVE, OK};
 
 /// The start of an entry that claims to belong at `offset`.
@@ -113,6 +114,30 @@ fn newer_entry_blocks_a_recovery_until_it_is_forced() {
     assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
     assert_eq!(test.group.await_owner(A, A)["incomplete"], true);
     test.finish();
+}
+
+#[test]
+fn forced_takeover_spares_a_queue_whose_broker_is_down() {
+    let mut test = Test::new(Setup::default());
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    test.start_owner();
+    test.await_messages(A, "broker-b", 0);
+    test.group.lose(A);
+    test.broker.append(JOURNAL_A, |at| entry_prefix(2, at));
+    other.append(JOURNAL_A, |at| entry_prefix(2, at));
+    test.group.start(A);
+    test.await_problem(A, "broker-a", "newer release");
+    test.await_problem(A, "broker-b", "newer release");
+    other.inject(&[CONFIG, PULL], Fault::Reject(BUSY));
+    test.await_problem(A, "broker-b", INJECTED);
+
+    test.force_takeover();
+    test.await_queue(A, "broker-a", |it| it["role"] == "owner");
+    let repeated = test.group.api(A, "POST", "journal/takeover?name=a", "");
+    assert!(repeated.status == 409 && repeated.body.contains(INJECTED), "{repeated:?}");
+    other.heal();
+    assert_eq!(test.await_problem(A, "broker-b", "newer release")["role"], "standby");
 }
 
 #[test]
