@@ -13,6 +13,7 @@ pub mod cluster_binding;
 pub(crate) mod config_cache;
 pub(crate) mod config_poller;
 pub(crate) mod connect_options;
+mod levels_in_effect;
 pub mod nameservers;
 pub(crate) mod new_topics;
 pub mod opaque;

@@ -16,8 +16,8 @@ impl Admission {
             return Ok(Cow::Borrowed(configured));
         };
         let broker = &self.broker.name;
-        // After a reconnect this waits, because the broker may have restarted with another table.
-        let config = state.config.settled();
+        // The table of an earlier connection is a guess: the broker may now have another one.
+        let config = state.config.current();
         let levels = config.as_ref().map_or(&DelayLevels::NotReadYet, |config| &config.levels);
         match levels {
             DelayLevels::Table(table) if *table == configured.delay_levels_ms => {

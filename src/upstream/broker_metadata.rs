@@ -16,6 +16,7 @@ use super::broker_config::{BrokerConfig, DelayLevels};
 use super::cluster::Cluster;
 use super::config_cache::ConfigCache;
 use super::config_poller::{ConfigPoller, PollSettings};
+use super::levels_in_effect::LevelsInEffect;
 use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
 use super::pool::Pool;
@@ -40,6 +41,7 @@ pub(crate) struct BrokerRegistry {
     /// Cluster and name of each broker that was last seen with ACL disabled.
     without_acl: watch::Sender<BTreeSet<(String, String)>>,
     file: PathBuf,
+    levels_in_effect: LevelsInEffect,
 }
 
 /// The state of one master, which its slaves share.
@@ -76,6 +78,7 @@ impl BrokerRegistry {
             by_master: Mutex::default(),
             without_acl,
             file,
+            levels_in_effect: LevelsInEffect::load(data_dir),
         }
     }
 
@@ -137,16 +140,18 @@ impl BrokerRegistry {
     pub(crate) async fn poll(self: Arc<Self>, settings: PollSettings) -> anyhow::Result<()> {
         let (mut topology, mut without_acl) = (self.cluster.watch(), self.without_acl.subscribe());
         let (mut polled, mut pollers) = (BTreeSet::new(), JoinSet::new());
+        pollers.spawn(self.levels_in_effect.keep_saved());
         loop {
             let brokers: Vec<_> = topology.borrow_and_update().keys().cloned().collect();
             for master in brokers.into_iter().filter(|it| it.id == 0 && polled.insert(it.clone())) {
                 let poller = ConfigPoller {
                     cache: Arc::clone(&self.get(&master).config),
+                    last_complete: Mutex::new(self.levels_in_effect.saved_config(&master)),
                     master,
                     cluster: self.cluster.clone(),
                     pool: self.pool.clone(),
                     settings: settings.clone(),
-                    last_complete: Mutex::default(),
+                    levels_in_effect: self.levels_in_effect.clone(),
                     without_acl: self.without_acl.clone(),
                 };
                 pollers.spawn(poller.run());

@@ -75,15 +75,11 @@ impl ConfigCache {
         self.entry.borrow().state.clone()
     }
 
-    /// The current value, or the last known one once [`Self::get`] has waited in vain.
-    pub(crate) fn settled(&self) -> Option<Arc<BrokerConfig>> {
-        let entry = self.entry.borrow();
-        match &entry.state {
+    /// `None` if the broker may have restarted since it last responded.
+    pub(crate) fn current(&self) -> Option<Arc<BrokerConfig>> {
+        match &self.entry.borrow().state {
             ConfigState::Current(config) => Some(Arc::clone(config)),
-            ConfigState::LastKnown(config) => {
-                entry.deadline.get().filter(|at| **at <= Instant::now()).map(|_| Arc::clone(config))
-            }
-            ConfigState::Unknown => None,
+            ConfigState::LastKnown(_) | ConfigState::Unknown => None,
         }
     }
 
@@ -161,9 +157,8 @@ mod tests {
         cache.invalidate();
         let last_known = ConfigState::LastKnown(Arc::default());
         assert_eq!(cache.get().now_or_never(), None, "the first requests wait");
-        assert_eq!(cache.settled(), None);
         assert_eq!(cache.get().await, last_known);
-        assert_eq!(cache.settled(), Some(Arc::default()));
+        assert_eq!(cache.current(), None);
         assert_eq!(cache.get().now_or_never(), Some(last_known), "later ones do not");
     }
 }

@@ -15,6 +15,7 @@ use super::broker_config::{
 use super::client::Client;
 use super::cluster::Cluster;
 use super::config_cache::{ConfigCache, ConfigState};
+use super::levels_in_effect::LevelsInEffect;
 use super::pool::Pool;
 use crate::acl::Acl;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
@@ -46,6 +47,7 @@ pub(super) struct ConfigPoller {
     pub(super) settings: PollSettings,
     /// The last configuration that was published in full.
     pub(super) last_complete: Mutex<BrokerConfig>,
+    pub(super) levels_in_effect: LevelsInEffect,
     pub(super) without_acl: watch::Sender<BTreeSet<(String, String)>>,
 }
 
@@ -185,6 +187,7 @@ impl ConfigPoller {
             if is_same_connection || is_same_version {
                 config.keep_values_in_effect(&earlier);
             }
+            self.levels_in_effect.record(&self.master, &config);
             *earlier = config.clone();
         }
         let own_levels = self.settings.own_levels.as_deref();

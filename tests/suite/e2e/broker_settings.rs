@@ -6,7 +6,9 @@ use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::{Value, json};
 
-use super::harness::{Proxy, START, TestClock, cluster_body, hold_all, is_from_proxy, oneway};
+use super::harness::{
+    Proxy, START, TestClock, cluster_body, hold_all, is_from_proxy, namesrv_for, oneway, until,
+};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer};
 
@@ -24,6 +26,7 @@ struct BrokerState {
     /// The size limit in effect.
     max_body: usize,
     is_busy: bool,
+    is_silent: bool,
     has_acl: bool,
 }
 
@@ -41,6 +44,7 @@ impl Broker {
             changes: 0,
             max_body: usize::MAX,
             is_busy: false,
+            is_silent: false,
             has_acl: false,
         };
         let state = Arc::new(Mutex::new(state));
@@ -55,6 +59,16 @@ impl Broker {
         state.changes += 1;
     }
 
+    /// Closes all connections, and waits for a request on a new one.
+    async fn reconnect(&self) {
+        let accepted = self.peer.log().accepted;
+        self.peer.close_all();
+        let is_asked = |seen: &ReceivedRequest| {
+            seen.connection >= accepted && seen.code() == GET_BROKER_CONFIG
+        };
+        self.peer.until("a new connection", |log| log.requests.iter().any(is_asked)).await;
+    }
+
     fn probes(&self) -> usize {
         self.peer.requests_of(310).iter().filter(|seen| seen.ext("f") == ROLLED_BACK).count()
     }
@@ -63,6 +77,7 @@ impl Broker {
 impl BrokerState {
     fn handle(&self, seen: &ReceivedRequest) -> Act {
         let reply = match seen.code() {
+            _ if self.is_silent => return Act::Never,
             _ if self.has_acl && seen.request.header.ext.get("Signature").is_none() => {
                 Reply::code(1).remark("org.apache.rocketmq.acl.common.AclException")
             }
@@ -156,16 +171,51 @@ async fn level_table_that_was_changed_at_run_time_applies_only_after_a_restart()
     assert!(warnings(&proxy).await.contains("was changed at run time"));
     for has_restarted in [false, true] {
         broker.state.lock().unwrap().changes = u32::from(!has_restarted);
-        let accepted = broker.peer.log().accepted;
-        broker.peer.close_all();
-        let is_asked = |seen: &ReceivedRequest| seen.connection >= accepted;
-        broker.peer.until("a new connection", |log| log.requests.iter().any(is_asked)).await;
+        broker.reconnect().await;
         hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
     }
     clock.set(START + DAY_MS - 1);
     proxy.delivered(1).await;
     clock.set(START + DAY_MS);
     proxy.delivered(3).await;
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn level_table_in_effect_survives_a_restart_of_the_proxy() {
+    let broker = Broker::start(V4_9_7, "maxMessageSize=10000\nmessageDelayLevel=1d").await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.peer.address())]).await;
+    let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
+    proxy.ready().await;
+    hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
+    broker.change_config("messageDelayLevel=1s");
+    // An oversized message makes the proxy read the configuration again.
+    assert_eq!(response_to(&proxy, with_body(20_000)).await.0, 13);
+    let dir = proxy.dir();
+    until("the saved table", || dir.path().join("data/broker-levels.json").exists()).await;
+
+    for (has_broker_restarted, table) in [(false, "1d"), (true, "1s")] {
+        proxy.stop().await;
+        broker.state.lock().unwrap().changes = u32::from(!has_broker_restarted);
+        proxy = Proxy::start_in(Arc::clone(&dir), vec![namesrv.address()], TestClock::new()).await;
+        proxy.ready().await;
+        hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
+        let (_, config) = proxy.json("/api/v1/config").await;
+        assert_eq!(config["brokerDelayLevels"], json!({"broker-a": table}));
+    }
+    proxy.stop().await;
+}
+
+#[tokio::test]
+async fn level_table_of_an_earlier_connection_does_not_apply() {
+    let broker = Broker::start(V4_9_7, "messageDelayLevel=1s").await;
+    let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
+    hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
+    broker.state.lock().unwrap().is_silent = true;
+    broker.reconnect().await;
+    let (code, remark) = response_to(&proxy, with_level(1)).await;
+    assert!(code == 2 && remark.contains("has not reported its delay levels"), "{code} {remark}");
+    assert_eq!(response_to(&proxy, with_body(1)).await.0, 0, "other delays need no table");
     proxy.stop().await;
 }
 

@@ -1,0 +1,96 @@
+//! [`LevelsInEffect`]: the level tables that brokers still use although they report others.
+//!
+//! A broker whose `messageDelayLevel` was changed at run time no longer reveals the table that it
+//! uses, so that is saved for the proxy's next run.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::broker_config::{BrokerConfig, DelayLevels};
+use crate::config::{format_levels, parse_delay_levels};
+use crate::disk::json_file;
+use crate::remoting::route::BrokerId;
+
+/// The contents of `broker-levels.json`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct LevelsFile {
+    /// By cluster and name.
+    brokers: BTreeMap<String, SavedTable>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SavedTable {
+    levels: String,
+    /// The table applies while the broker reports this version, which a restart resets.
+    data_version: String,
+}
+
+/// Clones share the tables.
+#[derive(Clone)]
+pub(super) struct LevelsInEffect {
+    tables: watch::Sender<LevelsFile>,
+    file: PathBuf,
+}
+
+impl LevelsInEffect {
+    pub(super) fn load(data_dir: &Path) -> Self {
+        let file = data_dir.join("broker-levels.json");
+        let tables = watch::Sender::new(json_file::read(&file).unwrap_or_default());
+        Self { tables, file }
+    }
+
+    /// A configuration with the saved table and its data version, or an empty one.
+    pub(super) fn saved_config(&self, broker: &BrokerId) -> BrokerConfig {
+        let tables = self.tables.borrow();
+        let restore = |saved: &SavedTable| {
+            let table = parse_delay_levels(&saved.levels).ok().filter(|it| !it.is_empty())?;
+            Some(BrokerConfig {
+                levels: DelayLevels::Table(table),
+                data_version: Some(Bytes::from(saved.data_version.clone())),
+                ..BrokerConfig::default()
+            })
+        };
+        tables.brokers.get(&key_of(broker)).and_then(restore).unwrap_or_default()
+    }
+
+    /// Notes a configuration that has the values in effect.
+    pub(super) fn record(&self, broker: &BrokerId, config: &BrokerConfig) {
+        let DelayLevels::Table(table) = &config.levels else { return };
+        let version = config.data_version.as_ref().filter(|_| config.has_pending_levels);
+        let latest = version.map(|version| SavedTable {
+            levels: format_levels(table),
+            data_version: String::from_utf8_lossy(version).into_owned(),
+        });
+        self.tables.send_if_modified(|tables| {
+            let previous = match &latest {
+                Some(saved) => tables.brokers.insert(key_of(broker), saved.clone()),
+                None => tables.brokers.remove(&key_of(broker)),
+            };
+            previous != latest
+        });
+    }
+
+    /// Saves every change after this call, for as long as the future is polled.
+    pub(super) fn keep_saved(&self) -> impl Future<Output = ()> + use<> {
+        let mut changes = self.tables.subscribe();
+        let file = self.file.clone();
+        async move {
+            while changes.changed().await.is_ok() {
+                let tables = changes.borrow_and_update().clone();
+                if let Err(err) = json_file::write(&file, tables).await {
+                    let file = file.display();
+                    tracing::error!(%file, %err, "cannot save the delay levels that brokers use");
+                }
+            }
+        }
+    }
+}
+
+fn key_of(broker: &BrokerId) -> String {
+    format!("{}/{}", broker.cluster, broker.name)
+}
