@@ -10,9 +10,12 @@
 //! [`Store`] is the only entry point. Each submodule imports only earlier ones in this order: basic
 //! types like `message`, `log`, `near`, `queues`, `far`, `query`, `writer`, `check`, `open`.
 
+mod cancel_record;
 mod cancel_reschedule;
+mod cancels;
 mod check;
 mod compat;
+mod completion;
 mod completion_waiters;
 mod corruption;
 mod counts;
@@ -23,10 +26,11 @@ mod free_space;
 mod handle;
 mod hold_outcome;
 mod journaled;
-mod key_marks;
 mod level;
 mod log;
+mod marks;
 mod message;
+mod message_key;
 mod near;
 mod open;
 mod options;
@@ -34,25 +38,31 @@ mod query;
 mod queues;
 mod reader;
 mod recovery;
+mod removal;
 mod replication;
+mod set_aside;
 mod thread;
 mod topic_counts;
 mod transfer;
 mod withdrawn;
 mod writer;
 
+pub(crate) use self::cancel_record::{CancelCause, CancelRecord};
 pub use self::cancel_reschedule::{ChangeError, Changed};
+pub(crate) use self::cancels::CancelMatches;
 pub use self::check::inspect::{Damaged, Depth, InspectReport, SegmentReport, SlotReport, survey};
+pub(crate) use self::completion::Completion;
 pub(crate) use self::completion_waiters::DeliverySubscription;
 pub use self::error::{HoldError, OpenError, ReadError};
 pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
-pub(crate) use self::key_marks::MessageKey;
 pub use self::level::Level;
+pub(crate) use self::marks::{Mark, Origin};
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
 };
+pub(crate) use self::message_key::MessageKey;
 pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Withdrawn};
 pub use self::options::{NEAR_BYTES, Options};
 pub use self::query::Found;

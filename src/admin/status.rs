@@ -186,6 +186,7 @@ impl StatusService {
             warnings: warnings(&self.metrics, self.settings.adoption.mode, self.journal.as_deref())
                 .into_iter()
                 .chain(self.cluster_warnings())
+                .chain(self.timers.store.set_aside_slots().iter().map(ToString::to_string))
                 .chain(stopping)
                 .collect(),
             journals: self.journals(),

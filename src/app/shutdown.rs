@@ -42,7 +42,7 @@ impl App {
         self.tasks.shutdown().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
         if let Some(peers) =
-            self.final_steps.peers.filter(|_| is_intact && self.store.pending() == 0)
+            self.final_steps.peers.filter(|_| is_intact && self.store.is_known_empty())
         {
             peers.leave().await;
         }

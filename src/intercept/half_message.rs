@@ -15,6 +15,7 @@ use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
+use crate::store::Mark;
 
 /// `TRAN_MSG` and the properties that a broker adds to a half message.
 const HALF_MESSAGE_PROPERTIES: [&str; 6] = [
@@ -28,9 +29,6 @@ const HALF_MESSAGE_PROPERTIES: [&str; 6] = [
 
 /// Where brokers keep half messages. The second is used with `transRocksDBEnable`, since 5.4.0.
 const HALF_TOPICS: [&str; 2] = ["RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC"];
-
-/// Prefix of the internal marks that the proxy appends to a held message's keys.
-pub(crate) const MARK_PREFIX: char = '\u{1}';
 
 /// The half message to store at the broker; `None` if it can go unchanged.
 ///
@@ -141,7 +139,7 @@ pub(crate) fn committed_message(
 
 /// The producer's keys of a held message, without the proxy's marks.
 pub(crate) fn producer_keys(keys: &[u8]) -> &[u8] {
-    let end = keys.iter().position(|byte| char::from(*byte) == MARK_PREFIX).unwrap_or(keys.len());
+    let end = keys.iter().position(|byte| char::from(*byte) == Mark::PREFIX).unwrap_or(keys.len());
     let (own, marks) = keys.split_at(end);
     // The space before the marks was added with them.
     if marks.is_empty() { own } else { own.strip_suffix(b" ").unwrap_or(own) }

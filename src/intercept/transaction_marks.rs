@@ -12,9 +12,9 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::half_message::MARK_PREFIX;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
+use crate::store::Mark;
 
 const IDENTIFYING_PROPERTIES: [&str; 7] = [
     name::UNIQ_KEY,
@@ -46,7 +46,7 @@ impl TransactionMarks {
                 hash.update(&(part.len() as u64).to_le_bytes());
                 hash.update(part);
             }
-            format!("{MARK_PREFIX}t{:x}", hash.digest128())
+            Mark::Transaction(&format!("{:x}", hash.digest128())).to_string()
         };
         let any = mark_on(broker);
         let anywhere = mark_on("");
@@ -57,8 +57,8 @@ impl TransactionMarks {
         };
         // The marks of release 89519ed, except the one that consists of an offset alone.
         let key = String::from_utf8_lossy(properties[0]);
-        let legacy =
-            |kind| format!("{MARK_PREFIX}{kind}{}@{broker}@{key}", half.born_ms).replace(' ', "_");
+        let text = format!("{}@{broker}@{key}", half.born_ms).replace(' ', "_");
+        let legacy = |kind| Mark::LegacyTransaction(kind, &text).to_string();
         searched.extend(['a', 'f'].map(legacy));
         Self { written, searched }
     }
@@ -71,13 +71,13 @@ impl TransactionMarks {
 
 /// Whether a word of a record's keys is one of [`TransactionMarks::written`].
 pub(crate) fn is_transaction_mark(word: &[u8]) -> bool {
-    matches!(word, [prefix, b't', ..] if char::from(*prefix) == MARK_PREFIX)
+    matches!(Mark::parse(word), Some(Mark::Transaction(_)))
 }
 
 /// Sanitizes a producer's key for indexing: replaces the byte that starts a mark, so that a key
 /// cannot forge one. The delivered message keeps the original.
 pub(super) fn without_marks(key: &[u8]) -> Bytes {
-    key.iter().map(|&byte| if char::from(byte) == MARK_PREFIX { b'?' } else { byte }).collect()
+    key.iter().map(|&byte| if char::from(byte) == Mark::PREFIX { b'?' } else { byte }).collect()
 }
 
 #[cfg(test)]

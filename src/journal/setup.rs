@@ -93,7 +93,6 @@ impl JournalSetup {
         let (data_dir, is_closing) = (data_dir.to_owned(), AtomicBool::new(false));
         let context =
             Arc::new(JournalContext { parts, settings, data_dir, keys, process, is_closing });
-        context.store().mark_journaled(&context.data_dir)?;
         prepare_directory(&context).context("cannot prepare journal/ in the data directory")?;
         let states = read_states(&context.data_dir)?;
         for state in &states {

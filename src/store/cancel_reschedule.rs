@@ -17,16 +17,16 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::oneshot;
 
+use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
 use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
-use super::message::{Due, Held, Hold, LaneKey, Place, TimerId};
+use super::message::{Due, Hold, Place, TimerId};
 use super::near::order_gate::{Withdrawal, Withdrawn};
-use super::query::history::{End, History, Identity};
 use super::query::key_index::NotReady;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
-use super::replication::{Replicated, Replicator};
+use super::replication::Replicated;
 use crate::clock::EpochMs;
 
 /// The outcome of a cancel or reschedule.
@@ -84,45 +84,6 @@ impl Rewrite {
             self.hold.set_maybe_sent();
         }
         (self.hold, if maybe_sent { self.marked_len } else { self.len })
-    }
-}
-
-/// Completes a withdrawn message: first in the journal, then on disk, then in the history.
-pub(super) struct Removal {
-    pub(super) identity: Identity,
-    queue: Arc<CommitQueue>,
-    history: Arc<History>,
-    journal: Option<(Arc<dyn Replicator>, LaneKey)>,
-}
-
-impl Removal {
-    pub(super) fn complete(
-        self,
-        due: Due,
-        done: impl FnOnce(Result<(), HoldError>, Replicated) + Send + 'static,
-    ) {
-        let Self { mut identity, queue, history, journal } = self;
-        let journal = journal.map(|it| (it, identity.completion(End::Cancelled, history.now_ms())));
-        let write = move |replicated: Replicated| {
-            match &replicated {
-                Replicated::Done => {}
-                Replicated::Bypassed => identity.set_maybe_sent(),
-                Replicated::OwnerChanged(owner) => identity.set_transferred(owner),
-            }
-            let on_durable = move |outcome: Result<(), HoldError>| {
-                if outcome.is_ok() {
-                    history.record(&identity, End::Cancelled);
-                }
-                done(outcome, replicated);
-            };
-            queue.complete_durably(due, Box::new(on_durable));
-        };
-        match journal {
-            Some(((replicator, lane), completion)) => {
-                replicator.on_completion(&lane, completion, Box::new(write));
-            }
-            None => write(Replicated::Done),
-        }
     }
 }
 
@@ -185,7 +146,9 @@ impl Store {
         };
         let (position, topic) = ((held.hold.due_ms, lsn), held.hold.lane.topic.clone());
         let maybe_sent = maybe_sent || held.hold.is_maybe_sent();
-        let rewrite = Rewrite::new(Hold { due_ms, ..held.hold }, self.shared.max_record_bytes)?;
+        let mut hold = held.hold;
+        hold.set_due(due_ms);
+        let rewrite = Rewrite::new(hold, self.shared.max_record_bytes)?;
         let write_record = move |queue: &CommitQueue, due, maybe_sent, on_durable| {
             let (hold, len) = rewrite.finish(maybe_sent);
             queue.reschedule(QueuedReschedule { id, due, hold, len, on_durable });
@@ -199,14 +162,14 @@ impl Store {
 
     /// Cancels a message that was already looked up. The request is queued when this returns.
     pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
-        let (mut removal, hold) = (self.removal(&found.held), &found.held.hold);
+        let removal = self.removal(&found.held, found.lsn);
+        let hold = &found.held.hold;
         let (report, mut replicated) = oneshot::channel();
         let complete = move |_: &CommitQueue, due, maybe_sent, reply: DurableCallback| {
-            // Record this in the history, so that a repeated cancel reports it too.
-            if maybe_sent {
-                removal.identity.set_maybe_sent();
-            }
-            removal.complete(due, move |outcome, replicated| {
+            // A repeated cancel must report this too.
+            let completion =
+                if maybe_sent { Completion::MaybeDelivered } else { Completion::Cancelled };
+            removal.complete(due, completion, move |outcome, replicated| {
                 drop(report.send(replicated));
                 reply(outcome);
             });
@@ -220,16 +183,6 @@ impl Store {
             Ok(Replicated::Done) | Err(_) => changed,
         };
         changed.map_ok(adjust).boxed()
-    }
-
-    pub(super) fn removal(&self, held: &Held) -> Removal {
-        let shared = &self.shared;
-        Removal {
-            identity: Identity::of(held),
-            queue: Arc::clone(&shared.queue),
-            history: Arc::clone(&shared.history),
-            journal: shared.replicator.clone().map(|it| (it, held.hold.lane.clone())),
-        }
     }
 
     /// Whether a record is waiting for delivery. If not, its message has completed, has a newer
@@ -289,7 +242,7 @@ impl Store {
     }
 
     /// Starts a request to the store's threads, and returns its result as a future.
-    fn request<T: Send + 'static>(
+    pub(super) fn request<T: Send + 'static>(
         &self,
         start: impl FnOnce(oneshot::Sender<Result<T, HoldError>>),
     ) -> BoxFuture<'static, Result<T, HoldError>> {

@@ -14,12 +14,14 @@
 
 mod backlog;
 mod bitset;
+mod cancel_files;
 mod catalog;
 mod checkpoint;
 mod checkpoint_delta;
 mod compact_log;
 mod compact_slots;
 mod completed_set;
+mod completion_file;
 mod copy_from_log;
 mod disk_full;
 mod early_completions;
@@ -51,11 +53,13 @@ use std::time::Duration;
 use super::corruption::{ACTION_SKIPPED, Corruption};
 use super::counts::PendingCounts;
 use super::far::backlog::DiskBacklog;
+pub(super) use super::far::cancel_files::{CancelHorizon, DAMAGED_CANCEL_FILE, cancel_file_path};
 use super::far::catalog::Catalog;
 pub(super) use super::far::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use super::far::checkpoint_delta::CheckpointDelta;
 use super::far::compact_log::CompactionResult;
 use super::far::compact_slots::SlotCompactor;
+pub(super) use super::far::completion_file::{completion_file_path, release_marker_path};
 use super::far::copy_from_log::{CopyStats, DISK_FULL_PASS_BYTES, MAX_PASS_BYTES, count_fitting};
 pub(super) use super::far::index_entry::SlotEntry;
 pub(super) use super::far::pending_reader::PendingReader;
@@ -66,6 +70,7 @@ use super::far::wheel_loader::WheelLoader;
 use super::level::{Boundaries, Level, UncopiedMessage};
 use super::log::lock_and_format::Format;
 use super::log::segments::Segments;
+use super::log::tail::LogTail;
 use super::message::Lsn;
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
@@ -97,6 +102,7 @@ pub(super) struct RecoveredFar {
     pub(super) completions: Vec<(EpochMs, Lsn)>,
     /// Far messages that completed before they were copied to a slot file.
     pub(super) completed_uncopied: Vec<Lsn>,
+    pub(super) tail: LogTail,
     /// The end of the timerlog.
     pub(super) position: Lsn,
     /// The start of the timerlog.
@@ -130,6 +136,10 @@ pub(super) struct Far {
     catalog: Catalog,
     loader: WheelLoader,
     boundaries: Boundaries,
+    /// An earlier near boundary, if it may be later than the current one. The next round still
+    /// seals the files before it, so that no unsealed file spans the LSN of a near message that was
+    /// due in its slot.
+    former_near: Option<EpochMs>,
     /// The loader knows every file with messages due before this time.
     opened_until: EpochMs,
     /// The last value sent as [`Notice::Horizon`].
@@ -160,11 +170,18 @@ pub(super) struct Far {
 impl Far {
     /// Resumes from the recovered state and removes files that the checkpoint does not reference.
     pub(super) fn new(ctx: FarContext, recovered: RecoveredFar) -> io::Result<Self> {
-        let mut catalog =
-            Catalog::open(ctx.dir.clone(), ctx.format, ctx.disk.clone(), recovered.checkpoint)?;
-        (ctx.on_checkpoint)(&catalog.checkpoint);
+        let RecoveredFar { mut checkpoint, tail, .. } = recovered;
+        // A checkpoint of an earlier release does not say when it has stopped.
+        let recorded_from = &mut checkpoint.cancels.recorded_from;
+        *recorded_from = recovered.position.min(*recorded_from);
+        let LogTail { mut cancels, near_until_ms } = tail;
+        cancels.sort_by_key(|(lsn, _)| *lsn);
+        ctx.inbox.cancels.add(cancels);
+        let mut catalog = Catalog::open(ctx.dir.clone(), ctx.format, ctx.disk.clone(), checkpoint)?;
         let mut on_corruption = corruption_reporter(&ctx.metrics);
-        catalog.load_indexes(&mut on_corruption)?;
+        let damaged = catalog.load(&ctx.inbox.cancels.all(), &mut on_corruption)?;
+        ctx.metrics.store_damaged.inc_by(damaged);
+        (ctx.on_checkpoint)(&catalog.checkpoint);
         catalog.record_completions(&recovered.completions);
         // Otherwise they would be assumed to be in the slot files for their due times.
         catalog.retain_in_log(recovered.completed_uncopied);
@@ -174,6 +191,7 @@ impl Far {
         loader.add_sealed_files(&catalog);
         let mut far = Self {
             boundaries: ctx.boundaries,
+            former_near: near_until_ms,
             opened_until: EpochMs::MIN,
             horizon: EpochMs::MAX,
             catalog,
@@ -312,6 +330,7 @@ impl Far {
         // Release the capacity left over from a burst.
         self.uncopied.shrink_to_fit();
         self.disk_full = false;
+        self.former_near = None;
         Ok(())
     }
 
@@ -332,8 +351,8 @@ impl Far {
 
     /// Returns the unsealed files that the near boundary has reached.
     fn files_to_seal(&self, delta: &CheckpointDelta) -> Vec<u32> {
-        let is_reached =
-            |state: &FileState| !state.sealed && state.slot.start_ms < self.boundaries.near;
+        let near = self.former_near.into_iter().fold(self.boundaries.near, EpochMs::max);
+        let is_reached = |state: &FileState| !state.sealed && state.slot.start_ms < near;
         self.catalog.all_states(delta).iter().filter(|s| is_reached(s)).map(|s| s.number).collect()
     }
 

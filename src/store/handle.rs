@@ -1,6 +1,5 @@
 //! [`Store`], the handle through which other modules hold, look up and complete messages.
 
-use std::collections::HashSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,7 +11,6 @@ use tokio::sync::{oneshot, watch};
 use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::counts::PendingCounts;
 use super::error::{HoldError, OpenError, ReadError};
-use super::far::tombstones::Tombstone;
 use super::free_space::FreeSpace;
 use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
@@ -299,9 +297,10 @@ impl Store {
         move |id| waiters.subscribe(Lsn(id.0))
     }
 
-    /// Whether recovery is complete and no message is pending.
+    /// Whether recovery is complete and no message is pending or set aside.
     pub(crate) fn is_known_empty(&self) -> bool {
-        self.shared.finder.key_index.latest().is_ok() && self.pending() == 0
+        let checkpoint = self.shared.finder.key_index.latest();
+        checkpoint.is_ok_and(|it| it.set_aside.is_empty()) && self.pending() == 0
     }
 
     /// Whether lookups by key fail until the index is rebuilt.
@@ -341,14 +340,6 @@ impl Store {
         let run =
             move |_: &Finder| history.find(&query, limit).map_err(|err| lookup_io_error(&err));
         self.shared.finder.run_history_query(run).await
-    }
-
-    /// Returns those of `wanted` whose messages have completed and were removed by a compaction.
-    pub(crate) async fn find_tombstones(
-        &self,
-        wanted: Vec<Tombstone>,
-    ) -> Result<HashSet<Tombstone>, LookupError> {
-        self.shared.finder.run_history_query(move |finder| finder.find_tombstones(&wanted)).await
     }
 
     /// Resolves the lane id of a pending message.

@@ -1,16 +1,13 @@
 //! The store operations that only a journal needs.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::cancel_reschedule::Changed;
-use super::error::{HoldError, OpenError};
+use super::error::HoldError;
 use super::handle::Store;
-use super::log::lock_and_format;
 use super::message::{LaneKey, Lsn};
 use super::query::history::HistoryRecord;
 use super::query::list::by_broker::{BrokerSelection, BrokerTotals};
@@ -18,14 +15,8 @@ use super::query::list::with_bodies::MessagePage;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::replication::ChangeConfirmation;
-use crate::disk::Disk;
 
 impl Store {
-    /// Raises the directory's format, so that releases without a journal refuse to open it.
-    pub(crate) fn mark_journaled(&self, dir: &Path) -> Result<(), OpenError> {
-        lock_and_format::mark_journaled(dir, &Disk::default())
-    }
-
     /// Every record from this position on was written by this process. `None` during recovery.
     pub(crate) fn recovered_end(&self) -> Option<Lsn> {
         self.shared.recovered_end.get().copied()
@@ -61,15 +52,9 @@ impl Store {
         found: &Found,
         record: HistoryRecord,
     ) -> BoxFuture<'static, Result<Changed, HoldError>> {
-        let history = Arc::clone(&self.shared.history);
-        let complete = move |queue: &CommitQueue, due, _, reply: DurableCallback| {
-            let on_durable = move |outcome: Result<(), HoldError>| {
-                if outcome.is_ok() {
-                    history.insert(&record);
-                }
-                reply(outcome);
-            };
-            queue.complete_durably(due, Box::new(on_durable));
+        let removal = self.removal(&found.held, found.lsn);
+        let complete = move |_: &CommitQueue, due, _, reply: DurableCallback| {
+            removal.complete_locally(due, record, reply);
         };
         let hold = &found.held.hold;
         let target = (found.held.id, (hold.due_ms, found.lsn));

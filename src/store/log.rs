@@ -13,4 +13,5 @@ pub(super) mod segment;
 pub(super) mod segment_allocator;
 pub(super) mod segment_index;
 pub(super) mod segments;
+pub(super) mod tail;
 pub(super) mod timerlog;

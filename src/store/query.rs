@@ -11,7 +11,6 @@ pub(super) mod list;
 mod log_key_index;
 mod slot_lookup;
 
-use std::collections::HashSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -24,7 +23,6 @@ use self::bulk_lookup::BulkQuery;
 use self::key_index::{KeyIndex, NotReady};
 use self::log_key_index::{ActiveKeyIndex, SealedIndexCache, SealedKeyIndex};
 use super::encoding::u32_at;
-use super::far::tombstones::{self, Tombstone};
 use super::log::key_hash::{key_hash, split_keys, unique_key_hash};
 use super::log::record::{HEADER_LEN, RecordCodec};
 use super::log::scan::contents_of;
@@ -280,11 +278,8 @@ impl Finder {
         self.run_with_permit(&self.history_permits, query).await
     }
 
-    pub(super) fn find_tombstones(
-        &self,
-        wanted: &[Tombstone],
-    ) -> Result<HashSet<Tombstone>, LookupError> {
-        tombstones::find(&self.files.far_dir, wanted).map_err(|err| lookup_io_error(&err))
+    pub(super) fn files(&self) -> &RecordFiles {
+        &self.files
     }
 
     async fn run_with_permit<T: Send + 'static>(

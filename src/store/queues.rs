@@ -2,6 +2,7 @@
 
 pub(super) mod holds;
 mod mailbox;
+pub(super) mod recent_cancels;
 pub(super) mod to_far;
 pub(super) mod to_wheel;
 pub(super) mod to_writer;

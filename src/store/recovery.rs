@@ -356,6 +356,9 @@ impl Recoverer<'_> {
         let completed_uncopied: Vec<_> =
             completed_uncopied.map(|(hold, _)| lsn_of(hold.offset)).collect();
         let reclaimed = self.completions_after(checkpoint.position, segment, contents, tracker)?;
+        let tail = &mut progress.far.tail;
+        tail.add(segment, contents, checkpoint.position, &self.format)
+            .map_err(OpenError::io("cannot read", &segment.path))?;
         progress.far.completions.extend(reclaimed);
         progress.far.completions.extend(completed);
         progress.far.completed_uncopied.extend(completed_uncopied);
@@ -379,7 +382,8 @@ impl Recoverer<'_> {
             }
         }
         let has_far = contents.holds.iter().any(|hold| hold.level != Level::Near);
-        let far_until = if has_far || !contents.completions.is_empty() { end } else { Lsn(0) };
+        let has_completions = !contents.completions.is_empty() || contents.has_cancels;
+        let far_until = if has_far || has_completions { end } else { Lsn(0) };
         let usage = SegmentUsage {
             held: contents.held(),
             pending: pending.len() as u64,

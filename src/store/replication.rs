@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::key_marks::MessageKey;
 use super::message::{Hold, LaneKey, Lsn, TimerId};
+use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
 
 /// A synced HOLD or RESCHEDULE record.

@@ -1,6 +1,7 @@
 //! Tests of the whole store on real files: durability, recovery and space reclamation.
 
 mod backlog;
+mod cancel_records;
 mod compaction;
 mod crash;
 mod crash_images;

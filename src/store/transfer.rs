@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::cancel_reschedule::{Removal, Rewrite};
+use super::cancel_reschedule::Rewrite;
+use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
 use super::message::{Due, Held, Lsn};
 use super::query::history::{End, Identity};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
+use super::removal::Removal;
 use super::withdrawn::WithdrawnGuard;
 
 /// A message that is not delivered until it is put back or the store is reopened. Dropping it does
@@ -36,7 +38,7 @@ impl Store {
     ) -> Result<Option<WithdrawnMessage>, HoldError> {
         let (id, topic, position) =
             (held.id, held.hold.lane.topic.clone(), (held.hold.due_ms, lsn));
-        let (queue, removal) = (Arc::clone(&self.shared.queue), self.removal(&held));
+        let (queue, removal) = (Arc::clone(&self.shared.queue), self.removal(&held, lsn));
         let rewrite = Rewrite::new(held.hold, self.shared.max_record_bytes)?;
         let (sender, mut receiver) = oneshot::channel();
         let withdrawn = Arc::clone(&self.shared.withdrawn);
@@ -67,8 +69,8 @@ impl WithdrawnMessage {
     /// Completes the message here. It is durable once [`Store::is_withdrawn`] is false.
     pub(crate) fn transferred_to(self, proxy: &str) {
         let Self { mut removal, due, guard, .. } = self;
-        removal.identity.set_transferred(proxy);
-        removal.complete(due, move |_, _| drop(guard));
+        removal.set_transferred(proxy);
+        removal.complete(due, Completion::Transferred, move |_, _| drop(guard));
     }
 
     pub(crate) fn put_back(self) {

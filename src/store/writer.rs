@@ -1,18 +1,19 @@
 //! The writer thread, which implements group commit: it writes all queued holds, syncs once,
 //! acknowledges them, and only then passes the messages to the wheel.
 
+mod completions;
 mod reschedule;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::completions::UnwrittenCompletion;
 use super::counts::PendingCounts;
 use super::error::HoldError;
 use super::free_space::FreeSpace;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
-use super::log::record::{HEADER_LEN, MAX_COMPLETIONS};
 use super::log::timerlog::{Timerlog, record_len};
 use super::message::{Due, Hold, Home, Lsn, TimerId};
 use super::near::lane_ids::LaneIds;
@@ -55,7 +56,7 @@ pub(super) struct Writer {
     /// Monotonic time of the oldest write that is not synced.
     pub(super) dirty_since: Option<Duration>,
     /// Completions not written yet. They accumulate here while the disk is full.
-    pub(super) completions: Vec<Due>,
+    pub(super) completions: Vec<UnwrittenCompletion>,
     /// Callbacks waiting for completions to be durable.
     pub(super) on_durable: Vec<DurableCallback>,
     /// Number of holds in the last commit.
@@ -122,8 +123,8 @@ impl Writer {
     fn round(&mut self, work: WriterWork, closing: bool) -> io::Result<()> {
         self.space.check(self.clock.monotonic());
         self.counts.set_disk_full(self.rejected > 0 || self.space.rejection().is_some());
-        let idle = work.holds == 0 && work.completions.is_empty();
-        self.queue_completions(work.completions);
+        let idle = work.holds == 0 && work.completions.is_empty() && work.cancels.is_empty();
+        self.queue_completions(work.completions, work.cancels);
         self.on_durable.extend(work.on_durable);
         for command in work.commands {
             self.handle_command(command)?;
@@ -236,59 +237,6 @@ impl Writer {
             tracing::error!(%reason, "not enough disk space; rejecting new delayed messages");
         }
         self.rejected += self.queue.reject(waiting, reason);
-    }
-
-    fn queue_completions(&mut self, completions: Vec<Due>) {
-        for due in completions {
-            let due = self.untrack(due);
-            self.completions.push(due);
-        }
-    }
-
-    /// Drops the message's loaded count and relocation. Returns it with its current location.
-    fn untrack(&self, due: Due) -> Due {
-        if !due.home.is_log() {
-            self.lanes.decrement_loaded(due.lane);
-        }
-        self.relocations.take(due)
-    }
-
-    /// Adds the completions to the batch. On a full disk they wait for the next iteration.
-    fn add_completions(&mut self) -> io::Result<()> {
-        while !self.completions.is_empty() {
-            let count =
-                self.completions.len().min(MAX_COMPLETIONS).min(self.max_complete_entries());
-            if self.log.add_complete(&self.completions[..count]).is_none() {
-                self.commit(Vec::new())?;
-                if self.rotate(Timerlog::rotate_for_control)?.is_some() {
-                    return Ok(());
-                }
-                continue;
-            }
-            self.completions[..count].iter().for_each(|due| self.decrement_topic_count(*due));
-            for due in self.completions.drain(..count) {
-                self.lanes.release(due.lane, 1);
-                self.counts.record_completion();
-                if self.log.concerns_far(due) {
-                    self.far_completions.push(due);
-                }
-            }
-            self.far.memory_released();
-        }
-        Ok(())
-    }
-
-    /// Must be called before the message's lane id is released.
-    fn decrement_topic_count(&self, due: Due) {
-        if let Some(lane) = self.lanes.get(due.lane) {
-            self.counts.by_topic.add(&lane.topic, [due.due_ms].into_iter(), -1);
-        }
-    }
-
-    /// The number of entries in the largest COMPLETE record that fits a segment.
-    fn max_complete_entries(&self) -> usize {
-        let max_bytes = usize::try_from(self.log.largest_record()).unwrap_or(usize::MAX);
-        (max_bytes.saturating_sub(HEADER_LEN + 8) / 16).max(1)
     }
 
     /// Adds `holds` to the batch, writes it, syncs it if the flush mode requires that, acknowledges
@@ -448,13 +396,8 @@ impl Writer {
                 .drain(..)
                 .for_each(|callback| callback(Err(HoldError::Poisoned(why.clone()))));
         }
-        self.queue_completions(work.completions);
-        self.completions.iter().for_each(|due| self.decrement_topic_count(*due));
-        for due in self.completions.drain(..) {
-            self.lanes.release(due.lane, 1);
-            self.counts.record_completion();
-        }
-        self.far.memory_released();
+        self.queue_completions(work.completions, work.cancels);
+        self.discard_completions();
     }
 }
 

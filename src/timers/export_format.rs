@@ -22,13 +22,11 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use self::json::{Line, TextMap};
 pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
 use crate::acl::{ProxyAccount, Signer, export_seal};
 use crate::clock::EpochMs;
-use crate::intercept::half_message::MARK_PREFIX;
 use crate::intercept::hold;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::command::Command;
@@ -36,7 +34,7 @@ use crate::remoting::header::ExtFields;
 use crate::remoting::message_id;
 use crate::remoting::send::Send;
 use crate::remoting::stored;
-use crate::store::{Held, Hold, TimerId};
+use crate::store::{Held, Hold, Mark, Origin, TimerId};
 
 /// A body of up to this size fits the line limit even if every byte needs a six-byte escape.
 const MAX_ESCAPED_BODY_BYTES: usize = 1 << 20;
@@ -49,53 +47,6 @@ pub(crate) struct ImportedMessage {
     /// One entry for each proxy that has held the message, oldest first.
     pub(crate) origins: Vec<Origin>,
     pub(crate) hold: Hold,
-}
-
-/// The identity of a message at a previous proxy. It is stored as a mark among the message's keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Origin {
-    pub(crate) mark: String,
-    pub(crate) id: TimerId,
-    pub(crate) accepted_ms: EpochMs,
-    /// Distinguishes messages if two proxies have issued the same id.
-    key_hash: u64,
-}
-
-impl Origin {
-    fn new(id: u64, accepted_ms: EpochMs, unique_key: &[u8]) -> Self {
-        let key_hash = xxh3_64(unique_key);
-        let mark = format!("{MARK_PREFIX}m{id:x}.{accepted_ms:x}.{key_hash:x}");
-        Self { mark, id: TimerId(id), accepted_ms, key_hash }
-    }
-
-    /// Marks a message from a journal like an import, so that importing an export of its former
-    /// owner creates no duplicate. An earlier mark is enough for that.
-    pub(crate) fn ensure_mark(hold: &mut Hold, id: TimerId) {
-        if !String::from_utf8_lossy(&hold.keys).split(' ').any(|it| Self::read(it).is_some()) {
-            let mark = Self::new(id.0, hold.accepted_ms, &hold.unique_key).mark;
-            hold.keys = [&hold.keys, &b" "[..], mark.as_bytes()].concat().into();
-        }
-    }
-
-    pub(crate) fn read(mark: &str) -> Option<Self> {
-        let mut parts = mark.strip_prefix(MARK_PREFIX)?.strip_prefix('m')?.split('.');
-        let mut next = || u64::from_str_radix(parts.next()?, 16).ok();
-        let (id, accepted_ms, key_hash) = (TimerId(next()?), next()?.cast_signed(), next()?);
-        Some(Self { mark: mark.to_owned(), id, accepted_ms, key_hash })
-    }
-
-    /// Whether `held` is the original message that this origin identifies.
-    pub(crate) fn is_original(&self, held: &Held) -> bool {
-        let Hold { accepted_ms, unique_key, .. } = &held.hold;
-        self.id == held.id
-            && self.accepted_ms == *accepted_ms
-            && self.key_hash == xxh3_64(unique_key)
-    }
-
-    /// Whether a message with these keys is an imported copy of the original.
-    pub(crate) fn is_in_keys(&self, keys: &[u8]) -> bool {
-        keys.split(|byte| *byte == b' ').any(|key| key == self.mark.as_bytes())
-    }
 }
 
 /// Appends the export line of a message. `account` is the proxy's account.
@@ -199,9 +150,9 @@ pub(crate) fn read(
         source.client,
         source.ordered,
     );
-    let last = Origin::new(id, accepted_ms, &hold.unique_key);
+    let last = Origin::new(TimerId(id), &hold);
     let marks =
-        source.marks.split(' ').filter(|mark| mark.starts_with(MARK_PREFIX)).chain([&*last.mark]);
+        source.marks.split(' ').filter(|mark| mark.starts_with(Mark::PREFIX)).chain([&*last.mark]);
     let keys =
         marks.fold(hold.keys.to_vec(), |keys, mark| [&keys, &b" "[..], mark.as_bytes()].concat());
     hold.keys = keys.into();
@@ -232,7 +183,7 @@ fn signer_of(
 
 /// The suffix of the keys that proxies have added.
 fn marks(keys: &str) -> &str {
-    keys.find(MARK_PREFIX).map_or("", |at| &keys[at..])
+    keys.find(Mark::PREFIX).map_or("", |at| &keys[at..])
 }
 
 #[cfg(test)]

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{HistoryQuery, LookupError, Tombstone};
-use crate::timers::export_format::Origin;
+use crate::store::{HistoryQuery, LookupError, Origin, Tombstone};
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.

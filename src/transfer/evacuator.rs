@@ -231,6 +231,7 @@ impl Evacuator {
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
         self.unreported.warning = target.journal_warning(&self.peers);
+        self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
         let mut page = self
             .timers
             .store

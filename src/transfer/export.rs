@@ -20,6 +20,7 @@ pub(crate) async fn export(
     filter: &Filter,
     (after, limit): (Option<Place>, usize),
 ) -> Result<(Vec<u8>, Option<Place>), LookupError> {
+    timers.store.check_none_set_aside(&filter.due_ms)?;
     let account = timers.settings.account.clone();
     let encode = move |page: MessagePage| {
         (encode(page.messages.iter().map(|(_, held)| held), account.as_deref()), page.next)

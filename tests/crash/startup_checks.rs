@@ -90,7 +90,7 @@ async fn directory_of_newer_release_is_rejected_and_unchanged() {
     harness.kill();
     let format = harness.data_dir().join("FORMAT");
     let format_text = std::fs::read_to_string(&format).unwrap();
-    let newer = format_text.replace(r#""format":2"#, r#""format":4"#);
+    let newer = format_text.replace(r#""format":4"#, r#""format":5"#);
     std::fs::write(&format, newer).unwrap();
     let before = contents(harness.data_dir());
     assert!(before.len() >= 4, "expected timerlog files: {:?}", before.keys());
@@ -98,7 +98,7 @@ async fn directory_of_newer_release_is_rejected_and_unchanged() {
     assert_eq!(
         error,
         format!(
-            "error: {} was written by a newer release (format 4; this release supports 3): run \
+            "error: {} was written by a newer release (format 5; this release supports 4): run \
              the newer release",
             format.display()
         )

@@ -18,7 +18,6 @@ use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES};
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
 use crate::store::{Hold, MessageKey, Outcome};
-use crate::timers::export_format::Origin;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -146,7 +145,7 @@ impl Loader {
     fn localize(&self, key: MessageKey, mut hold: Hold) -> Hold {
         hold.lane.broker.clone_from(&self.queue.lane_broker);
         hold.set_original_id(Some(key.id));
-        Origin::ensure_mark(&mut hold, key.id);
+        hold.ensure_origin(key.id);
         hold.set_journal_id(Some(key.id));
         if hold.due_ms <= self.delivered_until_ms {
             hold.set_maybe_sent();

@@ -379,6 +379,9 @@ impl Inspector {
                 pending,
             });
         }
+        verifier.verify_other_files(checkpoint, &mut |file, why| {
+            report.damaged.push(whole_file_problem(file, why));
+        });
         let unreferenced = match far::unreferenced_files(far_dir, checkpoint) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => Vec::new(),
             listed => listed.map_err(OpenError::io("cannot list", far_dir))?,

@@ -16,7 +16,7 @@ use crate::clock::Clock;
 use crate::metrics::Metrics;
 use crate::store::corruption::Corruption;
 use crate::store::encoding::u32_at;
-use crate::store::far::{Checkpoint, SlotFile};
+use crate::store::far::{Checkpoint, DAMAGED_CANCEL_FILE, SlotFile, cancel_file_path};
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::scan;
@@ -91,7 +91,20 @@ impl Scrubber {
         }
         // Corrupt checkpoints are reported by recovery.
         let checkpoint = Checkpoint::read(&self.far_dir, &self.format, &mut |_, _| {});
-        for state in checkpoint.ok().flatten().unwrap_or_default().files {
+        let checkpoint = checkpoint.ok().flatten().unwrap_or_default();
+        for file in &checkpoint.cancels.files {
+            let path = cancel_file_path(&self.far_dir, file.number);
+            let is_intact = file.read(&self.far_dir, &self.format, &mut |_| {}).unwrap_or(false);
+            // A missing file may have expired since the checkpoint.
+            if !is_intact && path.exists() {
+                self.report(
+                    &path,
+                    vec![Corruption { offset: 0, len: 0, reason: DAMAGED_CANCEL_FILE }],
+                );
+            }
+            self.throttle(file.len)?;
+        }
+        for state in checkpoint.files {
             // The file may have been removed since the checkpoint.
             let Ok(file) = SlotFile::open_to_read(&self.far_dir, state.number) else { continue };
             let codec = RecordCodec::new(self.format.store_id);

@@ -2,16 +2,18 @@
 
 mod append;
 mod completions;
+mod load;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::cancel_files::{AppendContext, CancelFiles, cancel_file_path};
 pub(super) use super::catalog::completions::SlotWithdrawal;
 use super::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use super::checkpoint_delta::CheckpointDelta;
-use super::completed_set::{CompletedSet, completed_set_path};
-use super::early_completions::{EarlyCompletions, completion_list_path};
+use super::completion_file::{completed_set_path, completion_list_path, release_marker_path};
+use super::early_completions::EarlyCompletions;
 use super::index_entry::{OrdinalEntries, SlotEntry};
 use super::purged::Purged;
 use super::sealed_slot::SealedSlot;
@@ -39,6 +41,8 @@ pub(super) struct Catalog {
     sealed: BTreeMap<u32, SealedSlot>,
     /// Completions not yet applied to a completed set.
     completions: EarlyCompletions,
+    /// The generation of each completion file on disk, by file number and whether it is sealed.
+    completion_files: HashMap<(u32, bool), u32>,
     purged: Purged,
     pub(super) checkpoint: Checkpoint,
     /// Files referenced by the previous checkpoint but not by the latest.
@@ -70,6 +74,7 @@ impl Catalog {
             open,
             sealed: BTreeMap::new(),
             completions: EarlyCompletions::default(),
+            completion_files: HashMap::new(),
             purged: Purged::default(),
             checkpoint,
             obsolete: Vec::new(),
@@ -232,38 +237,6 @@ impl Catalog {
         SlotIndex::build(&self.dir, &file, state, &self.format, &self.disk, &mut report)
     }
 
-    /// Loads the indexes of sealed files and the completions of all files at startup. Rebuilds
-    /// missing or corrupt indexes.
-    pub(super) fn load_indexes(
-        &mut self,
-        on_corruption: &mut dyn FnMut(&Path, Corruption),
-    ) -> io::Result<()> {
-        for state in self.files.values().copied().collect::<Vec<_>>() {
-            let number = state.number;
-            if !state.sealed {
-                if let Some(corruption) = self.completions.read(&self.dir, number, &self.format)? {
-                    on_corruption(&completion_list_path(&self.dir, number), corruption);
-                }
-                continue;
-            }
-            let index = match SlotIndex::open(&self.dir, number, state.len, &self.format)? {
-                Some(index) => index,
-                None => {
-                    let file = index_path(&self.dir, number);
-                    tracing::warn!(file = %file.display(), "no valid slot index; rebuilding it");
-                    self.build_index(&state, on_corruption)?
-                }
-            };
-            let (completed, corruption) =
-                CompletedSet::read(&self.dir, number, index.entries, &self.format)?;
-            if let Some(corruption) = corruption {
-                on_corruption(&completed_set_path(&self.dir, number), corruption);
-            }
-            self.insert_sealed(number, SealedSlot::from_disk(index, completed));
-        }
-        Ok(())
-    }
-
     pub(super) fn sealed_files(&self) -> Vec<u32> {
         self.sealed.keys().copied().collect()
     }
@@ -330,16 +303,24 @@ impl Catalog {
     /// longer need the timerlog.
     pub(super) fn commit(
         &mut self,
-        delta: CheckpointDelta,
+        mut delta: CheckpointDelta,
         position: Lsn,
         oldest: Lsn,
     ) -> io::Result<Lsn> {
-        if delta.created {
+        let mut cancels = self.checkpoint.cancels.clone();
+        let expired = cancels.expire(self.now_ms);
+        let first_number = delta.next_number;
+        let Self { dir, format, disk, now_ms, .. } = &*self;
+        let context = AppendContext { dir, format, disk, now_ms: *now_ms, log_end: position };
+        cancels.append(std::mem::take(&mut delta.cancels), &mut delta.next_number, &context)?;
+        if delta.created || delta.next_number > first_number {
             self.disk.sync_dir(&self.dir)?;
         }
         self.apply_completions()?;
         self.write_completions()?;
-        let (next, dropped) = self.next_checkpoint(&delta, position, oldest);
+        let (mut next, mut dropped) = self.next_checkpoint(&delta, position, oldest);
+        next.cancels = cancels;
+        dropped.extend(expired);
         next.write(&self.dir, &self.format, &self.disk)?;
         let before = std::mem::replace(&mut self.checkpoint, next);
         self.apply_checkpoint(delta, dropped);
@@ -360,8 +341,11 @@ impl Catalog {
             }) || (state.split >= state.len && state.split > 0)
                 || delta.replaced == Some(state.number)
         };
-        let (dropped, files): (Vec<_>, Vec<_>) =
+        let (dropped, mut files): (Vec<_>, Vec<_>) =
             self.all_states(delta).into_iter().partition(finished);
+        for state in &mut files {
+            state.completions = self.required_completions(delta, state);
+        }
         let mut retained = self.retained.clone();
         retained.retain(|lsn| *lsn >= oldest.max(delta.compacted_before));
         retained.extend(&delta.retained);
@@ -372,6 +356,8 @@ impl Catalog {
             compacted_before: self.checkpoint.compacted_before.max(delta.compacted_before),
             files,
             retained: retained.into_iter().collect(),
+            set_aside: self.checkpoint.set_aside.clone(),
+            cancels: CancelFiles::default(),
         };
         (next, dropped.into_iter().map(|state| state.number).collect())
     }
@@ -391,6 +377,7 @@ impl Catalog {
             .values()
             .filter(|file| accepts_appends(file) && !sealed.contains_key(&file.number));
         self.open = open.map(|state| (state.slot, state.number)).collect();
+        self.completion_files.retain(|(number, _), _| files.contains_key(number));
         for number in &dropped {
             self.sealed.remove(number);
             self.completions.remove_file(*number);
@@ -423,8 +410,10 @@ impl Catalog {
                 completed_set_path(&self.dir, *number),
                 completion_list_path(&self.dir, *number),
                 slot_path(&self.dir, *number),
+                cancel_file_path(&self.dir, *number),
+                release_marker_path(&self.dir, *number),
             ];
-            for path in paths {
+            for path in paths.into_iter().filter(|path| path.exists()) {
                 if let Err(err) = self.disk.unlink(&path) {
                     tracing::warn!(file = %path.display(), %err, "cannot remove finished file");
                 }

@@ -3,14 +3,21 @@
 //! when a checkpoint records it, which makes changes to several files atomic.
 //!
 //! ```text
-//!  0 8 bytes "RMQTCKPT" │ 8 u32 version 1 │ 12 u32 header bytes 64 │ 16 u64 store id
+//!  0 8 bytes "RMQTCKPT" │ 8 u32 version 2 │ 12 u32 header bytes 96 │ 16 u64 store id
 //! 24 u64 generation │ 32 u64 position (LSN) │ 40 u32 next file number │ 44 u32 file count
-//! 48 u32 retained count │ 52 u32 zero │ 56 u64 compacted before (LSN)
-//! 64 files, 48 bytes each: i64 slot start │ u64 bytes │ u64 messages │ u64 bytes split off
-//!                          │ u32 number │ u32 level │ u32 sealed │ u32 zero
+//! 48 u32 retained count │ 52 u32 set-aside count │ 56 u64 compacted before (LSN)
+//! 64 u64 cancels recorded from (LSN) │ 72 i64 own, 80 i64 imported cancel horizon
+//! 88 u32 cancel file count │ 92 u32 zero
+//! 96 files, then those set aside, 64 bytes each:
+//!      i64 slot start │ u64 bytes │ u64 messages │ u64 bytes split off │ u32 number │ u32 level
+//!      │ u32 sealed │ u32 generation of its completions + 1 │ u64 first LSN │ u64 last LSN
+//!    cancel files, 32 bytes each:
+//!      i64 slot start │ u64 bytes │ u32 number │ u32 level │ u32 has imports │ u32 zero
 //!    retained messages: u64 LSN each
 //!    u32 CRC-32 of all preceding bytes
 //! ```
+//!
+//! Version 1 has a header of 64 bytes, the first 48 bytes of each file, and no cancel files.
 //!
 //! Checkpoints alternate between two files. Data that the older one needs is removed only after the
 //! next one is written, so one corrupt checkpoint loses nothing.
@@ -18,15 +25,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::cancel_files::{CancelFile, CancelFiles, CancelHorizon};
 use crate::disk::Disk;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::{Level, Slot};
 use crate::store::log::lock_and_format::Format;
-use crate::store::message::Lsn;
+use crate::store::message::{Lsn, Place};
 
-const KIND: FileKind = FileKind { magic: b"RMQTCKPT", version: 1, header_len: HEADER_LEN };
-const HEADER_LEN: usize = 64;
-const FILE_ENTRY_LEN: usize = 48;
+const KIND: FileKind = FileKind { magic: b"RMQTCKPT", version: 2, header_len: 96 };
+const KIND_V1: FileKind = FileKind { version: 1, header_len: 64, ..KIND };
+const FILE_ENTRY_LEN: usize = 64;
+const FILE_ENTRY_LEN_V1: usize = 48;
+const CANCEL_FILE_ENTRY_LEN: usize = 32;
 
 /// The checkpointed state of one slot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +52,40 @@ pub(in super::super) struct FileState {
     pub(in super::super) split: u64,
     /// Whether the index has been written and appends have ended.
     pub(in super::super) sealed: bool,
+    /// If set, its completion file must exist and have at least this generation.
+    pub(in super::super) completions: Option<u32>,
+    /// No message in the file has a lower LSN.
+    pub(in super::super) first_lsn: Lsn,
+    /// No message in the file has a higher LSN.
+    pub(in super::super) last_lsn: Lsn,
+}
+
+impl FileState {
+    /// A file without messages.
+    pub(in super::super) fn new(number: u32, slot: Slot, len: u64) -> Self {
+        Self {
+            number,
+            slot,
+            len,
+            messages: 0,
+            split: 0,
+            sealed: false,
+            completions: None,
+            first_lsn: Lsn(u64::MAX),
+            last_lsn: Lsn(0),
+        }
+    }
+
+    /// Extends the file's range of LSNs.
+    pub(super) fn include(&mut self, lsn: Lsn) {
+        self.first_lsn = self.first_lsn.min(lsn);
+        self.last_lsn = self.last_lsn.max(lsn);
+    }
+
+    pub(super) fn may_contain(&self, (due_ms, lsn): Place) -> bool {
+        (self.slot.start_ms..self.slot.end_ms()).contains(&due_ms)
+            && (self.first_lsn..=self.last_lsn).contains(&lsn)
+    }
 }
 
 /// The committed state of the far levels.
@@ -57,6 +101,9 @@ pub(in super::super) struct Checkpoint {
     pub(in super::super) compacted_before: Lsn,
     /// Exceptions to both positions: messages that remain only in the timerlog. Sorted.
     pub(in super::super) retained: Vec<Lsn>,
+    /// Slot files that are kept but not used, because their completions are unknown.
+    pub(in super::super) set_aside: Vec<FileState>,
+    pub(in super::super) cancels: CancelFiles,
 }
 
 /// Returns which of the two checkpoint files stores `generation`.
@@ -80,11 +127,15 @@ impl Checkpoint {
         self.files.iter().map(|state| state.messages).sum()
     }
 
-    fn references(&self, file: &str) -> bool {
+    pub(super) fn references(&self, file: &str) -> bool {
         let parts = file.split_once('.');
         let number = parts.and_then(|(number, _)| number.parse::<u32>().ok());
         let kind = parts.map_or("", |(_, kind)| kind);
-        let state = self.files.iter().find(|state| Some(state.number) == number);
+        if kind == "cancels" {
+            return self.cancels.files.iter().any(|file| Some(file.number) == number);
+        }
+        let mut states = self.files.iter().chain(&self.set_aside);
+        let state = states.find(|state| Some(state.number) == number);
         state.is_some_and(|state| match kind {
             "slot" => true,
             "idx" | "done" => state.sealed,
@@ -128,14 +179,26 @@ impl Checkpoint {
     }
 
     fn encode(&self, format: &Format) -> Vec<u8> {
+        let CancelFiles { files: cancel_files, horizon, recorded_from } = &self.cancels;
         let mut out = KIND.encode_header(format.store_id);
         out.put_u64s([self.generation, self.position.0]);
-        out.put_u32s([self.next_number, u32_of(self.files.len()), u32_of(self.retained.len()), 0]);
-        out.put_u64s([self.compacted_before.0]);
-        for file in &self.files {
+        out.put_u32s([self.next_number]);
+        out.put_u32s([self.files.len(), self.retained.len(), self.set_aside.len()].map(u32_of));
+        out.put_u64s([self.compacted_before.0, recorded_from.0]);
+        out.put_i64(horizon.own_ms);
+        out.put_i64(horizon.imported_ms);
+        out.put_u32s([u32_of(cancel_files.len()), 0]);
+        for file in self.files.iter().chain(&self.set_aside) {
+            let completions = file.completions.map_or(0, |generation| generation.saturating_add(1));
             out.put_i64(file.slot.start_ms);
             out.put_u64s([file.len, file.messages, file.split]);
-            out.put_u32s([file.number, file.slot.level as u32, u32::from(file.sealed), 0]);
+            out.put_u32s([file.number, file.slot.level as u32, file.sealed.into(), completions]);
+            out.put_u64s([file.first_lsn.0, file.last_lsn.0]);
+        }
+        for file in cancel_files {
+            out.put_i64(file.slot.start_ms);
+            out.put_u64s([file.len]);
+            out.put_u32s([file.number, file.slot.level as u32, file.has_imports.into(), 0]);
         }
         for lsn in &self.retained {
             out.put_u64s([lsn.0]);
@@ -146,26 +209,40 @@ impl Checkpoint {
 
     fn decode(bytes: &[u8], format: &Format) -> Option<Self> {
         let body = verify_crc(bytes)?;
-        let ours = KIND.has_header(body, format.store_id);
-        let (files, retained) = body
-            .get(HEADER_LEN..)?
-            .split_at_checked(u32_at(body, 44)? as usize * FILE_ENTRY_LEN)?;
-        if !ours || retained.len() != u32_at(body, 48)? as usize * 8 {
-            return None;
+        let kind = [KIND, KIND_V1].into_iter().find(|it| it.has_header(body, format.store_id))?;
+        let (header, mut rest) = body.split_at_checked(kind.header_len)?;
+        let is_v1 = kind.version == KIND_V1.version;
+        let position = Lsn(u64_at(header, 32)?);
+        // Returns the entries whose count is at this offset of the header.
+        let mut entries = |count_at: usize, len: usize| {
+            let count = u32_at(header, count_at).unwrap_or_default() as usize;
+            Some(rest.split_off(..count.checked_mul(len)?)?.chunks_exact(len))
+        };
+        let file_len = if is_v1 { FILE_ENTRY_LEN_V1 } else { FILE_ENTRY_LEN };
+        let decode_file = |entry| decode_file_state(entry, position);
+        let files = entries(44, file_len)?.map(decode_file).collect::<Option<_>>()?;
+        let set_aside = entries(52, file_len)?.map(decode_file).collect::<Option<_>>()?;
+        let cancel_files = entries(88, CANCEL_FILE_ENTRY_LEN)?.map(decode_cancel_file);
+        let mut cancels = CancelFiles {
+            files: cancel_files.collect::<Option<_>>()?,
+            horizon: CancelHorizon::default(),
+            recorded_from: Lsn(u64::MAX),
+        };
+        if !is_v1 {
+            cancels.recorded_from = Lsn(u64_at(header, 64)?);
+            cancels.horizon.own_ms = i64_at(header, 72)?;
+            cancels.horizon.imported_ms = i64_at(header, 80)?;
         }
-        Some(Self {
-            generation: u64_at(body, 24)?,
-            position: Lsn(u64_at(body, 32)?),
-            next_number: u32_at(body, 40)?,
-            compacted_before: Lsn(u64_at(body, 56)?),
-            files: files
-                .chunks_exact(FILE_ENTRY_LEN)
-                .map(decode_file_state)
-                .collect::<Option<_>>()?,
-            retained: retained
-                .chunks_exact(8)
-                .map(|lsn| u64_at(lsn, 0).map(Lsn))
-                .collect::<Option<_>>()?,
+        let retained = entries(48, 8)?.map(|lsn| u64_at(lsn, 0).map(Lsn)).collect::<Option<_>>()?;
+        rest.is_empty().then_some(Self {
+            generation: u64_at(header, 24)?,
+            position,
+            next_number: u32_at(header, 40)?,
+            compacted_before: Lsn(u64_at(header, 56)?),
+            files,
+            retained,
+            set_aside,
+            cancels,
         })
     }
 }
@@ -179,15 +256,16 @@ pub(in super::super) fn unreferenced_files(
     for entry in std::fs::read_dir(far_dir)? {
         let entry = entry?;
         let name = entry.file_name().into_string().unwrap_or_default();
-        let ours =
-            [".slot", ".idx", ".done", ".ends", ".new"].iter().any(|kind| name.ends_with(kind));
+        let kinds = [".slot", ".idx", ".done", ".ends", ".cancels", ".new"];
+        let ours = kinds.iter().any(|kind| name.ends_with(kind));
         found.extend((ours && !checkpoint.references(&name)).then(|| entry.path()));
     }
     found.sort_unstable();
     Ok(found)
 }
 
-fn decode_file_state(bytes: &[u8]) -> Option<FileState> {
+/// In version 1, a file may have any message before the checkpoint's `position`.
+fn decode_file_state(bytes: &[u8], position: Lsn) -> Option<FileState> {
     Some(FileState {
         slot: Slot {
             level: Level::from_number(u32_at(bytes, 36)?.into())?,
@@ -198,6 +276,21 @@ fn decode_file_state(bytes: &[u8]) -> Option<FileState> {
         split: u64_at(bytes, 24)?,
         number: u32_at(bytes, 32)?,
         sealed: u32_at(bytes, 40)? != 0,
+        completions: u32_at(bytes, 44)?.checked_sub(1),
+        first_lsn: u64_at(bytes, 48).map_or(Lsn(0), Lsn),
+        last_lsn: u64_at(bytes, 56).map_or(position, Lsn),
+    })
+}
+
+fn decode_cancel_file(bytes: &[u8]) -> Option<CancelFile> {
+    Some(CancelFile {
+        slot: Slot {
+            level: Level::from_number(u32_at(bytes, 20)?.into())?,
+            start_ms: i64_at(bytes, 0)?,
+        },
+        len: u64_at(bytes, 8)?,
+        number: u32_at(bytes, 16)?,
+        has_imports: u32_at(bytes, 24)? != 0,
     })
 }
 
@@ -209,7 +302,14 @@ mod tests {
 
     fn sample(generation: u64) -> Checkpoint {
         let slot = Slot { level: Level::Day, start_ms: -86_400_000 };
-        let file = FileState { number: 7, slot, len: 6_400, messages: 3, split: 64, sealed: true };
+        let mut file = FileState::new(7, slot, 6_400);
+        (file.messages, file.split, file.sealed, file.completions) = (3, 64, true, Some(0));
+        file.include(Lsn(16));
+        let cancels = CancelFiles {
+            files: vec![CancelFile { number: 5, slot, len: 92, has_imports: true }],
+            horizon: CancelHorizon { own_ms: 2, imported_ms: 1 },
+            recorded_from: Lsn(8),
+        };
         let (position, compacted_before, retained) = (Lsn(99), Lsn(64), vec![Lsn(8), Lsn(80)]);
         Checkpoint {
             generation,
@@ -218,6 +318,8 @@ mod tests {
             files: vec![file],
             compacted_before,
             retained,
+            set_aside: vec![FileState::new(6, slot, 64)],
+            cancels,
         }
     }
 

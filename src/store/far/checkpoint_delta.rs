@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::checkpoint::FileState;
 use super::sealed_slot::SealedSlot;
+use crate::store::cancel_record::CancelRecord;
 use crate::store::message::Lsn;
 
 /// Changes that the next checkpoint commits atomically. Dropping the value discards them.
@@ -16,6 +17,8 @@ pub(super) struct CheckpointDelta {
     /// A compacted file to drop.
     pub(super) replaced: Option<u32>,
     pub(super) retained: Vec<Lsn>,
+    /// Records to append to the cancel files.
+    pub(super) cancels: Vec<CancelRecord>,
     /// Messages before this LSN are in slot files, except the retained ones.
     pub(super) compacted_before: Lsn,
     /// Bytes appended to slot files.

@@ -9,10 +9,11 @@ use std::ops::Range;
 
 use super::checkpoint::FileState;
 use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN, SlotFile, slot_path};
-use super::tombstones::{self, Tombstone};
+use super::tombstones;
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::is_full;
+use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::level::Level;
 use crate::store::log::record::RecordCodec;
 use crate::store::log::segment;
@@ -64,8 +65,10 @@ struct Rewrite {
     completed: Vec<Place>,
     /// Those of them that were found in the source.
     omitted: Vec<Place>,
-    /// Their tombstones, and those from earlier compactions of the slot.
-    tombstones: Vec<Tombstone>,
+    /// Messages before this LSN may have been cancelled by a release without cancel records.
+    recorded_from: Lsn,
+    /// The records for the omitted ones among them.
+    cancels: Vec<CancelRecord>,
 }
 
 impl SlotCompactor {
@@ -209,7 +212,8 @@ impl Far {
             state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
             completed: self.catalog.completed_before(source.number, log_start).collect(),
             omitted: Vec::new(),
-            tombstones: Vec::new(),
+            recorded_from: self.catalog.checkpoint.cancels.recorded_from,
+            cancels: Vec::new(),
         }))
     }
 
@@ -234,12 +238,7 @@ impl Far {
         let Some(rewrite) = &mut self.compactor.rewrite else { return Ok(()) };
         let codec = RecordCodec::new(self.ctx.format.store_id);
         let file = SlotFile::open_to_read(&self.ctx.dir, source.number);
-        let step = file.and_then(|file| {
-            if rewrite.offset == HEADER_LEN {
-                rewrite.tombstones = tombstones::read(&self.ctx.dir, source.slot.end_ms())?;
-            }
-            rewrite.read_step(&file, source, &codec)
-        });
+        let step = file.and_then(|file| rewrite.read_step(&file, source, &codec));
         let block = match step {
             Ok(block) => block,
             Err(err) => {
@@ -271,8 +270,9 @@ impl Far {
 
     /// Commits the copy in place of its source. An empty copy is discarded.
     fn replace(&mut self, source: &FileState, rewrite: Rewrite) -> io::Result<()> {
-        let Rewrite { copy, state, completed, omitted, tombstones, .. } = rewrite;
-        tombstones::write(&self.ctx.disk, &self.ctx.dir, source.slot.end_ms(), tombstones)?;
+        let Rewrite { copy, state, completed, omitted, cancels, .. } = rewrite;
+        // The source may have grown since the copy was started.
+        let state = FileState { first_lsn: source.first_lsn, last_lsn: source.last_lsn, ..state };
         let state = Some(state).filter(|state| state.messages > 0);
         match state {
             Some(state) => {
@@ -285,6 +285,7 @@ impl Far {
         let committed = self.write_and_commit(self.catalog.position(), |_, delta| {
             state.into_iter().for_each(|state| delta.set(state));
             (delta.replaced, delta.bytes) = (Some(source.number), len);
+            delta.cancels = cancels;
             Ok((Vec::new(), ()))
         });
         committed.inspect_err(|_| self.catalog.abandon_replacement(number))?;
@@ -321,9 +322,15 @@ impl Rewrite {
                     return block.add(entry.due_ms, lane, record);
                 }
                 self.omitted.push(entry.key());
-                match record.identity() {
-                    Some(message) => self.tombstones.extend(Tombstone::all_of(message)),
-                    None => is_intact = false,
+                let Some(message) = record.key_fields() else { return is_intact = false };
+                if entry.lsn < self.recorded_from {
+                    let cause = CancelCause::Unknown;
+                    self.cancels.extend(CancelRecord::all_of(
+                        message,
+                        entry.key(),
+                        &lane.broker,
+                        cause,
+                    ));
                 }
             });
             Ok(())

@@ -3,23 +3,20 @@
 //! ```text
 //!  0 8 bytes "RMQTDONE"     16 u64 store id     32 u64 entry count
 //!  8 u32 version 1          24 u32 file number  40 u64 words, least significant bit first
-//! 12 u32 header bytes 40    28 u32 zero            u32 CRC-32 of all preceding bytes
+//! 12 u32 header bytes 40    28 u32 generation       u32 CRC-32 of all preceding bytes
 //! ```
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::bitset::{BitSet, word_count};
-use crate::store::corruption::Corruption;
+use super::checkpoint::FileState;
+use super::completion_file;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 
 const KIND: FileKind = FileKind { magic: b"RMQTDONE", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;
-
-pub(in super::super) fn completed_set_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.done"))
-}
 
 /// The ordinals of the completed entries. Marking is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,10 +57,10 @@ impl CompletedSet {
         self.count() == self.entries
     }
 
-    pub(super) fn encode(&self, number: u32, format: &Format) -> Vec<u8> {
+    pub(super) fn encode(&self, number: u32, generation: u32, format: &Format) -> Vec<u8> {
         let mut out = KIND.encode_header(format.store_id);
         out.reserve(self.bits.words().len() * 8 + 20);
-        out.put_u32s([number, 0]);
+        out.put_u32s([number, generation]);
         out.put_u64s([self.entries]);
         for word in self.bits.words() {
             out.put_u64s([*word]);
@@ -72,29 +69,15 @@ impl CompletedSet {
         out
     }
 
-    /// Reads the completed set for an index with `entries` entries. A missing or corrupt file
-    /// yields an empty set; corruption is returned with it.
+    /// Reads the completed set for an index with `entries` entries. `None` if it is damaged.
     pub(super) fn read(
         far_dir: &Path,
-        number: u32,
+        state: &FileState,
         entries: u64,
         format: &Format,
-    ) -> io::Result<(Self, Option<Corruption>)> {
-        let bytes = match std::fs::read(completed_set_path(far_dir, number)) {
-            Ok(bytes) => bytes,
-            Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                return Ok((Self::new(entries), None));
-            }
-            Err(err) => return Err(err),
-        };
-        Ok(match Self::decode(&bytes, number, entries, format) {
-            Some(completed) => (completed, None),
-            None => {
-                let why = "completed set is corrupt; completed messages may be delivered again";
-                let corruption = Corruption { offset: 0, len: 0, reason: why };
-                (Self::new(entries), Some(corruption))
-            }
-        })
+    ) -> io::Result<Option<Self>> {
+        let decode = |bytes: &[u8]| Self::decode(bytes, state.number, entries, format);
+        completion_file::read(far_dir, state, Self::new(entries), decode)
     }
 
     /// Returns `None` if the bytes are corrupt or belong to another slot file.
@@ -124,7 +107,7 @@ mod tests {
         }
         assert!(!completed.mark(1_000));
         assert_eq!(completed.count(), 4);
-        let bytes = completed.encode(3, &format);
+        let bytes = completed.encode(3, 1, &format);
         assert_eq!(CompletedSet::decode(&bytes, 3, 130, &format), Some(completed.clone()));
         assert_eq!(CompletedSet::decode(&bytes, 4, 130, &format), None);
         assert_eq!(CompletedSet::decode(&bytes, 3, 131, &format), None);

@@ -14,13 +14,15 @@ impl Far {
     pub(super) fn reclaim_space(&mut self) -> io::Result<()> {
         self.discard_uncommitted()?;
         let budget = self.catalog.disk.free(&self.catalog.dir)? / 2;
-        match self.pass(count_fitting(&self.uncopied, budget.min(DISK_FULL_PASS_BYTES))) {
-            Err(err) if is_full(&err) => {
-                self.discard_uncommitted()?;
-                self.pass(0)
+        let count = count_fitting(&self.uncopied, budget.min(DISK_FULL_PASS_BYTES));
+        for count in [count, 0] {
+            match self.pass(count) {
+                Err(err) if is_full(&err) => self.discard_uncommitted()?,
+                outcome => return outcome,
             }
-            outcome => outcome,
         }
+        // Without room for the new cancel records, finished files can still be released.
+        self.write_and_commit(self.catalog.position(), |_, _| Ok((Vec::new(), ())))
     }
 
     /// Removes files that neither checkpoint references, and truncates uncommitted appends.
@@ -34,7 +36,8 @@ impl Far {
             let Ok(number) = number.parse() else { continue };
             match self.catalog.get(number) {
                 _ if kind.ends_with("new") => disk.unlink(&path)?,
-                None if matches!(kind, "slot" | "idx" | "done" | "ends")
+                None if matches!(kind, "slot" | "idx" | "done" | "ends" | "cancels")
+                    && !self.catalog.checkpoint.references(name)
                     && !self.catalog.obsolete_files().contains(&number) =>
                 {
                     disk.unlink(&path)?;

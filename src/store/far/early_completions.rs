@@ -3,7 +3,7 @@
 //! completions are persisted in a completion list (`.ends`) until it is sealed.
 //!
 //! ```text
-//!  0 8 bytes "RMQTENDS"     16 u64 store id    24 u32 file number │ 28 u32 zero
+//!  0 8 bytes "RMQTENDS"     16 u64 store id    24 u32 file number │ 28 u32 generation
 //!  8 u32 version 1          32 u64 completion count
 //! 12 u32 header bytes 40
 //! 40 completions sorted by (due, LSN): i64 due │ u64 LSN
@@ -12,21 +12,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use super::checkpoint::FileState;
+use super::completion_file::{self, completion_list_path};
 use crate::disk::Disk;
-use crate::store::corruption::Corruption;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
 
 const KIND: FileKind = FileKind { magic: b"RMQTENDS", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;
-
-/// Returns the path of an unsealed file's completion list.
-pub(in super::super) fn completion_list_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.ends"))
-}
 
 #[derive(Debug, Default)]
 pub(super) struct EarlyCompletions {
@@ -139,57 +135,52 @@ impl EarlyCompletions {
         self.files.remove(&number);
     }
 
-    /// Persists the confirmed completions of unsealed files.
+    /// Persists the confirmed completions of unsealed files. Returns the numbers of those written.
     pub(super) fn write(
         &mut self,
+        generation: u32,
         is_sealed: impl Fn(u32) -> bool,
         (far_dir, format, disk): (&Path, &Format, &Disk),
-    ) -> io::Result<()> {
+    ) -> io::Result<Vec<u32>> {
         let changed =
             |number: &u32, completions: &FileCompletions| completions.dirty && !is_sealed(*number);
         let files = self.files.iter().filter(|(number, completions)| changed(number, completions));
         let files = files.map(|(number, completions)| {
             let confirmed: Vec<_> =
                 completions.keys.difference(&self.unconfirmed).copied().collect();
-            (completion_list_path(far_dir, *number), encode(&confirmed, *number, format))
+            let bytes = encode(&confirmed, *number, generation, format);
+            (completion_list_path(far_dir, *number), bytes)
         });
         disk.replace_all(far_dir, files)?;
-        for (_, completions) in
-            self.files.iter_mut().filter(|(number, completions)| changed(number, completions))
-        {
-            completions.dirty = !completions.keys.is_disjoint(&self.unconfirmed);
+        let mut written = Vec::new();
+        for (number, completions) in &mut self.files {
+            if changed(number, completions) {
+                completions.dirty = !completions.keys.is_disjoint(&self.unconfirmed);
+                written.push(*number);
+            }
         }
-        Ok(())
+        Ok(written)
     }
 
-    /// Loads the completion list of a file. Returns the corruption found, if any.
-    pub(super) fn read(
-        &mut self,
-        far_dir: &Path,
-        number: u32,
-        format: &Format,
-    ) -> io::Result<Option<Corruption>> {
-        let read = read(far_dir, number, format)?;
-        Ok(match read {
-            Some(keys) => {
-                if !keys.is_empty() {
-                    self.files.insert(number, FileCompletions { keys, dirty: false });
-                }
-                None
-            }
-            None => {
-                let why = "completion list is corrupt; cancelled or rescheduled messages may be \
-                     delivered at their original time";
-                Some(Corruption { offset: 0, len: 0, reason: why })
-            }
-        })
+    /// Sets the completions of a file to those of its list on disk.
+    pub(super) fn load(&mut self, number: u32, keys: BTreeSet<Place>) {
+        if !keys.is_empty() {
+            self.files.insert(number, FileCompletions { keys, dirty: false });
+        }
+    }
+
+    /// Adds completions, and has the list written even if it is empty.
+    pub(super) fn rebuild(&mut self, number: u32, keys: Vec<Place>) {
+        let file = self.files.entry(number).or_default();
+        file.keys.extend(keys);
+        file.dirty = true;
     }
 }
 
-fn encode(completions: &[Place], number: u32, format: &Format) -> Vec<u8> {
+fn encode(completions: &[Place], number: u32, generation: u32, format: &Format) -> Vec<u8> {
     let mut out = KIND.encode_header(format.store_id);
     out.reserve(completions.len() * 16 + 20);
-    out.put_u32s([number, 0]);
+    out.put_u32s([number, generation]);
     out.put_u64s([completions.len() as u64]);
     for (due_ms, lsn) in completions {
         out.put_i64(*due_ms);
@@ -199,17 +190,14 @@ fn encode(completions: &[Place], number: u32, format: &Format) -> Vec<u8> {
     out
 }
 
-/// Reads the completion list of an unsealed file. Returns `None` if it is corrupt.
+/// Reads the completion list of an unsealed file. Returns `None` if it is damaged.
 pub(super) fn read(
     far_dir: &Path,
-    number: u32,
+    state: &FileState,
     format: &Format,
 ) -> io::Result<Option<BTreeSet<Place>>> {
-    match std::fs::read(completion_list_path(far_dir, number)) {
-        Ok(bytes) => Ok(decode(&bytes, number, format)),
-        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(Some(BTreeSet::new())),
-        Err(err) => Err(err),
-    }
+    let decode = |bytes: &[u8]| decode(bytes, state.number, format);
+    completion_file::read(far_dir, state, BTreeSet::new(), decode)
 }
 
 fn decode(bytes: &[u8], number: u32, format: &Format) -> Option<BTreeSet<Place>> {
@@ -225,9 +213,14 @@ fn decode(bytes: &[u8], number: u32, format: &Format) -> Option<BTreeSet<Place>>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::level::{Level, Slot};
+
+    fn state(number: u32, completions: Option<u32>) -> FileState {
+        FileState { completions, ..FileState::new(number, Slot::of(Level::Hour, 0), 64) }
+    }
 
     #[test]
-    fn persists_completions_and_detects_corruption() {
+    fn persists_completions_and_detects_corrupt_missing_and_outdated_lists() {
         let format = Format::for_test(5, 8192);
         let dir = tempfile::tempdir().unwrap();
         let to = (dir.path(), &format, &Disk::default());
@@ -235,20 +228,20 @@ mod tests {
         let mut early = EarlyCompletions::default();
         assert!(early.record(3, completions) && !early.record(3, completions));
         early.record(4, completions);
-        early.write(|number| number == 4, to).unwrap();
-        let mut found = EarlyCompletions::default();
-        for number in [3, 4] {
-            assert!(found.read(dir.path(), number, &format).unwrap().is_none());
+        assert_eq!(early.write(9, |number| number == 4, to).unwrap(), [3]);
+        let read = |number, required| read(dir.path(), &state(number, required), &format).unwrap();
+        for required in [None, Some(8), Some(9)] {
+            assert_eq!(read(3, required), Some(completions.into()));
         }
-        assert_eq!((found.for_file(3), found.count(4)), ((completions.to_vec(), vec![]), 0));
-        assert!(found.contains(3, completions[1]) && !found.contains(3, (7, Lsn(8))));
+        assert_eq!(read(3, Some(10)), None);
+        assert_eq!((read(4, None), read(4, Some(0))), (Some(BTreeSet::new()), None));
         let path = completion_list_path(dir.path(), 3);
         let bytes = std::fs::read(&path).unwrap();
         for at in 0..bytes.len() {
             let mut corrupt = bytes.clone();
             corrupt[at] ^= 4;
             std::fs::write(&path, corrupt).unwrap();
-            assert!(found.read(dir.path(), 3, &format).unwrap().is_some(), "byte {at}");
+            assert_eq!(read(3, None), None, "byte {at}");
         }
     }
 
@@ -260,8 +253,8 @@ mod tests {
         let mut early = EarlyCompletions::default();
         assert!(early.withdraw(3, first) && early.withdraw(3, second) && !early.withdraw(3, first));
         let written = |early: &mut EarlyCompletions| {
-            early.write(|_| false, (dir.path(), &format, &Disk::default())).unwrap();
-            read(dir.path(), 3, &format).unwrap().unwrap().into_iter().collect::<Vec<_>>()
+            early.write(1, |_| false, (dir.path(), &format, &Disk::default())).unwrap();
+            Vec::from_iter(read(dir.path(), &state(3, Some(1)), &format).unwrap().unwrap())
         };
         assert_eq!(written(&mut early), []);
         early.confirm(&[first]);

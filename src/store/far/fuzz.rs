@@ -53,7 +53,7 @@ pub(crate) fn file(input: &[u8]) -> bool {
         offset = end;
     }
     let slot = Slot::of(Level::Day, 0);
-    let state = FileState { number: 1, slot, len, messages: records, split: 0, sealed: false };
+    let state = FileState { messages: records, ..FileState::new(1, slot, len) };
     let index = SlotIndex::in_memory(&file, &state, &codec, &mut |_| {}).unwrap();
     assert!(index.entries >= records);
     is_intact && records > 0

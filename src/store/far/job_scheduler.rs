@@ -49,6 +49,7 @@ impl Far {
         match job {
             FarJob::MoveBoundaries(boundaries) => {
                 self.ctx.queue.move_boundaries(boundaries);
+                self.former_near = self.former_near.max(Some(self.boundaries.near));
                 self.boundaries = boundaries;
                 self.advance()?;
                 self.compact(false)

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::checkpoint::FileState;
 use super::completed_set::CompletedSet;
+use super::completion_file::damaged_error;
 use super::early_completions;
 use super::index_entry::SlotEntry;
 use super::slot_file::{BlockHeader, HEADER_LEN, SlotFile};
@@ -69,9 +70,8 @@ impl PendingReader<'_> {
         if state.sealed {
             return self.read_index(&file, state, from, &codec, visit);
         }
-        // Treat a corrupt list as empty, as recovery does.
-        let listed =
-            early_completions::read(self.dir, state.number, self.format)?.unwrap_or_default();
+        let listed = early_completions::read(self.dir, state, self.format)?
+            .ok_or_else(|| damaged_error(self.dir, state))?;
         let mut on_block = |header: BlockHeader| {
             let pending = pending_in_block(&header, &listed, self.completions)
                 .filter(|entry| self.is_in_range(entry, from));
@@ -101,8 +101,8 @@ impl PendingReader<'_> {
             Some(index) => index,
             None => rebuild()?,
         };
-        let (completed, _) =
-            CompletedSet::read(self.dir, state.number, index.entries, self.format)?;
+        let completed = CompletedSet::read(self.dir, state, index.entries, self.format)?
+            .ok_or_else(|| damaged_error(self.dir, state))?;
         for chunk in index.chunk_before(from).unwrap_or_default()..index.chunks() {
             let entries = match index.chunk(chunk) {
                 Ok(Some(entries)) => entries,

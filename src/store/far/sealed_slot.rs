@@ -17,6 +17,9 @@ pub(super) struct SealedSlot {
     loaded: BitSet,
     /// Whether the completed set has changed since it was written.
     pub(super) dirty: bool,
+    /// Whether completions were lost with their ordinals. Nothing more is loaded or written, and
+    /// the next start finds the completed set outdated.
+    pub(super) has_lost_completions: bool,
 }
 
 // === impl SealedSlot ===
@@ -39,15 +42,23 @@ impl SealedSlot {
 
     /// Creates the state of a file read from disk, with no entries loaded.
     pub(super) fn from_disk(index: SlotIndex, completed: CompletedSet) -> Self {
-        Self { loaded: BitSet::new(index.entries), index, completed, dirty: false }
+        let loaded = BitSet::new(index.entries);
+        Self { loaded, index, completed, dirty: false, has_lost_completions: false }
     }
 
     /// Carries over the state of the same file, sealed in memory while the disk was full.
     pub(super) fn merge_state(&mut self, previous: &Self) {
-        if self.index.entries == previous.index.entries {
+        if self.index.entries == previous.index.entries && !previous.has_lost_completions {
             self.completed.union_with(&previous.completed);
             self.loaded.union_with(&previous.loaded);
+        } else if previous.has_completions() {
+            self.has_lost_completions = true;
+            self.loaded = BitSet::full(self.index.entries);
         }
+    }
+
+    fn has_completions(&self) -> bool {
+        self.has_lost_completions || self.completed.count() > 0
     }
 
     /// Installs a rebuilt index. Returns `false` if its entry count differs.
@@ -55,10 +66,11 @@ impl SealedSlot {
         let same = self.index.entries == index.entries;
         if !same {
             // The old ordinals now refer to different messages.
+            self.has_lost_completions = self.has_completions();
             self.completed = CompletedSet::new(index.entries);
-            self.loaded = match self.loaded.count() {
-                0 => BitSet::new(index.entries),
-                _ => BitSet::full(index.entries),
+            self.loaded = match self.has_lost_completions || self.loaded.count() > 0 {
+                true => BitSet::full(index.entries),
+                false => BitSet::new(index.entries),
             };
         }
         (self.index, self.dirty) = (index, true);

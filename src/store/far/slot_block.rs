@@ -4,7 +4,7 @@ use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use crate::clock::EpochMs;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
 use crate::store::log::record::{ALIGN, Record, RecordCodec};
-use crate::store::message::LaneKey;
+use crate::store::message::{LaneKey, Lsn};
 
 const BLOCK_MAGIC: u32 = u32::from_le_bytes(*b"BLCK");
 /// Size of the fixed part of a block header.
@@ -117,6 +117,10 @@ impl BlockBuilder {
 
     pub(super) fn count(&self) -> u64 {
         self.entries.len() as u64
+    }
+
+    pub(super) fn lsns(&self) -> impl Iterator<Item = Lsn> {
+        self.entries.iter().map(|entry| entry.lsn)
     }
 
     /// Encodes the block for writing at `offset`. Returns its header and its records.

@@ -25,14 +25,16 @@ impl Far {
         Ok(result)
     }
 
-    fn commit(&mut self, delta: CheckpointDelta, position: Lsn) -> io::Result<()> {
+    fn commit(&mut self, mut delta: CheckpointDelta, position: Lsn) -> io::Result<()> {
         self.ctx.metrics.store_far_bytes.inc_by(delta.bytes);
         let changed = delta.bytes > 0 || position != self.catalog.position();
         self.catalog.now_ms = self.ctx.clock.wall_ms();
+        delta.cancels.extend(self.ctx.inbox.cancels.before(position));
         let safe_position = self.catalog.commit(delta, position, self.oldest)?;
         self.needs_recount = true;
         self.compactor.schedule(self.catalog.now_ms);
         (self.ctx.on_checkpoint)(&self.catalog.checkpoint);
+        self.ctx.inbox.cancels.remove_before(position);
         self.ctx.queue.report_checkpoint(safe_position);
         if let Some(CompactionResult { upto, unreadable: unread }) = self.compaction.take() {
             self.ctx.queue.report_compacted(upto, unread);

@@ -1,5 +1,5 @@
-//! Tombstones for the completed messages that a compaction has removed. Without them, an import
-//! could hold a cancelled message again: the history is neither synced nor kept as long.
+//! Reads the tombstones that release 0cd96f6 has left for the completed messages that it removed
+//! in a compaction. Cancel records have replaced them.
 //!
 //! ```text
 //! far/{end of the slot, epoch ms}.tombstones: sorted u64 hashes │ u32 CRC-32 of them
@@ -13,8 +13,7 @@ use std::{fs, io};
 
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::store::log::key_hash::{key_hash, split_keys};
-use crate::store::log::record::MessageIdentity;
+use crate::store::log::key_hash::key_hash;
 use crate::store::message::TimerId;
 
 /// Identifies a removed message.
@@ -30,13 +29,6 @@ impl Tombstone {
     /// For an imported message, which has a mark for each earlier owner among its keys.
     pub(crate) fn of_mark(topic: &[u8], mark: &[u8]) -> Self {
         Self(key_hash(topic, mark))
-    }
-
-    pub(super) fn all_of(message: MessageIdentity<'_>) -> impl Iterator<Item = Self> {
-        let MessageIdentity { id, accepted_ms, topic, keys } = message;
-        let marks = split_keys(keys).filter(|key| key.starts_with(b"\x01"));
-        let marks = marks.map(move |mark| Self::of_mark(topic, mark));
-        marks.chain([Self::of_id(topic, id, accepted_ms)])
     }
 }
 
@@ -55,7 +47,7 @@ fn list(far_dir: &Path) -> io::Result<Vec<EpochMs>> {
 }
 
 /// Returns the tombstones of a slot, which are none if it has no file.
-pub(super) fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>> {
+fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>> {
     let path = path_of(far_dir, end_ms);
     let bytes = match fs::read(&path) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -70,20 +62,6 @@ pub(super) fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>
             path.display()
         ))),
     }
-}
-
-/// Durably replaces the tombstones of a slot.
-pub(super) fn write(
-    disk: &Disk,
-    far_dir: &Path,
-    end_ms: EpochMs,
-    mut tombstones: Vec<Tombstone>,
-) -> io::Result<()> {
-    tombstones.sort_unstable();
-    tombstones.dedup();
-    let mut bytes: Vec<_> = tombstones.iter().flat_map(|it| it.0.to_le_bytes()).collect();
-    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-    disk.replace(&path_of(far_dir, end_ms), &bytes)
 }
 
 pub(super) fn remove_expired(disk: &Disk, far_dir: &Path, now_ms: EpochMs) -> io::Result<()> {
@@ -113,8 +91,11 @@ mod tests {
     fn tombstones_last_until_their_slot_ends_and_corruption_is_an_error() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
         let [a, b, c] = [9, 2, 5].map(Tombstone);
-        write(&disk, dir.path(), 100, vec![a, b, a]).unwrap();
-        write(&disk, dir.path(), 200, vec![c]).unwrap();
+        for (end_ms, sorted) in [(100, vec![b, a]), (200, vec![c])] {
+            let mut bytes: Vec<_> = sorted.iter().flat_map(|it| it.0.to_le_bytes()).collect();
+            bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+            fs::write(path_of(dir.path(), end_ms), bytes).unwrap();
+        }
         assert_eq!(find(dir.path(), &[a, c, Tombstone(3)]).unwrap(), [a, c].into());
         remove_expired(&disk, dir.path(), 101).unwrap();
         assert_eq!(find(dir.path(), &[a, b, c]).unwrap(), [c].into());

@@ -1,14 +1,16 @@
 //! Read-only verification of checkpointed slot files. Reports pending messages and corruption.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::checkpoint::FileState;
-use super::completed_set::{CompletedSet, completed_set_path};
-use super::early_completions::{self, completion_list_path};
+use super::cancel_files::{DAMAGED_CANCEL_FILE, cancel_file_path};
+use super::checkpoint::{Checkpoint, FileState};
+use super::completed_set::CompletedSet;
+use super::completion_file::{DAMAGED, completion_file_path};
+use super::early_completions;
 use super::index_entry::SlotEntry;
 use super::pending_reader;
 use super::slot_file::{self, BlockHeader, SlotFile, slot_path};
@@ -70,6 +72,23 @@ impl SlotVerifier<'_> {
                 let why = "cannot read slot file; its messages are lost unless it is restored";
                 report(SlotFinding::Corrupt(&path, Corruption { offset: 0, len: 0, reason: why }));
                 0
+            }
+        }
+    }
+
+    /// Reports the slot files that are set aside, and damaged cancel files.
+    pub(in super::super) fn verify_other_files(
+        &self,
+        checkpoint: &Checkpoint,
+        report: &mut dyn FnMut(&Path, &'static str),
+    ) {
+        for state in &checkpoint.set_aside {
+            let why = "its completions are unknown, so its messages are set aside";
+            report(&slot_path(self.dir, state.number), why);
+        }
+        for file in &checkpoint.cancels.files {
+            if !file.read(self.dir, self.format, &mut |_| {}).unwrap_or(false) {
+                report(&cancel_file_path(self.dir, file.number), DAMAGED_CANCEL_FILE);
             }
         }
     }
@@ -141,11 +160,11 @@ impl SlotVerifier<'_> {
         index: &SlotIndex,
         report: &mut dyn FnMut(SlotFinding<'_>),
     ) -> io::Result<()> {
-        let (completed, corruption) =
-            CompletedSet::read(self.dir, state.number, index.entries, self.format)?;
-        if let Some(corruption) = corruption {
-            report(SlotFinding::Corrupt(&completed_set_path(self.dir, state.number), corruption));
-        }
+        let completed = CompletedSet::read(self.dir, state, index.entries, self.format)?;
+        let completed = completed.unwrap_or_else(|| {
+            self.report_damaged_completions(state, report);
+            CompletedSet::new(index.entries)
+        });
         for chunk in 0..index.chunks() {
             let entries = index.chunk(chunk)?.unwrap_or_default();
             for entry in
@@ -159,6 +178,15 @@ impl SlotVerifier<'_> {
         Ok(())
     }
 
+    fn report_damaged_completions(
+        &self,
+        state: &FileState,
+        report: &mut dyn FnMut(SlotFinding<'_>),
+    ) {
+        let corruption = Corruption { offset: 0, len: 0, reason: DAMAGED };
+        report(SlotFinding::Corrupt(&completion_file_path(self.dir, state), corruption));
+    }
+
     /// Scans all blocks. Also reports the pending messages if `report_pending` is set.
     fn walk(
         &self,
@@ -170,12 +198,17 @@ impl SlotVerifier<'_> {
         let codec = RecordCodec::new(self.format.store_id);
         let mut digest = EntryDigest::default();
         let mut corruptions = Vec::new();
-        let withdrawn = early_completions::read(self.dir, state.number, self.format)?;
-        if withdrawn.is_none() && !state.sealed {
-            let corruption = Corruption { offset: 0, len: 0, reason: "completion list is corrupt" };
-            report(SlotFinding::Corrupt(&completion_list_path(self.dir, state.number), corruption));
+        let mut withdrawn = BTreeSet::new();
+        if !state.sealed {
+            match early_completions::read(self.dir, state, self.format)? {
+                Some(listed) => withdrawn = listed,
+                None => self.report_damaged_completions(state, report),
+            }
+        } else if report_pending
+            && CompletedSet::read(self.dir, state, state.messages, self.format)?.is_none()
+        {
+            self.report_damaged_completions(state, report);
         }
-        let withdrawn = withdrawn.unwrap_or_default();
         let mut on_block = |header: BlockHeader| {
             if self.check_records {
                 file.records(&header, &codec, &mut |entry, record| {

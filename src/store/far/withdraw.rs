@@ -53,7 +53,7 @@ impl Far {
                     self.ctx.timer.notify(Notice::Withdraw(withdrawal));
                 }
                 // Drop the request without a response: the message's state is unknown.
-                Err(err) => tracing::error!(%err, "cannot read slot index to withdraw a message"),
+                Err(err) => tracing::error!(%err, "cannot withdraw a message from a slot file"),
             }
         }
     }

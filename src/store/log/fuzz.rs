@@ -7,6 +7,7 @@ use super::record::{RecordCodec, ReplacedRecord};
 use super::scan::scan;
 use super::segment::{HEADER_LEN, SegmentSeq};
 use super::segment_index::SegmentContents;
+use crate::store::cancel_record::CancelRecord;
 use crate::store::level::Level;
 use crate::store::message::{Hold, Lsn, TimerId};
 
@@ -25,7 +26,8 @@ pub(crate) fn encode(holds: &[Hold]) -> Vec<u8> {
         let replaced = ReplacedRecord { id: TimerId(held.0), key: (hold.due_ms, held) };
         let rescheduled = end(&out);
         codec.encode_hold(hold, Some(replaced), Level::Day, rescheduled, &mut out);
-        codec.encode_complete(&[(rescheduled, hold.due_ms)], end(&out), &mut out);
+        let cancels = [CancelRecord::replaced((hold.due_ms, rescheduled))];
+        codec.encode_complete(&[(rescheduled, hold.due_ms)], &cancels, end(&out), &mut out);
         codec.finish_batch(&mut out[first.0 as usize..], first, first, 3);
     }
     out

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::store::key_marks::{JOURNAL_ID, original_id};
+use crate::store::marks::Mark;
 
 /// Hashes of the unique key and of each message key. An id is its own hash.
 pub(crate) fn key_hashes(
@@ -11,7 +11,10 @@ pub(crate) fn key_hashes(
     keys: &[u8],
 ) -> impl Iterator<Item = u64> {
     let unique = (!unique_key.is_empty()).then(|| unique_key_hash(unique_key));
-    let hash = |key| original_id(key).map_or_else(|| key_hash(topic, key), |id| id.0);
+    let hash = |key| match Mark::parse(key) {
+        Some(Mark::OriginalId(id)) => id.0,
+        _ => key_hash(topic, key),
+    };
     unique.into_iter().chain(split_keys(keys).map(hash))
 }
 
@@ -31,5 +34,5 @@ pub(crate) fn key_hash(topic: &[u8], key: &[u8]) -> u64 {
 
 /// Splits a space-separated list into the keys that are indexed.
 pub(crate) fn split_keys(keys: &[u8]) -> impl Iterator<Item = &[u8]> {
-    keys.split(|byte| *byte == b' ').filter(|key| !key.is_empty() && !key.starts_with(JOURNAL_ID))
+    keys.split(|byte| *byte == b' ').filter(|key| !key.is_empty() && Mark::is_indexed(key))
 }

@@ -1,7 +1,7 @@
 //! The LOCK file (one process per directory) and FORMAT file (version, store id, segment size).
 //!
 //! `FORMAT` is read at every startup. A newer format is rejected and left intact.
-//! Example: `{"format":2,"store":"16 hex digits","segment_bytes":67108864,"first_segment":7}`.
+//! Example: `{"format":4,"store":"16 hex digits","segment_bytes":67108864,"first_segment":7}`.
 //!
 //! A message's id is its position in the log. Each log starts at a random segment, so that proxies
 //! do not issue the same ids. A log without `first_segment` starts at 0.
@@ -17,11 +17,10 @@ use crate::disk::Disk;
 use crate::store::error::OpenError;
 use crate::util::random::new_rng;
 
-/// The format of a new directory.
-const FORMAT_VERSION: u64 = 2;
-/// The format once a journal has been enabled. Its files are the same, but a release that ignores
-/// the journal would deliver messages that another proxy has taken over.
-const JOURNALED_VERSION: u64 = 3;
+/// The format that this release writes. Format 3 means that a journal may exist, and 4 adds cancel
+/// records. The files of older formats are read as they are.
+const FORMAT_VERSION: u64 = 4;
+const OLDEST_VERSION: u64 = 2;
 
 /// Tests need tiny segments, so the largest client frame is not required to fit.
 pub(crate) const MIN_SEGMENT_BYTES: u64 = 4096;
@@ -132,7 +131,8 @@ pub(crate) fn check_format(dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Reads FORMAT, or writes it for a new directory with segments of `segment_bytes`.
+/// Reads FORMAT and raises its version, or writes it for a new directory with segments of
+/// `segment_bytes`.
 pub(crate) fn read_or_create(
     dir: &Path,
     segment_bytes: u64,
@@ -140,33 +140,34 @@ pub(crate) fn read_or_create(
 ) -> Result<Format, OpenError> {
     let path = dir.join("FORMAT");
     match std::fs::read(&path) {
-        Ok(bytes) => parse(&path, &bytes),
+        Ok(bytes) => {
+            let format = parse(&path, &bytes)?;
+            let is_current = |file: FormatFile| file.format == FORMAT_VERSION;
+            // Write only if needed: the disk may be full.
+            if !serde_json::from_slice(&bytes).is_ok_and(is_current) {
+                write(&path, format, disk)?;
+                tracing::info!(
+                    format = FORMAT_VERSION,
+                    "raised the format of the data directory; earlier releases no longer open it"
+                );
+            }
+            Ok(format)
+        }
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
             reject_orphaned_log(dir, &path)?;
             let first = SegmentSeq(new_rng().random_range(0..MAX_FIRST_LSN / segment_bytes));
             let format = Format { store_id: new_rng().random(), segment_bytes, first };
-            write(&path, format, FORMAT_VERSION, disk)?;
+            write(&path, format, disk)?;
             Ok(format)
         }
         Err(err) => Err(OpenError::io("cannot read", &path)(err)),
     }
 }
 
-/// Raises the format version of an existing store.
-pub(crate) fn mark_journaled(dir: &Path, disk: &Disk) -> Result<(), OpenError> {
-    let path = dir.join("FORMAT");
-    let text = std::fs::read(&path).map_err(OpenError::io("cannot read", &path))?;
-    // Do not write again: the disk may be full.
-    if serde_json::from_slice::<FormatFile>(&text).is_ok_and(|it| it.format == JOURNALED_VERSION) {
-        return Ok(());
-    }
-    write(&path, parse(&path, &text)?, JOURNALED_VERSION, disk)
-}
-
-fn write(path: &Path, format: Format, version: u64, disk: &Disk) -> Result<(), OpenError> {
+fn write(path: &Path, format: Format, disk: &Disk) -> Result<(), OpenError> {
     let Format { store_id, segment_bytes, first } = format;
     let (store, first_segment) = (format!("{store_id:016x}"), first.0);
-    let on_disk = FormatFile { format: version, store, segment_bytes, first_segment };
+    let on_disk = FormatFile { format: FORMAT_VERSION, store, segment_bytes, first_segment };
     let mut text = serde_json::to_vec(&on_disk).unwrap_or_default();
     text.push(b'\n');
     disk.replace(path, &text).map_err(OpenError::io("cannot write", path))
@@ -188,12 +189,12 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
     let value: serde_json::Value =
         serde_json::from_slice(bytes).map_err(|err| invalid(err.to_string()))?;
     match value.get("format").and_then(serde_json::Value::as_u64) {
-        Some(FORMAT_VERSION | JOURNALED_VERSION) => {}
-        Some(found) if found > JOURNALED_VERSION => {
+        Some(OLDEST_VERSION..=FORMAT_VERSION) => {}
+        Some(found) if found > FORMAT_VERSION => {
             return Err(OpenError::Newer {
                 path: path.to_path_buf(),
                 found,
-                known: JOURNALED_VERSION,
+                known: FORMAT_VERSION,
             });
         }
         _ => return Err(invalid("missing or unsupported format version".into())),
@@ -226,7 +227,7 @@ impl Format {
         if !dir_of(dir).exists() && !dir.join("FORMAT").exists() {
             std::fs::create_dir_all(dir).unwrap();
             let format = Self::for_test(rand::random(), segment_bytes);
-            write(&dir.join("FORMAT"), format, FORMAT_VERSION, disk).unwrap();
+            write(&dir.join("FORMAT"), format, disk).unwrap();
         }
     }
 }
@@ -262,10 +263,10 @@ mod tests {
     #[test]
     fn newer_format_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
-        let text = br#"{"format":4,"surprise":true}"#;
+        let text = br#"{"format":5,"surprise":true}"#;
         std::fs::write(dir.path().join("FORMAT"), text).unwrap();
         let err = read_or_create(dir.path(), 1 << 20, &disk()).unwrap_err();
-        assert!(matches!(err, OpenError::Newer { found: 4, known: 3, .. }), "{err}");
+        assert!(matches!(err, OpenError::Newer { found: 5, known: 4, .. }), "{err}");
         assert_eq!(std::fs::read(dir.path().join("FORMAT")).unwrap(), text);
     }
 

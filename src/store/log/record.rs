@@ -25,10 +25,12 @@ use bytes::Bytes;
 use super::key_hash::key_hashes;
 use super::lane_encoding::ORDERED;
 use crate::clock::EpochMs;
+use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
 use crate::store::encoding::{i64_at, u16_at, u32_at, u32_of, u64_at};
 use crate::store::error::HoldError;
 use crate::store::level::Level;
 use crate::store::message::{Held, Hold, LaneKey, Lsn, Place, TimerId};
+use crate::store::message_key::KeyFields;
 
 /// Size of the common record header.
 pub(crate) const HEADER_LEN: usize = 24;
@@ -52,8 +54,8 @@ pub(crate) enum RecordKind {
     Batch = 1,
     /// A held message. Its LSN is the timer id.
     Hold = 2,
-    /// Completed messages: `u32` count, `u32` zero, then (`u64` LSN, `i64` due) for each. The due
-    /// time is `i64::MIN` if the message was never in a slot file.
+    /// Completed messages: `u32` count, `u32` cancel count, (`u64` LSN, `i64` due) for each message,
+    /// then the cancel records. The due time is `i64::MIN` if the message was never in a slot file.
     Complete = 3,
     /// A rescheduled message: the HOLD layout, followed at the very end by `u64` LSN and `i64` due
     /// time of the record it replaces.
@@ -218,16 +220,20 @@ impl RecordCodec {
     pub(crate) fn encode_complete(
         &self,
         completions: &[(Lsn, EpochMs)],
+        cancels: &[CancelRecord],
         lsn: Lsn,
         out: &mut Vec<u8>,
     ) {
         let start = out.len();
         out.resize(start + HEADER_LEN, 0);
         out.extend_from_slice(&u32_of(completions.len()).to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&u32_of(cancels.len()).to_le_bytes());
         for (lsn, due_ms) in completions {
             out.extend_from_slice(&lsn.0.to_le_bytes());
             out.extend_from_slice(&due_ms.to_le_bytes());
+        }
+        for cancel in cancels {
+            cancel.encode(out);
         }
         self.seal(&mut out[start..], RecordKind::Complete, lsn);
     }
@@ -253,9 +259,9 @@ fn short_sections(hold: &Hold) -> [&[u8]; 5] {
     ]
 }
 
-/// Size of a COMPLETE record with `entries` entries.
-pub(crate) fn complete_len(entries: usize) -> usize {
-    HEADER_LEN + 8 + 16 * entries
+/// Size of a COMPLETE record with this many completions and cancel records.
+pub(crate) fn complete_len(completions: usize, cancels: usize) -> usize {
+    HEADER_LEN + 8 + 16 * completions + CANCEL_RECORD_LEN * cancels
 }
 
 /// Size of the trailer that a RESCHEDULE record adds to the HOLD layout.
@@ -289,17 +295,34 @@ impl<'a> Record<'a> {
         u64_at(self.bytes, HEADER_LEN).map(Lsn).ok_or(InvalidRecord::Payload)
     }
 
-    /// Decodes the entries of a COMPLETE record.
+    /// The encoded completions and cancel records of a COMPLETE record.
+    fn complete_sections(&self) -> Option<(&[u8], &[u8])> {
+        let completions = u32_at(self.bytes, HEADER_LEN)? as usize;
+        let cancels = u32_at(self.bytes, HEADER_LEN + 4)? as usize;
+        let has_length = complete_len(completions, cancels) == self.bytes.len();
+        self.bytes.get(HEADER_LEN + 8..).filter(|_| has_length)?.split_at_checked(16 * completions)
+    }
+
+    /// Decodes the completions of a COMPLETE record.
     pub(crate) fn completions(&self) -> Result<Vec<(Lsn, EpochMs)>, InvalidRecord> {
-        let count = u32_at(self.bytes, HEADER_LEN).ok_or(InvalidRecord::Payload)? as usize;
-        if complete_len(count) != self.bytes.len() {
-            return Err(InvalidRecord::Payload);
-        }
-        let entries = self.bytes.get(HEADER_LEN + 8..).unwrap_or_default().chunks_exact(16);
+        let (entries, _) = self.complete_sections().ok_or(InvalidRecord::Payload)?;
         entries
+            .chunks_exact(16)
             .map(|entry| Some((Lsn(u64_at(entry, 0)?), i64_at(entry, 8)?)))
             .collect::<Option<_>>()
             .ok_or(InvalidRecord::Payload)
+    }
+
+    /// Decodes the cancel records of a COMPLETE record.
+    pub(crate) fn cancels(&self) -> Result<Vec<CancelRecord>, InvalidRecord> {
+        let (_, entries) = self.complete_sections().ok_or(InvalidRecord::Payload)?;
+        let records = entries.chunks_exact(CANCEL_RECORD_LEN).map(CancelRecord::decode);
+        records.collect::<Option<_>>().ok_or(InvalidRecord::Payload)
+    }
+
+    /// The due time of a message record.
+    pub(crate) fn due_ms(&self) -> Option<EpochMs> {
+        i64_at(self.bytes, HEADER_LEN + 8)
     }
 
     pub(crate) fn is_message(&self) -> bool {
@@ -341,10 +364,11 @@ impl<'a> Record<'a> {
     }
 
     /// Reads what identifies the message, without allocating.
-    pub(crate) fn identity(&self) -> Option<MessageIdentity<'_>> {
-        let [_, topic, _, keys, ..] = self.sections()?;
-        let id = TimerId(u64_at(self.bytes, HEADER_LEN)?);
-        Some(MessageIdentity { id, accepted_ms: i64_at(self.bytes, HEADER_LEN + 16)?, topic, keys })
+    pub(crate) fn key_fields(&self) -> Option<KeyFields<'_>> {
+        let [_, topic, unique_key, keys, ..] = self.sections()?;
+        let local_id = TimerId(u64_at(self.bytes, HEADER_LEN)?);
+        let accepted_ms = i64_at(self.bytes, HEADER_LEN + 16)?;
+        Some(KeyFields { local_id, accepted_ms, topic, unique_key, keys })
     }
 
     /// The variable-length fields of a message record.
@@ -389,14 +413,6 @@ impl<'a> Record<'a> {
         };
         Some(Held { id: TimerId(u64_at(bytes, at(0))?), hold })
     }
-}
-
-/// The fields of a message record that stay the same when it is rescheduled.
-pub(crate) struct MessageIdentity<'a> {
-    pub(crate) id: TimerId,
-    pub(crate) accepted_ms: EpochMs,
-    pub(crate) topic: &'a [u8],
-    pub(crate) keys: &'a [u8],
 }
 
 #[cfg(test)]

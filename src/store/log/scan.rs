@@ -158,7 +158,10 @@ fn add_record(
                 u32_of(record.len()),
             );
         }
-        RecordKind::Complete => found.contents.completions.extend(record.completions()?),
+        RecordKind::Complete => {
+            found.contents.completions.extend(record.completions()?);
+            found.contents.has_cancels |= !record.cancels()?.is_empty();
+        }
     }
     Ok(())
 }

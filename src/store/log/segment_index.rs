@@ -6,7 +6,7 @@
 //!  0 8 bytes "RMQTINDX"        24 u64 segment number     48 u32 lanes
 //!  8 u32 version 3             32 u64 end of records     52 u32 key hashes
 //! 12 u32 header bytes 64       40 u32 holds              56 u32 completions
-//! 16 u64 store id              44 u32 has RESCHEDULEs    60 u32 pruned holds
+//! 16 u64 store id              44 u32 flags              60 u32 pruned holds
 //! 64 holds, 32 bytes each, by (due, LSN):
 //!      i64 due │ u32 each: offset, length, lane, first key hash, key hash count, level
 //!    lanes: i32 queue │ u16 broker bytes │ u16 topic bytes │ u16 flags │ broker │ topic
@@ -14,6 +14,9 @@
 //!    completions: u64 LSN │ i64 due
 //!    u32 CRC-32 of all preceding bytes
 //! ```
+//!
+//! Flags: bit 0, it has RESCHEDULE records; bit 1, it has cancel records. The other bits are a time,
+//! in ten minutes since the epoch, before which all its near messages were due, or zero.
 //!
 //! A missing or corrupt index is rebuilt from its segment.
 
@@ -27,7 +30,7 @@ use super::record::ReplacedRecord;
 use super::segment::{SegmentSeq, index_path};
 use crate::clock::EpochMs;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
-use crate::store::level::Level;
+use crate::store::level::{Level, TEN_MINUTES};
 use crate::store::message::{Hold, LaneId, LaneKey, Lsn};
 use crate::util::background::yield_cpu;
 
@@ -59,6 +62,9 @@ pub(crate) struct SegmentContents {
     pub(crate) completions: Vec<(Lsn, EpochMs)>,
     /// Whether the segment contains RESCHEDULE records.
     pub(crate) rescheduled: bool,
+    pub(crate) has_cancels: bool,
+    /// See [`SegmentContents::near_until_ms`]; in units of ten minutes.
+    near_until: u32,
     /// Offset of the end of the last record.
     pub(crate) end: u64,
     /// Number of messages removed by [`SegmentContents::prune`].
@@ -88,6 +94,11 @@ impl SegmentContents {
         self.end <= super::segment::HEADER_LEN
     }
 
+    /// All near messages of the segment, including pruned ones, were due before this time.
+    pub(crate) fn near_until_ms(&self) -> Option<EpochMs> {
+        (self.near_until > 0).then(|| i64::from(self.near_until) * TEN_MINUTES)
+    }
+
     /// Adds the message whose record has `len` bytes at `offset`. `id` is its current lane id.
     pub(crate) fn add_hold(
         &mut self,
@@ -106,6 +117,10 @@ impl SegmentContents {
         self.rescheduled |= replaced.is_some();
         let keys = u32_of(self.key_hashes.len()) - first_key;
         let due_ms = hold.due_ms;
+        if level == Level::Near {
+            let until = u32::try_from(due_ms / TEN_MINUTES + 1).unwrap_or_default();
+            self.near_until = self.near_until.max(until.min(u32::MAX >> 2));
+        }
         self.holds.push(SegmentEntry { due_ms, offset, len, lane, first_key, keys, level });
     }
 
@@ -198,10 +213,11 @@ impl SegmentContents {
         let mut out = KIND.encode_header(format.store_id);
         out.reserve(HOLD_LEN * holds.len() + 4096);
         out.put_u64s([seq.0, self.end]);
-        let rescheduled = usize::from(self.rescheduled);
+        let flags =
+            u32::from(self.rescheduled) | u32::from(self.has_cancels) << 1 | self.near_until << 2;
         let counts = [
             holds.len(),
-            rescheduled,
+            flags as usize,
             self.lanes.len(),
             self.key_hashes.len(),
             self.completions.len(),
@@ -239,8 +255,14 @@ impl SegmentContents {
             return None;
         }
         let count = |at| u32_at(body, at).map(|count| count as usize);
-        let mut contents =
-            Self { end: u64_at(body, 32)?, rescheduled: u32_at(body, 44)? != 0, ..Self::default() };
+        let flags = u32_at(body, 44)?;
+        let mut contents = Self {
+            end: u64_at(body, 32)?,
+            rescheduled: flags & 1 != 0,
+            has_cancels: flags & 2 != 0,
+            near_until: flags >> 2,
+            ..Self::default()
+        };
         contents.pruned = u32_at(body, 60)?.into();
         let mut rest = body.get(HEADER_LEN..)?;
         let holds = take(&mut rest, count(40)?.checked_mul(HOLD_LEN)?)?;

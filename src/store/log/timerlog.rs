@@ -14,6 +14,7 @@ use super::segment_index::{LogSnapshot, SegmentContents};
 use super::segments::Segments;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
+use crate::store::cancel_record::CancelRecord;
 use crate::store::encoding::u32_of;
 use crate::store::level::Level;
 use crate::store::message::{Due, Hold, Lsn, TimerId};
@@ -99,6 +100,7 @@ struct WriteBatch {
     completed_in_log: Vec<Lsn>,
     /// Whether the far levels need any of the completions.
     concerns_far: bool,
+    has_cancels: bool,
 }
 
 /// The state that recovery passes to the writer.
@@ -206,11 +208,13 @@ impl Timerlog {
     }
 
     /// Adds a COMPLETE record. Returns its LSN, or `None` if the segment is too full.
-    pub(crate) fn add_complete(&mut self, completed: &[Due]) -> Option<Lsn> {
-        let lsn = self.begin_record(record::complete_len(completed.len()) as u64)?;
+    pub(crate) fn add_complete(&mut self, dues: &[Due], cancels: &[CancelRecord]) -> Option<Lsn> {
+        let lsn = self.begin_record(record::complete_len(dues.len(), cancels.len()) as u64)?;
         let from = self.batch.completions.len();
-        self.complete_in_batch(completed);
-        self.codec.encode_complete(&self.batch.completions[from..], lsn, &mut self.batch.bytes);
+        self.complete_in_batch(dues);
+        let WriteBatch { bytes, completions, has_cancels, .. } = &mut self.batch;
+        self.codec.encode_complete(&completions[from..], cancels, lsn, bytes);
+        *has_cancels |= !cancels.is_empty();
         Some(lsn)
     }
 
@@ -277,12 +281,14 @@ impl Timerlog {
         }
         self.end += len;
         let (end, completed) = (self.end, &mut self.batch.completions);
+        let has_cancels = std::mem::take(&mut self.batch.has_cancels);
         self.segments.with_open(|_, contents| {
             contents.end = end;
+            contents.has_cancels |= has_cancels;
             contents.completions.append(completed);
         });
         self.positions.set_written(Lsn(start.0 + len));
-        if std::mem::take(&mut self.batch.concerns_far) {
+        if std::mem::take(&mut self.batch.concerns_far) || has_cancels {
             self.usage.entry(self.open.seq).or_default().far_until = self.positions.written;
         }
         for lsn in self.batch.completed_in_log.drain(..) {

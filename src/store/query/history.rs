@@ -34,9 +34,9 @@ pub(crate) use self::writer::HistoryWriter;
 use self::writer::{filter_path, list_files, path_of};
 use crate::clock::{Clock, EpochMs};
 use crate::store::encoding::{FileKind, i64_at, u32_at, u64_at};
-use crate::store::key_marks::MessageKey;
 use crate::store::log::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
+use crate::store::message_key::MessageKey;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
 const KIND: FileKind = FileKind { magic: b"RMQTHIST", version: 2, header_len: HEADER_LEN };
@@ -70,10 +70,14 @@ impl Identity {
     /// Extracts the history data from a held message.
     pub fn of(held: &Held) -> Self {
         let hold = &held.hold;
+        let latest_due_ms = Some(hold.latest_due_ms()).filter(|due_ms| *due_ms > hold.due_ms);
         Self {
             id: held.id,
             key: MessageKey::of(held.id, hold),
-            keys: key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys)
+            keys: latest_due_ms
+                .into_iter()
+                .flat_map(|due_ms| [record::LATEST_DUE, due_ms.cast_unsigned()])
+                .chain(key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys))
                 .chain(split_keys(&hold.keys).map(|word| key_hash(ANY_TOPIC, word)))
                 .chain(hold.original_id().into_iter().flat_map(|id| [record::ORIGINAL_ID, id.0]))
                 .collect(),

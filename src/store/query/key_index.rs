@@ -299,7 +299,7 @@ mod tests {
 
     fn checkpoint(generation: u64, messages: u64) -> Checkpoint {
         let slot = Slot { level: Level::Day, start_ms: 0 };
-        let file = FileState { number: 1, slot, len: 64, messages, split: 0, sealed: false };
+        let file = FileState { messages, ..FileState::new(1, slot, 64) };
         Checkpoint { generation, files: vec![file], ..Checkpoint::default() }
     }
 

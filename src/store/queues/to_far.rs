@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::mailbox::Mailbox;
+use super::recent_cancels::RecentCancels;
 use crate::clock::{Alarm, EpochMs};
 use crate::store::counts::PendingCounts;
 use crate::store::level::UncopiedMessage;
@@ -19,6 +20,7 @@ const FLUSH_THRESHOLD_ENTRIES: u64 = 256 << 10;
 pub(crate) struct FarInbox {
     updates: Mailbox<FarUpdates>,
     counts: Arc<PendingCounts>,
+    pub(crate) cancels: RecentCancels,
 }
 
 /// The updates accumulated since the far thread last took them.
@@ -32,6 +34,8 @@ pub(crate) struct FarUpdates {
     /// The first LSN of the oldest segment.
     pub(crate) oldest: Lsn,
     bytes: u64,
+    /// The number of new cancel records.
+    cancels: usize,
     /// When the oldest update arrived.
     pub(crate) since_ms: Option<EpochMs>,
     /// Whether the far thread must be woken when completions free memory.
@@ -59,11 +63,13 @@ pub(crate) struct FarInboxStatus {
 
 impl FarInbox {
     pub(crate) fn new(alarm: Arc<dyn Alarm>, counts: Arc<PendingCounts>) -> Self {
-        Self { updates: Mailbox::new(FarUpdates::default(), alarm), counts }
+        let updates = Mailbox::new(FarUpdates::default(), alarm);
+        Self { updates, counts, cancels: RecentCancels::default() }
     }
 
     fn should_flush(&self, updates: &FarUpdates) -> bool {
-        let count = (updates.uncopied.len() + updates.completions.len()) as u64;
+        let count =
+            (updates.uncopied.len() + updates.completions.len().max(updates.cancels)) as u64;
         updates.bytes >= FLUSH_THRESHOLD_BYTES || count >= self.flush_threshold() as u64
     }
 
@@ -82,11 +88,13 @@ impl FarInbox {
         now_ms: EpochMs,
     ) {
         self.updates.update(|updates| {
+            let cancels = self.cancels.count_from(updates.position);
+            updates.cancels += cancels;
             updates.position = position;
             updates.oldest = oldest;
             let new_backlog = !updates.backlogged && self.counts.is_backlogged();
             updates.backlogged |= new_backlog;
-            if uncopied.is_empty() && completions.is_empty() {
+            if uncopied.is_empty() && completions.is_empty() && cancels == 0 {
                 return new_backlog;
             }
             updates.bytes += uncopied.iter().map(|message| u64::from(message.due.len)).sum::<u64>();

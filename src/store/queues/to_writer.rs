@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
 use crate::clock::Clock;
+use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
 use crate::store::hold_outcome::Outcome;
@@ -42,12 +43,19 @@ pub(crate) struct QueuedReschedule {
     pub(crate) on_durable: DurableCallback,
 }
 
+/// A cancel record to write, and the withdrawn message to complete with it.
+pub(crate) struct QueuedCancel {
+    pub(crate) due: Option<Due>,
+    pub(crate) record: CancelRecord,
+}
+
 /// The work for one iteration of the writer.
 #[derive(Default)]
 pub(crate) struct WriterWork {
     /// Number of queued holds.
     pub(crate) holds: usize,
     pub(crate) completions: Vec<Due>,
+    pub(crate) cancels: Vec<QueuedCancel>,
     pub(crate) commands: Vec<WriterCommand>,
     /// Callbacks waiting for the completions to be durable.
     pub(crate) on_durable: Vec<DurableCallback>,
@@ -108,10 +116,8 @@ struct State {
     /// The write or sync error. Never cleared.
     poisoned: Option<String>,
     holds: HoldQueue,
-    completions: Vec<Due>,
-    commands: Vec<WriterCommand>,
-    on_durable: Vec<DurableCallback>,
-    rescheduled: Vec<QueuedReschedule>,
+    /// Its count of holds and `closed` are set when it is taken.
+    work: WriterWork,
     first_completion_at: Duration,
     /// Set while the writer sleeps. Waking it costs a system call, so it is notified only when its
     /// wake condition is met.
@@ -156,10 +162,7 @@ impl CommitQueue {
             phase: QueuePhase::Recovering,
             poisoned: None,
             holds: HoldQueue::new(counts),
-            completions: Vec::new(),
-            commands: Vec::new(),
-            on_durable: Vec::new(),
-            rescheduled: Vec::new(),
+            work: WriterWork::default(),
             first_completion_at: Duration::ZERO,
             writer_sleeps: None,
             last_take_at: Duration::ZERO,
@@ -209,8 +212,8 @@ impl CommitQueue {
 
     pub(crate) fn complete(&self, due: Due) {
         let mut state = self.lock();
-        state.completions.push(due);
-        if state.completions.len() == 1 {
+        state.work.completions.push(due);
+        if state.work.completions.len() == 1 {
             state.first_completion_at = self.clock.monotonic();
             if state.writer_sleeps.is_some_and(|sleep| !sleep.is_short) {
                 self.wake_writer(state);
@@ -218,26 +221,28 @@ impl CommitQueue {
         }
     }
 
-    /// Completes a withdrawn message, and calls `on_durable` after the sync.
-    pub(crate) fn complete_durably(&self, due: Due, on_durable: DurableCallback) {
+    /// Writes cancel records and their completions, and calls `on_durable` after the sync.
+    pub(crate) fn complete_durably(
+        &self,
+        cancels: impl IntoIterator<Item = QueuedCancel>,
+        on_durable: DurableCallback,
+    ) {
         let mut state = self.lock();
-        state.completions.push(due);
-        state.on_durable.push(on_durable);
-        // A caller is waiting, so skip the batching delay.
-        state.first_completion_at = Duration::ZERO;
+        state.work.cancels.extend(cancels);
+        state.work.on_durable.push(on_durable);
         self.wake_writer(state);
     }
 
     /// Calls back when all earlier writes and completions are durable.
     pub(crate) fn sync(&self, on_durable: DurableCallback) {
         let mut state = self.lock();
-        state.on_durable.push(on_durable);
+        state.work.on_durable.push(on_durable);
         self.wake_writer(state);
     }
 
     pub(crate) fn reschedule(&self, request: QueuedReschedule) {
         let mut state = self.lock();
-        state.rescheduled.push(request);
+        state.work.rescheduled.push(request);
         self.wake_writer(state);
     }
 
@@ -307,7 +312,7 @@ impl CommitQueue {
     fn send_command(&self, command: WriterCommand) {
         let mut state = self.lock();
         if state.phase != QueuePhase::Closing {
-            state.commands.push(command);
+            state.work.commands.push(command);
             self.wake_writer(state);
         }
     }
@@ -360,15 +365,15 @@ impl CommitQueue {
         let mut lingered = false;
         loop {
             let closing = state.phase == QueuePhase::Closing;
-            let completions_in = (!state.completions.is_empty()).then(|| {
+            let completions_in = (!state.work.completions.is_empty()).then(|| {
                 let waited = self.clock.monotonic().saturating_sub(state.first_completion_at);
                 MAX_COMPLETION_DELAY.saturating_sub(waited)
             });
             let enough = lingered || state.holds.len() >= linger.holds;
             let waiting = state.holds.len() > 0;
-            let has_requests = !state.commands.is_empty()
-                || !state.rescheduled.is_empty()
-                || !state.on_durable.is_empty();
+            let has_requests = !state.work.commands.is_empty()
+                || !state.work.rescheduled.is_empty()
+                || !state.work.on_durable.is_empty();
             if closing
                 || has_requests
                 || (waiting && enough)
@@ -392,7 +397,7 @@ impl CommitQueue {
             let timeout = self.work.wait_for(&mut state, limit);
             state.writer_sleeps = None;
             if timeout.timed_out() {
-                if short_sleep && state.completions.is_empty() {
+                if short_sleep && state.work.completions.is_empty() {
                     short_sleep = false;
                     continue;
                 }
@@ -463,42 +468,8 @@ impl CommitQueue {
 }
 
 fn take_all(state: &mut State, closed: bool) -> WriterWork {
-    let completions = std::mem::take(&mut state.completions);
-    let commands = std::mem::take(&mut state.commands);
-    let on_durable = std::mem::take(&mut state.on_durable);
-    let rescheduled = std::mem::take(&mut state.rescheduled);
-    WriterWork { holds: state.holds.len(), completions, commands, on_durable, rescheduled, closed }
+    WriterWork { holds: state.holds.len(), closed, ..std::mem::take(&mut state.work) }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::clock::ManualClock;
-    use crate::metrics::Metrics;
-    use crate::store::hold_outcome::HoldCallback;
-    use crate::store::tests::hold;
-
-    /// While the writer encodes holds, they are neither queued nor in flight.
-    #[test]
-    fn idle_watchdog_wakes_when_holds_go_in_flight() {
-        let (clock, stall) = (ManualClock::new(0), Duration::from_millis(30));
-        let counts = Arc::new(PendingCounts::new(1, &Metrics::new()));
-        let queue = Arc::new(CommitQueue::new(Arc::new(clock.clone()), stall, counts));
-        queue.open();
-        let (sender, outcome) = std::sync::mpsc::channel();
-        let callback: HoldCallback = Box::new(move |outcome| sender.send(outcome).unwrap());
-        queue.push(std::iter::once((hold(0, b""), 8, callback)));
-        let taken = queue.take_holds(1, 8).unwrap();
-        let watchdog = Arc::clone(&queue);
-        let watchdog = std::thread::spawn(move || watchdog.run_watchdog());
-        while !queue.lock().watchdog_idle {
-            std::thread::yield_now();
-        }
-        queue.mark_in_flight(taken.into_iter().map(|queued| (TimerId(7), queued.waiter)));
-        clock.advance(stall);
-        let stalled = Outcome::Unconfirmed { id: TimerId(7), why: HoldError::Stalled(30) };
-        assert_eq!(outcome.recv_timeout(Duration::from_secs(20)), Ok(stalled));
-        queue.close();
-        watchdog.join().unwrap();
-    }
-}
+mod tests;

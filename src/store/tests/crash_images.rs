@@ -27,6 +27,8 @@ pub(super) struct Ledger {
     pub(super) completed: BTreeSet<u64>,
     /// Completions known to be durable, because a later hold was acknowledged.
     pub(super) durable: BTreeSet<u64>,
+    /// Acknowledged cancels, which must have a cancel record.
+    pub(super) cancelled: BTreeSet<u64>,
     /// Completions and cancellations that may or may not have been persisted.
     pub(super) uncertain: BTreeSet<u64>,
 }
@@ -242,6 +244,8 @@ pub(super) struct Discrepancies {
     not_found: Vec<u64>,
     /// Delivered again despite a durable completion.
     redelivered: Vec<u64>,
+    /// Cancelled, but without a cancel record.
+    pub(super) unrecorded: Vec<u64>,
     /// Delivered twice, or with wrong contents.
     other: Vec<String>,
     corrupt: u64,
@@ -264,6 +268,8 @@ pub(super) fn check_recovery(image: &CrashImage) -> Discrepancies {
     // Only sample lookups, because opening the key index dominates the run time.
     let sampled = pending.clone().filter(|_| image.number.is_multiple_of(LOOKUP_SAMPLE_INTERVAL));
     let not_found = fixture.not_found(sampled.copied().collect());
+    let mut unrecorded = Vec::from_iter(image.ledger.cancelled.iter().copied());
+    unrecorded.retain(|id| !cancel_records::is_cancelled(&fixture, TimerId(*id)));
     fixture.clock.set_wall(NOW + MAX_DELAY_MS);
     let mut dues = Vec::new();
     let ordered = LaneKey { ordered: true, ..hold(0, b"").lane };
@@ -274,7 +280,8 @@ pub(super) fn check_recovery(image: &CrashImage) -> Discrepancies {
     });
     let unreleased = fixture.metrics.store_pending.get() - dues.len() as i64;
     let mut result = Discrepancies {
-        corrupt: fixture.recovery.damaged,
+        corrupt: fixture.metrics.store_damaged.get(),
+        unrecorded,
         not_found,
         unreleased,
         ..Discrepancies::default()

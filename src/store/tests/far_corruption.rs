@@ -149,7 +149,7 @@ fn corrupt_or_missing_index_or_completed_set_loses_nothing() {
             }
             assert_eq!(
                 full_survey(copy.path()).damaged.len(),
-                usize::from(at.is_some()),
+                usize::from(at.is_some() || kind == ".done"),
                 "{kind} {at:?}"
             );
             // The one completion in the completed set is still in the timerlog too.

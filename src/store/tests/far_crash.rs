@@ -117,6 +117,7 @@ fn slot_compaction_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) 
         ledger.lock().unwrap().completed.insert(id);
         withdraw::cancel(fixture, &mut Vec::new(), TimerId(id));
         ledger.lock().unwrap().durable.insert(id);
+        ledger.lock().unwrap().cancelled.insert(id);
     }
     let mut checkpoints_after = 0;
     while checkpoints_after < 3 {
@@ -194,4 +195,10 @@ fn detects_message_loss_when_syncs_are_skipped() {
         let lossy = |image: &CrashImage| !check_recovery(image).lost.is_empty();
         assert!(found.power_loss.iter().rev().any(lossy), "{suffix}: nothing lost");
     }
+}
+
+#[test]
+fn detects_lost_cancel_records_when_their_syncs_are_skipped() {
+    let found = record_crash_images(slot_compaction_workload, |it| it.skip_syncs(".cancels"));
+    assert!(found.power_loss.iter().rev().any(|it| !check_recovery(it).unrecorded.is_empty()));
 }

@@ -79,17 +79,11 @@ fn cancelled_messages_free_their_space_below_min_free() {
                 retry_until_ready(|| block_on(fixture.store.find_key(None, key.as_bytes(), 9)));
             assert_eq!(found.iter().map(|it| it.held.id).collect::<Vec<_>>(), [*id]);
         }
-        let Hold { lane, accepted_ms, .. } = keyed(due_ms, 0);
-        let tombstone = |id: &TimerId| Tombstone::of_id(&lane.topic, *id, accepted_ms);
-        let removed = block_on(fixture.store.find_tombstones(ids.iter().map(tombstone).collect()));
-        let removed = removed.unwrap();
-        for id in &ids {
-            // The record of a cancelled message is only replaced by a tombstone.
-            let has_record = fixture.find(*id).is_some();
-            assert!(has_record || removed.contains(&tombstone(id)));
-            assert!(!(pending.contains(&id.0) && removed.contains(&tombstone(id))));
+        for (number, id) in ids.iter().enumerate() {
+            let (causes, _) = cancel_records::causes(&fixture, *id, &keyed(due_ms, number));
+            assert_eq!(causes.is_empty(), pending.contains(&id.0));
         }
-        assert!(removed.len() > 200, "{}", removed.len());
+        assert!(ids.iter().filter(|id| fixture.find(**id).is_none()).count() > 200);
         let now_ms = fixture.clock.wall_ms();
         fixture.close();
         assert_eq!(inspect::checked_survey(dir.path()).damaged, []);

@@ -4,6 +4,7 @@
 use std::io;
 
 use super::Writer;
+use crate::store::cancel_record::CancelRecord;
 use crate::store::error::HoldError;
 use crate::store::level::{Level, UncopiedMessage};
 use crate::store::log::record::ReplacedRecord;
@@ -41,6 +42,11 @@ impl Writer {
             let replaced = (request.id, request.due);
             if let Some(lsn) = self.log.add_reschedule(&request.hold, replaced, level, request.len)
             {
+                // Recovery derives the same from the RESCHEDULE record.
+                if self.log.concerns_far(request.due) {
+                    let place = (request.due.due_ms, request.due.lsn);
+                    self.far.cancels.add([(lsn, CancelRecord::replaced(place))]);
+                }
                 return Ok(Ok(lsn));
             }
             self.persist_reschedules(added)?;

@@ -6,11 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 30] = [
+const STORE: [&str; 36] = [
     "error",
     "message",
-    "key_marks",
+    "marks",
+    "message_key",
+    "completion",
     "encoding",
+    "cancel_record",
     "corruption",
     "thread",
     "level",
@@ -32,7 +35,10 @@ const STORE: [&str; 30] = [
     "completion_waiters",
     "withdrawn",
     "handle",
+    "removal",
     "cancel_reschedule",
+    "cancels",
+    "set_aside",
     "transfer",
     "journaled",
     "compat",

@@ -32,6 +32,7 @@ impl Catalog {
             }
             let (file, mut state) = self.open_or_create(delta, slot)?;
             let (begin, messages) = (state.len, block.count());
+            block.lsns().for_each(|lsn| state.include(lsn));
             let parts = block.encode(begin, &codec);
             let file = Rc::new(file);
             for slice in parts.iter().flat_map(|part| part.chunks(SYNC_INTERVAL_BYTES)) {
@@ -76,8 +77,7 @@ impl Catalog {
         delta.next_number += 1;
         delta.created = true;
         let file = SlotFile::create(&self.dir, number, slot, &self.format, &self.disk)?;
-        let len = slot_file::HEADER_LEN;
-        Ok((file, FileState { number, slot, len, messages: 0, split: 0, sealed: false }))
+        Ok((file, FileState::new(number, slot, slot_file::HEADER_LEN)))
     }
 }
 

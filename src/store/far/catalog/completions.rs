@@ -8,7 +8,7 @@ use super::Catalog;
 use crate::clock::EpochMs;
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::checkpoint_delta::CheckpointDelta;
-use crate::store::far::completed_set::completed_set_path;
+use crate::store::far::completion_file::completed_set_path;
 use crate::store::far::sealed_slot::SealedSlot;
 use crate::store::level::Slot;
 use crate::store::message::{Lsn, Place};
@@ -24,9 +24,11 @@ pub(in super::super) enum SlotWithdrawal {
 }
 
 impl Catalog {
-    /// Withdraws a message from its slot file. An unsealed file has no index, so it is assumed to
-    /// contain every message due in its slot that is not known to be completed. A probe changes
-    /// nothing.
+    /// Withdraws a message from its slot file. A probe changes nothing.
+    ///
+    /// An unsealed file has no index. But if its slot and its range of LSNs include a record, that
+    /// record was copied to a slot file or retained: the far thread seals every file whose slot
+    /// has had a near message or a delivery before it appends a later record to it.
     pub(in super::super) fn withdraw(
         &mut self,
         key: Place,
@@ -35,10 +37,11 @@ impl Catalog {
         if self.retained.contains(&key.1) {
             return Ok(SlotWithdrawal::Elsewhere);
         }
-        let covers =
-            |state: &&FileState| (state.slot.start_ms..state.slot.end_ms()).contains(&key.0);
-        let numbers: Vec<_> =
-            self.files.values().filter(covers).map(|state| state.number).collect();
+        if self.checkpoint.set_aside.iter().any(|state| state.may_contain(key)) {
+            return Err(io::Error::other("its slot file is set aside"));
+        }
+        let candidates = self.files.values().filter(|state| state.may_contain(key));
+        let numbers: Vec<_> = candidates.map(|state| state.number).collect();
         let mut unsealed = Vec::new();
         for number in numbers {
             let ordinal = self.search_index(number, |sealed| sealed.ordinal(key))?;
@@ -197,34 +200,65 @@ impl Catalog {
         result
     }
 
+    /// The low bits of the next checkpoint's generation.
+    fn next_generation(&self) -> u32 {
+        (self.checkpoint.generation + 1) as u32
+    }
+
+    /// The generation that the file's completions must have at the next start.
+    pub(super) fn required_completions(
+        &self,
+        delta: &CheckpointDelta,
+        state: &FileState,
+    ) -> Option<u32> {
+        let newly_sealed = delta.sealed.iter().find(|(number, _)| *number == state.number);
+        let sealed = newly_sealed.map(|(_, sealed)| sealed).or(self.sealed.get(&state.number));
+        match sealed.is_some_and(|sealed| sealed.has_lost_completions) {
+            true => Some(self.next_generation()),
+            false => self.completion_files.get(&(state.number, state.sealed)).copied(),
+        }
+    }
+
     /// Persists the completions of sealed and unsealed files.
     pub(super) fn write_completions(&mut self) -> io::Result<()> {
-        let changed =
-            self.sealed.iter().filter_map(|(number, sealed)| self.encode_if_dirty(*number, sealed));
-        self.disk.replace_all(&self.dir, changed)?;
+        let generation = self.next_generation();
+        let changed = self.sealed.iter().filter(|(number, it)| self.needs_write(**number, it));
+        let sets: Vec<_> = changed.clone().map(|(number, _)| (*number, true)).collect();
+        let encoded = changed.map(|(number, sealed)| self.encode_completed_set(*number, sealed));
+        self.disk.replace_all(&self.dir, encoded)?;
         self.sealed.values_mut().for_each(|sealed| sealed.dirty = false);
+        self.completion_files.extend(sets.into_iter().map(|file| (file, generation)));
         let is_sealed = |number| self.sealed.contains_key(&number);
-        self.completions.write(is_sealed, (&self.dir, &self.format, &self.disk))
+        let destination = (self.dir.as_path(), &self.format, &self.disk);
+        let lists = self.completions.write(generation, is_sealed, destination)?;
+        self.completion_files.extend(lists.into_iter().map(|it| ((it, false), generation)));
+        Ok(())
     }
 
     /// Writes a completed set if it has changed.
     pub(super) fn write_completed_set(
-        &self,
+        &mut self,
         number: u32,
         sealed: &mut SealedSlot,
     ) -> io::Result<()> {
-        if let Some((path, bytes)) = self.encode_if_dirty(number, sealed) {
+        // A failed round may have written a set, which has been discarded since.
+        self.completion_files.remove(&(number, true));
+        if self.needs_write(number, sealed) {
+            let (path, bytes) = self.encode_completed_set(number, sealed);
             self.disk.replace(&path, &bytes)?;
+            self.completion_files.insert((number, true), self.next_generation());
         }
         sealed.dirty = false;
         Ok(())
     }
 
-    /// Returns the path and contents of a completed set if it has changed.
-    fn encode_if_dirty(&self, number: u32, sealed: &SealedSlot) -> Option<(PathBuf, Vec<u8>)> {
-        let changed = sealed.dirty && sealed.completed.count() > 0;
-        changed.then(|| {
-            (completed_set_path(&self.dir, number), sealed.completed.encode(number, &self.format))
-        })
+    fn needs_write(&self, number: u32, sealed: &SealedSlot) -> bool {
+        let has_file = self.completion_files.contains_key(&(number, true));
+        sealed.dirty && !sealed.has_lost_completions && (sealed.completed.count() > 0 || has_file)
+    }
+
+    fn encode_completed_set(&self, number: u32, sealed: &SealedSlot) -> (PathBuf, Vec<u8>) {
+        let bytes = sealed.completed.encode(number, self.next_generation(), &self.format);
+        (completed_set_path(&self.dir, number), bytes)
     }
 }

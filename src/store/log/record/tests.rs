@@ -91,12 +91,14 @@ fn hold_layout_matches_the_documentation() {
 fn wrong_lsn_or_store_id_is_rejected() {
     let codec = RecordCodec::new(7);
     let mut out = Vec::new();
-    codec.encode_complete(&[(Lsn(64), 5), (Lsn(128), -6)], Lsn(256), &mut out);
-    assert_eq!(out.len(), complete_len(2));
+    let cancels = [CancelRecord::replaced((5, Lsn(64))), CancelRecord::forgotten(9)];
+    codec.encode_complete(&[(Lsn(64), 5), (Lsn(128), -6)], &cancels, Lsn(256), &mut out);
+    assert_eq!(out.len(), complete_len(2, 2));
     assert_eq!(codec.check(&out, Lsn(264)), Err(InvalidRecord::Misplaced));
     assert_eq!(RecordCodec::new(8).check(&out, Lsn(256)), Err(InvalidRecord::Checksum));
     let record = codec.check(&out, Lsn(256)).unwrap();
     assert_eq!(record.completions().unwrap(), [(Lsn(64), 5), (Lsn(128), -6)]);
+    assert_eq!(record.cancels().unwrap(), cancels);
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn batch_records_the_synced_position() {
     let codec = RecordCodec::new(7);
     let mut out = Vec::new();
     codec.begin_batch(&mut out);
-    codec.encode_complete(&[(Lsn(64), 5)], Lsn(104), &mut out);
+    codec.encode_complete(&[(Lsn(64), 5)], &[], Lsn(104), &mut out);
     codec.finish_batch(&mut out, Lsn(64), Lsn(50), 1);
     let record = codec.check(&out, Lsn(64)).unwrap();
     assert_eq!((record.kind, record.len()), (RecordKind::Batch, BATCH_LEN));

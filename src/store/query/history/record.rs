@@ -18,12 +18,17 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use crate::clock::EpochMs;
+use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
-use crate::store::key_marks::MessageKey;
 use crate::store::message::TimerId;
+use crate::store::message_key::MessageKey;
 
 /// The keys of an imported message end with this value and its original id.
 pub(super) const ORIGINAL_ID: u64 = u64::MAX;
+
+/// The keys of a message that was rescheduled to an earlier time start with this value and its
+/// latest due time.
+pub(super) const LATEST_DUE: u64 = u64::MAX - 1;
 
 /// How a message completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +69,18 @@ impl HistoryRecord {
         }
     }
 
+    pub(crate) fn completion(&self) -> Completion {
+        self.details.as_ref().unwrap_or(&HistoryDetails::default()).completion(self.ending.end)
+    }
+
+    /// The latest due time that the message has had. `None` for version 1 records.
+    pub(crate) fn latest_due_ms(&self) -> Option<EpochMs> {
+        match self.keys[..] {
+            [LATEST_DUE, due_ms, ..] => Some(due_ms.cast_signed()),
+            _ => self.details.as_ref().map(|details| details.due_ms),
+        }
+    }
+
     /// Prepares a record from another store for this one, where its local id may name a different
     /// message.
     pub(crate) fn into_foreign(mut self, key: MessageKey) -> Self {
@@ -99,6 +116,17 @@ pub(crate) struct HistoryDetails {
     pub(crate) maybe_sent: bool,
     /// Whether it was transferred. If so, `broker` is the address of the target proxy.
     pub(crate) transferred: bool,
+}
+
+impl HistoryDetails {
+    fn completion(&self, end: End) -> Completion {
+        match end {
+            End::Delivered => Completion::Delivered,
+            End::Cancelled if self.transferred => Completion::Transferred,
+            End::Cancelled if self.maybe_sent => Completion::MaybeDelivered,
+            End::Cancelled => Completion::Cancelled,
+        }
+    }
 }
 
 /// A block of records under construction.
@@ -137,15 +165,7 @@ impl HistoryBlock {
         put_signed(out, ending.at_ms.wrapping_sub(base_ms));
         put_signed(out, ending.at_ms.wrapping_sub(details.due_ms));
         put_signed(out, details.due_ms.wrapping_sub(details.accepted_ms));
-        let is_cancelled = ending.end == End::Cancelled;
-        put_varint(
-            out,
-            match (is_cancelled, details.transferred, details.maybe_sent) {
-                (false, ..) => 0,
-                (true, true, _) => 3,
-                (true, false, maybe_sent) => 1 + u64::from(maybe_sent),
-            },
-        );
+        put_varint(out, details.completion(ending.end) as u64);
         strings.into_iter().for_each(|text| put_varint(out, text));
         put_signed(out, details.queue.into());
         put_varint(out, details.offset.map_or(0, |offset| offset.wrapping_add(1)));

@@ -1,0 +1,144 @@
+//! Cancel records: the durable evidence that a message was taken out of the schedule.
+//!
+//! ```text
+//!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
+//! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten │ 45 u8 origins │ 46 u16 zero
+//! ```
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::completion::Completion;
+use super::encoding::{PutFields, i64_at, u32_at, u64_at};
+use super::marks::Mark;
+use super::message::{Lsn, Place, TimerId};
+use super::message_key::{KeyFields, MessageKey};
+use crate::clock::EpochMs;
+
+pub(super) const CANCEL_RECORD_LEN: usize = 48;
+
+const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
+const NO_PLACE: Place = (EpochMs::MIN, Lsn(0));
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CancelCause {
+    /// A delivery is recorded only if another proxy has made it.
+    Completed(Completion),
+    /// A reschedule has replaced the record at this place. The message is still pending.
+    Replaced,
+    /// An earlier release has completed or replaced the record.
+    Unknown,
+    /// Not about one message: a former owner's cancels up to the latest due time may be missing.
+    Forgotten,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct CancelRecord {
+    pub(crate) key: MessageKey,
+    /// The record that was withdrawn from this store, if any.
+    pub(super) place: Place,
+    /// The latest due time that the message has had. The record is kept until that has passed.
+    pub(crate) latest_due_ms: EpochMs,
+    /// Identifies the broker field of its lane, and so its journal queue.
+    lane_hash: u32,
+    /// How many origins the message had.
+    pub(crate) origins: u8,
+    pub(crate) cause: CancelCause,
+}
+
+impl CancelRecord {
+    /// The records for a message that is withdrawn from `place`. There are two if its first id was
+    /// not unique, because older exports have only that id.
+    pub(super) fn all_of(
+        message: KeyFields<'_>,
+        place: Place,
+        broker: &str,
+        cause: CancelCause,
+    ) -> impl Iterator<Item = Self> + use<> {
+        let origins: Vec<_> = Mark::all(message.keys).filter_map(Mark::into_origin).collect();
+        let due_times = Mark::all(message.keys).filter_map(Mark::into_latest_due);
+        let record = Self {
+            key: message.key(),
+            place,
+            latest_due_ms: due_times.fold(place.0, EpochMs::max),
+            lane_hash: lane_hash(broker),
+            origins: u8::try_from(origins.len()).unwrap_or(u8::MAX),
+            cause,
+        };
+        let first_id = origins.first().map(|origin| origin.id).filter(|id| *id != record.key.id);
+        let alias = first_id.map(|id| Self { key: MessageKey { id, ..record.key }, ..record });
+        alias.into_iter().chain([record])
+    }
+
+    /// For a message that has completed at a former owner of the lane's journal queue.
+    pub(crate) fn from_journal(
+        key: MessageKey,
+        latest_due_ms: EpochMs,
+        broker: &str,
+        completion: Completion,
+    ) -> Self {
+        let cause = CancelCause::Completed(completion);
+        Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
+    }
+
+    pub(crate) fn forgotten(until_ms: EpochMs) -> Self {
+        Self::without_key(until_ms, CancelCause::Forgotten)
+    }
+
+    pub(super) fn replaced(place: Place) -> Self {
+        Self { place, ..Self::without_key(place.0, CancelCause::Replaced) }
+    }
+
+    fn without_key(latest_due_ms: EpochMs, cause: CancelCause) -> Self {
+        Self { key: NO_KEY, place: NO_PLACE, latest_due_ms, lane_hash: 0, origins: 0, cause }
+    }
+
+    /// The completion, if it is a cancel.
+    pub(crate) fn as_cancel(&self) -> Option<Completion> {
+        match self.cause {
+            CancelCause::Completed(completion) if completion.is_cancel() => Some(completion),
+            _ => None,
+        }
+    }
+
+    /// Returns a test for the records whose lane had this broker field.
+    pub(super) fn has_broker(broker: &str) -> impl Fn(&Self) -> bool + use<> {
+        let hash = lane_hash(broker);
+        move |record| record.lane_hash == hash
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64s([self.key.id.0, self.key.hash]);
+        out.put_i64(self.place.0);
+        out.put_u64s([self.place.1.0]);
+        out.put_i64(self.latest_due_ms);
+        out.put_u32s([self.lane_hash]);
+        let cause = match self.cause {
+            CancelCause::Completed(completion) => completion as u8,
+            CancelCause::Replaced => 4,
+            CancelCause::Unknown => 5,
+            CancelCause::Forgotten => 6,
+        };
+        out.extend([cause, self.origins, 0, 0]);
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let cause = match *bytes.get(44)? {
+            4 => CancelCause::Replaced,
+            5 => CancelCause::Unknown,
+            6 => CancelCause::Forgotten,
+            code => CancelCause::Completed(Completion::from_code(code)?),
+        };
+        Some(Self {
+            key: MessageKey { id: TimerId(u64_at(bytes, 0)?), hash: u64_at(bytes, 8)? },
+            place: (i64_at(bytes, 16)?, Lsn(u64_at(bytes, 24)?)),
+            latest_due_ms: i64_at(bytes, 32)?,
+            lane_hash: u32_at(bytes, 40)?,
+            origins: *bytes.get(45)?,
+            cause,
+        })
+    }
+}
+
+fn lane_hash(broker: &str) -> u32 {
+    xxh3_64(broker.as_bytes()) as u32
+}

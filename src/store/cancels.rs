@@ -1,0 +1,127 @@
+//! Searches and adds cancel records. Every way into the store, other than a send, consults them.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+
+use super::cancel_record::{CancelCause, CancelRecord};
+use super::error::HoldError;
+use super::far::CancelHorizon;
+use super::far::tombstones::{self, Tombstone};
+use super::handle::Store;
+use super::message::TimerId;
+use super::message_key::MessageKey;
+use super::query::{Finder, LookupError, lookup_io_error};
+use super::queues::to_writer::QueuedCancel;
+use crate::clock::EpochMs;
+
+/// The result of a search by key.
+#[derive(Debug, Default)]
+pub(crate) struct CancelMatches {
+    by_key: HashMap<MessageKey, Vec<CancelRecord>>,
+    pub(crate) horizon: CancelHorizon,
+}
+
+impl CancelMatches {
+    pub(crate) fn of(&self, key: MessageKey) -> &[CancelRecord] {
+        self.by_key.get(&key).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl Store {
+    /// Finds the records of these messages. Reads all cancel files.
+    pub(crate) async fn find_cancels(
+        &self,
+        keys: HashSet<MessageKey>,
+    ) -> Result<CancelMatches, LookupError> {
+        // Nearly all records are ruled out without hashing.
+        let first = keys.iter().map(|key| key.id).min().unwrap_or(TimerId::LIMIT);
+        let last = keys.iter().map(|key| key.id).max().unwrap_or(TimerId(0));
+        let is_wanted = move |record: &CancelRecord| {
+            (first..=last).contains(&record.key.id) && keys.contains(&record.key)
+        };
+        let (records, horizon) = self.scan_cancels(EpochMs::MIN..EpochMs::MAX, is_wanted).await?;
+        let mut by_key = HashMap::<_, Vec<_>>::new();
+        for record in records {
+            by_key.entry(record.key).or_default().push(record);
+        }
+        Ok(CancelMatches { by_key, horizon })
+    }
+
+    /// Lists the cancels with one broker field by their latest due time, from `from_ms` on. Those
+    /// that were overdue when they were cancelled may be missing. Also returns where the next page starts.
+    pub(crate) async fn list_cancels(
+        &self,
+        broker: &str,
+        from_ms: EpochMs,
+    ) -> Result<(Vec<CancelRecord>, Option<EpochMs>), LookupError> {
+        let next_ms = self.shared.finder.key_index.latest()?.cancels.next_end_ms(from_ms);
+        let has_broker = CancelRecord::has_broker(broker);
+        let select =
+            move |record: &CancelRecord| record.as_cancel().is_some() && has_broker(record);
+        let due_ms = from_ms..next_ms.unwrap_or(EpochMs::MAX);
+        let (mut records, _) = self.scan_cancels(due_ms, select).await?;
+        // Each load of a journal adds its cancels again.
+        records.sort_unstable_by_key(|record| record.key);
+        records.dedup_by_key(|record| record.key);
+        Ok((records, next_ms))
+    }
+
+    /// The selected records whose latest due time is in this range.
+    pub(crate) async fn scan_cancels(
+        &self,
+        due_ms: Range<EpochMs>,
+        select: impl Fn(&CancelRecord) -> bool + Send + 'static,
+    ) -> Result<(Vec<CancelRecord>, CancelHorizon), LookupError> {
+        let far = self.shared.far.upgrade().ok_or(LookupError::Busy)?;
+        let scan = move |finder: &Finder| {
+            // In this order, because a record is in the checkpoint before it leaves memory.
+            let recent = far.cancels.all();
+            let checkpoint = finder.key_index.latest()?;
+            let mut records = Vec::new();
+            let mut collect = |record: &CancelRecord| {
+                let is_message = record.cause != CancelCause::Replaced;
+                if is_message && due_ms.contains(&record.latest_due_ms) && select(record) {
+                    records.push(*record);
+                }
+            };
+            let files = finder.files();
+            let horizon = checkpoint
+                .cancels
+                .scan(&files.far_dir, &files.format, &recent, due_ms.clone(), &mut collect)
+                .map_err(|err| lookup_io_error(&err))?;
+            Ok((records, horizon))
+        };
+        self.shared.finder.run_history_query(scan).await
+    }
+
+    /// Adds records of messages that this store does not hold. Returns when they are durable.
+    pub(crate) async fn add_cancels(&self, records: Vec<CancelRecord>) -> Result<(), HoldError> {
+        let cancels = records.into_iter().map(|record| QueuedCancel { due: None, record });
+        self.request(|reply| {
+            self.shared.queue.complete_durably(cancels, Box::new(|done| drop(reply.send(done))));
+        })
+        .await
+    }
+
+    /// The size of the checkpointed cancel records.
+    pub(crate) fn cancel_bytes(&self) -> u64 {
+        self.shared.finder.key_index.latest().map_or(0, |checkpoint| checkpoint.cancels.bytes())
+    }
+
+    /// Whether this store may have issued the id.
+    pub(crate) fn has_issued(&self, id: TimerId) -> bool {
+        let format = &self.shared.finder.files().format;
+        (format.lsn(format.first, 0).0..self.log_end().0).contains(&id.0)
+    }
+
+    /// Returns those of `wanted` that an earlier release has left for its compacted messages.
+    pub(crate) async fn find_tombstones(
+        &self,
+        wanted: Vec<Tombstone>,
+    ) -> Result<HashSet<Tombstone>, LookupError> {
+        let find = move |finder: &Finder| {
+            tombstones::find(&finder.files().far_dir, &wanted).map_err(|err| lookup_io_error(&err))
+        };
+        self.shared.finder.run_history_query(find).await
+    }
+}

@@ -1,0 +1,339 @@
+//! Cancel files keep cancel records until the latest due time of their messages has passed. Each
+//! is for one hour or day of due times, and is valid up to its length in the checkpoint.
+//!
+//! ```text
+//! far/{number}.cancels
+//!  0 8 bytes "RMQTCNCL" │ 8 u32 version 1 │ 12 u32 header bytes 24 │ 16 u64 store id
+//! 24 blocks: u32 file number │ u32 record count │ u64 offset │ records
+//!            │ u32 CRC-32 of the block's preceding bytes
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufReader, Read};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use crate::clock::EpochMs;
+use crate::disk::Disk;
+use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelCause, CancelRecord};
+use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at, verify_crc};
+use crate::store::level::{Level, Slot};
+use crate::store::log::lock_and_format::Format;
+use crate::store::message::Lsn;
+
+const KIND: FileKind = FileKind { magic: b"RMQTCNCL", version: 1, header_len: HEADER_LEN };
+const HEADER_LEN: usize = 24;
+const BLOCK_HEADER_LEN: usize = 16;
+const MAX_BLOCK_RECORDS: usize = 4_096;
+/// How many files are open at a time while appending.
+const MAX_OPEN_FILES: usize = 64;
+/// Records that are needed for longer are grouped by day instead of by hour.
+const HOURLY_RANGE_MS: i64 = 86_400_000;
+/// How long a file outlives its slot, so that an import can still decide on overdue messages.
+const GRACE_MS: i64 = 3_600_000;
+
+pub(in super::super) const DAMAGED_CANCEL_FILE: &str =
+    "cancel records are missing or corrupt; imports reject the messages that they may cover";
+
+pub(in super::super) fn cancel_file_path(far_dir: &Path, number: u32) -> PathBuf {
+    far_dir.join(format!("{number:010}.cancels"))
+}
+
+/// The checkpointed state of one file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in super::super) struct CancelFile {
+    pub(in super::super) number: u32,
+    /// No message of its records was ever due after this slot.
+    pub(super) slot: Slot,
+    pub(in super::super) len: u64,
+    /// Whether it has records of messages that another store has accepted.
+    pub(super) has_imports: bool,
+}
+
+/// The due times before which finding no cancel record proves nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct CancelHorizon {
+    /// For messages that this store has accepted.
+    pub(crate) own_ms: EpochMs,
+    /// For messages that another store has accepted.
+    pub(crate) imported_ms: EpochMs,
+}
+
+impl Default for CancelHorizon {
+    fn default() -> Self {
+        Self { own_ms: EpochMs::MIN, imported_ms: EpochMs::MIN }
+    }
+}
+
+impl CancelHorizon {
+    /// Accounts for a file whose records are gone.
+    fn lose(&mut self, file: &CancelFile) {
+        self.own_ms = self.own_ms.max(file.slot.end_ms());
+        if file.has_imports {
+            self.imported_ms = self.imported_ms.max(file.slot.end_ms());
+        }
+    }
+}
+
+/// The part of a checkpoint that describes the cancel files.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(in super::super) struct CancelFiles {
+    pub(in super::super) files: Vec<CancelFile>,
+    /// What has been lost by expiry.
+    pub(super) horizon: CancelHorizon,
+    /// An earlier release wrote the log before this position, without cancel records.
+    pub(super) recorded_from: Lsn,
+}
+
+/// Where and when records are appended.
+pub(super) struct AppendContext<'a> {
+    pub(super) dir: &'a Path,
+    pub(super) format: &'a Format,
+    pub(super) disk: &'a Disk,
+    pub(super) now_ms: EpochMs,
+    /// This store has issued no id from here on.
+    pub(super) log_end: Lsn,
+}
+
+// === impl CancelFiles ===
+
+impl CancelFiles {
+    /// Appends the records and syncs the files. New files take their numbers from `next_number`.
+    pub(super) fn append(
+        &mut self,
+        records: Vec<CancelRecord>,
+        next_number: &mut u32,
+        context: &AppendContext<'_>,
+    ) -> io::Result<()> {
+        let AppendContext { dir, format, disk, now_ms, log_end } = *context;
+        let own_ids = format.lsn(format.first, 0).0..log_end.0;
+        let is_import = |record: &CancelRecord| {
+            record.cause == CancelCause::Forgotten
+                || (record.cause != CancelCause::Replaced && !own_ids.contains(&record.key.id.0))
+        };
+        let mut by_slot = BTreeMap::<Slot, Vec<CancelRecord>>::new();
+        for record in records {
+            by_slot.entry(slot_of(&record, now_ms)).or_default().push(record);
+        }
+        let by_slot: Vec<_> = by_slot.into_iter().collect();
+        for group in by_slot.chunks(MAX_OPEN_FILES) {
+            let mut written = Vec::new();
+            for (slot, records) in group {
+                let (file, state) = self.open_or_create(*slot, next_number, context)?;
+                let path = cancel_file_path(dir, state.number);
+                for block in records.chunks(MAX_BLOCK_RECORDS) {
+                    let bytes = encode_block(block, state, format);
+                    disk.write_at(&file, &path, &bytes, state.len)?;
+                    state.len += bytes.len() as u64;
+                }
+                state.has_imports |= records.iter().any(is_import);
+                written.push((file, path));
+            }
+            let files: Vec<_> = written.iter().map(|(file, path)| (file, path.as_path())).collect();
+            disk.sync_all(&files)?;
+        }
+        Ok(())
+    }
+
+    /// A missing or short file stays in the checkpoint, so that its loss remains known.
+    fn open_or_create(
+        &mut self,
+        slot: Slot,
+        next_number: &mut u32,
+        context: &AppendContext<'_>,
+    ) -> io::Result<(File, &mut CancelFile)> {
+        if let Some(index) = self.files.iter().rposition(|file| file.slot == slot) {
+            let path = cancel_file_path(context.dir, self.files[index].number);
+            match OpenOptions::new().write(true).open(path) {
+                Ok(file) if file.metadata()?.len() >= self.files[index].len => {
+                    return Ok((file, &mut self.files[index]));
+                }
+                Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
+                _ => {}
+            }
+        }
+        let number = *next_number;
+        *next_number += 1;
+        let file = context.disk.create(&cancel_file_path(context.dir, number))?;
+        let index = self.files.len();
+        self.files.push(CancelFile { number, slot, len: 0, has_imports: false });
+        Ok((file, &mut self.files[index]))
+    }
+
+    /// Drops the files that are no longer needed, and returns their numbers.
+    pub(super) fn expire(&mut self, now_ms: EpochMs) -> Vec<u32> {
+        let is_expired =
+            |file: &mut CancelFile| file.slot.end_ms().saturating_add(GRACE_MS) < now_ms;
+        let expired: Vec<_> = self.files.extract_if(.., is_expired).collect();
+        for file in &expired {
+            self.horizon.lose(file);
+        }
+        expired.iter().map(|file| file.number).collect()
+    }
+
+    /// Visits the records of the files whose slots overlap `due_ms`, and the `recent` ones. The
+    /// result accounts for expired, missing and corrupt files.
+    pub(in super::super) fn scan(
+        &self,
+        far_dir: &Path,
+        format: &Format,
+        recent: &[CancelRecord],
+        due_ms: Range<EpochMs>,
+        visit: &mut dyn FnMut(&CancelRecord),
+    ) -> io::Result<CancelHorizon> {
+        let mut horizon = self.horizon;
+        let mut forgotten_ms = EpochMs::MIN;
+        let mut visit = |record: &CancelRecord| match record.cause {
+            CancelCause::Forgotten => forgotten_ms = forgotten_ms.max(record.latest_due_ms),
+            _ => visit(record),
+        };
+        let overlaps = |file: &&CancelFile| {
+            file.slot.end_ms() > due_ms.start && file.slot.start_ms < due_ms.end
+        };
+        for file in self.files.iter().filter(overlaps) {
+            if !file.read(far_dir, format, &mut visit)? {
+                horizon.lose(file);
+            }
+        }
+        recent.iter().for_each(visit);
+        horizon.imported_ms = horizon.imported_ms.max(forgotten_ms);
+        Ok(horizon)
+    }
+
+    /// The first end of a file's slot after `from_ms`.
+    pub(in super::super) fn next_end_ms(&self, from_ms: EpochMs) -> Option<EpochMs> {
+        self.files.iter().map(|file| file.slot.end_ms()).filter(|end_ms| *end_ms > from_ms).min()
+    }
+
+    pub(in super::super) fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.len).sum()
+    }
+}
+
+impl CancelFile {
+    /// Visits the records up to the first damage. Returns whether the file is intact.
+    pub(in super::super) fn read(
+        &self,
+        far_dir: &Path,
+        format: &Format,
+        visit: &mut dyn FnMut(&CancelRecord),
+    ) -> io::Result<bool> {
+        let is_damage =
+            |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+        match self.read_blocks(far_dir, format, visit) {
+            Err(err) if is_damage(err.kind()) => Ok(false),
+            result => result,
+        }
+    }
+
+    fn read_blocks(
+        &self,
+        far_dir: &Path,
+        format: &Format,
+        visit: &mut dyn FnMut(&CancelRecord),
+    ) -> io::Result<bool> {
+        let mut file = BufReader::new(File::open(cancel_file_path(far_dir, self.number))?);
+        let mut bytes = vec![0; HEADER_LEN];
+        file.read_exact(&mut bytes)?;
+        if !KIND.has_header(&bytes, format.store_id) {
+            return Ok(false);
+        }
+        let mut offset = HEADER_LEN as u64;
+        while offset < self.len {
+            bytes.resize(BLOCK_HEADER_LEN, 0);
+            file.read_exact(&mut bytes)?;
+            let count = u32_at(&bytes, 4).unwrap_or_default() as usize;
+            let is_in_place =
+                u32_at(&bytes, 0) == Some(self.number) && u64_at(&bytes, 8) == Some(offset);
+            if !is_in_place || count > MAX_BLOCK_RECORDS {
+                return Ok(false);
+            }
+            bytes.resize(BLOCK_HEADER_LEN + count * CANCEL_RECORD_LEN + 4, 0);
+            file.read_exact(&mut bytes[BLOCK_HEADER_LEN..])?;
+            let Some(block) = verify_crc(&bytes) else { return Ok(false) };
+            for entry in block[BLOCK_HEADER_LEN..].chunks_exact(CANCEL_RECORD_LEN) {
+                let Some(record) = CancelRecord::decode(entry) else { return Ok(false) };
+                visit(&record);
+            }
+            offset += bytes.len() as u64;
+        }
+        Ok(offset == self.len)
+    }
+}
+
+fn slot_of(record: &CancelRecord, now_ms: EpochMs) -> Slot {
+    let needed_until_ms = record.latest_due_ms.max(now_ms);
+    let is_soon = needed_until_ms < now_ms.saturating_add(HOURLY_RANGE_MS);
+    Slot::of(if is_soon { Level::Hour } else { Level::Day }, needed_until_ms)
+}
+
+/// The bytes to append to `file`, including the header of a new one.
+fn encode_block(records: &[CancelRecord], file: &CancelFile, format: &Format) -> Vec<u8> {
+    let header = if file.len == 0 { KIND.encode_header(format.store_id) } else { Vec::new() };
+    let mut block = Vec::with_capacity(BLOCK_HEADER_LEN + records.len() * CANCEL_RECORD_LEN + 4);
+    block.put_u32s([file.number, u32_of(records.len())]);
+    block.put_u64s([file.len + header.len() as u64]);
+    for record in records {
+        record.encode(&mut block);
+    }
+    block.append_crc();
+    [header, block].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORMAT: Format = Format::for_test(5, 8192);
+    const HOUR: i64 = 3_600_000;
+
+    fn append(files: &mut CancelFiles, dir: &Path, due_ms: EpochMs) -> CancelRecord {
+        let record = CancelRecord::replaced((due_ms, Lsn(64)));
+        let disk = Disk::default();
+        let context =
+            AppendContext { dir, format: &FORMAT, disk: &disk, now_ms: 0, log_end: Lsn(100) };
+        let mut next_number = 1 + u32_of(files.files.len());
+        files.append(vec![record], &mut next_number, &context).unwrap();
+        record
+    }
+
+    fn scan(files: &CancelFiles, dir: &Path) -> (Vec<CancelRecord>, EpochMs) {
+        let mut found = Vec::new();
+        let horizon = files.scan(dir, &FORMAT, &[], 0..EpochMs::MAX, &mut |it| found.push(*it));
+        (found, horizon.unwrap().own_ms)
+    }
+
+    #[test]
+    fn expiry_raises_the_horizon() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = CancelFiles::default();
+        let records = [5, 6, 3 * HOUR].map(|due_ms| append(&mut files, dir.path(), due_ms));
+        assert_eq!(files.expire(2 * HOUR), [0; 0]);
+        assert_eq!(scan(&files, dir.path()), (records.to_vec(), EpochMs::MIN));
+        assert_eq!(files.expire(2 * HOUR + 1), [1]);
+        assert_eq!(scan(&files, dir.path()), (vec![records[2]], HOUR));
+        assert_eq!(files.horizon.imported_ms, EpochMs::MIN);
+    }
+
+    #[test]
+    fn any_damage_raises_the_horizon_and_later_records_survive_a_lost_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = CancelFiles::default();
+        append(&mut files, dir.path(), 5);
+        append(&mut files, dir.path(), 6);
+        let path = cancel_file_path(dir.path(), 1);
+        let bytes = std::fs::read(&path).unwrap();
+        for at in 0..bytes.len() {
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 4;
+            for damaged in [&corrupt[..], &bytes[..at]] {
+                std::fs::write(&path, damaged).unwrap();
+                assert_eq!(scan(&files, dir.path()).1, HOUR, "byte {at}");
+            }
+        }
+        std::fs::remove_file(&path).unwrap();
+        let later = append(&mut files, dir.path(), 7);
+        assert_eq!(scan(&files, dir.path()), (vec![later], HOUR));
+    }
+}

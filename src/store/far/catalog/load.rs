@@ -1,0 +1,176 @@
+//! Loads the indexes and completions of the slot files at startup.
+//!
+//! Missing, corrupt or outdated completions are rebuilt from the cancel records. If those are
+//! incomplete too, the slot file is set aside: it is kept, but none of its messages is delivered.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use super::Catalog;
+use crate::clock::EpochMs;
+use crate::store::cancel_record::CancelRecord;
+use crate::store::corruption::Corruption;
+use crate::store::far::checkpoint::FileState;
+use crate::store::far::completed_set::CompletedSet;
+use crate::store::far::completion_file::{completion_file_path, release_marker_path};
+use crate::store::far::early_completions;
+use crate::store::far::sealed_slot::SealedSlot;
+use crate::store::far::slot_file::{BlockHeader, HEADER_LEN, SlotFile, slot_path};
+use crate::store::far::slot_index::{SlotIndex, index_path};
+use crate::store::log::record::RecordCodec;
+use crate::store::message::Place;
+
+impl Catalog {
+    /// Returns the number of files whose completions were damaged. `recent` are the cancel records
+    /// after the checkpoint.
+    pub(in super::super) fn load(
+        &mut self,
+        recent: &[CancelRecord],
+        on_corruption: &mut dyn FnMut(&Path, Corruption),
+    ) -> io::Result<u64> {
+        // An operator may have restored, released or deleted them.
+        let mut retried = std::mem::take(&mut self.checkpoint.set_aside);
+        retried.retain(|state| slot_path(&self.dir, state.number).exists());
+        self.files.extend(retried.iter().map(|state| (state.number, *state)));
+        let mut damaged = 0;
+        for state in self.files.values().copied().collect::<Vec<_>>() {
+            let path = completion_file_path(&self.dir, &state);
+            let is_intact = self.load_file(&state, on_corruption)?;
+            if let Some(generation) = state.completions.or_else(|| path.exists().then_some(0)) {
+                self.completion_files.insert((state.number, state.sealed), generation);
+            }
+            if !is_intact {
+                damaged += 1;
+                self.rebuild_or_set_aside(&state, recent)?;
+                continue;
+            }
+            if retried.contains(&state) {
+                // The completions that were only in the log when it was set aside.
+                let (places, _) = self.withdrawn_from(&state, recent)?;
+                self.add_completions(&state, places)?;
+            }
+            let marker = release_marker_path(&self.dir, state.number);
+            if marker.exists() {
+                self.disk.unlink(&marker)?;
+            }
+        }
+        self.checkpoint.files = self.files.values().copied().collect();
+        self.open.retain(|_, number| self.files.contains_key(number));
+        Ok(damaged)
+    }
+
+    /// Rebuilds a missing or corrupt index. Returns whether the completions are intact.
+    fn load_file(
+        &mut self,
+        state: &FileState,
+        on_corruption: &mut dyn FnMut(&Path, Corruption),
+    ) -> io::Result<bool> {
+        if !state.sealed {
+            let listed = early_completions::read(&self.dir, state, &self.format)?;
+            let is_intact = listed.is_some();
+            self.completions.load(state.number, listed.unwrap_or_default());
+            return Ok(is_intact);
+        }
+        let index = match SlotIndex::open(&self.dir, state.number, state.len, &self.format)? {
+            Some(index) => index,
+            None => {
+                let file = index_path(&self.dir, state.number);
+                tracing::warn!(file = %file.display(), "no valid slot index; rebuilding it");
+                self.build_index(state, on_corruption)?
+            }
+        };
+        let completed = CompletedSet::read(&self.dir, state, index.entries, &self.format)?;
+        // Without its slot file, the set cannot be checked, and must stay as it is.
+        let is_intact = completed.is_some() || index.entries == 0;
+        let completed = completed.unwrap_or_else(|| CompletedSet::new(index.entries));
+        self.insert_sealed(state.number, SealedSlot::from_disk(index, completed));
+        Ok(is_intact)
+    }
+
+    fn rebuild_or_set_aside(
+        &mut self,
+        state: &FileState,
+        recent: &[CancelRecord],
+    ) -> io::Result<()> {
+        let path = completion_file_path(&self.dir, state);
+        let marker = release_marker_path(&self.dir, state.number);
+        let (places, is_complete) = self.withdrawn_from(state, recent)?;
+        let consequence = if is_complete && state.sealed {
+            "rebuilt them from the cancel records; messages of this slot that were delivered are \
+             delivered again"
+        } else if is_complete {
+            "rebuilt them from the cancel records"
+        } else if marker.exists() {
+            "releasing the slot file as requested; cancelled messages may be delivered"
+        } else {
+            tracing::error!(
+                file = %path.display(),
+                messages = state.messages,
+                "completions are missing or corrupt, and the cancel records cannot replace them; \
+                 the slot's messages are set aside. Restore the file and restart. To deliver them \
+                 anyway, including cancelled ones, create the file {} and restart",
+                marker.display()
+            );
+            self.set_aside(state);
+            return Ok(());
+        };
+        tracing::error!(file = %path.display(), "completions are missing or corrupt; {consequence}");
+        self.add_completions(state, places)
+    }
+
+    fn set_aside(&mut self, state: &FileState) {
+        self.files.remove(&state.number);
+        self.sealed.remove(&state.number);
+        self.completions.remove_file(state.number);
+        let completions = Some(state.completions.unwrap_or_default());
+        self.checkpoint.set_aside.push(FileState { completions, ..*state });
+    }
+
+    /// The sorted places of the file's withdrawn messages, and whether these are all.
+    fn withdrawn_from(
+        &self,
+        state: &FileState,
+        recent: &[CancelRecord],
+    ) -> io::Result<(BTreeSet<Place>, bool)> {
+        let cancels = &self.checkpoint.cancels;
+        let mut places = BTreeSet::new();
+        let mut collect = |record: &CancelRecord| {
+            if state.may_contain(record.place) {
+                places.insert(record.place);
+            }
+        };
+        let start_ms = state.slot.start_ms;
+        let due_ms = start_ms..EpochMs::MAX;
+        let horizon = cancels.scan(&self.dir, &self.format, recent, due_ms, &mut collect)?;
+        Ok((places, horizon.own_ms <= start_ms && state.first_lsn >= cancels.recorded_from))
+    }
+
+    /// The next checkpoint writes the file's completions, even if there are none.
+    fn add_completions(&mut self, state: &FileState, places: BTreeSet<Place>) -> io::Result<()> {
+        if let Some(sealed) = self.sealed.get_mut(&state.number) {
+            sealed.dirty = true;
+            return sealed.mark_completed(&places.into_iter().collect::<Vec<_>>());
+        }
+        // Messages that were never copied, or were compacted away, would distort the counts.
+        let mut in_file = Vec::new();
+        let mut on_block = |header: BlockHeader| {
+            let keys = header.entries.iter().map(|entry| entry.key());
+            in_file.extend(keys.filter(|key| places.contains(key)));
+            Ok(())
+        };
+        let mut is_readable = true;
+        match SlotFile::open_to_read(&self.dir, state.number) {
+            Err(err) if err.kind() == io::ErrorKind::NotFound => is_readable = false,
+            file => {
+                let codec = RecordCodec::new(self.format.store_id);
+                let from = state.split.max(HEADER_LEN);
+                let on_corruption = &mut |_| is_readable = false;
+                file?.walk(from, state.len, state.len, &codec, &mut on_block, on_corruption)?;
+            }
+        }
+        let completed = if is_readable { in_file } else { places.into_iter().collect() };
+        self.completions.rebuild(state.number, completed);
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! What the two kinds of completion file share: the completed set of a sealed slot file, and the
+//! completion list of an unsealed one.
+//!
+//! Each has the generation of the checkpoint that it was written for, and that checkpoint records
+//! it. So a missing or outdated file is not mistaken for one with fewer completions.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::checkpoint::FileState;
+use crate::store::encoding::u32_at;
+
+/// The position of the generation in both headers.
+const GENERATION_OFFSET: usize = 28;
+
+/// What `verify` and failed listings say about a damaged file.
+pub(super) const DAMAGED: &str = "completions are missing, corrupt or outdated; the next start \
+                                  rebuilds them, or sets the slot's messages aside";
+
+pub(in super::super) fn completed_set_path(far_dir: &Path, number: u32) -> PathBuf {
+    far_dir.join(format!("{number:010}.done"))
+}
+
+pub(in super::super) fn completion_list_path(far_dir: &Path, number: u32) -> PathBuf {
+    far_dir.join(format!("{number:010}.ends"))
+}
+
+pub(in super::super) fn completion_file_path(far_dir: &Path, state: &FileState) -> PathBuf {
+    match state.sealed {
+        true => completed_set_path(far_dir, state.number),
+        false => completion_list_path(far_dir, state.number),
+    }
+}
+
+/// An operator creates this file to deliver the messages of a slot file that is set aside.
+pub(in super::super) fn release_marker_path(far_dir: &Path, number: u32) -> PathBuf {
+    far_dir.join(format!("{number:010}.release"))
+}
+
+/// Reads and decodes the completions of a slot file. Returns `none` if it has never had any, and
+/// `None` if they are damaged.
+pub(super) fn read<T>(
+    far_dir: &Path,
+    state: &FileState,
+    none: T,
+    decode: impl FnOnce(&[u8]) -> Option<T>,
+) -> io::Result<Option<T>> {
+    match std::fs::read(completion_file_path(far_dir, state)) {
+        Ok(bytes) if u32_at(&bytes, GENERATION_OFFSET) >= state.completions => Ok(decode(&bytes)),
+        Ok(_) => Ok(None),
+        Err(err) if err.kind() == io::ErrorKind::NotFound => {
+            Ok(state.completions.is_none().then_some(none))
+        }
+        Err(err) => Err(err),
+    }
+}
+
+/// The error of a reader that cannot do without the completions.
+pub(super) fn damaged_error(far_dir: &Path, state: &FileState) -> io::Error {
+    let path = completion_file_path(far_dir, state);
+    io::Error::new(io::ErrorKind::InvalidData, format!("{}: {DAMAGED}", path.display()))
+}

@@ -1,0 +1,73 @@
+//! Reads what recovery needs from the records after the checkpoint, and no segment index has.
+
+use std::io;
+
+use super::lock_and_format::Format;
+use super::record::{ALIGN, Record, RecordCodec, RecordKind};
+use super::segment::Segment;
+use super::segment_index::SegmentContents;
+use crate::clock::EpochMs;
+use crate::store::cancel_record::CancelRecord;
+use crate::store::level::Level;
+use crate::store::message::Lsn;
+
+/// Facts about the timerlog from one position on.
+#[derive(Debug, Default)]
+pub(crate) struct LogTail {
+    /// Each with its position in the log, in no particular order.
+    pub(crate) cancels: Vec<(Lsn, CancelRecord)>,
+    /// Every near message was due before this time.
+    pub(crate) near_until_ms: Option<EpochMs>,
+}
+
+impl LogTail {
+    /// Adds a segment's records from `position` on. Corrupt ones are skipped.
+    pub(crate) fn add(
+        &mut self,
+        segment: &Segment,
+        contents: &SegmentContents,
+        position: Lsn,
+        format: &Format,
+    ) -> io::Result<()> {
+        let start = format.lsn(segment.seq, 0);
+        let from = position.0.saturating_sub(start.0);
+        if from >= contents.end {
+            return Ok(());
+        }
+        if from == 0 && !contents.has_cancels && !contents.rescheduled {
+            self.near_until_ms = self.near_until_ms.max(contents.near_until_ms());
+            return Ok(());
+        }
+        // A short segment has been reported as corrupt.
+        let end = contents.end.min(segment.file.metadata()?.len());
+        let len = usize::try_from(end.saturating_sub(from)).map_err(io::Error::other)?;
+        let mut bytes = vec![0; len];
+        segment.read_at(&mut bytes, from)?;
+        let codec = RecordCodec::new(format.store_id);
+        let mut offset = 0;
+        while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
+            let record = codec.check(rest, Lsn(start.0 + from + offset as u64));
+            offset += record.map_or(ALIGN, |record| record.len());
+            if let Ok(record) = record {
+                self.add_record(record);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_record(&mut self, record: Record<'_>) {
+        if record.kind == RecordKind::Complete {
+            let cancels = record.cancels().unwrap_or_default();
+            self.cancels.extend(cancels.into_iter().map(|cancel| (record.lsn, cancel)));
+        }
+        if let Ok(Some(replaced)) = record.replaced()
+            && replaced.key.0 > EpochMs::MIN
+        {
+            self.cancels.push((record.lsn, CancelRecord::replaced(replaced.key)));
+        }
+        if record.is_message() && record.level() == Ok(Level::Near) {
+            let until_ms = record.due_ms().map(|due_ms| due_ms.saturating_add(1));
+            self.near_until_ms = self.near_until_ms.max(until_ms);
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Marks: metadata stored as extra words in a message's keys, so that the record format does not
+//! change. A mark starts with the byte 0x01, which producers cannot put in a key. Numbers are
+//! hexadecimal. Unknown marks are preserved.
+//!
+//! ```text
+//! 0x01 i {id}                      original id; indexed like an id
+//! 0x01 j {id}                      journal id; not indexed
+//! 0x01 s                           a delivery was attempted and its result is unknown
+//! 0x01 d {epoch ms}                the latest due time that it has had; not indexed
+//! 0x01 m {id}.{accepted}.{hash}    origin
+//! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
+//! ```
+//!
+//! A message has a new local id in each store that holds it: the LSN of its HOLD record there. Each
+//! export and import adds an origin, which has the local id in the exporting store. The original id
+//! is the first of them that is unique across stores, and is the one that users see. The journal id
+//! is the id under which a journal has the message. It equals the original id if there is one.
+
+use std::fmt;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::message::{Held, Hold, TimerId};
+use crate::clock::EpochMs;
+
+/// Stores created by release 1e5166b all count from 0, and stay below this (64 TiB of log). Later
+/// ones start at a random position below 2^61.
+const FIRST_UNIQUE_ID: u64 = 1 << 46;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Mark<'a> {
+    OriginalId(TimerId),
+    JournalId(TimerId),
+    MaybeSent,
+    /// Set by a reschedule to an earlier time. An older export has a due time up to this one.
+    LatestDue(EpochMs),
+    Origin(Origin),
+    Transaction(&'a str),
+    /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
+    LegacyTransaction(char, &'a str),
+}
+
+/// The identity of a message at a previous proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Origin {
+    /// The text of its mark.
+    pub(crate) mark: String,
+    pub(crate) id: TimerId,
+    pub(crate) accepted_ms: EpochMs,
+    /// Distinguishes messages if two proxies have issued the same id.
+    key_hash: u64,
+}
+
+// === impl Mark ===
+
+impl<'a> Mark<'a> {
+    /// The first character of every mark.
+    pub(crate) const PREFIX: char = '\u{1}';
+
+    /// Returns `None` for a producer's key and for an unknown mark.
+    pub(crate) fn parse(word: &'a [u8]) -> Option<Self> {
+        if word.first().copied().map(char::from) != Some(Self::PREFIX) {
+            return None;
+        }
+        let mark = std::str::from_utf8(word).ok()?;
+        let (kind, value) = mark.get(1..)?.split_at_checked(1)?;
+        let number = |digits| u64::from_str_radix(digits, 16).ok();
+        let id = || number(value).map(TimerId).filter(|id| *id < TimerId::LIMIT);
+        match kind {
+            "i" => id().map(Self::OriginalId),
+            "j" => id().map(Self::JournalId),
+            "s" if value.is_empty() => Some(Self::MaybeSent),
+            "d" => number(value).map(|ms| Self::LatestDue(ms.cast_signed())),
+            "m" => {
+                let mut parts = value.split('.').map(number);
+                Some(Self::Origin(Origin {
+                    mark: mark.to_owned(),
+                    id: TimerId(parts.next()??),
+                    accepted_ms: parts.next()??.cast_signed(),
+                    key_hash: parts.next()??,
+                }))
+            }
+            "t" => Some(Self::Transaction(value)),
+            "a" => Some(Self::LegacyTransaction('a', value)),
+            "f" => Some(Self::LegacyTransaction('f', value)),
+            _ => None,
+        }
+    }
+
+    /// The known marks among a record's keys.
+    pub(crate) fn all(keys: &'a [u8]) -> impl Iterator<Item = Self> {
+        words(keys).filter_map(Self::parse)
+    }
+
+    /// Whether lookups can find a message by this word of its keys.
+    pub(super) fn is_indexed(word: &[u8]) -> bool {
+        !word.starts_with(b"\x01j") && !word.starts_with(b"\x01d")
+    }
+
+    pub(super) fn into_original_id(self) -> Option<TimerId> {
+        if let Self::OriginalId(id) = self { Some(id) } else { None }
+    }
+
+    pub(super) fn into_journal_id(self) -> Option<TimerId> {
+        if let Self::JournalId(id) = self { Some(id) } else { None }
+    }
+
+    pub(super) fn into_latest_due(self) -> Option<EpochMs> {
+        if let Self::LatestDue(due_ms) = self { Some(due_ms) } else { None }
+    }
+
+    pub(crate) fn into_origin(self) -> Option<Origin> {
+        if let Self::Origin(origin) = self { Some(origin) } else { None }
+    }
+}
+
+impl fmt::Display for Mark<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let prefix = Self::PREFIX;
+        match self {
+            Self::OriginalId(id) => write!(f, "{prefix}i{:x}", id.0),
+            Self::JournalId(id) => write!(f, "{prefix}j{:x}", id.0),
+            Self::MaybeSent => write!(f, "{prefix}s"),
+            Self::LatestDue(due_ms) => write!(f, "{prefix}d{due_ms:x}"),
+            Self::Origin(Origin { id, accepted_ms, key_hash, .. }) => {
+                write!(f, "{prefix}m{:x}.{accepted_ms:x}.{key_hash:x}", id.0)
+            }
+            Self::Transaction(text) => write!(f, "{prefix}t{text}"),
+            Self::LegacyTransaction(kind, text) => write!(f, "{prefix}{kind}{text}"),
+        }
+    }
+}
+
+// === impl Origin ===
+
+impl Origin {
+    /// The origin of a message that had the local id `id`.
+    pub(crate) fn new(id: TimerId, hold: &Hold) -> Self {
+        let key_hash = xxh3_64(&hold.unique_key);
+        let origin = Self { mark: String::new(), id, accepted_ms: hold.accepted_ms, key_hash };
+        Self { mark: Mark::Origin(origin.clone()).to_string(), ..origin }
+    }
+
+    pub(crate) fn read(mark: &str) -> Option<Self> {
+        Mark::parse(mark.as_bytes())?.into_origin()
+    }
+
+    /// Whether `held` is the original message that this origin identifies.
+    pub(crate) fn is_original(&self, held: &Held) -> bool {
+        let Hold { accepted_ms, unique_key, .. } = &held.hold;
+        self.id == held.id
+            && self.accepted_ms == *accepted_ms
+            && self.key_hash == xxh3_64(unique_key)
+    }
+
+    /// Whether a message with these keys is an imported copy of the original.
+    pub(crate) fn is_in_keys(&self, keys: &[u8]) -> bool {
+        words(keys).any(|key| key == self.mark.as_bytes())
+    }
+}
+
+impl TimerId {
+    /// Message ids have 62 bits for it.
+    pub(crate) const LIMIT: Self = Self(1 << 62);
+
+    /// Whether this id is unique across stores.
+    pub(crate) fn is_unique(self) -> bool {
+        self.0 >= FIRST_UNIQUE_ID
+    }
+}
+
+impl Held {
+    /// The id that users know the message by.
+    pub(crate) fn public_id(&self) -> TimerId {
+        self.hold.original_id().unwrap_or(self.id)
+    }
+
+    pub(crate) fn has_id(&self, id: TimerId) -> bool {
+        self.id == id || self.hold.original_id() == Some(id)
+    }
+}
+
+// === impl Hold ===
+
+impl Hold {
+    pub(crate) fn original_id(&self) -> Option<TimerId> {
+        Mark::all(&self.keys).find_map(Mark::into_original_id)
+    }
+
+    /// An id that is not unique is not kept: it could name another message here.
+    pub(crate) fn set_original_id(&mut self, id: Option<TimerId>) {
+        self.remove_marks(|mark| matches!(mark, Mark::OriginalId(_)));
+        if let Some(id) = id.filter(|id| id.is_unique()) {
+            self.add_mark(&Mark::OriginalId(id));
+        }
+    }
+
+    /// Set if the message was loaded from a journal.
+    pub(crate) fn journal_id(&self) -> Option<TimerId> {
+        Mark::all(&self.keys).find_map(Mark::into_journal_id)
+    }
+
+    pub(crate) fn set_journal_id(&mut self, id: Option<TimerId>) {
+        self.remove_marks(|mark| matches!(mark, Mark::JournalId(_)));
+        if let Some(id) = id {
+            self.add_mark(&Mark::JournalId(id));
+        }
+    }
+
+    pub(super) fn is_maybe_sent(&self) -> bool {
+        Mark::all(&self.keys).any(|mark| mark == Mark::MaybeSent)
+    }
+
+    pub(crate) fn set_maybe_sent(&mut self) {
+        if !self.is_maybe_sent() {
+            self.add_mark(&Mark::MaybeSent);
+        }
+    }
+
+    /// Marks a message from a journal like an import, so that importing an export of its former
+    /// owner creates no duplicate. An earlier origin is enough for that.
+    pub(crate) fn ensure_origin(&mut self, id: TimerId) {
+        if Mark::all(&self.keys).find_map(Mark::into_origin).is_none() {
+            self.add_mark(&Mark::Origin(Origin::new(id, self)));
+        }
+    }
+
+    /// The latest due time that the message has had, including its current one.
+    pub(super) fn latest_due_ms(&self) -> EpochMs {
+        Mark::all(&self.keys).filter_map(Mark::into_latest_due).fold(self.due_ms, EpochMs::max)
+    }
+
+    /// Changes the due time, and remembers the latest one.
+    pub(super) fn set_due(&mut self, due_ms: EpochMs) {
+        let latest_ms = self.latest_due_ms();
+        self.due_ms = due_ms;
+        self.remove_marks(|mark| matches!(mark, Mark::LatestDue(_)));
+        if latest_ms > due_ms {
+            self.add_mark(&Mark::LatestDue(latest_ms));
+        }
+    }
+
+    fn add_mark(&mut self, mark: &Mark<'_>) {
+        self.keys = [&self.keys, &b" "[..], mark.to_string().as_bytes()].concat().into();
+    }
+
+    fn remove_marks(&mut self, is_removed: impl Fn(Mark<'_>) -> bool) {
+        let is_kept = |word: &&[u8]| !Mark::parse(word).is_some_and(&is_removed);
+        if !words(&self.keys).all(|word| is_kept(&word)) {
+            let kept: Vec<_> = words(&self.keys).filter(is_kept).collect();
+            self.keys = kept.join(&b' ').into();
+        }
+    }
+}
+
+fn words(keys: &[u8]) -> impl Iterator<Item = &[u8]> {
+    keys.split(|byte| *byte == b' ')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tests::hold;
+
+    #[test]
+    fn the_stored_bytes_round_trip() {
+        let words =
+            ["\x01i1f", "\x01j20", "\x01s", "\x01d3e8", "\x01m7.5.ab", "\x01tff.c", "\x01a1@b@k"];
+        for word in words {
+            assert_eq!(Mark::parse(word.as_bytes()).unwrap().to_string(), word);
+        }
+        for other in ["", "i1f", "\x01", "\x01i", "\x01sx", "\x01m7.5", "\x01z1", "\x01é"] {
+            assert_eq!(Mark::parse(other.as_bytes()), None, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn the_latest_due_time_is_remembered_and_unknown_marks_are_preserved() {
+        let mut hold = Hold { keys: "k \x01z1".into(), ..hold(0x30, b"") };
+        for (due_ms, keys) in [(0x10, "k \x01z1 \x01d30"), (0x20, "k \x01z1 \x01d30")] {
+            hold.set_due(due_ms);
+            assert_eq!((hold.latest_due_ms(), &hold.keys[..]), (0x30, keys.as_bytes()));
+        }
+        hold.set_due(0x40);
+        assert_eq!((hold.latest_due_ms(), &hold.keys[..]), (0x40, &b"k \x01z1"[..]));
+    }
+}

@@ -1,0 +1,57 @@
+//! Slot files that are set aside, because their completions are unknown.
+
+use std::fmt;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use super::far::{completion_file_path, release_marker_path};
+use super::handle::Store;
+use super::query::LookupError;
+use crate::clock::EpochMs;
+
+/// Its text names the cause and the remedies.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SetAsideSlot {
+    messages: u64,
+    due_ms: Range<EpochMs>,
+    completions: PathBuf,
+    release_marker: PathBuf,
+}
+
+impl fmt::Display for SetAsideSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "up to {} messages due from {} are set aside, because it is unknown which of them were \
+             cancelled: restore {} and restart. To deliver all of them, create {} and restart",
+            self.messages,
+            crate::config::times::stamp(self.due_ms.start),
+            self.completions.display(),
+            self.release_marker.display(),
+        )
+    }
+}
+
+impl Store {
+    pub(crate) fn set_aside_slots(&self) -> Vec<SetAsideSlot> {
+        let Ok(checkpoint) = self.shared.finder.key_index.latest() else { return Vec::new() };
+        let dir = &self.shared.finder.files().far_dir;
+        let slots = checkpoint.set_aside.iter().map(|state| SetAsideSlot {
+            messages: state.messages,
+            due_ms: state.slot.start_ms..state.slot.end_ms(),
+            completions: completion_file_path(dir, state),
+            release_marker: release_marker_path(dir, state.number),
+        });
+        slots.collect()
+    }
+
+    /// Fails if a search of these due times would miss messages that are set aside.
+    pub(crate) fn check_none_set_aside(&self, due_ms: &Range<EpochMs>) -> Result<(), LookupError> {
+        let overlaps =
+            |it: &SetAsideSlot| it.due_ms.start < due_ms.end && due_ms.start < it.due_ms.end;
+        match self.set_aside_slots().into_iter().find(overlaps) {
+            Some(slot) => Err(LookupError::Io(slot.to_string())),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! A cancel stays a fact across clock steps, restarts, a full disk and damaged files.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::withdraw::{cancel, change};
+use super::*;
+
+const NEVER: Changed = Changed::Done { maybe_sent: false };
+
+/// The causes in the message's cancel records, and the horizon of the store's own messages.
+pub(super) fn causes(fixture: &StoreFixture, id: TimerId, hold: &Hold) -> (Vec<CancelCause>, i64) {
+    let key = MessageKey::of(id, hold);
+    let matches = block_on(fixture.store.find_cancels([key].into())).unwrap();
+    (matches.of(key).iter().map(|record| record.cause).collect(), matches.horizon.own_ms)
+}
+
+pub(super) fn is_cancelled(fixture: &StoreFixture, id: TimerId) -> bool {
+    let (causes, _) = causes(fixture, id, &hold(0, b""));
+    causes.contains(&CancelCause::Completed(Completion::Cancelled))
+}
+
+fn far_files(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir.join("far")).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+}
+
+/// Replaces the timerlog's segments, so that only the far levels know of earlier messages.
+fn roll_the_log(fixture: &mut StoreFixture, dir: &Path) {
+    let oldest = files(dir, ".log").remove(0);
+    wait_until("the removal of the segment", || {
+        fixture.hold(hold(fixture.clock.wall_ms(), &[0; 8_000])).unwrap();
+        fixture.wait_due(1).into_iter().for_each(|due| fixture.store.complete(due));
+        fixture.await_writer();
+        fixture.clock.advance(ROUND_INTERVAL / 10);
+        !files(dir, ".log").contains(&oldest)
+    });
+}
+
+/// Jumps past all due times, and returns the ids of the `expected` pending messages.
+fn deliver_all(mut fixture: StoreFixture, expected: usize) -> BTreeSet<TimerId> {
+    assert_eq!(fixture.store.pending(), expected as u64);
+    fixture.clock.set_wall(NOW + 400 * DAY);
+    let dues = fixture.wait_due(expected);
+    let ids = fixture.read(dues).into_iter().map(|(_, held)| held.unwrap().id).collect();
+    fixture.close();
+    ids
+}
+
+#[test]
+fn a_record_outlasts_its_message_without_history_or_free_space_until_it_expires() {
+    for delay in [4 * MINUTE, 3 * HOUR, 30 * DAY] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut fixture = StoreFixture::open(options(dir.path()));
+        let [id, other] = [0, 1].map(|_| fixture.hold(hold(NOW + delay, b"x")).unwrap());
+        fixture.close();
+        let frugal =
+            || Options { history: Duration::ZERO, min_free: u64::MAX, ..options(dir.path()) };
+        fixture = StoreFixture::open(frugal());
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), NEVER);
+        assert!(is_cancelled(&fixture, id) && !is_cancelled(&fixture, other));
+        fixture.close();
+
+        fixture = StoreFixture::open(options(dir.path()));
+        assert!(is_cancelled(&fixture, id), "recovered from the timerlog");
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), other), NEVER);
+        roll_the_log(&mut fixture, dir.path());
+        fixture.close();
+        fixture = StoreFixture::start(frugal(), ManualClock::new(NOW + delay + HOUR - 1));
+        assert!(is_cancelled(&fixture, id) && is_cancelled(&fixture, other));
+
+        fixture.clock.set_wall(NOW + delay + 2 * DAY);
+        wait_until("the expiry", || !is_cancelled(&fixture, id));
+        assert!(causes(&fixture, id, &hold(0, b"")).1 > NOW + delay);
+        wait_until("the deletion", || {
+            fixture.clock.advance(ROUND_INTERVAL / 10);
+            far_files(dir.path(), "cancels").is_empty()
+        });
+        fixture.close();
+    }
+}
+
+#[test]
+fn a_record_lasts_until_the_latest_due_time_that_its_message_has_had() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let id = fixture.hold(hold(NOW + 30 * DAY, b"x")).unwrap();
+    let reschedule = move |store: &Store| block_on(store.reschedule(id, NOW + MINUTE));
+    assert_eq!(change(&mut fixture, &mut Vec::new(), reschedule), NEVER);
+    assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), NEVER);
+    fixture.close();
+    for days in [0, 29] {
+        fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + days * DAY));
+        assert!(is_cancelled(&fixture, id), "after {days} days");
+        fixture.close();
+    }
+}
+
+#[test]
+fn a_near_message_is_not_taken_for_one_in_a_file_that_a_clock_step_has_opened() {
+    let dir = tempfile::tempdir().unwrap();
+    let due_ms = NOW + 4 * MINUTE;
+    let fixture = StoreFixture::open(options(dir.path()));
+    let near = fixture.hold(hold(due_ms, b"near")).unwrap();
+    fixture.close();
+    let mut fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW - 20 * MINUTE));
+    fixture.flush_to_slots(1);
+    roll_checkpoint(&fixture);
+    let far = fixture.hold(hold(due_ms, b"far")).unwrap();
+    fixture.flush_to_slots(1);
+    assert_eq!(cancel(&mut fixture, &mut Vec::new(), near), NEVER);
+    assert_eq!(deliver_all(fixture, 1), [far].into());
+}
+
+fn roll_checkpoint(fixture: &StoreFixture) {
+    let before = fixture.metrics.store_checkpoints.get();
+    fixture
+        .hold(hold(NOW + 300 * DAY, b""))
+        .map(|id| block_on(fixture.store.cancel(id)))
+        .unwrap()
+        .unwrap();
+    wait_until("a checkpoint", || {
+        fixture.clock.advance(ROUND_INTERVAL / 10);
+        fixture.metrics.store_checkpoints.get() > before
+    });
+}
+
+#[test]
+fn a_near_message_between_two_far_ones_of_its_slot_is_not_taken_for_one_of_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let due_ms = NOW + 4 * MINUTE;
+    let earlier = || ManualClock::new(NOW - 20 * MINUTE);
+    let fixture = StoreFixture::start(options(dir.path()), earlier());
+    let first = fixture.hold(hold(due_ms, b"far")).unwrap();
+    fixture.flush_to_slots(0);
+    // The writer has the new boundary, and the process ends before the far thread seals the file.
+    fixture.store.shared.queue.move_boundaries(level::Boundaries::at(NOW));
+    let near = fixture.hold(hold(due_ms, b"near")).unwrap();
+    fixture.close();
+    let mut fixture = StoreFixture::start(options(dir.path()), earlier());
+    roll_checkpoint(&fixture);
+    let last = fixture.hold(hold(due_ms, b"far")).unwrap();
+    fixture.flush_to_slots(1);
+    assert_eq!(cancel(&mut fixture, &mut Vec::new(), near), NEVER);
+    assert_eq!(deliver_all(fixture, 2), [first, last].into());
+}
+
+#[test]
+fn a_delivered_message_cannot_be_cancelled_after_the_clock_goes_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let due_ms = NOW + 2 * HOUR;
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let id = fixture.hold(hold(due_ms, b"first")).unwrap();
+    fixture.flush_to_slots(0);
+    fixture.clock.set_wall(due_ms);
+    fixture.wait_due(1).into_iter().for_each(|due| fixture.store.complete(due));
+    wait_until("the removal of the file", || {
+        fixture.clock.advance(ROUND_INTERVAL / 10);
+        far_files(dir.path(), "slot").is_empty()
+    });
+    fixture.close();
+    fixture = StoreFixture::open(options(dir.path()));
+    roll_checkpoint(&fixture);
+    let later = fixture.hold(hold(due_ms, b"second")).unwrap();
+    fixture.flush_to_slots(0);
+    assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::TooLate);
+    assert_eq!(deliver_all(fixture, 1), [later].into());
+}
+
+/// A closed store whose slot file has a cancelled, a rescheduled and a pending message.
+struct WithCompletions {
+    dir: tempfile::TempDir,
+    now_ms: EpochMs,
+    rescheduled: TimerId,
+    pending: TimerId,
+    completions: PathBuf,
+    /// The file when it had only the cancel.
+    outdated: Vec<u8>,
+}
+
+impl WithCompletions {
+    fn new(is_sealed: bool) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let due_ms = NOW + 3 * HOUR;
+        let mut fixture = StoreFixture::open(options(dir.path()));
+        let ids = [0, 1, 2].map(|_| fixture.hold(hold(due_ms, b"x")).unwrap());
+        let [cancelled, rescheduled, pending] = ids;
+        fixture.flush_to_slots(0);
+        if is_sealed {
+            fixture.clock.set_wall(due_ms - 5 * MINUTE + 1);
+            wait_until("the load", || fixture.metrics.store_near.get() == 3);
+        }
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), cancelled), NEVER);
+        let completions = dir.path().join("far/0000000001").with_extension(match is_sealed {
+            true => "done",
+            false => "ends",
+        });
+        wait_until("the completions", || {
+            fixture.clock.advance(ROUND_INTERVAL / 1_000);
+            completions.exists()
+        });
+        let outdated = fs::read(&completions).unwrap();
+        let reschedule = move |store: &Store| block_on(store.reschedule(rescheduled, NOW + DAY));
+        assert_eq!(change(&mut fixture, &mut Vec::new(), reschedule), NEVER);
+        roll_the_log(&mut fixture, dir.path());
+        let now_ms = fixture.clock.wall_ms();
+        fixture.close();
+        Self { dir, now_ms, rescheduled, pending, completions, outdated }
+    }
+
+    fn start(&self) -> StoreFixture {
+        StoreFixture::start(options(self.dir.path()), ManualClock::new(self.now_ms))
+    }
+
+    fn damaged_files(&self) -> Vec<PathBuf> {
+        let report = survey(self.dir.path(), Depth::Records, &mut |_, _| {}).unwrap();
+        report.damaged.into_iter().map(|damaged| damaged.file).collect()
+    }
+}
+
+#[test]
+fn damaged_completions_are_reported_and_rebuilt() {
+    let damages: [fn(&WithCompletions); 4] = [
+        |it| fs::remove_file(&it.completions).unwrap(),
+        |it| fs::write(&it.completions, b"").unwrap(),
+        |it| fs::write(&it.completions, &it.outdated).unwrap(),
+        |it| {
+            let mut bytes = fs::read(&it.completions).unwrap();
+            bytes[41] ^= 1;
+            fs::write(&it.completions, bytes).unwrap();
+        },
+    ];
+    for is_sealed in [false, true] {
+        for damage in damages {
+            let store = WithCompletions::new(is_sealed);
+            damage(&store);
+            assert_eq!(store.damaged_files(), std::slice::from_ref(&store.completions));
+            let fixture = store.start();
+            assert_eq!(fixture.metrics.store_damaged.get(), 1);
+            fixture.close();
+            assert_eq!(store.damaged_files(), [PathBuf::new(); 0]);
+            assert_eq!(deliver_all(store.start(), 2), [store.rescheduled, store.pending].into());
+        }
+    }
+}
+
+#[test]
+fn a_slot_without_completions_or_cancel_records_is_set_aside_until_restored_or_released() {
+    for (is_sealed, is_restored) in [(false, false), (false, true), (true, false), (true, true)] {
+        let store = WithCompletions::new(is_sealed);
+        let saved = fs::read(&store.completions).unwrap();
+        fs::remove_file(&store.completions).unwrap();
+        for file in far_files(store.dir.path(), "cancels") {
+            fs::remove_file(file).unwrap();
+        }
+        for _ in 0..2 {
+            let fixture = store.start();
+            assert_eq!((fixture.store.pending(), fixture.metrics.store_damaged.get()), (1, 1));
+            let listed = block_on(fixture.store.list(&Filter::default(), None, 9)).unwrap();
+            assert_eq!(listed.iter().map(|it| it.held.id).collect::<Vec<_>>(), [store.rescheduled]);
+            assert_eq!(fixture.store.check_none_set_aside(&(NOW + DAY..i64::MAX)), Ok(()));
+            let err = fixture.store.check_none_set_aside(&(NOW..NOW + DAY)).unwrap_err();
+            assert!(err.to_string().contains("0000000001.release"), "{err}");
+            fixture.close();
+            assert!(store.damaged_files().contains(&store.completions.with_extension("slot")));
+        }
+        if is_restored {
+            fs::write(&store.completions, saved).unwrap();
+        } else {
+            fs::write(store.completions.with_extension("release"), b"").unwrap();
+        }
+        store.start().close();
+        let fixture = store.start();
+        assert_eq!(far_files(store.dir.path(), "release"), [PathBuf::new(); 0]);
+        assert_eq!(fixture.find(store.pending).unwrap().held.id, store.pending);
+        assert!(deliver_all(fixture, if is_restored { 2 } else { 4 }).contains(&store.pending));
+    }
+}
+
+#[test]
+fn a_listing_fails_rather_than_show_cancelled_messages() {
+    let store = WithCompletions::new(false);
+    let fixture = store.start();
+    fs::remove_file(&store.completions).unwrap();
+    let err = block_on(fixture.store.list_page(&Filter::default(), None, 9)).unwrap_err();
+    assert!(err.to_string().contains("0000000001.ends"), "{err}");
+    fixture.close();
+}
