@@ -12,12 +12,15 @@
 //! restart. It retries the import until it has results, and the receipt makes retries idempotent. A
 //! message therefore has at most one owner that may deliver it.
 
+mod cancelled;
 mod dedup;
 mod destination;
 mod evacuator;
 mod export;
 mod handoff_files;
 mod import;
+mod import_source;
+mod known_outcome;
 mod target;
 
 use std::io;
@@ -26,7 +29,8 @@ pub(crate) use self::destination::TopicCreation;
 pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
 pub(crate) use self::export::export;
 pub(crate) use self::handoff_files::HandoffFiles;
-pub(crate) use self::import::{ImportSource, Importer};
+pub(crate) use self::import::Importer;
+pub(crate) use self::import_source::ImportSource;
 pub(crate) use self::target::EvacuationTarget;
 use crate::store::{HoldError, LookupError};
 

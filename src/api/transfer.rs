@@ -24,7 +24,8 @@ pub(crate) struct ExportQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ImportQuery {
-    /// Also import messages that this proxy transferred earlier. Use only if the target lost them.
+    /// Also import messages that this proxy transferred earlier, or whose cancel records it no
+    /// longer has. Use only if they are known to be lost.
     #[param(value_type = Option<String>, example = "true")]
     pub(crate) again: Option<bool>,
 }

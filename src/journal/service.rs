@@ -107,14 +107,19 @@ impl Journal {
         join_all(brokers.map(flush)).await.into_iter().collect()
     }
 
-    /// Waits until the store has this proxy's messages from the queues of renamed brokers. An
-    /// import could not recognize them as duplicates before.
-    pub(crate) async fn await_former_queues(&self) -> Result<(), String> {
+    /// Waits until the store has the messages and cancels of the queues that are being loaded, and
+    /// of this proxy's queues on renamed brokers. An import could not recognize them before.
+    pub(crate) async fn await_recovery(&self) -> Result<(), String> {
         let deadline = Instant::now() + IMPORT_TIMEOUT;
         let is_missing = |queue: &Queue| {
             queue.is_own() && !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced)
         };
-        while let Some((queue, _)) = self.former_queues().iter().find(|it| is_missing(&it.0)) {
+        let awaited = || {
+            let loading = self.queues.all().into_iter().filter(|it| it.role() == Role::Loading);
+            let former = self.former_queues().into_iter().map(|(queue, _)| queue);
+            former.filter(|queue| is_missing(queue)).chain(loading).next()
+        };
+        while let Some(queue) = awaited() {
             if Instant::now() >= deadline {
                 return Err(queue.unavailable());
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{HistoryQuery, LookupError, Origin, Tombstone};
+use crate::store::{HistoryQuery, LookupError, Origin};
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.
@@ -40,24 +40,6 @@ pub(super) async fn find(
     Ok(matches)
 }
 
-/// For each line, whether a compaction has removed the completed record of its latest origin.
-pub(super) async fn find_removed(
-    timers: &TimerService,
-    lines: &[(&[u8], &[Origin])],
-) -> Result<Vec<bool>, LookupError> {
-    let tombstones = |(topic, origins): &(&[u8], &[Origin])| {
-        let Origin { id, accepted_ms, mark, .. } = origins.last()?;
-        Some([
-            Tombstone::of_id(topic, *id, *accepted_ms),
-            Tombstone::of_mark(topic, mark.as_bytes()),
-        ])
-    };
-    let wanted: Vec<_> = lines.iter().map(tombstones).collect();
-    let all = wanted.iter().flatten().flatten().copied().collect();
-    let found = timers.store.find_tombstones(all).await?;
-    Ok(wanted.iter().map(|it| it.iter().flatten().any(|it| found.contains(it))).collect())
-}
-
 async fn find_in_topic(
     service: &TimerService,
     topic: &[u8],
@@ -74,7 +56,10 @@ async fn find_in_topic(
         HistoryQuery::hashes_of(Some(topic), mark).map(move |hash| (hash, it))
     });
     let by_hash: HashMap<_, _> = hashes.collect();
-    let ended = HistoryQuery::new(ids.into_iter().flatten(), by_hash.keys().copied());
+    // A completion from a journal has its original id among its hashes.
+    let original_ids = wanted.iter().map(|(it, _)| it.id.0);
+    let ended =
+        HistoryQuery::new(ids.into_iter().flatten(), by_hash.keys().copied().chain(original_ids));
     let mut timers = Timer::join(records, service.store.query_history(ended, usize::MAX).await?);
     service.inspect(&mut timers).await;
 
@@ -89,7 +74,9 @@ async fn find_in_topic(
             (None, history) => {
                 let copies =
                     history.iter().flat_map(|it| &it.keys).filter_map(|hash| by_hash.get(hash));
-                copies.chain(by_id.get(&(timer.local_id, timer.accepted_ms))).copied().collect()
+                let ids = [timer.local_id, timer.id];
+                let original = ids.into_iter().find_map(|id| by_id.get(&(id, timer.accepted_ms)));
+                copies.chain(original).copied().collect()
             }
         };
         for &(line, is_latest) in origins.into_iter().flat_map(|(_, lines)| lines) {

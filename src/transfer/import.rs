@@ -9,9 +9,12 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
+use super::cancelled;
 use super::dedup::{self, DuplicateMatch};
 use super::destination::{Destinations, TopicCreation};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
+use super::import_source::ImportSource;
+use super::known_outcome::known_outcome;
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
@@ -25,36 +28,6 @@ use crate::util::background::run_in_background;
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_LINES: usize = 200_000;
-
-/// Where imported messages come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ImportSource {
-    /// `again`: also hold messages that were transferred from here.
-    File {
-        again: bool,
-    },
-    /// A proxy of release 89519ed, whose retries are indistinguishable from first attempts.
-    LegacyHandoff,
-    Handoff {
-        store: u64,
-        sequence: i64,
-    },
-}
-
-impl ImportSource {
-    /// The id of the source's data directory, if it has sent one.
-    fn store(self) -> Option<u64> {
-        match self {
-            Self::Handoff { store, .. } => Some(store),
-            Self::File { .. } | Self::LegacyHandoff => None,
-        }
-    }
-
-    /// A handoff's source owns the message, whatever this proxy did with it before.
-    fn may_hold_again(self) -> bool {
-        matches!(self, Self::Handoff { .. } | Self::File { again: true })
-    }
-}
 
 pub(crate) struct Importer {
     timers: Arc<TimerService>,
@@ -145,7 +118,7 @@ impl Importer {
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
             if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
-                journal.await_former_queues().await.map_err(TransferError::JournalUnavailable)?;
+                journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
             }
             match source {
                 ImportSource::Handoff { store, sequence } => {
@@ -271,21 +244,16 @@ impl Importer {
         let matches = dedup::find(&self.timers, &wanted).await?;
         let mut submitted = Vec::new();
         let allow_topic_creation = self.topic_creation.for_source(source.store());
-        // Read after the records, because a compaction writes a tombstone before it removes one.
-        let removed = match source.may_hold_again() {
-            true => vec![false; lines.len()],
-            false => dedup::find_removed(&self.timers, &wanted).await?,
-        };
-        for (((position, ImportedMessage { hold, .. }), matches), is_removed) in
-            lines.into_iter().zip(matches).zip(removed)
+        let messages: Vec<_> = lines.iter().map(|(_, message)| message).collect();
+        let evidence = cancelled::find(&self.timers.store, &messages).await?;
+        for (((position, ImportedMessage { hold, .. }), matches), evidence) in
+            lines.into_iter().zip(matches).zip(evidence)
         {
-            if let Some(outcome) = known_outcome(&matches, source) {
+            if let Some(outcome) = known_outcome(&matches, evidence, source) {
                 let is_outdated = matches!(source, ImportSource::Handoff { .. })
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =
                     if is_outdated { ImportOutcome::Undecided } else { outcome };
-            } else if is_removed {
-                results[position].outcome = outcome_of_ended(source);
             } else if let Some(cause) = destinations.rejection(&hold.lane.broker) {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
@@ -389,51 +357,4 @@ fn id_of(line: &[u8]) -> Option<String> {
     }
     let IdOnly { id } = serde_json::from_slice(line).ok()?;
     message_id::decode(&id).map(|_| id)
-}
-
-/// The outcome for a message that has completed here in an unknown way.
-fn outcome_of_ended(source: ImportSource) -> ImportOutcome {
-    match source {
-        // "Known" would make the source drop what may be the last copy.
-        ImportSource::LegacyHandoff => ImportOutcome::Refused(
-            "this proxy held it before; upgrade the source and evacuate again".to_owned(),
-        ),
-        _ => ImportOutcome::Known(None),
-    }
-}
-
-/// The outcome for a message that must not be held again; `None` if it is to be held.
-fn known_outcome(matches: &[DuplicateMatch], source: ImportSource) -> Option<ImportOutcome> {
-    let may_hold_again = source.may_hold_again();
-    let ranked = matches.iter().filter_map(|DuplicateMatch { timer, is_latest }| {
-        let cause = || timer.state.explanation().unwrap_or_default();
-        Some(match &timer.state {
-            TimerState::Unknown(_) => (0, ImportOutcome::Undecided),
-            // If two proxies transferred it to each other and both said "known", it would be lost.
-            TimerState::InDoubt(_) | TimerState::Changing => (1, ImportOutcome::Refused(cause())),
-            TimerState::Held | TimerState::Rescheduled => {
-                (2, ImportOutcome::Known(Some(message_id::short(timer.id.0))))
-            }
-            TimerState::Cancelled | TimerState::MaybeDelivered | TimerState::Delivered => {
-                (3, ImportOutcome::Known(None))
-            }
-            TimerState::Transferred(_) | TimerState::Ended if may_hold_again || !is_latest => {
-                return None;
-            }
-            TimerState::Transferred(_) | TimerState::Ended
-                if source == ImportSource::LegacyHandoff =>
-            {
-                (4, outcome_of_ended(source))
-            }
-            TimerState::Transferred(to) => {
-                let cause = format!(
-                    "it was transferred to the proxy at {to}; if that proxy has lost it, repeat \
-                     with --again"
-                );
-                (4, ImportOutcome::Refused(cause))
-            }
-            TimerState::Ended => (5, ImportOutcome::Known(None)),
-        })
-    });
-    ranked.min_by_key(|(rank, _)| *rank).map(|(_, outcome)| outcome)
 }

@@ -42,8 +42,8 @@ pub(crate) enum TransferSubcommand {
     Import {
         /// File written by `export` [default: stdin].
         file: Option<PathBuf>,
-        /// Also import messages that this proxy transferred to another proxy. Use only if that
-        /// proxy has lost them.
+        /// Also import messages that this proxy transferred to another proxy, or whose cancel
+        /// records it no longer has. Use only if they are known to be lost.
         #[arg(long)]
         again: bool,
         #[command(flatten)]

@@ -1,0 +1,89 @@
+//! Decides whether an imported message is held, from what this proxy knows about it.
+
+use super::cancelled::CancelEvidence;
+use super::dedup::DuplicateMatch;
+use super::import_source::ImportSource;
+use crate::api::transfer::ImportOutcome;
+use crate::remoting::message_id;
+use crate::timers::TimerState;
+
+/// The first in this order decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Unknown,
+    Changing,
+    Held,
+    Completed,
+    Transferred,
+    Ended,
+    MaybeCancelled,
+}
+
+/// The outcome for a message that must not be held again; `None` if it is to be held.
+pub(super) fn known_outcome(
+    matches: &[DuplicateMatch],
+    evidence: CancelEvidence,
+    source: ImportSource,
+) -> Option<ImportOutcome> {
+    let of_matches = matches.iter().filter_map(|it| of_match(it, source));
+    let ranked = of_matches.chain(of_evidence(evidence, source));
+    ranked.min_by_key(|(rank, _)| *rank).map(|(_, outcome)| outcome)
+}
+
+fn of_match(duplicate: &DuplicateMatch, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+    let timer = &duplicate.timer;
+    match &timer.state {
+        TimerState::Unknown(_) => Some((Rank::Unknown, ImportOutcome::Undecided)),
+        // If two proxies transferred it to each other and both said "known", it would be lost.
+        TimerState::InDoubt(_) | TimerState::Changing => {
+            let cause = timer.state.explanation().unwrap_or_default();
+            Some((Rank::Changing, ImportOutcome::Refused(cause)))
+        }
+        TimerState::Held | TimerState::Rescheduled => {
+            Some((Rank::Held, ImportOutcome::Known(Some(message_id::short(timer.id.0)))))
+        }
+        TimerState::Cancelled | TimerState::MaybeDelivered | TimerState::Delivered => {
+            Some((Rank::Completed, ImportOutcome::Known(None)))
+        }
+        TimerState::Transferred(_) | TimerState::Ended if !duplicate.is_latest => None,
+        TimerState::Transferred(to) => transferred(&format!("the proxy at {to}"), source),
+        TimerState::Ended => ended(source),
+    }
+}
+
+fn of_evidence(evidence: CancelEvidence, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+    match evidence {
+        CancelEvidence::Completed => Some((Rank::Completed, ImportOutcome::Known(None))),
+        CancelEvidence::Transferred => transferred("another proxy", source),
+        CancelEvidence::Ended => ended(source),
+        // The source of a handoff knows that the message is pending.
+        CancelEvidence::Missing if source == (ImportSource::File { again: false }) => {
+            let cause = "it may have been cancelled or delivered: this proxy no longer has all \
+                         cancel records for its due time. To hold it anyway, repeat with --again";
+            Some((Rank::MaybeCancelled, ImportOutcome::Refused(cause.to_owned())))
+        }
+        CancelEvidence::Missing | CancelEvidence::NotCancelled => None,
+    }
+}
+
+fn transferred(to: &str, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+    if source != (ImportSource::File { again: false }) {
+        return ended(source);
+    }
+    let cause =
+        format!("it was transferred to {to}; if that proxy has lost it, repeat with --again");
+    Some((Rank::Transferred, ImportOutcome::Refused(cause)))
+}
+
+/// For a message that has completed here in an unknown way.
+fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+    let outcome = match source {
+        _ if source.may_hold_again() => return None,
+        // "Known" would make the source drop what may be the last copy.
+        ImportSource::LegacyHandoff => ImportOutcome::Refused(
+            "this proxy held it before; upgrade the source and evacuate again".to_owned(),
+        ),
+        _ => ImportOutcome::Known(None),
+    };
+    Some((Rank::Ended, outcome))
+}
