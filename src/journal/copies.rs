@@ -4,6 +4,7 @@
 //! ```text
 //! 'm' due time, key ─► the hold record       'k' key ─► due time
 //! 'h' ring position ─► a tombstone record    't' hash of a transaction mark ─► acceptance time
+//! 'c' latest due time, key ─► the tombstone record of a cancel
 //! ```
 
 use std::collections::HashMap;
@@ -20,7 +21,7 @@ use rocksdb::{
 };
 use tokio::runtime::Handle;
 
-use super::record::{Record, take_record};
+use super::record::{Record, has_details, take_record};
 use crate::clock::{Clock, EpochMs};
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{HistoryQuery, MessageKey};
@@ -28,6 +29,7 @@ use crate::sync::Mutex;
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';
+const CANCELS: u8 = b'c';
 const DUE_TIMES: u8 = b'k';
 const TRANSACTIONS: u8 = b't';
 
@@ -35,6 +37,8 @@ const TRANSACTIONS: u8 = b't';
 const MAX_TOMBSTONES: u64 = 1_000_000;
 /// Brokers stop checking a transaction back after about 15 minutes.
 const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
+/// How long a cancel is kept after its latest due time.
+pub(super) const CANCEL_TTL_MS: i64 = 3_600_000;
 /// Each data directory issues ascending ids from a random start.
 const ID_RANGE_BITS: u32 = 40;
 const MAX_ID_RANGES: usize = 4_096;
@@ -93,7 +97,7 @@ impl Copies {
                 Record::Tombstone(key, _) => (*key, None),
                 Record::Overrides(_) => continue,
             };
-            let id = [key.id.0.to_be_bytes(), key.hash.to_be_bytes()].concat();
+            let id = key_bytes(key);
             let (index_key, message_key) = ([&[DUE_TIMES], &id[..]].concat(), |due: [u8; 8]| {
                 [&[MESSAGES], &due[..], &id].concat()
             });
@@ -110,10 +114,17 @@ impl Copies {
             if let Some(due) = due {
                 batch.put(&index_key, due);
                 batch.put(message_key(due), encoded);
-            } else {
-                let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
-                batch.put(numbered(TOMBSTONES, position), encoded);
+            }
+            if let Record::Tombstone(_, tombstone) = record {
                 batch.delete(&index_key);
+                if has_details(tombstone) {
+                    let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
+                    batch.put(numbered(TOMBSTONES, position), encoded);
+                }
+                if tombstone.completion().is_cancel() {
+                    let due_ms = tombstone.latest_due_ms().unwrap_or_default();
+                    batch.put([&cancels_from(due_ms)[..], &id].concat(), encoded);
+                }
             }
             if let Record::Hold(_, hold) = record {
                 for mark in hold.keys.split(|it| *it == b' ').filter(|it| is_transaction_mark(it)) {
@@ -143,6 +154,20 @@ impl Copies {
         }
     }
 
+    /// Whether the message is pending.
+    pub(super) fn contains(&self, key: MessageKey) -> anyhow::Result<bool> {
+        let ranges = self.highest_ids.lock();
+        let is_excluded = match ranges.get(&(key.id.0 >> ID_RANGE_BITS)) {
+            Some(highest) => key.id.0 > *highest,
+            None => ranges.len() < MAX_ID_RANGES,
+        };
+        drop(ranges);
+        if is_excluded {
+            return Ok(false);
+        }
+        Ok(self.db()?.get_pinned([&[DUE_TIMES], &key_bytes(key)[..]].concat())?.is_some())
+    }
+
     /// Whether a message with one of these marks has been in the queue.
     pub(super) fn has_transaction(&self, topic: &[u8], marks: &[String]) -> anyhow::Result<bool> {
         for mark in marks {
@@ -153,7 +178,8 @@ impl Copies {
         Ok(false)
     }
 
-    /// Reads [`MESSAGES`] by due time, or [`TOMBSTONES`]. The cursor starts as that one byte.
+    /// Reads [`MESSAGES`] by due time, or [`TOMBSTONES`]. The cursor starts as that one byte, or
+    /// as [`cancels_from`].
     pub(super) fn read_page(&self, cursor: &mut Vec<u8>) -> anyhow::Result<Vec<Record>> {
         let (mut entries, kind) = (self.db()?.raw_iterator(), cursor.first().copied());
         let (mut page, mut bytes) = (Vec::new(), 0);
@@ -188,6 +214,15 @@ impl Drop for DirGuard {
         // What remains is deleted at the next start.
         drop(std::fs::remove_dir_all(&self.0));
     }
+}
+
+/// The cursor for the cancels whose latest due time is at or after `due_ms`.
+pub(super) fn cancels_from(due_ms: EpochMs) -> Vec<u8> {
+    [&[CANCELS], &sortable(due_ms)[..]].concat()
+}
+
+fn key_bytes(key: MessageKey) -> Vec<u8> {
+    [key.id.0.to_be_bytes(), key.hash.to_be_bytes()].concat()
 }
 
 fn sortable(due_ms: EpochMs) -> [u8; 8] {
@@ -229,7 +264,11 @@ fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
     options.set_keep_log_file_num(1);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
-    options.set_compaction_filter("transactions", move |_, key, value| {
+    options.set_compaction_filter("expiry", move |_, key, value| {
+        if key.first() == Some(&CANCELS) {
+            let oldest = cancels_from(clock.wall_ms().saturating_sub(CANCEL_TTL_MS));
+            return if *key < *oldest { Decision::Remove } else { Decision::Keep };
+        }
         let accepted_ms = value.first_chunk().filter(|_| key.first() == Some(&TRANSACTIONS));
         let age_ms = accepted_ms.map(|it| clock.wall_ms().saturating_sub(i64::from_be_bytes(*it)));
         if age_ms > Some(TRANSACTION_TTL_MS) { Decision::Remove } else { Decision::Keep }

@@ -11,13 +11,15 @@
 //! ```
 //!
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
-//! the same key.
+//! the same key. A tombstone without a topic repeats a cancel record after a compaction, and its
+//! due time is the latest one that the message has had.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::dispatch::overrides::Overrides;
 use crate::store::{
-    End, Ending, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey, TimerId,
+    CancelRecord, Completion, End, Ending, HistoryDetails, HistoryRecord, Hold, LaneKey,
+    MessageKey, TimerId,
 };
 
 const HOLD: u8 = 1;
@@ -50,17 +52,29 @@ pub(super) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &History
     put_record(out, TOMBSTONE, |out| {
         [key.id.0, key.hash, ending.id.0].into_iter().for_each(|it| out.put_u64(it));
         [ending.at_ms, details.due_ms, details.accepted_ms].iter().for_each(|it| out.put_i64(*it));
-        out.put_u8(match ending.end {
-            End::Delivered => 0,
-            End::Cancelled if details.transferred => 3,
-            End::Cancelled => 1 + u8::from(details.maybe_sent),
-        });
+        out.put_u8(record.completion() as u8);
         out.put_i32(details.queue);
         out.put_u64(details.offset.map_or(0, |offset| offset.wrapping_add(1)));
         out.put_u32(details.rejections);
         let hashes: Vec<_> = record.keys.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         put_fields(out, [&details.topic, &details.client, &details.broker, &hashes[..]]);
     });
+}
+
+pub(super) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
+    let details = HistoryDetails {
+        due_ms: cancel.latest_due_ms,
+        maybe_sent: cancel.as_cancel() != Some(Completion::Cancelled),
+        ..HistoryDetails::default()
+    };
+    let ending = Ending { id: cancel.key.foreign_id(), at_ms: 0, end: End::Cancelled };
+    let record = HistoryRecord { ending, keys: Vec::new(), details: Some(details) };
+    put_tombstone(out, cancel.key, &record);
+}
+
+/// Whether a tombstone is worth adding to the history, unlike those from [`put_cancel`].
+pub(super) fn has_details(tombstone: &HistoryRecord) -> bool {
+    tombstone.details.as_ref().is_some_and(|details| !details.topic.is_empty())
 }
 
 pub(super) fn put_overrides(out: &mut Vec<u8>, overrides: &Overrides) {

@@ -1,6 +1,7 @@
 //! Moves a claimed queue's copies into the store. The earliest go first, so deliveries start at
 //! once, however many messages follow.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +15,11 @@ use super::Worker;
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::context::JournalContext;
-use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES};
+use crate::journal::copies::{CANCEL_TTL_MS, Copies, MESSAGES, TOMBSTONES, cancels_from};
+use crate::journal::header::EntryHeader;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
-use crate::store::{Hold, MessageKey, Outcome};
+use crate::store::{CancelRecord, Completion, End, Held, Hold, Identity, MessageKey, Outcome};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -35,15 +37,26 @@ struct Loader {
     current_name: String,
     /// The former owner may have delivered the messages that were due by then.
     delivered_until_ms: EpochMs,
+    /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
+    base_ms: Option<EpochMs>,
 }
 
 impl Worker {
-    pub(super) fn start_load(&mut self, delivered_until_ms: EpochMs) {
+    /// `previous`: the last header of the former owner.
+    pub(super) fn start_load(&mut self, previous: Option<&EntryHeader>) {
+        let delivered_until_ms = previous.map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
+        let base_ms = previous.map(|header| header.base.wall_ms);
         let Some(replay) = self.replay.take() else { return };
         let (context, queue) = (Arc::clone(&self.context), Arc::clone(&self.queue));
         let current_name = self.connected_broker().to_owned();
-        let loader =
-            Loader { context, queue, copies: replay.copies, current_name, delivered_until_ms };
+        let loader = Loader {
+            context,
+            queue,
+            copies: replay.copies,
+            current_name,
+            delivered_until_ms,
+            base_ms,
+        };
         let task = tokio::spawn(async move {
             let result = loader.run(replay.overrides).await;
             loader.queue.wakeup.notify_one();
@@ -109,16 +122,24 @@ impl Loader {
         while let Err(err) = self.restore_overrides(&overrides).await {
             self.wait_after(&format!("cannot write steering.json: {err}")).await;
         }
+        let cancelled = self.cancelled_here().await?;
         let (mut page, mut cursor) = self.read_page(vec![MESSAGES]).await?;
         while !page.is_empty() {
             let holds = page.into_iter().filter_map(|record| match record {
-                Record::Hold(key, hold) => Some(self.localize(key, hold)),
+                Record::Hold(key, hold) => match cancelled.get(&key) {
+                    Some(completion) => {
+                        self.append_tombstone(key, hold, *completion);
+                        None
+                    }
+                    None => Some(self.localize(key, hold)),
+                },
                 _ => None,
             });
             let (stored, next) =
                 tokio::join!(self.store_all(holds.collect()), self.read_page(cursor));
             (page, cursor) = stored.and(next)?;
         }
+        self.load_cancels().await?;
         (page, cursor) = self.read_page(vec![TOMBSTONES]).await?;
         while !page.is_empty() {
             for record in page {
@@ -135,6 +156,52 @@ impl Loader {
             (&self.queue.journal, &self.queue.broker, self.copies.len());
         tracing::info!(journal, broker, messages, took = ?started.elapsed(), "journal loaded");
         Ok(())
+    }
+
+    /// The copies that this store has cancelled, for example while the journal was bypassed.
+    async fn cancelled_here(&self) -> anyhow::Result<HashMap<MessageKey, Completion>> {
+        if self.copies.len() == 0 {
+            return Ok(HashMap::new());
+        }
+        let copies = Arc::clone(&self.copies);
+        // An unreadable copy fails the load later.
+        let is_copied = move |record: &CancelRecord| {
+            record.as_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
+        };
+        let all = EpochMs::MIN..EpochMs::MAX;
+        let (records, _) = self.context.store().scan_cancels(all, is_copied).await?;
+        Ok(records.iter().filter_map(|it| Some((it.key, it.as_cancel()?))).collect())
+    }
+
+    /// Completes a message in the queue instead of loading it.
+    fn append_tombstone(&self, key: MessageKey, hold: Hold, completion: Completion) {
+        let held = Held { id: key.foreign_id(), hold: self.localize(key, hold) };
+        let mut identity = Identity::of(&held);
+        if completion == Completion::MaybeDelivered {
+            identity.set_maybe_sent();
+        }
+        let tombstone = identity.completion(End::Cancelled, self.context.wall_ms());
+        self.queue.outbox.lock().add_completion(tombstone, Box::new(drop));
+        self.queue.wakeup.notify_one();
+    }
+
+    /// Gives the store a cancel record for each cancel in the queue.
+    async fn load_cancels(&self) -> anyhow::Result<()> {
+        let Some(base_ms) = self.base_ms else { return Ok(()) };
+        let store = self.context.store();
+        let from_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
+        let (mut page, mut cursor) = self.read_page(cancels_from(from_ms)).await?;
+        while !page.is_empty() {
+            let broker = &self.queue.lane_broker;
+            let records = page.iter().filter_map(|record| {
+                let Record::Tombstone(key, it) = record else { return None };
+                Some(CancelRecord::from_journal(*key, it.latest_due_ms()?, broker, it.completion()))
+            });
+            store.add_cancels(records.collect()).await?;
+            (page, cursor) = self.read_page(cursor).await?;
+        }
+        let expired_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
+        Ok(store.add_cancels(vec![CancelRecord::forgotten(base_ms.max(expired_ms))]).await?)
     }
 
     async fn read_page(&self, mut cursor: Vec<u8>) -> anyhow::Result<(Vec<Record>, Vec<u8>)> {

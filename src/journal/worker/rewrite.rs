@@ -4,6 +4,9 @@
 //! - A backfill appends those from before the claim.
 //! - A compaction pass appends all of them, and then moves the base to its first entry.
 //!
+//! A backfill and a pass first append the cancels that are not due yet, so that a successor can keep
+//! an import from restoring them.
+//!
 //! A page is listed in the background. It is appended after every change that was stored before the
 //! listing ended, and without the messages that have changed since it began. So it never restores
 //! a completed message, and never misses one that was rescheduled across its cursor.
@@ -18,14 +21,15 @@ use futures_util::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Worker;
-use crate::clock::since_boot;
+use crate::clock::{EpochMs, since_boot};
 use crate::journal::connection::Connection;
 use crate::journal::context::JournalContext;
 use crate::journal::header::{Base, EntryHeader};
 use crate::journal::outbox::{Batch, is_loaded_copy};
-use crate::journal::record::put_hold;
+use crate::journal::record::{put_cancel, put_hold};
 use crate::store::{
-    BrokerSelection, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, StoredRecord,
+    BrokerSelection, CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place,
+    StoredRecord,
 };
 
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
@@ -42,11 +46,19 @@ enum Purpose {
     CatchUp(u64),
     Backfill(u64),
     Compaction,
+    Cancels,
+}
+
+enum Listed {
+    Messages(MessagePage),
+    /// With the due time at which the next page starts.
+    Cancels(Vec<CancelRecord>, Option<EpochMs>),
 }
 
 struct Page {
     purpose: Purpose,
     messages: VecDeque<(Lsn, Held)>,
+    cancels: Vec<CancelRecord>,
     next: Option<Place>,
     /// The page waits until the queue has the records before this position.
     stored_end: u64,
@@ -54,12 +66,16 @@ struct Page {
 
 #[derive(Default)]
 pub(super) struct Rewriter {
-    listing: Option<(Purpose, AbortOnDropHandle<anyhow::Result<MessagePage>>)>,
+    listing: Option<(Purpose, AbortOnDropHandle<anyhow::Result<Listed>>)>,
     page: Option<Page>,
     /// The messages with a change in the queue since the listing began.
     changed: HashSet<MessageKey>,
     /// The base and the cursor of the current pass.
     pass: Option<(Base, Option<Place>)>,
+    /// The due time from which cancels remain to be appended.
+    cancels_from_ms: Option<EpochMs>,
+    /// Whether they have been started for the current backfill.
+    has_backfill_cancels: bool,
     /// Enforces the rate limit, and the delay after a failed listing.
     not_before: Duration,
     expiry_check: Option<AbortOnDropHandle<anyhow::Result<(u64, u64)>>>,
@@ -108,6 +124,11 @@ impl Rewriter {
                 put_hold(&mut batch.records, key, &hold);
             }
         }
+        while batch.records.len() - start <= budget
+            && let Some(cancel) = page.cancels.pop()
+        {
+            put_cancel(&mut batch.records, &cancel);
+        }
         if !is_catch_up {
             let bytes = (batch.records.len() - start) as f64;
             self.not_before = now + Duration::from_secs_f64(bytes / rate as f64);
@@ -122,6 +143,8 @@ impl Rewriter {
                 None => (header.base, self.pass) = (*base, None),
             },
             (Purpose::Compaction, _) => {}
+            (Purpose::Cancels, _) if !page.cancels.is_empty() => return,
+            (Purpose::Cancels, _) => self.cancels_from_ms = page.next.map(|(due_ms, _)| due_ms),
         }
         if next_lsn.is_none() {
             (self.page, self.changed) = (None, HashSet::new());
@@ -154,17 +177,29 @@ impl Worker {
         if rewriter.listing.is_some() || rewriter.page.is_some() {
             return false;
         }
-        let mut starts_pass = false;
+        let needs_backfill = !coverage.is_backfilled();
+        let is_idle = coverage.end >= buffered_from && !needs_backfill && rewriter.pass.is_none();
+        let starts_pass = is_idle && self.needs_pass(connection, header);
+        if starts_pass {
+            rewriter.pass = Some((self.next_base(self.context.keys.current().id), None));
+        }
+        if starts_pass || (needs_backfill && !rewriter.has_backfill_cancels) {
+            rewriter.cancels_from_ms = Some(self.context.wall_ms());
+        }
+        rewriter.has_backfill_cancels = needs_backfill;
         let (purpose, order) = if coverage.end < buffered_from {
             (Purpose::CatchUp(buffered_from), PageOrder::Lsn(coverage.end..buffered_from))
-        } else if !coverage.is_backfilled() {
+        } else if let Some(from_ms) = rewriter.cancels_from_ms {
+            let broker = self.queue.lane_broker.clone();
+            let delay = rewriter.not_before.saturating_sub(now);
+            let context = Arc::clone(&self.context);
+            let list = list_cancels(context, broker, from_ms, delay, connection.clone());
+            rewriter.listing = Some((Purpose::Cancels, AbortOnDropHandle::new(tokio::spawn(list))));
+            return starts_pass;
+        } else if needs_backfill {
             (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
         } else if let Some((_, cursor)) = rewriter.pass {
             (Purpose::Compaction, PageOrder::Due(cursor))
-        } else if self.needs_pass(connection, header) {
-            rewriter.pass = Some((self.next_base(self.context.keys.current().id), None));
-            starts_pass = true;
-            (Purpose::Compaction, PageOrder::Due(None))
         } else {
             return false;
         };
@@ -174,11 +209,11 @@ impl Worker {
         if is_catch_up {
             rewriter.not_before = rewriter.not_before.min(now + super::POLL_INTERVAL);
         }
-        let (delay, guard) =
-            (rewriter.not_before.saturating_sub(now), (!is_catch_up).then(|| connection.clone()));
+        let delay = rewriter.not_before.saturating_sub(now);
+        let guard = (!is_catch_up).then(|| connection.clone());
         let task = tokio::spawn(list(Arc::clone(&self.context), selection, delay, guard));
-        (rewriter.listing, rewriter.changed) =
-            (Some((purpose, AbortOnDropHandle::new(task))), HashSet::new());
+        rewriter.listing = Some((purpose, AbortOnDropHandle::new(task)));
+        rewriter.changed = HashSet::new();
         starts_pass
     }
 
@@ -187,9 +222,15 @@ impl Worker {
             return;
         };
         let problem = match tokio::task::unconstrained(task).now_or_never() {
-            Some(Ok(Ok(MessagePage { messages, next }))) => {
+            Some(Ok(Ok(listed))) => {
+                let (messages, cancels, next) = match listed {
+                    Listed::Messages(page) => (page.messages.into(), Vec::new(), page.next),
+                    Listed::Cancels(cancels, next_ms) => {
+                        (VecDeque::new(), cancels, next_ms.map(|due_ms| (due_ms, Lsn(0))))
+                    }
+                };
                 let stored_end = self.queue.outbox.lock().stored_end();
-                rewriter.page = Some(Page { purpose, messages: messages.into(), next, stored_end });
+                rewriter.page = Some(Page { purpose, messages, cancels, next, stored_end });
                 None
             }
             Some(Ok(Err(err))) => Some(format!("{err:#}")),
@@ -229,8 +270,11 @@ impl Worker {
             return false;
         }
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
+        // A tombstone is less than twice as large as its cancel record.
+        let cancel_bytes = 2 * self.context.store().cancel_bytes();
         let is_due = self.report(|it| {
-            let max_bytes = MAX_REPLAY_FACTOR * it.totals.bytes + REPLAY_SLACK_BYTES;
+            let needed_bytes = it.totals.bytes + cancel_bytes;
+            let max_bytes = MAX_REPLAY_FACTOR * needed_bytes + REPLAY_SLACK_BYTES;
             it.has_expired_base || it.sampled_replay_bytes.min(header.replay_bytes()) > max_bytes
         });
         self.queue.wants_compaction.swap(false, Ordering::AcqRel)
@@ -246,25 +290,56 @@ async fn list(
     selection: BrokerSelection,
     delay: Duration,
     guard: Option<Connection>,
-) -> anyhow::Result<MessagePage> {
+) -> anyhow::Result<Listed> {
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
+    }
+    if guard.is_some() {
+        // The queue may have the only certain copies of those messages.
+        context.store().check_none_set_aside(&(EpochMs::MIN..EpochMs::MAX))?;
     }
     let page = context.store().list_by_broker(selection).await?;
     let bytes: usize =
         page.messages.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
-    let max_percent = context.settings.max_disk_percent;
-    if let Some(connection) = guard.filter(|_| bytes > NEGLIGIBLE_BYTES && max_percent < 100) {
-        let usage = connection.disk_usage().await?;
-        let percent = 100.0
-            * usage.context(
-                "the broker does not report its disk usage; --journal-max-disk 100 skips the check",
-            )?;
-        ensure!(
-            percent < f64::from(max_percent),
-            "the broker's disk is {percent:.0}% full, and --journal-max-disk is {max_percent}: free \
-             space there"
-        );
+    if let Some(connection) = guard {
+        check_room(&context, &connection, bytes).await?;
     }
-    Ok(page)
+    Ok(Listed::Messages(page))
+}
+
+async fn list_cancels(
+    context: Arc<JournalContext>,
+    broker: String,
+    from_ms: EpochMs,
+    delay: Duration,
+    connection: Connection,
+) -> anyhow::Result<Listed> {
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
+    // A cancel whose tombstone precedes the new base may still be queued.
+    context.store().sync().await?;
+    let (cancels, next_ms) = context.store().list_cancels(&broker, from_ms).await?;
+    check_room(&context, &connection, 2 * size_of_val(cancels.as_slice())).await?;
+    Ok(Listed::Cancels(cancels, next_ms))
+}
+
+async fn check_room(
+    context: &JournalContext,
+    connection: &Connection,
+    bytes: usize,
+) -> anyhow::Result<()> {
+    let max_percent = context.settings.max_disk_percent;
+    if bytes <= NEGLIGIBLE_BYTES || max_percent >= 100 {
+        return Ok(());
+    }
+    let unknown =
+        "the broker does not report its disk usage; --journal-max-disk 100 skips the check";
+    let percent = 100.0 * connection.disk_usage().await?.context(unknown)?;
+    ensure!(
+        percent < f64::from(max_percent),
+        "the broker's disk is {percent:.0}% full, and --journal-max-disk is {max_percent}: free \
+         space there"
+    );
+    Ok(())
 }

@@ -371,7 +371,7 @@ impl Worker {
             it.is_incomplete |= !is_complete;
         });
         self.log_claim(previous.as_ref(), is_complete);
-        self.start_load(previous.map_or(EpochMs::MIN, |it| it.delivered_until_ms()));
+        self.start_load(previous.as_ref());
         Ok(true)
     }
 

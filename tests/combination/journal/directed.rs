@@ -1,6 +1,7 @@
 //! Directed scenarios against the model broker.
 
 mod bad_input;
+mod cancel_records;
 mod former_names;
 mod lifecycle;
 mod renames;

@@ -1,0 +1,86 @@
+//! A cancel holds against imports and loads, whichever directory it was made in.
+
+use super::super::producer::By;
+use super::super::{A, B, TOPIC};
+use super::Test;
+use crate::child_guard::poll_until;
+use crate::runner::TIMEOUT;
+
+impl Test {
+    fn export(&self) -> String {
+        self.group.api(A, "GET", &format!("export?topic={TOPIC}&to=4d"), "").body
+    }
+
+    /// Returns one line for each message.
+    fn import(&self, at: usize, query: &str, file: &str) -> Vec<String> {
+        let path = format!("import{query}");
+        let import = || Some(self.group.api(at, "POST", &path, file)).filter(|it| it.status == 200);
+        poll_until(TIMEOUT, || "an import".into(), import).body.lines().map(Into::into).collect()
+    }
+
+    fn compact(&self) {
+        assert_eq!(self.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
+        let is_done = || self.group.process(A).log().contains("journal compacted");
+        poll_until(TIMEOUT, || "a compaction".into(), || is_done().then_some(()));
+    }
+}
+
+#[test]
+fn a_cancel_survives_compactions_and_lost_disks() {
+    let mut test = Test::single();
+    let [plain, moved, _] = [(); 3].map(|()| test.hold());
+    let export = test.export();
+    assert_eq!(test.producer.reschedule(A, moved, 120_000), "moved");
+    for index in [plain, moved] {
+        assert_eq!(test.producer.cancel(A, By::Id, index), "never");
+    }
+    for _ in 0..2 {
+        test.compact();
+        test.replace_machine();
+        let results = test.import(A, "", &export);
+        assert!(
+            results.len() == 3 && results.iter().all(|it| it.starts_with("known")),
+            "{results:?}"
+        );
+        assert_eq!(test.export().lines().count(), 1);
+    }
+    test.finish();
+}
+
+#[test]
+fn a_message_that_was_due_before_the_base_needs_again() {
+    let mut test = Test::single();
+    let cancelled = test.hold();
+    let mut line: serde_json::Value = serde_json::from_str(&test.export()).unwrap();
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    // Stands for a message whose cancel has left the journal, because its due time has passed.
+    let accepted_ms = line["acceptedMs"].as_i64().unwrap();
+    line["acceptedMs"] = (accepted_ms - 120_000).into();
+    line["dueMs"] = (accepted_ms - 60_000).into();
+    test.replace_machine();
+    let results = test.import(A, "", &line.to_string());
+    assert!(results[0].starts_with("refused") && results[0].contains("--again"), "{results:?}");
+    assert!(test.import(A, "?again=true", &line.to_string())[0].starts_with("held"));
+}
+
+#[test]
+fn a_takeover_does_not_load_what_the_standby_has_cancelled() {
+    let mut test = Test::single();
+    // Without --peers, its cancel does not reach the owner.
+    test.group.flags(B).push("--standby-for=a".into());
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    let [cancelled, _] = [(); 2].map(|()| test.hold());
+    let export = test.export();
+    assert!(test.import(B, "", export.lines().next().unwrap())[0].starts_with("held"));
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
+
+    // The journal has learned of it too.
+    test.group.stop(B);
+    test.start_owner();
+    assert_eq!(test.export().lines().count(), 1);
+    test.finish();
+}
