@@ -6,12 +6,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lru::LruCache;
 use tokio::time::{Instant, sleep};
 
 use crate::sync::{Mutex, MutexGuard};
 
-/// The capacity, in keys, of each of the two generations of half messages.
-const GENERATION_KEYS: usize = 100_000;
+/// The keys of a half message are forgotten once later ones have this many.
+const MAX_KEYS: usize = 200_000;
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -22,13 +23,19 @@ pub(crate) struct PendingCommits {
 }
 
 /// All keys are hashed.
-#[derive(Default)]
 struct State {
-    /// The keys of recent half messages by unique key: the current generation, then the previous.
-    half_messages: [HashMap<u64, Arc<[u64]>>; 2],
-    current_keys: usize,
+    /// The keys of recent half messages, by unique key.
+    half_messages: LruCache<u64, Arc<[u64]>>,
+    /// The total number of keys in `half_messages`.
+    key_count: usize,
     /// The number of pending commits with each key.
     pending: HashMap<u64, usize>,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self { half_messages: LruCache::unbounded(), key_count: 0, pending: HashMap::new() }
+    }
 }
 
 /// Keeps a commit pending until it is dropped.
@@ -38,23 +45,23 @@ impl PendingCommits {
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
     pub(crate) fn record_half_message(&self, unique_key: &[u8], keys: &[u8]) {
         let all_keys = keys.split(|byte| *byte == b' ').chain([unique_key]);
-        let (keys, mut state): (Arc<[_]>, _) =
-            (all_keys.map(|it| self.hasher.hash_one(it)).collect(), self.lock());
-        if state.current_keys >= GENERATION_KEYS {
-            (state.half_messages[1], state.current_keys) =
-                (std::mem::take(&mut state.half_messages[0]), 0);
+        let keys: Arc<[_]> = all_keys.map(|it| self.hasher.hash_one(it)).collect();
+        let mut state = self.lock();
+        state.key_count += keys.len();
+        let replaced = state.half_messages.put(self.hasher.hash_one(unique_key), keys);
+        state.key_count -= replaced.map_or(0, |keys| keys.len());
+        while let Some(oldest) = state.half_messages.peek_lru().map(|(_, keys)| keys.len())
+            && state.key_count - oldest >= MAX_KEYS
+        {
+            state.half_messages.pop_lru();
+            state.key_count -= oldest;
         }
-        state.current_keys += keys.len();
-        state.half_messages[0].insert(self.hasher.hash_one(unique_key), keys);
     }
 
     pub(crate) fn begin(self: &Arc<Self>, unique_key: &[u8]) -> PendingCommit {
-        let (hash, mut state) = (self.hasher.hash_one(unique_key), self.lock());
-        let keys = state
-            .half_messages
-            .iter()
-            .find_map(|it| it.get(&hash).cloned())
-            .unwrap_or_else(|| [hash].into());
+        let hash = self.hasher.hash_one(unique_key);
+        let mut state = self.lock();
+        let keys = state.half_messages.peek(&hash).cloned().unwrap_or_else(|| [hash].into());
         keys.iter().for_each(|key| *state.pending.entry(*key).or_default() += 1);
         PendingCommit(Arc::clone(self), keys)
     }
@@ -88,5 +95,24 @@ impl Drop for PendingCommit {
                 pending.insert(*key, count - 1);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_keys_of_a_half_message_are_known_until_enough_others_follow() {
+        let commits = Arc::new(PendingCommits::default());
+        let record = |number: usize| commits.record_half_message(&number.to_le_bytes(), b"other");
+        commits.record_half_message(b"A1", b"order-1");
+        (1..MAX_KEYS / 2).for_each(record);
+        let commit = commits.begin(b"A1");
+        record(0);
+        assert_eq!(commits.wait(&[b"order-1", b"A1", b"A2"]).await, [0, 1]);
+        drop(commit);
+        let _commit = commits.begin(b"A1");
+        assert_eq!(commits.wait(&[b"order-1", b"A1"]).await, [1]);
     }
 }

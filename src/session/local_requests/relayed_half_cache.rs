@@ -3,15 +3,15 @@
 //! A replaced broker reuses offsets. So an entry includes the message's unique key, and is valid
 //! only while the connection on which the broker acknowledged it is open. A miss costs one fetch.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::mem;
 use std::sync::{Arc, Weak};
 
-use crate::sync::{Mutex, MutexGuard};
+use lru::LruCache;
 
-/// Entries in each of the two generations. Most commits follow within milliseconds.
-const GENERATION_SIZE: usize = 100_000;
+use crate::sync::Mutex;
+
+/// Most commits follow within milliseconds.
+const MAX_ENTRIES: usize = 100_000;
 
 /// Lives as long as one connection to a broker.
 #[derive(Debug, Default)]
@@ -21,11 +21,16 @@ pub(crate) struct ConnectionToken(Arc<()>);
 #[derive(Debug, Clone, Copy, Hash)]
 pub(crate) struct KeyHash(u64);
 
-#[derive(Default)]
 pub(crate) struct RelayedHalfCache {
-    /// The current generation, then the previous one.
-    generations: Mutex<[HashMap<u64, Weak<()>>; 2]>,
+    entries: Mutex<LruCache<u64, Weak<()>>>,
     hasher: RandomState,
+}
+
+impl Default for RelayedHalfCache {
+    fn default() -> Self {
+        // A bounded cache would allocate its whole table now.
+        Self { entries: Mutex::new(LruCache::unbounded()), hasher: RandomState::new() }
+    }
 }
 
 impl RelayedHalfCache {
@@ -35,22 +40,17 @@ impl RelayedHalfCache {
 
     pub(crate) fn insert(&self, broker: &str, offset: u64, key: KeyHash, token: &ConnectionToken) {
         let id = self.hasher.hash_one((broker, offset, key));
-        let [current, previous] = &mut *self.lock();
-        if current.len() >= GENERATION_SIZE {
-            *previous = mem::take(current);
+        let mut entries = self.entries.lock();
+        entries.put(id, Arc::downgrade(&token.0));
+        if entries.len() > MAX_ENTRIES {
+            entries.pop_lru();
         }
-        current.insert(id, Arc::downgrade(&token.0));
     }
 
     /// Removes an entry, and returns whether it was valid.
     pub(super) fn take(&self, broker: &str, offset: u64, unique_key: &[u8]) -> bool {
         let id = self.hasher.hash_one((broker, offset, self.hash(unique_key)));
-        let token = self.lock().iter_mut().find_map(|generation| generation.remove(&id));
-        token.is_some_and(|token| token.strong_count() > 0)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [HashMap<u64, Weak<()>>; 2]> {
-        self.generations.lock()
+        self.entries.lock().pop(&id).is_some_and(|token| token.strong_count() > 0)
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn a_hit_needs_the_same_broker_offset_key_and_an_open_connection() {
         let (cache, token) = (RelayedHalfCache::default(), ConnectionToken::default());
-        let last = 2 * GENERATION_SIZE as u64;
+        let last = MAX_ENTRIES as u64;
         (0..=last).for_each(|offset| cache.insert("a", offset, cache.hash(b"K"), &token));
         assert!(!cache.take("a", 0, b"K"), "evicted");
         assert!(!cache.take("b", last, b"K") && !cache.take("a", last, b"other"));
