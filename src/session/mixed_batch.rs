@@ -2,7 +2,7 @@
 //!
 //! The batch is stored first, so a rejected one cancels nothing. The response then waits until the
 //! cancels are applied and the broker has the members that are due, so that the producer's next
-//! send cannot overtake them.
+//! send cannot overtake them. A cancel that fails gives the batch the code that it would get alone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::context::RequestContext;
 use super::response_queue::{Reservation, ResponseContent};
+use crate::admission::Rejection;
 use crate::api::changes::Recall;
 use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
@@ -68,43 +69,59 @@ impl RequestContext {
             let cancelled = this.start_cancels(requests, cancels);
             let confirmed = async {
                 join_all(deliveries.into_iter().flatten().map(DeliverySubscription::wait)).await;
-                cancelled.await == Ok(true)
+                cancelled.await.ok()
             };
             let mut response = pending.batch_response(&outcomes);
             if let Some(success) =
                 response.as_mut().filter(|it| it.header.code != FLUSH_DISK_TIMEOUT)
-                && timeout(CONFIRM_TIMEOUT, confirmed).await != Ok(true)
+                && let Some((code, remark)) =
+                    failure(timeout(CONFIRM_TIMEOUT, confirmed).await.ok().flatten())
             {
-                success.header.code = FLUSH_DISK_TIMEOUT;
-                success.header.remark = Some(UNCONFIRMED_REMARK.into());
+                success.header.code = code;
+                success.header.remark = Some(remark.into());
             }
             this.respond((response, None), permit);
         });
     }
 
-    /// Applies the cancels, even after the response has been sent. Reports whether each was
-    /// decided. One that comes too late is only logged, since a batch has a single response code.
+    /// Applies the cancels, even after the response has been sent. Reports those that failed.
     fn start_cancels(
         self: &Arc<Self>,
         requests: Arc<LocalRequests>,
         cancels: Vec<Recall>,
-    ) -> oneshot::Receiver<bool> {
+    ) -> oneshot::Receiver<Vec<(String, Rejection)>> {
         let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
-            let mut all_decided = true;
+            let mut failed = Vec::new();
             for recall in cancels {
                 let Err(rejection) = requests.recall(&recall).await else { continue };
-                let (code, cause) = (rejection.code, rejection.remark);
-                all_decided &= code != SYSTEM_BUSY;
+                let cause = &rejection.remark;
                 if let Some(unlogged) =
                     this.shared.log.may_log("cancel", this.shared.clock.monotonic())
                 {
                     let client = &this.admission.client;
                     tracing::warn!(client, cause, unlogged, "a cancel in a batch failed");
                 }
+                failed.push((recall.key, rejection));
             }
-            let _response_already_sent = sender.send(all_decided);
+            let _response_already_sent = sender.send(failed);
         });
         receiver
+    }
+}
+
+/// The code and remark of a stored batch, unless its cancels have all succeeded. `failed` has the
+/// keys of those that have not, and is `None` after a timeout.
+fn failure(failed: Option<Vec<(String, Rejection)>>) -> Option<(i32, String)> {
+    let unconfirmed = || (FLUSH_DISK_TIMEOUT, UNCONFIRMED_REMARK.to_owned());
+    let Some(failed) = failed else { return Some(unconfirmed()) };
+    // Clients would send the whole batch again after `SYSTEM_BUSY`.
+    match failed.iter().find(|(_, it)| it.code != SYSTEM_BUSY) {
+        Some((key, Rejection { code, remark, .. })) => {
+            let count = failed.len();
+            let stored = "The other messages of the batch are stored; do not send them again";
+            Some((*code, format!("failed cancels: {count}; {key}: {remark}. {stored}")))
+        }
+        None => (!failed.is_empty()).then(unconfirmed),
     }
 }

@@ -81,6 +81,28 @@ async fn cancel_entry_in_a_batch_cancels_its_target() {
     proxy.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_whose_cancel_fails_is_stored_and_gets_the_code_of_the_cancel() {
+    let clock = TestClock::new();
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    client.call(send_v2("Orders", 2, "UNIQ_KEY\u{1}A\u{2}DELAY\u{1}1", "x"), 1).await;
+    clock.advance(1_000);
+    proxy.delivered(1).await;
+    for (number, (key, cause)) in (1..).zip([("A", "A: too late"), ("B", "B: no such message")]) {
+        let cancel = format!("TIMER_DEL_UNIQKEY\u{1}{key}\u{2}TIMER_DELAY_MS\u{1}9");
+        let entries = [(&*cancel, "x"), ("DELAY\u{1}5", "stored")];
+        let response = client.call(as_batch(&entries), 2).await;
+        let remark = String::from_utf8_lossy(response.header.remark.as_deref().unwrap_or_default());
+        assert_eq!(response.header.code, 604, "{response:?}");
+        assert!(remark.contains(cause) && remark.contains("are stored"), "{remark}");
+        proxy.pending(number).await;
+    }
+    drop(client);
+    proxy.stop().await;
+}
+
 /// Only part of the second batch would fit in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_is_held_atomically() {
