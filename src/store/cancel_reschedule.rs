@@ -220,10 +220,11 @@ impl Store {
             let found = move |found| match found {
                 Withdrawn::Gone => drop(reply.send(Ok(Changed::TooLate))),
                 Withdrawn::Here { due, maybe_sent } => {
-                    let (maybe_sent, guard) =
-                        (maybe_sent || maybe_sent_earlier, withdrawn.insert(id));
+                    let maybe_sent =
+                        withdrawn.take_maybe_sent(id) || maybe_sent || maybe_sent_earlier;
+                    let guard = withdrawn.insert(id);
                     let ended = Box::new(move |ended: Result<_, _>| {
-                        drop(guard);
+                        guard.release(ended.is_ok(), maybe_sent);
                         drop(reply.send(ended.map(|()| Changed::Done { maybe_sent })));
                     });
                     then(&queue, due, maybe_sent, ended);

@@ -75,12 +75,13 @@ impl WithdrawnMessage {
 
     pub(crate) fn put_back(self) {
         let Self { held: Held { id, hold }, due, len, guard, queue, .. } = self;
+        let maybe_sent = hold.is_maybe_sent();
         queue.reschedule(QueuedReschedule {
             id,
             due,
             hold,
             len,
-            on_durable: Box::new(|_| drop(guard)),
+            on_durable: Box::new(move |result| guard.release(result.is_ok(), maybe_sent)),
         });
     }
 }

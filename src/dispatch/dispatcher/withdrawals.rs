@@ -2,14 +2,16 @@
 
 use super::Dispatcher;
 use crate::dispatch::source::Source;
-use crate::store::{Lsn, SpillRequest, Withdrawal, Withdrawn};
+use crate::store::{Due, Lsn, SpillRequest, Withdrawal, Withdrawn};
 
 impl<S: Source> Dispatcher<S> {
     /// Under memory pressure, returns each lane's excess messages to the store.
     pub(super) fn shed(&mut self, shed: SpillRequest) {
+        // A slot file would not remember the attempt.
+        let can_spill = |due: &Due| shed.takes(due) && !self.unconfirmed.contains(due.lsn);
         let mut spilled = Vec::new();
         for state in self.lanes.values_mut() {
-            let excess = state.lane.shed(shed.keep, &|due| shed.takes(due));
+            let excess = state.lane.shed(shed.keep, &can_spill);
             if let Some(first) = excess.first() {
                 self.order_gate.lower(&state.key, (first.due_ms, first.lsn));
             }
@@ -41,7 +43,7 @@ impl<S: Source> Dispatcher<S> {
             self.parts.metrics.dispatch_parked.dec();
         }
         self.suspects.clear(lsn);
-        let maybe_sent = self.unconfirmed.on_withdrawn(lsn);
+        let maybe_sent = self.unconfirmed.remove(lsn);
         withdrawal.answer(Withdrawn::Here { due, maybe_sent });
         // The withdrawn message may have blocked others.
         self.mark_ready(id);
