@@ -6,6 +6,7 @@
 pub(crate) mod activity;
 pub(crate) mod changes;
 pub(crate) mod client;
+pub(crate) mod copies;
 pub(crate) mod journal;
 pub(crate) mod messages;
 pub(crate) mod overrides;
@@ -25,6 +26,7 @@ pub(crate) mod path {
     pub(crate) const TIMER: &str = "/api/v1/timers/{id}";
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
     pub(crate) const RECALL: &str = "/api/v1/recall";
+    pub(crate) const COPIES: &str = "/api/v1/copies";
     pub(crate) const EXPORT: &str = "/api/v1/export";
     pub(crate) const IMPORT: &str = "/api/v1/import";
     pub(crate) const EVACUATE: &str = "/api/v1/evacuate";
@@ -102,6 +104,17 @@ pub(crate) struct Merged<T> {
 impl<T> Merged<T> {
     pub(crate) fn is_partial(&self) -> bool {
         !self.unanswered.is_empty() || !self.problems.is_empty()
+    }
+
+    /// Adds the proxies that gave no result in another round of the same request.
+    pub(crate) fn add_missing(&mut self, round: Merged<()>) {
+        let add = |all: &mut Vec<String>, more: Vec<String>| {
+            all.extend(more);
+            all.sort_unstable();
+            all.dedup();
+        };
+        add(&mut self.unanswered, round.unanswered);
+        add(&mut self.problems, round.problems);
     }
 }
 

@@ -159,7 +159,7 @@ impl App {
         let (namesrv, admin) = (namesrv.await?, admin.await?);
         let metrics = Metrics::new();
         let journal = JournalSetup::new(&settings, credentials.acl.account.clone())?;
-        let Opening { store, due, recovered } =
+        let (Opening { store, due, recovered }, attempts) =
             data_dir::open_store(config, &clock, &metrics, journal.as_ref())?;
         let (stop, stopping) = crate::shutdown::stop();
         let readiness = Readiness::new();
@@ -169,7 +169,7 @@ impl App {
             discovery::name_servers(config, listen, &credentials, &metrics, &mut tasks).await?;
         let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness);
         let (services, evacuator) =
-            SharedServices::open(&settings, &store, &credentials, &clock, &metrics)?;
+            SharedServices::open(&settings, &store, attempts, &credentials, &clock, &metrics)?;
         let options = credentials.broker_options();
         let broker_pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
         let dir = &config.data_dir;
@@ -396,8 +396,12 @@ impl App {
         // Cannot fail: dispatch is started only once.
         drop(context.services.overrides.controls.set(controls));
         let permits = context.journal.as_ref().map(|journal| journal.permits());
+        let attempts = &context.services.timers.settings.attempts;
+        self.final_steps.attempts = Some(Arc::clone(attempts));
+        self.tasks.spawn(Arc::clone(attempts).run().map(Ok));
         let dispatcher = dispatcher
             .with_gates(context.services.overrides.current(), gate, permits)
+            .with_attempt_bound(Arc::clone(attempts))
             .with_broker_registry(&context.brokers);
         self.drain_tasks.spawn(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another

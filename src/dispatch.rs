@@ -10,6 +10,7 @@
 //! its own broker's messages. The store's timer wheel decides which messages are due.
 
 pub(crate) mod admin_handle;
+pub(crate) mod attempt_bound;
 mod batch_support;
 mod batching;
 mod body_budget;

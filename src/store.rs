@@ -58,6 +58,7 @@ pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
 pub use self::level::Level;
+pub(crate) use self::log::key_hash::unique_key_hash;
 pub(crate) use self::marks::{Mark, Origin};
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,

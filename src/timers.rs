@@ -4,6 +4,7 @@
 //! turned into outcomes in one place, [`results`]. The admin API, recalls and imports all use it.
 
 mod bulk_cancel;
+mod copies;
 mod describe;
 pub(crate) mod export_format;
 mod pending_commits;
@@ -16,23 +17,25 @@ mod timer;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 
+pub(crate) use self::copies::Originals;
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
 pub(crate) use self::range_cancel::write_backup;
 pub(crate) use self::resolve::Operation;
-pub(crate) use self::select::{Selector, check_count};
+pub(crate) use self::select::{Selector, check_count, is_truncated};
 pub(crate) use self::timer::{Timer, TimerState};
 use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};
-use crate::store::{Hold, LookupError, Lsn, Store, TimerId};
+use crate::dispatch::attempt_bound::AttemptBound;
+use crate::store::{HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, Store, TimerId};
 
 /// The maximum number of messages that one request may show or change.
 pub(crate) const MAX_MESSAGES: usize = 10_000;
@@ -77,6 +80,7 @@ pub(crate) struct TimerSettings {
     pub(crate) account: Option<Arc<ProxyAccount>>,
     /// The topics that were paused when the previous process ended, and since when.
     pub(crate) paused_at_start: BTreeMap<String, EpochMs>,
+    pub(crate) attempts: Arc<AttemptBound>,
 }
 
 /// A handoff whose result is unknown.
@@ -91,14 +95,11 @@ pub(crate) struct TimerService {
     pub(crate) store: Store,
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
-    /// The transfer service writes this field and the next two.
+    /// The transfer service writes this field and the next.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
-    /// No record from this position on was written by an earlier process.
-    pub(crate) recovered_end: OnceLock<Lsn>,
     clock: Arc<dyn Clock>,
-    started_ms: EpochMs,
     previews: Previews,
 }
 
@@ -110,8 +111,6 @@ impl TimerService {
             commits: Arc::default(),
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
-            recovered_end: OnceLock::new(),
-            started_ms: clock.wall_ms(),
             clock,
             previews: Previews::default(),
         }
@@ -123,11 +122,19 @@ impl TimerService {
 
     /// Whether an earlier process may have delivered this record and died before logging that.
     pub(crate) fn maybe_sent_before_start(&self, lsn: Lsn, hold: &Hold) -> bool {
-        let deliverable_ms = hold.due_ms.max(hold.accepted_ms);
         let paused_ms = || self.settings.paused_at_start.get(&text(&hold.lane.topic));
-        deliverable_ms <= self.started_ms
-            && self.recovered_end.get().is_none_or(|end| lsn < *end)
-            && paused_ms().is_none_or(|since_ms| deliverable_ms <= *since_ms)
+        self.settings.attempts.before_start_ms(lsn).is_some_and(|until_ms| hold.due_ms <= until_ms)
+            && paused_ms().is_none_or(|since_ms| hold.due_ms <= *since_ms)
+    }
+
+    /// Fails instead of returning only the newest matches.
+    async fn whole_history(
+        &self,
+        query: HistoryQuery,
+        limit: usize,
+    ) -> Result<Vec<HistoryRecord>, LookupError> {
+        let history = self.store.query_history(query, limit + 1).await?;
+        if history.len() > limit { Err(LookupError::TooMany) } else { Ok(history) }
     }
 
     async fn wait_for_commit(&self, key: &[u8]) -> Result<(), TimerError> {

@@ -76,6 +76,7 @@ main() {
     claim_target
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED 1e5166b
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER 89519ed
+    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6 0cd96f6
     say "Running all tests (target folder: $CARGO_TARGET_DIR)"
     cd "$ROOT"
     if (($# == 0)); then

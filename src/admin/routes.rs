@@ -17,8 +17,9 @@ use super::handlers::{
 use super::route::{Route, openapi};
 use crate::api::activity::Activity;
 use crate::api::changes::{
-    CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
+    BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
 };
+use crate::api::copies::ChangeCopies;
 use crate::api::journal::{JournalQuery, Journals};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages};
 use crate::api::overrides::{
@@ -84,6 +85,14 @@ fn message_routes() -> Vec<Route> {
         )
         .body::<Recall>()
         .returns::<Recalled>(),
+        Route::new(
+            Post,
+            path::COPIES,
+            changes::change_copies,
+            "between proxies: change the copies from retried sends",
+        )
+        .body::<ChangeCopies>()
+        .returns::<BulkResults>(),
         Route::new(Get, path::PARKED, messages::parked, "list parked messages")
             .returns_merged::<Messages>()
             .slow(),

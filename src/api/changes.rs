@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::copies::SendIdentity;
 use super::messages::{Delivered, MatchedBy};
 use super::{Merge, is_default};
 
@@ -122,6 +123,49 @@ pub(crate) struct MessageResult {
     pub(crate) forgotten: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) proxy: Option<String>,
+    /// The ids of the copies that a producer's retries have left. `outcome` covers them too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) copies: Vec<String>,
+    /// Only between proxies: identifies the copies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) send: Option<Box<SendIdentity>>,
+}
+
+const REMAINING: &str = "more messages match than one request handles";
+
+impl MessageResult {
+    /// Stands for [`Changed::more`] between proxies, because earlier releases ignore that.
+    pub(crate) fn for_remaining() -> Self {
+        Self { why: Some(REMAINING.to_owned()), ..Self::default() }
+    }
+
+    pub(crate) fn is_for_remaining(&self) -> bool {
+        self.id.is_empty() && self.why.as_deref() == Some(REMAINING)
+    }
+
+    /// Takes a copy's outcome if that is worse. An empty id stands for copies that may exist.
+    pub(crate) fn include_copy(&mut self, copy: &Self) {
+        if copy.id.is_empty() {
+            return self.set_unconfirmed(copy.why.as_deref().unwrap_or_default());
+        }
+        self.copies.push(copy.id.clone());
+        if copy.outcome > self.outcome {
+            let cause = format!("this is the outcome of {}, a copy from a retried send", copy.id);
+            self.why = Some(copy.why.iter().fold(cause, |cause, why| format!("{cause}: {why}")));
+            self.outcome = copy.outcome;
+            self.at.clone_from(&copy.at);
+            self.delivered.clone_from(&copy.delivered);
+            self.forgotten = false;
+        }
+    }
+
+    /// Makes a success undecided.
+    pub(crate) fn set_unconfirmed(&mut self, why: &str) {
+        if self.outcome <= Outcome::Rescheduled {
+            self.outcome = Outcome::Undecided;
+            self.why = Some(why.to_owned());
+        }
+    }
 }
 
 /// A message that a proxy has handed off. Its new owner decides the outcome.
@@ -231,6 +275,7 @@ impl Results {
     /// Leaves one result per message. A message whose owner has not reported is undecided.
     pub(crate) fn finish(&mut self) {
         self.candidates.clear();
+        self.messages.iter_mut().for_each(|it| it.send = None);
         self.messages.extend(self.transferred.drain(..).map(|Transferred { id, to, .. }| {
             let why = format!("transferred to the proxy at {to}, which gave no result for it. Retry; if that does not help, \
                  send the request there, by its unique key or with a new preview");
@@ -259,9 +304,13 @@ pub(crate) struct Changed {
     pub(crate) by: MatchedBy,
     #[serde(flatten)]
     pub(crate) results: Results,
-    /// False if an outcome is undecided, or a proxy gave no result and may hold further matches.
+    /// False if an outcome is undecided, if `more` is set, or if a proxy gave no result and may
+    /// hold further matches.
     #[serde(default)]
     pub(crate) complete: bool,
+    /// More messages match than one request handles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) more: Option<bool>,
     /// The backup file of a cancel by time range, in each proxy's data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) saved: Option<String>,
@@ -272,11 +321,12 @@ pub(crate) struct Changed {
 
 impl Changed {
     pub(crate) fn new(by: MatchedBy, results: Results) -> Self {
-        Self { by, results, complete: false, saved: None, confirmed: Vec::new() }
+        Self { by, results, complete: false, more: None, saved: None, confirmed: Vec::new() }
     }
 
     pub(crate) fn is_decided(&self) -> bool {
-        self.results.messages.iter().all(|it| it.outcome != Outcome::Undecided)
+        self.more != Some(true)
+            && self.results.messages.iter().all(|it| it.outcome != Outcome::Undecided)
     }
 }
 
@@ -284,6 +334,7 @@ impl Merge for Changed {
     fn merge(&mut self, other: Self) {
         self.by = self.by.min(other.by);
         self.results.extend(other.results);
+        self.more = self.more.max(other.more);
         self.confirmed.extend(other.confirmed);
         super::combine(&mut self.saved, other.saved, |own, other| format!("{own}, {other}"));
     }
@@ -301,10 +352,10 @@ impl HasResults for Changed {
 }
 
 /// The results of a bulk cancel, in the order of its names. Users get them as lines of text.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct BulkResults(pub(crate) Vec<NameResult>);
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct NameResult {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) results: Results,
@@ -373,19 +424,23 @@ pub(crate) enum RecallOutcome {
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Recalled {
     pub(crate) outcome: RecallOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<String>,
     #[serde(flatten)]
     pub(crate) results: Results,
+    /// Whether a proxy has other messages with the key, which may be copies.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) has_mismatch: bool,
 }
 
 impl Recalled {
     /// `if_empty` is the outcome without any result.
     pub(crate) fn new(results: Results, if_empty: RecallOutcome) -> Self {
         let Some(worst) = results.worst() else {
-            return Self { outcome: if_empty, why: None, results };
+            return Self { outcome: if_empty, why: None, results, has_mismatch: false };
         };
         let why = match (worst.outcome, &worst.at) {
             (Outcome::Delivered, Some(at)) => format!("it was delivered at {at}"),
@@ -402,18 +457,20 @@ impl Recalled {
                 Some(format!("too late: {why}; other copies cancelled: {cancelled}")),
             ),
         };
-        Self { outcome, why, results }
+        Self { outcome, why, results, has_mismatch: false }
     }
 }
 
 impl Merge for Recalled {
     fn merge(&mut self, other: Self) {
         self.outcome = self.outcome.max(other.outcome);
+        self.has_mismatch |= other.has_mismatch;
         self.results.extend(other.results);
     }
 
     fn decode(body: &[u8]) -> serde_json::Result<Self> {
         let mut recalled: Self = serde_json::from_slice(body)?;
+        recalled.has_mismatch |= recalled.outcome == RecallOutcome::Mismatch;
         if recalled.results.is_empty() {
             let outcome = match recalled.outcome {
                 RecallOutcome::Unknown | RecallOutcome::Mismatch => None,

@@ -172,11 +172,15 @@ pub(crate) struct Messages {
     /// Only for parked messages: how many there are in total.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) count: Option<usize>,
+    /// Only in the result of a lookup: it has reached its limit, and more messages may match.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) more: bool,
 }
 
 impl Merge for Messages {
     fn merge(&mut self, other: Self) {
         self.messages.extend(other.messages);
+        self.more |= other.more;
         super::combine(&mut self.by, other.by, Ord::min);
         super::combine(&mut self.next, other.next, |own, _| own);
         super::combine(&mut self.count, other.count, usize::saturating_add);

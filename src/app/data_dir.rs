@@ -12,6 +12,7 @@ use rustix::process::geteuid;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::disk::filesystem_type::FilesystemType;
+use crate::dispatch::attempt_bound::{AttemptBound, clock_setback};
 use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
 use crate::store::{OpenError, Opening, Options, Store};
@@ -21,17 +22,20 @@ pub(super) fn open_store(
     clock: &Arc<dyn Clock>,
     metrics: &Metrics,
     journal: Option<&JournalSetup>,
-) -> anyhow::Result<Opening> {
+) -> anyhow::Result<(Opening, Arc<AttemptBound>)> {
     let mut options = Options::new(config.data_dir.clone(), config.flush, config.near_memory);
     options.min_free = config.min_free;
     options.history = config.history;
     options.scrub_rate = config.scrub_rate;
     let is_new = !config.data_dir.join("FORMAT").exists();
+    let setback = clock_setback(&config.data_dir);
     let replicator = journal.map(JournalSetup::replicator);
     let opening = Store::open_with(options, Arc::clone(clock), metrics, replicator)
         .map_err(|err| explain_open_error(err, &config.data_dir))?;
     log_location(&config.data_dir, is_new);
-    Ok(opening)
+    let store = opening.store.clone();
+    let attempts = AttemptBound::load(&config.data_dir, setback, store, Arc::clone(clock));
+    Ok((opening, Arc::new(attempts)))
 }
 
 /// Logs the absolute path, and warns if the file system is not persistent.

@@ -7,6 +7,7 @@ use anyhow::Context;
 use super::credentials::AppCredentials;
 use crate::clock::Clock;
 use crate::config::Settings;
+use crate::dispatch::attempt_bound::AttemptBound;
 use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -25,12 +26,14 @@ impl SharedServices {
     pub(super) fn open(
         settings: &Settings,
         store: &Store,
+        attempts: Arc<AttemptBound>,
         credentials: &AppCredentials,
         clock: &Arc<dyn Clock>,
         metrics: &Metrics,
     ) -> anyhow::Result<(Self, Evacuator)> {
         let data_dir = &settings.config.data_dir;
-        let overrides = Arc::new(OverrideStore::load(data_dir, Arc::clone(clock)).context(
+        let overrides = OverrideStore::load(data_dir, Arc::clone(clock), Arc::clone(&attempts));
+        let overrides = Arc::new(overrides.context(
             "cannot load the overrides; restore the file, or delete it to drop all pauses, rate \
              limits and redirects",
         )?);
@@ -38,7 +41,9 @@ impl SharedServices {
             history: settings.config.history,
             backup_dir: data_dir.join("cancelled"),
             account: credentials.acl.account.clone(),
-            paused_at_start: overrides.current().stopped_ms,
+            // A pause may have expired while the clock was further ahead.
+            paused_at_start: overrides.current().pruned(attempts.recent_ms()).stopped_ms,
+            attempts,
         };
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
         let tokens = credentials.tokens.clone();

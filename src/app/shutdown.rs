@@ -6,6 +6,7 @@ use tokio::time::timeout;
 
 use super::App;
 use crate::admin::readiness::Latch;
+use crate::dispatch::attempt_bound::AttemptBound;
 use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
@@ -16,6 +17,7 @@ use crate::transfer::EvacuatorHandle;
 pub(super) struct FinalSteps {
     /// Stops the delivery of due messages.
     pub(super) dispatch: Option<Stop>,
+    pub(super) attempts: Option<Arc<AttemptBound>>,
     /// Hands off the messages that were accepted after an evacuation.
     pub(super) evacuation: Option<EvacuatorHandle>,
     pub(super) peers: Option<Arc<Peers>>,
@@ -34,6 +36,9 @@ impl App {
         }
         self.stop.enter(Stage::Cut);
         self.drain().await;
+        if let Some(attempts) = &self.final_steps.attempts {
+            attempts.close().await;
+        }
         if let Some(journal) = &self.final_steps.journal {
             journal.stop().await;
         }

@@ -59,6 +59,11 @@ where
     tokio::task::spawn_blocking(write).await?
 }
 
+/// The contents of a file, on a single line.
+pub(crate) fn to_line<T: Serialize>(table: T) -> io::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(&OnDisk { format: FORMAT, table })?)
+}
+
 fn to_text<T: Serialize>(table: T) -> io::Result<Vec<u8>> {
     Ok(serde_json::to_vec_pretty(&OnDisk { format: FORMAT, table })?)
 }

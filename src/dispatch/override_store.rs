@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 
 use super::admin_handle::Controls;
+use super::attempt_bound::AttemptBound;
 use super::overrides::Overrides;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::json_file;
@@ -24,6 +25,7 @@ type Observer = Box<dyn Fn(&Overrides, &Overrides) + Send + Sync>;
 pub(crate) struct OverrideStore {
     file: PathBuf,
     clock: Arc<dyn Clock>,
+    attempts: Arc<AttemptBound>,
     /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
     /// Called before a change reaches the dispatcher.
@@ -36,13 +38,18 @@ pub(crate) struct OverrideStore {
 
 impl OverrideStore {
     /// Loads the persisted overrides.
-    pub(crate) fn load(data_dir: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
+    pub(crate) fn load(
+        data_dir: &Path,
+        clock: Arc<dyn Clock>,
+        attempts: Arc<AttemptBound>,
+    ) -> io::Result<Self> {
         let file = data_dir.join("steering.json");
         let current = ArcSwap::from_pointee(json_file::try_read(&file)?.unwrap_or_default());
         let (version, write_lock) = (AtomicU64::new(0), Semaphore::new(1));
         Ok(Self {
             file,
             clock,
+            attempts,
             controls: Arc::default(),
             observer: OnceLock::new(),
             current,
@@ -110,8 +117,10 @@ impl OverrideStore {
         let Some(controls) = self.controls.get() else { return Ok(()) };
         controls.set_overrides(overrides.clone()).await;
         if overrides.stopped_ms.len() < overrides.paused.len() {
+            // The clock may have been further ahead.
+            let stopped_ms = self.attempts.recent_ms().max(self.attempts.all_before_start_ms());
             for topic in overrides.paused.keys() {
-                overrides.stopped_ms.entry(topic.clone()).or_insert(self.now_ms());
+                overrides.stopped_ms.entry(topic.clone()).or_insert(stopped_ms);
             }
             // Without this, a cancel after a restart merely reports `maybe` more often.
             drop(json_file::write(&self.file, overrides.clone()).await);

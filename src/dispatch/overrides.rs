@@ -17,6 +17,7 @@ pub(crate) use self::locations::QueueMove;
 pub(crate) use self::redirects::{default_target, redirect_command, suggest_redirect};
 pub(crate) use self::replication::Override;
 use self::replication::Versions;
+use super::attempt_bound::AttemptGate;
 use super::permit::{DeliveryPermit, PermitSource};
 use super::startup_gate::StartupGate;
 use crate::clock::EpochMs;
@@ -89,6 +90,7 @@ pub(super) enum Gate {
 /// Maximum interval between checks of a pause, because the wall clock may change.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PERMIT_POLL: Duration = Duration::from_millis(50);
+const ATTEMPT_BOUND_POLL: Duration = Duration::from_millis(1);
 const STARTUP_POLL: Duration = Duration::from_millis(20);
 /// Token bucket capacity, in seconds at the topic's rate.
 const BURST_SECS: f64 = 0.05;
@@ -99,6 +101,7 @@ pub(super) struct DeliveryGates {
     pub(super) overrides: Overrides,
     pub(super) startup: StartupGate,
     pub(super) permits: Option<PermitSource>,
+    pub(super) attempts: Option<AttemptGate>,
     buckets: HashMap<Bytes, TokenBucket>,
 }
 
@@ -125,10 +128,15 @@ impl DeliveryGates {
         now: Duration,
         wall: EpochMs,
     ) -> Gate {
-        match permit {
-            Some(permit) if !permit.allows(wall) => Gate::Closed(PERMIT_POLL),
-            _ => self.check(topic, now, wall),
+        if permit.is_some_and(|permit| !permit.allows(wall)) {
+            return Gate::Closed(PERMIT_POLL);
         }
+        let gate = self.check(topic, now, wall);
+        let is_open = !matches!(gate, Gate::Closed(_));
+        if is_open && self.attempts.as_mut().is_some_and(|it| !it.allows(now, wall)) {
+            return Gate::Closed(ATTEMPT_BOUND_POLL);
+        }
+        gate
     }
 
     fn check(&mut self, topic: &Bytes, now: Duration, wall: EpochMs) -> Gate {

@@ -162,6 +162,16 @@ impl Store {
         self.shared.finder.find_all(topic, names, ids, limit).await
     }
 
+    /// Looks up unique keys that only the history, or another proxy's, knows by their hashes. Fails
+    /// if there are more than `limit` matches.
+    pub(crate) async fn find_by_unique_key_hashes(
+        &self,
+        hashes: Vec<u64>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
+    }
+
     /// Like [`Store::find`], but includes the body.
     pub(crate) async fn find_with_body(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
         Ok(self.shared.finder.find_with_body(id).await?.map(|(_, held)| held))

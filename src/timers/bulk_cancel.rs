@@ -66,8 +66,14 @@ impl TimerService {
         self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
         let mut results: Vec<_> =
             too_many.into_iter().map(|many| NameResult { many, ..NameResult::default() }).collect();
-        for (timer, names) in matches.timers.iter().zip(&matches.names) {
-            names.iter().for_each(|at| self.add_result(timer, &mut results[*at].results));
+        for (timer, positions) in matches.timers.iter().zip(&matches.names) {
+            for &at in positions {
+                let results = &mut results[at].results;
+                match names.ids[at].is_some_and(|id| [timer.id, timer.local_id].contains(&id)) {
+                    true => self.add_result_with_send(timer, Operation::Cancel, results),
+                    false => self.add_result(timer, results),
+                }
+            }
         }
         for at in committing {
             let undecided = MessageResult {
@@ -102,18 +108,24 @@ impl TimerService {
         let history = if by_hash.is_empty() {
             Vec::new()
         } else {
-            self.store.query_history(wanted, MAX_BULK_RECORDS).await?
+            self.whole_history(wanted, MAX_BULK_RECORDS).await?
         };
-        if history.len() >= MAX_BULK_RECORDS {
-            return Err(LookupError::TooMany);
-        }
-        let timers = Timer::join(records, history);
+        let mut timers = Timer::join(records, history);
         for timer in &timers[matched.len()..] {
             let hashes = timer.history.iter().flat_map(|it| &it.keys).chain([&timer.local_id.0]);
             let names = hashes.filter_map(|hash| by_hash.get(hash).copied());
             matched
                 .push(names.filter(|at| !has_record[*at] || timer.has_changed_owner()).collect());
         }
+        let copies = self.delivered_copies(&timers).await?;
+        let mut of_copies = vec![BTreeSet::new(); copies.timers.len()];
+        for (positions, own) in matched.iter().zip(&copies.of_each) {
+            // The copies of a message that was named by its id are changed in a second round.
+            let keys = positions.iter().filter(|at| names.ids[**at].is_none());
+            own.iter().flatten().for_each(|copy| of_copies[*copy].extend(keys.clone()));
+        }
+        timers.extend(copies.timers);
+        matched.extend(of_copies);
         Ok(Matches { timers, names: matched })
     }
 }

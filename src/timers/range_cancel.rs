@@ -37,6 +37,8 @@ struct PreviewedSet {
     token: String,
     query: CancelRangeQuery,
     ids: Vec<TimerId>,
+    /// Whether the range had more messages.
+    more: bool,
 }
 
 impl PreviewedSet {
@@ -68,10 +70,12 @@ impl TimerService {
     ) -> Result<Changed, TimerError> {
         let previewed = self.previews.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
         if let Some(set) = previewed {
-            return self.save_and_cancel(self.by_local_ids(&set.ids).await?, set.token).await;
+            return self.save_and_cancel(self.by_local_ids(&set.ids).await?, set).await;
         }
-        let timers =
-            Timer::join(self.store.list_page(filter, None, MAX_MESSAGES).await?, Vec::new());
+        let mut records = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
+        let more = records.len() > MAX_MESSAGES;
+        records.truncate(MAX_MESSAGES);
+        let timers = Timer::join(records, Vec::new());
         if timers.is_empty() {
             return Ok(Changed::new(MatchedBy::Filter, Results::default()));
         }
@@ -79,21 +83,20 @@ impl TimerService {
         let (ids, mut hash) =
             (timers.iter().map(|it| it.local_id).collect::<Vec<_>>(), Xxh3::new());
         ids.iter().for_each(|id| hash.update(&id.0.to_le_bytes()));
-        let set =
-            PreviewedSet { token: format!("{:016x}", hash.digest()), query: query.clone(), ids };
+        let set = PreviewedSet {
+            token: format!("{:016x}", hash.digest()),
+            query: query.clone(),
+            ids,
+            more,
+        };
         if set.is_confirmed_by(query) {
-            return self.save_and_cancel(timers, set.token).await;
+            return self.save_and_cancel(timers, set).await;
         }
         let (count, confirm) = (timers.len(), set.token.clone());
         self.previews.add(set);
         let samples =
             timers.iter().take(MAX_PREVIEW_SAMPLES).map(|it| it.describe(self.now_ms())).collect();
-        Err(TimerError::Unconfirmed(Preview {
-            count,
-            samples,
-            confirm,
-            more: count == MAX_MESSAGES,
-        }))
+        Err(TimerError::Unconfirmed(Preview { count, samples, confirm, more }))
     }
 
     /// The messages with these ids in this store, by due time.
@@ -113,7 +116,7 @@ impl TimerService {
     async fn save_and_cancel(
         &self,
         timers: Vec<Timer>,
-        token: String,
+        PreviewedSet { token, more, .. }: PreviewedSet,
     ) -> Result<Changed, TimerError> {
         // Only what is in the backup may be cancelled.
         let is_held =
@@ -125,8 +128,12 @@ impl TimerService {
             saved = Some(save.await.map_err(|_| LookupError::Busy)??);
         }
         self.apply(&mut held, Operation::Cancel, Instant::now() + BULK_TIMEOUT).await;
-        let changed = Changed::new(MatchedBy::Filter, self.results(others.iter().chain(&held)));
-        Ok(Changed { saved, confirmed: vec![token], ..changed })
+        let mut results = Results::default();
+        for timer in others.iter().chain(&held) {
+            self.add_result_with_send(timer, Operation::Cancel, &mut results);
+        }
+        let changed = Changed::new(MatchedBy::Filter, results);
+        Ok(Changed { saved, more: Some(more), confirmed: vec![token], ..changed })
     }
 
     /// Reads one body at a time. Returns the file's path within the data directory.

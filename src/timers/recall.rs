@@ -1,7 +1,6 @@
 //! Selects and cancels the messages that a client recalls.
 //!
-//! A unique key is not unique: a client's retry repeats it, and so does a consumer that resends a
-//! message. A recall means the message with the stated due time, and retries of the same send.
+//! A recall means the message with the stated due time, and the copies from retries of its send.
 
 use std::time::Duration;
 
@@ -10,14 +9,12 @@ use tokio::time::Instant;
 use super::resolve::{Operation, with_deadline};
 use super::timer::Timer;
 use super::{MAX_MESSAGES, TimerError, TimerService};
-use crate::api::changes::{Recall, RecallOutcome, Recalled};
-use crate::clock::EpochMs;
+use crate::api::changes::{Recall, RecallOutcome, Recalled, Results};
+use crate::api::copies::SendIdentity;
 use crate::store::{Found, HistoryQuery, LookupError};
 
 /// Shorter than the clients' timeout of 3 s.
 const RECALL_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// How long a client may keep retrying one send.
-const RETRY_WINDOW_MS: u64 = 120_000;
 
 impl TimerService {
     pub(crate) async fn recall(&self, recall: &Recall) -> Result<Recalled, TimerError> {
@@ -34,14 +31,21 @@ impl TimerService {
         };
         let candidates =
             timers.iter().filter(|it| it.history.is_some() || it.record.iter().all(is_for_broker));
-        let sent = candidates.flat_map(times).find(|it| Some(it.due_ms) == recall.due_ms);
-        match sent {
-            Some(sent) => timers
-                .retain(|it| times(it).any(|other| sent.is_retried_as(other)) || sent.may_be(it)),
+        let has_due_time = |it: &SendIdentity| it.due_times().any(|ms| Some(ms) == recall.due_ms);
+        let sent = candidates.map(Timer::send_identity).find(has_due_time);
+        let before = timers.len();
+        match &sent {
+            Some(sent) => timers.retain(|it| {
+                let other = it.send_identity();
+                sent.is_same_message(&other) || sent.is_same_send(&other) || may_be(sent, it)
+            }),
             None => timers.retain(|it| recall.broker.is_none() || may_be_rescheduled(it)),
         }
+        let has_mismatch = sent.is_none() && timers.len() < before;
         self.apply(&mut timers, Operation::Cancel, deadline).await;
-        Ok(Recalled::new(self.results(&timers), if_empty))
+        let mut results = Results::default();
+        timers.iter().for_each(|it| self.add_result_with_send(it, Operation::Cancel, &mut results));
+        Ok(Recalled { has_mismatch, ..Recalled::new(results, if_empty) })
     }
 
     async fn with_unique_key(
@@ -54,10 +58,8 @@ impl TimerService {
             return Err(LookupError::TooMany);
         }
         records.retain(|it| it.held.hold.unique_key == key);
-        let mut history = self
-            .store
-            .query_history(HistoryQuery::default().or_key(None, key.as_bytes()), MAX_MESSAGES)
-            .await?;
+        let with_key = HistoryQuery::default().or_key(None, key.as_bytes());
+        let mut history = self.whole_history(with_key, MAX_MESSAGES).await?;
         history.retain(|it| it.details.as_ref().is_some_and(|details| details.topic == topic));
         Ok(Timer::join(records, history))
     }
@@ -68,30 +70,7 @@ fn may_be_rescheduled(timer: &Timer) -> bool {
     timer.history.is_some() || timer.record.as_ref().is_none_or(|record| record.lsn.0 != timer.id.0)
 }
 
-fn times(timer: &Timer) -> impl Iterator<Item = SendTimes> {
-    let due = timer
-        .record
-        .iter()
-        .map(|it| it.held.hold.due_ms)
-        .chain(timer.details().map(|it| it.due_ms));
-    due.map(|due_ms| SendTimes { due_ms, accepted_ms: timer.accepted_ms })
-}
-
-#[derive(Debug, Clone, Copy)]
-struct SendTimes {
-    due_ms: EpochMs,
-    accepted_ms: EpochMs,
-}
-
-impl SendTimes {
-    fn is_retried_as(self, other: Self) -> bool {
-        let later = self.accepted_ms.saturating_sub(other.accepted_ms);
-        let has_same_delay = self.due_ms.saturating_sub(other.due_ms) == later;
-        self.due_ms == other.due_ms || (has_same_delay && later.unsigned_abs() <= RETRY_WINDOW_MS)
-    }
-
-    /// Whether `timer` may be this message, transferred back from a proxy that rescheduled it.
-    fn may_be(self, timer: &Timer) -> bool {
-        timer.has_changed_owner() && timer.accepted_ms == self.accepted_ms
-    }
+/// Whether `timer` may be the message, transferred back from a proxy that rescheduled it.
+fn may_be(sent: &SendIdentity, timer: &Timer) -> bool {
+    timer.has_changed_owner() && timer.accepted_ms == sent.accepted_ms
 }

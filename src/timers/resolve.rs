@@ -31,6 +31,15 @@ pub(crate) enum Operation {
     Reschedule(EpochMs),
 }
 
+impl Operation {
+    pub(super) fn new_due_ms(self) -> Option<EpochMs> {
+        match self {
+            Self::Reschedule(due_ms) => Some(due_ms),
+            Self::Inspect | Self::Cancel => None,
+        }
+    }
+}
+
 impl TimerService {
     /// Finds out the state of every timer that has a record and no history.
     pub(crate) async fn inspect(&self, timers: &mut [Timer]) {

@@ -46,7 +46,7 @@ impl TimerService {
             why: timer.state.explanation(),
             accepted_ms: Some(timer.accepted_ms),
             forgotten: timer.state == TimerState::Ended,
-            proxy: None,
+            ..MessageResult::default()
         });
     }
 }

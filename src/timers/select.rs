@@ -15,7 +15,7 @@ use crate::remoting::recall_handle::RecallHandle;
 use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, TimerId};
 
 /// Outcomes that are still unknown after this time are reported as undecided.
-const CHANGE_TIMEOUT: Duration = Duration::from_millis(900);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_millis(900);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selector {
@@ -85,11 +85,22 @@ impl TimerService {
             return Err(TimerError::AmbiguousId);
         }
         let candidates = with_deadline(deadline, self.untagged_imports(selector)).await?;
+        let more = is_truncated(&timers).then_some(true);
+        if by != MatchedBy::Id {
+            let copies = with_deadline(deadline, self.delivered_copies(&timers)).await?;
+            timers.extend(copies.timers);
+        }
         self.apply(&mut timers, operation, deadline).await;
-        let results =
-            Results { candidates: self.results(&candidates).messages, ..self.results(&timers) };
+        let mut results =
+            Results { candidates: self.results(&candidates).messages, ..Results::default() };
+        for timer in &timers {
+            match by {
+                MatchedBy::Id => self.add_result_with_send(timer, operation, &mut results),
+                _ => self.add_result(timer, &mut results),
+            }
+        }
         if !results.is_empty() {
-            return Ok(Changed::new(by, results));
+            return Ok(Changed { more, ..Changed::new(by, results) });
         }
         if let Selector::Name { unique_key: name, .. } = selector {
             let by_key = self.store.lookup_key(None, name.as_bytes(), 1).await?;
@@ -133,10 +144,8 @@ impl TimerService {
             return Ok(Vec::new());
         }
         let (topic, key) = selector.topic_and_key();
-        let history = self
-            .store
-            .query_history(HistoryQuery::default().or_key(topic, key), MAX_MESSAGES)
-            .await?;
+        let with_key = HistoryQuery::default().or_key(topic, key);
+        let history = self.whole_history(with_key, MAX_MESSAGES).await?;
         Ok(history.into_iter().map(Timer::from).filter(Timer::has_changed_owner).collect())
     }
 
@@ -172,7 +181,7 @@ impl TimerService {
             Selector::Key { topic: None, .. } => wanted.or_key(None, key).or_key_in_any_topic(key),
             _ => wanted.or_key(topic, key),
         };
-        self.store.query_history(wanted, MAX_MESSAGES).await
+        self.store.query_history(wanted, MAX_MESSAGES + 1).await
     }
 }
 
@@ -194,6 +203,11 @@ impl Selector {
             Self::Name { .. } => MatchedBy::UniqueKey,
         }
     }
+}
+
+/// Whether a lookup has reached its limit, so that more messages may match.
+pub(crate) fn is_truncated(timers: &[Timer]) -> bool {
+    timers.len() > MAX_MESSAGES
 }
 
 pub(crate) fn check_count(held: usize, expect: Option<usize>) -> Result<(), TimerError> {

@@ -303,7 +303,6 @@ impl Importer {
 
     async fn sync(&self) -> Result<(), TransferError> {
         timeout(STORE_TIMEOUT, self.timers.store.sync()).await.map_err(|_| LookupError::Busy)??;
-        self.timers.recovered_end.get_or_init(|| self.timers.store.log_end());
         Ok(())
     }
 }

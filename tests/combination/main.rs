@@ -50,6 +50,7 @@ mod interop {
 mod journal;
 mod ledger;
 mod model;
+mod older_peers;
 mod pair;
 mod producer;
 mod proxy;

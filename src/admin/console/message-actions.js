@@ -34,7 +34,11 @@ async function changeOne(message, { method, body }) {
   try {
     const changed = /** @type {Changed} */ (await request(method, messagePath(message.id), body));
     const [worst] = changed.messages.sort((a, b) => ORDER.indexOf(b.outcome) - ORDER.indexOf(a.outcome));
-    return { message, outcome: worst?.outcome ?? "undecided", why: worst?.why, missing: missingProxies(changed) };
+    const outcome = worst?.outcome ?? "undecided";
+    // A proxy that gave no result may hold a copy, which would still be delivered.
+    const isUnconfirmed = !changed.complete && OUTCOMES[outcome][0] === "good";
+    const missing = missingProxies(changed);
+    return { message, outcome: isUnconfirmed ? "undecided" : outcome, why: worst?.why, missing };
   } catch (error) {
     const isRejected = error instanceof ApiError && error.status >= 400 && error.status < 500;
     return { message, outcome: isRejected ? "failed" : "undecided", why: errorText(error) };

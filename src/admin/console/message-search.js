@@ -86,6 +86,7 @@ export async function loadPage(filter) {
     ...combineMissing(/** @type {Merged} */ (found)),
     messages: matches.slice(start, end),
     next: end < matches.length ? String(end) : null,
+    more: found.more,
     hidden: found.messages.length - matches.length,
   };
 }

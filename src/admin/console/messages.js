@@ -219,6 +219,7 @@ export function messagesView(query) {
       page.hidden
         ? dim(t("The other filters hide {messages} with this key.", { messages: messageCount(page.hidden) }))
         : null,
+      page.more ? dim(t("More messages have this key than can be shown.")) : null,
       (page.messages.length > 0 || after) && pager(filter, page),
     ],
   });

@@ -146,8 +146,8 @@ export interface AuditEntry {
   proxy?: string;
 }
 
-export type Messages = Merged & { messages: Message[]; next?: string | null };
-export type Changed = Merged & { messages: { outcome: Outcome; why?: string }[] };
+export type Messages = Merged & { messages: Message[]; next?: string | null; more?: boolean };
+export type Changed = Merged & { messages: { outcome: Outcome; why?: string }[]; complete: boolean };
 export type OverrideSet = Merged & { warning?: string; redriven?: number };
 
 /** The response of each GET, by its path below /api/v1. */

@@ -234,6 +234,7 @@ export const zh = {
   "May already have been delivered": "可能已经投递",
   "Undecided: try again": "结果未定：请重试",
   "Not changed": "未更改",
+  "More messages have this key than can be shown.": "此 Key 的消息过多，无法全部显示。",
   "No result from {proxies}, which may hold copies.": "未收到 {proxies} 的结果，其上可能存有副本。",
   Message: "消息",
   "Unique key": "唯一键",

@@ -10,17 +10,20 @@ use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
 use super::messages::{by_key, by_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::changes::{
-    CancelRangeQuery, ChangeByKeyQuery, Changed, Outcome, Recalled, Reschedule, Time,
+    BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, MessageResult, NameResult, Outcome,
+    Recalled, Reschedule, Results, Time,
 };
 use crate::api::client::Request;
+use crate::api::copies::ChangeCopies;
 use crate::api::messages::{MatchedBy, Messages};
 use crate::api::overrides::OptionalTopicQuery;
 use crate::api::problem::Problem;
 use crate::api::{Merged, NoQuery, header, path};
 use crate::config::times::parse_time;
 use crate::config::units::Millis;
+use crate::remoting::message_id;
 use crate::store::Filter;
-use crate::timers::{self, MAX_MESSAGES, Operation, Selector, TimerError, check_count};
+use crate::timers::{self, MAX_MESSAGES, Operation, Originals, Selector, TimerError, check_count};
 
 const MAX_NAMES: usize = 100_000;
 
@@ -66,28 +69,29 @@ fn new_due_time(
     };
     let now_ms = api.timers.now_ms();
     let due_ms = parse_time(&text, now_ms).map_err(Problem::in_field("due"))?;
-    let (delay, max) =
-        (due_ms.saturating_sub(now_ms), api.status.settings.config.policy.max_delay_ms);
+    let delay = due_ms.saturating_sub(now_ms);
     if delay < 0 {
         return Err(Problem::of(
             "due",
             "is in the past; use 0s to deliver the message immediately",
         ));
-    } else if delay > max {
-        return Err(Problem::of(
-            "due",
-            format!(
-                "is {} ahead, but --max-delay allows only {}",
-                Millis(delay.into()),
-                Millis(max.into())
-            ),
-        ));
     }
+    check_max_delay(api, delay)?;
     // Use a form that peers of every release accept. A short delay must not become a past time.
     let is_absolute = parse_time(&text, now_ms + 1) == Ok(due_ms);
     let due = if is_absolute { Time::Millis(due_ms) } else { Time::Text(format!("{delay}ms")) };
     call.request = call.request.clone().json(&Reschedule { due });
     Ok(Operation::Reschedule(due_ms))
+}
+
+fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
+    let max_ms = api.status.settings.config.policy.max_delay_ms;
+    if delay_ms <= max_ms {
+        return Ok(());
+    }
+    let delay = Millis(delay_ms.into());
+    let max = Millis(max_ms.into());
+    Err(Problem::of("due", format!("is {delay} ahead, but --max-delay allows only {max}")))
 }
 
 async fn change(
@@ -98,7 +102,12 @@ async fn change(
     mut call: ApiCall,
 ) -> Reply<Changed> {
     let local = || async { Ok(api.timers.change(selector, operation, expect).await?) };
-    let changed = call.peers.change(&call.request, local).await?;
+    let mut changed = call.peers.change(&call.request, local).await?;
+    if changed.body.by == MatchedBy::Id {
+        let originals = with_ids(&mut changed.body.results).collect();
+        let missing = extend_to_copies(api, operation, originals, &mut call).await;
+        changed.add_missing(missing);
+    }
     finish(changed, &call)
 }
 
@@ -145,6 +154,11 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         .peers
         .gather(&call.request, async { Ok(api.timers.cancel_range(&query, &filter).await?) })
         .await;
+    for (_, changed) in &mut all.bodies {
+        // Earlier releases do not say whether they reached their limit.
+        let Results { messages, transferred, .. } = &changed.results;
+        changed.more.get_or_insert(messages.len() + transferred.len() >= MAX_MESSAGES);
+    }
     let is_used =
         |token| all.bodies.iter().any(|(_, it)| it.confirmed.iter().any(|used| used == token));
     if query.confirm.as_ref().is_some_and(|tokens| tokens.split(',').all(is_used)) {
@@ -159,14 +173,43 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         }
         return Err(problem);
     }
-    finish(all.merge()?, &call)
+    let mut changed = all.merge()?;
+    // The range may end between two copies. A copy needs no backup if its original has one.
+    let is_saved =
+        |it: &MessageResult| matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered);
+    let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
+    let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
+    changed.add_missing(missing);
+    finish(changed, &call)
+}
+
+fn with_ids(results: &mut Results) -> impl Iterator<Item = (String, &mut MessageResult)> {
+    results.messages.iter_mut().map(|it| (it.id.clone(), it))
+}
+
+/// Returns the proxies that gave no result. A peer that has forwarded the request does this itself.
+async fn extend_to_copies(
+    api: &AdminServices,
+    operation: Operation,
+    mut originals: Originals<'_>,
+    call: &mut ApiCall,
+) -> Merged<()> {
+    if call.caller == Caller::Peer {
+        originals.clear();
+    }
+    api.timers.extend_to_copies(&mut call.peers, operation, originals).await
 }
 
 /// Finalizes the response, unless the caller is a peer that merges it with others first.
 fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
+    merged.body.results.messages.retain(|it| !it.is_for_remaining());
+    if call.is_forwarded() && merged.body.more == Some(true) {
+        merged.body.results.messages.push(MessageResult::for_remaining());
+    }
     if call.caller == Caller::Peer {
         return Ok(Json(merged));
     }
+    merged.body.more.take_if(|more| !*more);
     let is_partial = merged.is_partial();
     let Changed { by, results, .. } = &mut merged.body;
     results.match_transfers();
@@ -208,10 +251,14 @@ pub(crate) async fn cancel_many(
     let (names, is_forwarded) = (parse_names(&body)?, call.is_forwarded());
     let local =
         || async { Ok(api.timers.cancel_all(topic.as_deref(), &names, is_forwarded).await?) };
-    let merged = call.peers.change(&call.request.body(names.join("\n")), local).await?;
+    let request = call.request.clone().body(names.join("\n"));
+    let mut merged = call.peers.change(&request, local).await?;
     if call.caller == Caller::Peer {
         return Ok(Json(merged.body).into_response());
     }
+    let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
+    let missing = extend_to_copies(&api, Operation::Cancel, originals, &mut call).await;
+    merged.add_missing(missing);
     let (is_partial, mut text) =
         (merged.is_partial(), String::with_capacity(body.len() + names.len() * 10));
     for (name, mut result) in names.iter().zip(merged.body.0) {
@@ -230,6 +277,14 @@ pub(crate) async fn cancel_many(
     let unanswered =
         (!merged.unanswered.is_empty()).then(|| [(header::EXCLUDES, merged.unanswered.join(", "))]);
     Ok((unanswered, text).into_response())
+}
+
+/// The results of a line that is an id. Release 89519ed reports no ids.
+fn named_by_id<'a>((name, result): (&&str, &'a mut NameResult)) -> Originals<'a> {
+    let Some(id) = message_id::decode(name).map(message_id::short) else { return Vec::new() };
+    let results = result.results.messages.iter_mut();
+    let named = results.filter(|it| it.send.is_some() || it.id.is_empty() || it.id == id);
+    named.map(|it| (id.clone(), it)).collect()
 }
 
 fn parse_names(body: &[u8]) -> Result<Vec<&str>, Problem> {
@@ -262,17 +317,36 @@ pub(crate) async fn recall(
     call: ApiCall,
     body: Bytes,
 ) -> Result<Json<Recalled>, Problem> {
-    if !call.is_forwarded() {
-        let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to cancel a \
-             message on any proxy";
-        return Err(Problem::new(StatusCode::FORBIDDEN, detail));
-    }
-    call.query::<NoQuery>()?;
+    check_is_from_peer(&call)?;
     Ok(Json(
         api.timers
             .recall(&parse_body(&body, r#"{"topic": "Orders", "key": "7F00000100002A"}"#)?)
             .await?,
     ))
+}
+
+/// Handles the second round of a change that another proxy coordinates.
+pub(crate) async fn change_copies(
+    State(api): Api,
+    call: ApiCall,
+    body: Bytes,
+) -> Result<Json<BulkResults>, Problem> {
+    check_is_from_peer(&call)?;
+    let request: ChangeCopies = parse_body(&body, r#"{"of": []}"#)?;
+    bounded("of", request.of.len(), 0..=MAX_MESSAGES)?;
+    if let Some(due_ms) = request.due_ms {
+        check_max_delay(&api, due_ms.saturating_sub(api.timers.now_ms()))?;
+    }
+    Ok(Json(api.timers.change_copies(&request).await?))
+}
+
+fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {
+    if !call.is_forwarded() {
+        let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to cancel a \
+             message on any proxy";
+        return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+    }
+    call.query::<NoQuery>().map(drop)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::api::NoQuery;
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, StateFilter};
 use crate::api::problem::Problem;
 use crate::store::Filter;
-use crate::timers::{MAX_MESSAGES, Selector, add_contents};
+use crate::timers::{MAX_MESSAGES, Selector, add_contents, is_truncated};
 use crate::util::background::run_in_background;
 
 const DEFAULT_PAGE_SIZE: usize = 100;
@@ -88,7 +88,7 @@ pub(super) async fn find_local(
             .await?
             .inspect(|held| add_contents(message, &held.hold));
     }
-    Ok(Messages { by: Some(by), messages, ..Messages::default() })
+    Ok(Messages { by: Some(by), messages, more: is_truncated(&timers), ..Messages::default() })
 }
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response, Problem> {

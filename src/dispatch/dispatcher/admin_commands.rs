@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::Dispatcher;
 use super::results::TOPIC_REJECTIONS;
 use crate::dispatch::admin_handle::{BrokerRejection, DispatchCommand, Overview, ParkedMessage};
+use crate::dispatch::attempt_bound::{AttemptBound, AttemptGate};
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::DeliveryStatus;
 use crate::dispatch::overrides::{DeliveryGates, Overrides};
@@ -160,6 +161,12 @@ impl<S: Source> Dispatcher<S> {
     ) -> Self {
         self.gates = DeliveryGates::new(overrides);
         (self.gates.startup, self.gates.permits) = (startup, permits);
+        self
+    }
+
+    /// Records how far the clock got while deliveries were attempted. Follows [`Self::with_gates`].
+    pub(crate) fn with_attempt_bound(mut self, bound: Arc<AttemptBound>) -> Self {
+        self.gates.attempts = Some(AttemptGate::new(bound));
         self
     }
 

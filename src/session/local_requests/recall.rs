@@ -16,7 +16,7 @@ use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::remoting::send::{Send, is_send};
 use crate::store::{LookupError, TimerId};
-use crate::timers::TimerError;
+use crate::timers::{Operation, TimerError};
 
 impl LocalRequests {
     /// Executes a recall or a cancelling send. `None`: it needs no response.
@@ -55,14 +55,20 @@ impl LocalRequests {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
         let request = Request::new(Method::POST, path::RECALL).json(recall);
         let local = || async { Ok(self.parts.timers.recall(recall).await?) };
-        let mut merged = self
-            .parts
-            .peers
-            .fan_out()
-            .for_messages()
+        let mut peers = self.parts.peers.fan_out().for_messages();
+        let mut merged = peers
             .change(&request, local)
             .await
             .map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
+        if merged.body.has_mismatch && peers.has_peers() {
+            // A copy with the same delay has another due time, which only the original explains.
+            let results = merged.body.results.messages.iter_mut();
+            let originals = results.map(|it| (it.id.clone(), it)).collect();
+            let missing =
+                self.parts.timers.extend_to_copies(&mut peers, Operation::Cancel, originals);
+            let missing = missing.await;
+            merged.add_missing(missing);
+        }
         merged.body.results.finish();
         let Recalled { outcome, why, .. } =
             Recalled::new(merged.body.results, merged.body.outcome.min(RecallOutcome::Mismatch));

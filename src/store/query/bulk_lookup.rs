@@ -10,11 +10,12 @@ use crate::store::log::key_hash::{key_hash, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 
 /// The requested ids and keys, each with its position in the request.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BulkQuery {
     /// Needed to match message keys. Without a topic, only unique keys match.
     topic: Option<Bytes>,
     keys: HashMap<Bytes, usize>,
+    unique_key_hashes: HashMap<u64, usize>,
     pub(super) ids: HashMap<TimerId, usize>,
 }
 
@@ -26,6 +27,7 @@ impl BulkQuery {
         // No property can contain this byte, so it denotes an internal mark, not a unique key.
         let unmarked = self.keys.keys().filter(|key| !key.starts_with(b"\x01"));
         let unique = unmarked.map(|key| unique_key_hash(key));
+        let unique = unique.chain(self.unique_key_hashes.keys().copied());
         unique.chain(words).chain(self.ids.keys().map(|id| id.0))
     }
 
@@ -39,6 +41,7 @@ impl BulkQuery {
         };
         let keys = unique.into_iter().chain(words.into_iter().flatten());
         let by_key = keys.filter_map(|key| self.keys.get(key));
+        let by_key = by_key.chain(self.unique_key_hashes.get(&unique_key_hash(&hold.unique_key)));
         let ids = [held.id].into_iter().chain(hold.original_id());
         ids.filter_map(|id| self.ids.get(&id)).chain(by_key).copied().collect()
     }
@@ -55,12 +58,33 @@ impl Finder {
         ids: &[Option<TimerId>],
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        // Fails until recovery has published the first checkpoint.
-        self.key_index.latest()?;
         let keys = names.iter().enumerate().map(|(at, name)| (Bytes::copy_from_slice(name), at));
         let ids = ids.iter().enumerate().filter_map(|(at, id)| Some(((*id)?, at)));
         let topic = topic.map(Bytes::copy_from_slice);
-        let bulk = Arc::new(BulkQuery { topic, keys: keys.collect(), ids: ids.collect() });
+        let bulk =
+            BulkQuery { topic, keys: keys.collect(), ids: ids.collect(), ..BulkQuery::default() };
+        self.run_bulk(Arc::new(bulk), limit).await
+    }
+
+    /// See [`crate::store::Store::find_by_unique_key_hashes`].
+    pub(in crate::store) async fn find_by_unique_key_hashes(
+        &self,
+        hashes: Vec<u64>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        let unique_key_hashes = hashes.into_iter().zip(0..).collect();
+        let bulk = BulkQuery { unique_key_hashes, ..BulkQuery::default() };
+        let found = self.run_bulk(Arc::new(bulk), limit).await?;
+        Ok(found.into_iter().map(|(_, hit)| hit).collect())
+    }
+
+    async fn run_bulk(
+        &self,
+        bulk: Arc<BulkQuery>,
+        limit: usize,
+    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
+        // Fails until recovery has published the first checkpoint.
+        self.key_index.latest()?;
         let query = LookupQuery::Bulk(Arc::clone(&bulk));
         let (log_query, by_id) = (query.clone(), Arc::clone(&bulk));
         let mut found = self

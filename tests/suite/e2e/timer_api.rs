@@ -246,7 +246,7 @@ async fn invalid_requests_change_nothing() {
 }
 
 /// Runs a CLI command. Returns its exit code and its combined stdout and stderr.
-async fn run_cli(proxy: &Proxy, args: &[&str]) -> (i32, String) {
+pub(super) async fn run_cli(proxy: &Proxy, args: &[&str]) -> (i32, String) {
     let mut command = std::process::Command::new(crate::BINARY);
     command.args(args).arg("--admin").arg(proxy.app.admin.to_string());
     let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();

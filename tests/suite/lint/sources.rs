@@ -23,7 +23,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("dispatch", &["remoting", "store", "upstream"]),
     ("admission", &["remoting", "intercept", "upstream"]),
     ("peers", &["dispatch"]),
-    ("timers", &["remoting", "store", "intercept"]),
+    ("timers", &["remoting", "store", "intercept", "dispatch", "peers"]),
     ("journal", &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"]),
     (
         "transfer",

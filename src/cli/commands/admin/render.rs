@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
-use crate::api::messages::{Message, Messages};
+use crate::api::messages::{MatchedBy, Message, Messages};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Status, Topics};
@@ -171,27 +171,40 @@ impl Render for Messages {
         });
         text.optional("count", self.count);
         text.optional("next", self.next.as_ref());
-        if self.messages.len() > MAX_MESSAGES {
+        if self.more || self.messages.len() > MAX_MESSAGES {
             note!(
                 "the result may be truncated; use `list --topic` to page through all held \
                  messages"
             );
         }
     }
+
+    fn exit(&self, _: &Method, _: bool) -> Exit {
+        if self.more { Exit::Failed } else { Exit::Done }
+    }
 }
 
 impl Render for Changed {
     fn render(&self, text: &mut Text) {
-        text.table(["ID", "OUTCOME", "AT", "REASON", "PROXY"], &self.results.messages, |it| {
+        let headings = ["ID", "OUTCOME", "AT", "REASON", "PROXY", "COPIES"];
+        text.table(headings, &self.results.messages, |it| {
             [
                 cell(&it.id),
                 cell(it.outcome.as_str()),
                 it.at.clone(),
                 it.why.clone(),
                 it.proxy.clone(),
+                Some(it.copies.join(" ")).filter(|ids| !ids.is_empty()),
             ]
         });
         text.optional("saved", self.saved.as_ref());
+        match (self.more, self.by) {
+            (Some(true), MatchedBy::Filter) => {
+                text.line("INCOMPLETE: more messages remain in the range; preview it again");
+            }
+            (Some(true), _) => text.line("INCOMPLETE: more messages have had this key than shown"),
+            _ => {}
+        }
     }
 
     fn exit(&self, method: &Method, is_partial: bool) -> Exit {

@@ -81,6 +81,12 @@ impl HistoryRecord {
         }
     }
 
+    /// The hash of the unique key. It precedes the other hashes, and all other values are pairs.
+    pub(crate) fn unique_key_hash(&self) -> Option<u64> {
+        let ([LATEST_DUE, _, hashes @ ..] | hashes) = &self.keys[..];
+        hashes.first().copied().filter(|_| !hashes.len().is_multiple_of(2))
+    }
+
     /// Prepares a record from another store for this one, where its local id may name a different
     /// message.
     pub(crate) fn into_foreign(mut self, key: MessageKey) -> Self {

@@ -1,0 +1,167 @@
+//! An upper bound of the wall time at which deliveries were attempted, which survives a restart. A
+//! message that is due after it was never attempted, even if the clock has been set back since.
+//!
+//! The wall clock advances with the time since boot, unless it is stepped. So their offset bounds
+//! the wall time for as long as the machine runs, and only a forward step needs a write before the
+//! next delivery. For a crash of the machine, a heartbeat records a time slightly ahead.
+
+mod state_file;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+pub(crate) use self::state_file::clock_setback;
+use self::state_file::{Period, Running, State};
+use crate::clock::{Clock, EpochMs, since_boot};
+use crate::store::{Lsn, Store};
+use crate::sync::Mutex;
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// How far ahead a heartbeat is. It is less than a reboot takes.
+const HEARTBEAT_LEAD_MS: i64 = 20_000;
+/// Covers the rounding of both clocks, and small corrections.
+const OFFSET_SLACK_MS: i64 = 50;
+/// How long deliveries, or a shutdown, wait for a write.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct AttemptBound {
+    file: PathBuf,
+    clock: Arc<dyn Clock>,
+    store: Store,
+    /// The bounds of earlier processes, oldest first.
+    earlier: Vec<Period>,
+    /// The latest wall time at which this process may have started an attempt.
+    reached_ms: AtomicI64,
+    /// The file covers wall times up to the time since boot plus this.
+    recorded_offset_ms: AtomicI64,
+    write_requested: Notify,
+    /// Whether the last write has been made. The lock serializes the writes.
+    is_closed: Mutex<bool>,
+}
+
+impl AttemptBound {
+    /// `setback` is the result of [`clock_setback`] from before the store was opened.
+    pub(crate) fn load(
+        data_dir: &Path,
+        setback: Option<Duration>,
+        store: Store,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let file = state_file::path(data_dir);
+        Self {
+            earlier: State::read(&file, clock.wall_ms(), setback).into_periods(clock.wall_ms()),
+            file,
+            clock,
+            store,
+            reached_ms: AtomicI64::new(EpochMs::MIN),
+            recorded_offset_ms: AtomicI64::new(i64::MIN),
+            write_requested: Notify::new(),
+            is_closed: Mutex::new(false),
+        }
+    }
+
+    /// The latest wall time at which an earlier process may have attempted this record.
+    pub(crate) fn before_start_ms(&self, lsn: Lsn) -> Option<EpochMs> {
+        let has_record = |period: &Period| period.log_end.is_none_or(|end| lsn.0 < end);
+        self.periods().filter(has_record).map(|period| period.until_ms).max()
+    }
+
+    /// The same for all records together.
+    pub(crate) fn all_before_start_ms(&self) -> EpochMs {
+        self.earlier.iter().map(|period| period.until_ms).max().unwrap_or(EpochMs::MIN)
+    }
+
+    /// The current time, or the latest attempt of this process or the previous one if that is later.
+    pub(crate) fn recent_ms(&self) -> EpochMs {
+        let previous_ms = self.earlier.last().map_or(EpochMs::MIN, |period| period.until_ms);
+        self.clock.wall_ms().max(self.reached_ms.load(SeqCst)).max(previous_ms)
+    }
+
+    /// Keeps the file up to date.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut is_failing = false;
+        loop {
+            let result = self.write(false).await;
+            if let Some(err) = result.as_ref().err().filter(|_| !is_failing) {
+                tracing::warn!(%err, "cannot write {}", self.file.display());
+            }
+            is_failing = result.is_err();
+            if is_failing {
+                tokio::time::sleep(WRITE_TIMEOUT).await;
+            } else {
+                drop(timeout(HEARTBEAT_INTERVAL, self.write_requested.notified()).await);
+            }
+        }
+    }
+
+    /// Records the exact bound, after the last attempt. If that fails, the looser one remains.
+    pub(crate) async fn close(self: &Arc<Self>) {
+        drop(timeout(WRITE_TIMEOUT, self.write(true)).await);
+    }
+
+    fn periods(&self) -> impl Iterator<Item = Period> {
+        let recovered_end = self.store.recovered_end().map(|end| end.0);
+        self.earlier.iter().map(move |it| Period { log_end: it.log_end.or(recovered_end), ..*it })
+    }
+
+    async fn write(self: &Arc<Self>, is_last: bool) -> std::io::Result<()> {
+        let this = Arc::clone(self);
+        spawn_blocking(move || this.write_blocking(is_last)).await?
+    }
+
+    fn write_blocking(&self, is_last: bool) -> std::io::Result<()> {
+        let mut is_closed = self.is_closed.lock();
+        if *is_closed {
+            return Ok(());
+        }
+        *is_closed = is_last;
+        let boot_ms = since_boot_ms();
+        let wall_ms = self.clock.wall_ms();
+        let offset_ms = wall_ms.saturating_sub(boot_ms).saturating_add(OFFSET_SLACK_MS);
+        // In this order, so that every attempt under a higher offset is in `reached_ms`.
+        self.recorded_offset_ms.fetch_min(offset_ms, SeqCst);
+        let reached_ms = self.reached_ms.load(SeqCst);
+        let running = Running::new(boot_ms, offset_ms, wall_ms.saturating_add(HEARTBEAT_LEAD_MS));
+        let running = Some(running).filter(|_| !is_last);
+        State { earlier: self.periods().collect(), reached_ms, running }.write(&self.file)?;
+        self.recorded_offset_ms.store(offset_ms, SeqCst);
+        Ok(())
+    }
+}
+
+/// Delays deliveries until the bound on disk covers them, unless the disk is stalled.
+pub(super) struct AttemptGate {
+    bound: Arc<AttemptBound>,
+    /// The recorded offset that was found too low, and when.
+    waiting: Option<(i64, Duration)>,
+}
+
+impl AttemptGate {
+    pub(super) fn new(bound: Arc<AttemptBound>) -> Self {
+        Self { bound, waiting: None }
+    }
+
+    /// Whether attempts may start for messages that are due by `wall_ms`.
+    pub(super) fn allows(&mut self, now: Duration, wall_ms: EpochMs) -> bool {
+        self.bound.reached_ms.fetch_max(wall_ms, SeqCst);
+        let offset_ms = self.bound.recorded_offset_ms.load(SeqCst);
+        if wall_ms <= since_boot_ms().saturating_add(offset_ms) {
+            return true;
+        }
+        self.bound.write_requested.notify_one();
+        self.waiting.take_if(|(too_low_ms, _)| *too_low_ms != offset_ms);
+        let (_, since) = *self.waiting.get_or_insert((offset_ms, now));
+        now.saturating_sub(since) >= WRITE_TIMEOUT
+    }
+}
+
+fn since_boot_ms() -> i64 {
+    since_boot().as_millis().try_into().unwrap_or(i64::MAX)
+}

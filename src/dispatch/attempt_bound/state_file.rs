@@ -1,0 +1,197 @@
+//! `attempts.json`, and the bounds that follow from it at the next start.
+//!
+//! The file fills one sector and is overwritten in place, which also works on a full disk.
+
+use std::fs::{OpenOptions, read_dir, read_to_string};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+use super::since_boot_ms;
+use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::disk::{Disk, json_file};
+
+const FILE_BYTES: usize = 512;
+/// As many as fit. More than one remains only while the clock is behind an earlier bound.
+const MAX_PERIODS: usize = 4;
+/// The store writes a checkpoint when its near boundary advances, which is every ten minutes.
+const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// File times on a network disk come from another clock.
+const FILE_TIME_TOLERANCE: Duration = Duration::from_secs(1);
+
+/// No record before `log_end` was attempted after `until_ms` by the processes of this period.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Period {
+    /// `None` until a recovery has finished.
+    pub(super) log_end: Option<u64>,
+    pub(super) until_ms: EpochMs,
+}
+
+/// The clocks of a process that has not shut down.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Running {
+    boot_id: Option<String>,
+    since_boot_ms: i64,
+    offset_ms: i64,
+    heartbeat_ms: EpochMs,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct State {
+    pub(super) earlier: Vec<Period>,
+    pub(super) reached_ms: EpochMs,
+    pub(super) running: Option<Running>,
+}
+
+pub(super) fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("attempts.json")
+}
+
+/// For a directory without the file, such as one of an earlier release: how far its newest file is
+/// ahead of the clock.
+pub(crate) fn clock_setback(data_dir: &Path) -> Option<Duration> {
+    if path(data_dir).exists() {
+        return None;
+    }
+    let folders = ["", "timerlog", "far", "history"].map(|name| read_dir(data_dir.join(name)));
+    let files = folders.into_iter().flatten().flatten().flatten();
+    let newest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max()?;
+    let now = Duration::from_millis(SystemClock::new().wall_ms().try_into().ok()?);
+    newest.duration_since(UNIX_EPOCH + now).ok().filter(|ahead| *ahead > FILE_TIME_TOLERANCE)
+}
+
+fn boot_id() -> Option<String> {
+    let id = read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(id.trim().chars().take(36).collect())
+}
+
+impl Running {
+    pub(super) fn new(since_boot_ms: i64, offset_ms: i64, heartbeat_ms: EpochMs) -> Self {
+        Self { boot_id: boot_id(), since_boot_ms, offset_ms, heartbeat_ms }
+    }
+
+    /// The latest wall time that the process can have seen.
+    fn until_ms(&self) -> EpochMs {
+        let boot_ms = since_boot_ms();
+        let is_same_boot =
+            self.boot_id.is_some() && self.boot_id == boot_id() && self.since_boot_ms <= boot_ms;
+        if is_same_boot { boot_ms.saturating_add(self.offset_ms) } else { self.heartbeat_ms }
+    }
+}
+
+impl State {
+    pub(super) fn read(file: &Path, now_ms: EpochMs, setback: Option<Duration>) -> Self {
+        let reached_ms = match json_file::try_read(file) {
+            Ok(Some(state)) => return state,
+            Ok(None) => {
+                let ahead = setback.map_or(Duration::ZERO, |it| it + MAX_WRITE_INTERVAL);
+                now_ms.saturating_add(ahead.as_millis().try_into().unwrap_or(i64::MAX))
+            }
+            Err(err) => {
+                tracing::error!(%err, "a cancel of a message that is held now will report `maybe`");
+                EpochMs::MAX
+            }
+        };
+        Self { earlier: Vec::new(), reached_ms, running: None }
+    }
+
+    /// The bounds of all processes so far, oldest first.
+    pub(super) fn into_periods(self, now_ms: EpochMs) -> Vec<Period> {
+        let Self { earlier: mut periods, reached_ms, running } = self;
+        // A release that does not write the file may have run until now.
+        let until_ms = running.map_or(now_ms, |it| it.until_ms()).max(reached_ms).max(now_ms);
+        periods.retain(|period| period.until_ms > until_ms);
+        periods.push(Period { log_end: None, until_ms });
+        while periods.len() > MAX_PERIODS {
+            let oldest = periods.remove(0);
+            periods[0].until_ms = periods[0].until_ms.max(oldest.until_ms);
+        }
+        periods
+    }
+
+    pub(super) fn write(self, file: &Path) -> io::Result<()> {
+        let mut text = json_file::to_line(self)?;
+        text.resize(FILE_BYTES.max(text.len()), b' ');
+        let disk = Disk::default();
+        let has_same_size = |it: &std::fs::File| {
+            it.metadata().is_ok_and(|metadata| metadata.len() == text.len() as u64)
+        };
+        match OpenOptions::new().write(true).open(file).ok().filter(has_same_size) {
+            Some(existing) => {
+                disk.write_at(&existing, file, &text, 0)?;
+                disk.sync(&existing, file)
+            }
+            None => disk.replace(file, &text),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: EpochMs = 1_800_000_000_000;
+    const HOUR: EpochMs = 3_600_000;
+
+    fn bounds(state: State) -> Vec<(Option<u64>, EpochMs)> {
+        state.into_periods(NOW).iter().map(|it| (it.log_end, it.until_ms - NOW)).collect()
+    }
+
+    fn crashed(running: Running) -> State {
+        State { earlier: Vec::new(), reached_ms: EpochMs::MIN, running: Some(running) }
+    }
+
+    #[test]
+    fn after_a_crash_the_offset_bounds_the_time_without_any_heartbeat() {
+        let before_ms = since_boot_ms();
+        let periods = bounds(crashed(Running::new(0, NOW + HOUR - before_ms, NOW - HOUR)));
+        let elapsed_ms = since_boot_ms() - before_ms;
+        assert!((HOUR..=HOUR + elapsed_ms).contains(&periods[0].1), "{periods:?}");
+    }
+
+    #[test]
+    fn after_a_reboot_the_heartbeat_bounds_the_time() {
+        for (heartbeat_ms, expected_ms) in [(NOW + HOUR, HOUR), (NOW - HOUR, 0)] {
+            let running = Running::new(0, NOW + 9 * HOUR, heartbeat_ms);
+            let rebooted = Running { boot_id: Some("another".into()), ..running };
+            assert_eq!(bounds(crashed(rebooted)), [(None, expected_ms)]);
+        }
+    }
+
+    #[test]
+    fn an_earlier_bound_remains_for_its_records_until_the_clock_passes_it() {
+        let period = |(end, ahead_ms)| Period { log_end: Some(end), until_ms: NOW + ahead_ms };
+        let earlier = [(10, 50), (20, 40), (30, 30), (40, 20), (50, 5)].map(period).into();
+        let state = State { earlier, reached_ms: NOW + 10, running: None };
+        assert_eq!(bounds(state), [(Some(20), 50), (Some(30), 30), (Some(40), 20), (None, 10)]);
+    }
+
+    #[test]
+    fn the_largest_state_fits_a_sector_and_a_corrupt_one_bounds_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = path(dir.path());
+        let period = Period { log_end: Some(u64::MAX), until_ms: EpochMs::MAX };
+        for reached_ms in [EpochMs::MIN, 7] {
+            let running = Some(Running::new(i64::MAX, i64::MIN, i64::MIN));
+            State { earlier: vec![period; MAX_PERIODS], reached_ms, running }.write(&file).unwrap();
+            assert_eq!(file.metadata().unwrap().len(), FILE_BYTES as u64);
+            assert_eq!(State::read(&file, NOW, None).reached_ms, reached_ms);
+        }
+        std::fs::write(&file, "{").unwrap();
+        assert_eq!(State::read(&file, NOW, None).reached_ms, EpochMs::MAX);
+    }
+
+    #[test]
+    fn without_the_file_newer_files_reveal_a_clock_that_was_set_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let format = std::fs::File::create(dir.path().join("FORMAT")).unwrap();
+        let ahead_ms =
+            || State::read(&path(dir.path()), NOW, clock_setback(dir.path())).reached_ms - NOW;
+        assert_eq!(ahead_ms(), 0);
+        let written = format.metadata().unwrap().modified().unwrap();
+        format.set_modified(written + Duration::from_secs(3_600)).unwrap();
+        assert!((HOUR..=HOUR + HOUR / 4 + 1).contains(&ahead_ms()), "{}", ahead_ms());
+    }
+}

@@ -1,0 +1,95 @@
+//! A change by id reaches the copies from retried sends at a peer of an earlier release, and the
+//! copies of a message that such a peer owns.
+
+use std::net::SocketAddr;
+
+use rocketmq_timer_proxy::remoting::command::Command;
+use rocketmq_timer_proxy::remoting::route::broker_addresses;
+use serde_json::{Value, json};
+use test_support::client::{RawClient, send_v2};
+use test_support::peer::ScriptedPeer;
+use test_support::with_timeout;
+
+use crate::cluster::from_env;
+use crate::http::request;
+use crate::process::{ProxyProcess, Settings};
+
+async fn name_server(broker: &ScriptedPeer) -> ScriptedPeer {
+    let address = broker.address();
+    let data = format!(r#"{{"brokerAddrs":{{0:"{address}"}},"brokerName":"a","cluster":"C"}}"#);
+    let queues = r#"{"brokerName":"a","perm":6,"writeQueueNums":4}"#;
+    let route = format!(r#"{{"brokerDatas":[{data}],"queueDatas":[{queues}]}}"#);
+    let cluster =
+        format!(r#"{{"brokerAddrTable":{{"a":{data}}},"clusterAddrTable":{{"C":["a"]}}}}"#);
+    ScriptedPeer::name_server(&route, &cluster).await
+}
+
+/// Returns the message's id.
+async fn hold(proxy: &ProxyProcess, key: &str, delay_s: u32) -> String {
+    let connect = |address: &str| RawClient::connect(address.parse::<SocketAddr>().unwrap());
+    let query = Command::request(105, &[("topic", "Orders")], bytes::Bytes::new());
+    let route = connect(&proxy.namesrv).await.call(query, 1).await;
+    let broker = broker_addresses(&route.body).unwrap().into_values().next().unwrap();
+    let properties = format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_SEC\u{1}{delay_s}");
+    let response = connect(&broker).await.call(send_v2("Orders", 0, &properties, "x"), 1).await;
+    assert_eq!(response.header.code, 0, "{response:?}");
+    String::from_utf8(response.header.ext.get("msgId").unwrap()[16..].to_vec()).unwrap()
+}
+
+async fn message(proxy: &ProxyProcess, id: &str) -> Value {
+    let found = request(&proxy.admin, "GET", &format!("/api/v1/timers/{id}"), &[], "").await;
+    found.json()["messages"][0].take()
+}
+
+/// Repeats the request until it is complete, which can take a while on a busy machine.
+async fn change(proxy: &ProxyProcess, method: &str, id: &str, body: &str) -> Value {
+    let path = format!("/api/v1/timers/{id}");
+    with_timeout(&format!("a complete result of {method} {path}"), async {
+        loop {
+            let mut response = request(&proxy.admin, method, &path, &[], body).await.json();
+            if response["complete"] == true {
+                return response["messages"][0].take();
+            }
+        }
+    })
+    .await
+}
+
+async fn check(variable: &str) {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = name_server(&broker).await;
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let older = Settings::new(from_env(variable), namesrv.address(), dirs[0].path());
+    let older = ProxyProcess::start(older);
+    let current = Settings::new(crate::BINARY, namesrv.address(), dirs[1].path());
+    let current = ProxyProcess::start(current.flags(&["--peers", &older.admin]));
+    for (number, (copy_at, owner)) in
+        [(&older, &current), (&current, &older), (&older, &older)].into_iter().enumerate()
+    {
+        let key = format!("A{number}");
+        let copy = hold(copy_at, &key, 3_600).await;
+        let id = hold(owner, &key, 3_600).await;
+        let separate = hold(copy_at, &key, 7_200).await;
+        let due_ms = message(copy_at, &copy).await["dueMs"].as_i64();
+
+        let moved = change(&current, "PATCH", &id, r#"{"due": "5h"}"#).await;
+        assert_eq!((&moved["outcome"], &moved["copies"]), (&json!("moved"), &json!([copy])));
+        assert!(message(copy_at, &copy).await["dueMs"].as_i64() > due_ms);
+        let bulk = request(&current.admin, "POST", "/api/v1/timers/cancel", &[], &id).await;
+        assert_eq!(bulk.body, format!("never {id}\n"));
+        assert_eq!(message(copy_at, &copy).await["state"], "cancelled");
+        let repeated = change(&current, "DELETE", &id, "").await;
+        assert_eq!((&repeated["outcome"], &repeated["copies"]), (&json!("never"), &json!([copy])));
+        assert_eq!(message(copy_at, &separate).await["state"], "pending");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_are_changed_with_a_peer_of_release_89519ed() {
+    check("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_are_changed_with_a_peer_of_release_0cd96f6() {
+    check("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6").await;
+}

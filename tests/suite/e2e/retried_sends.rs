@@ -1,0 +1,249 @@
+//! A cancel or reschedule covers the copies that a producer's retries have left, at any proxy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rocketmq_timer_proxy::config::Settings;
+use rocketmq_timer_proxy::remoting::command::Command;
+use serde_json::{Value, json};
+
+use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
+use super::timer_api::{outcomes, run_cli};
+use crate::support::client::send_v2;
+use crate::support::peer::ScriptedPeer;
+use crate::support::with_timeout;
+
+const HOUR: i64 = 3_600_000;
+/// The time between a send and its retry.
+const TIMEOUT: i64 = 3_000;
+
+/// Proxies of which each has the earlier ones as its peers.
+struct Proxies {
+    all: Vec<Proxy>,
+    clock: TestClock,
+    _cluster: [ScriptedPeer; 2],
+}
+
+impl Proxies {
+    async fn start(count: usize) -> Self {
+        let broker = ScriptedPeer::broker().await;
+        let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+        let clock = TestClock::new();
+        let mut all: Vec<Proxy> = Vec::new();
+        for _ in 0..count {
+            let peers = all.iter().map(|it| it.app.admin.to_string()).collect();
+            let change = |settings: &mut Settings| {
+                settings.peers = peers;
+                settings.config.history = Duration::from_secs(48 * 3_600);
+            };
+            let dir = Arc::new(tempfile::tempdir().unwrap());
+            let servers = vec![namesrv.address()];
+            let mut proxy = Proxy::with_settings(dir, servers, clock.clone(), change).await;
+            proxy.ready().await;
+            all.push(proxy);
+        }
+        Self { all, clock, _cluster: [broker, namesrv] }
+    }
+
+    /// The proxy that knows all others.
+    fn last(&self) -> &Proxy {
+        self.all.last().unwrap()
+    }
+
+    async fn send(&self, at: usize, key: &str, delay_ms: i64) -> Command {
+        let response = self.all[at].client().await.call(delayed(key, delay_ms), 1).await;
+        assert_eq!(response.header.code, 0, "{response:?}");
+        response
+    }
+
+    /// Returns the ids of the first attempt and of the retry.
+    async fn send_twice(
+        &self,
+        [first, second]: [usize; 2],
+        key: &str,
+        delay_ms: i64,
+    ) -> [String; 2] {
+        let copy = id_of(&self.send(first, key, delay_ms).await);
+        self.clock.advance(TIMEOUT);
+        [copy, id_of(&self.send(second, key, delay_ms).await)]
+    }
+
+    /// Repeats the request until it is complete, which can take a while on a busy machine.
+    async fn change(&self, method: &str, path: &str, body: &str) -> Value {
+        let path = format!("/api/v1/timers{path}");
+        with_timeout(&format!("a complete result of {method} {path}"), async {
+            loop {
+                let (status, response) = self.last().http_json(method, &path, body).await;
+                assert!(matches!(status, 200 | 503), "{response}");
+                if response["complete"] == true {
+                    return response;
+                }
+            }
+        })
+        .await
+    }
+
+    async fn cancel(&self, id: &str) -> Value {
+        self.change("DELETE", &format!("/{id}"), "").await
+    }
+
+    async fn pending(&self, expected: &[i64]) {
+        for (proxy, count) in self.all.iter().zip(expected) {
+            proxy.pending(*count).await;
+        }
+    }
+
+    async fn stop(self) {
+        for proxy in self.all.into_iter().rev() {
+            proxy.stop().await;
+        }
+    }
+}
+
+fn delayed(key: &str, delay_ms: i64) -> Command {
+    send_v2("Orders", 0, &format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_MS\u{1}{delay_ms}"), "x")
+}
+
+fn field(response: &Command, name: &str) -> String {
+    String::from_utf8(response.header.ext.get(name).unwrap().to_vec()).unwrap()
+}
+
+fn id_of(response: &Command) -> String {
+    field(response, "msgId")[16..].to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancel_by_id_covers_copies_at_any_proxy_but_not_another_delay() {
+    let proxies = Proxies::start(3).await;
+    for (number, places) in [[2, 2], [0, 2], [2, 0], [0, 1], [1, 1]].into_iter().enumerate() {
+        let key = format!("A{number}");
+        let [copy, id] = proxies.send_twice(places, &key, HOUR).await;
+        proxies.send(0, &key, 2 * HOUR).await;
+        for _ in 0..2 {
+            let response = proxies.cancel(&id).await;
+            assert_eq!(outcomes(&response), ["never"]);
+            assert_eq!(response["messages"][0]["copies"], json!([copy]), "{places:?}");
+            assert!(response["messages"][0]["send"].is_null());
+        }
+    }
+    proxies.pending(&[5, 0, 0]).await;
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reschedule_moves_the_copies_and_keeps_another_delay_separate() {
+    let proxies = Proxies::start(2).await;
+    let [copy, id] = proxies.send_twice([0, 1], "A", HOUR).await;
+    let separate = id_of(&proxies.send(0, "A", 2 * HOUR).await);
+    let due_ms = START + 5 * HOUR;
+    for id in [&id, &separate] {
+        let body = json!({ "due": due_ms }).to_string();
+        assert_eq!(outcomes(&proxies.change("PATCH", &format!("/{id}"), &body).await), ["moved"]);
+    }
+    let (_, found) = proxies.all[0].json(&format!("/api/v1/timers/{copy}")).await;
+    assert_eq!(found["messages"][0]["dueMs"], due_ms);
+    // This proxy has no peers, so the copies now have different due times.
+    let path = format!("/api/v1/timers/{copy}");
+    let (_, alone) = proxies.all[0].http_json("PATCH", &path, r#"{"due": "7h"}"#).await;
+    assert_eq!(outcomes(&alone), ["moved"]);
+
+    assert_eq!(proxies.cancel(&id).await["messages"][0]["copies"], json!([copy]));
+    proxies.pending(&[1, 0]).await;
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delivered_copy_is_too_late_and_a_delivered_message_still_has_its_copy_cancelled() {
+    let proxies = Proxies::start(2).await;
+    for (number, at) in [0, 1].into_iter().enumerate() {
+        let [copy, id] = proxies.send_twice([at, 1], &format!("A{number}"), 10_000).await;
+        proxies.clock.advance(10_000 - TIMEOUT);
+        proxies.all[at].delivered(1).await;
+        let named = if number == 0 { &id } else { &copy };
+        for _ in 0..2 {
+            assert_eq!(outcomes(&proxies.cancel(named).await), ["delivered"]);
+        }
+        proxies.pending(&[0, 0]).await;
+        let (_, text) = proxies.last().http("POST", "/api/v1/timers/cancel", &id).await;
+        assert_eq!(text, format!("delivered {id}\n"));
+    }
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_only_the_history_has_still_counts() {
+    let proxies = Proxies::start(1).await;
+    let proxy = proxies.last();
+    let [copy, id] = proxies.send_twice([0, 0], "A", HOUR - 1_000).await;
+    proxies.clock.set(START + HOUR);
+    proxy.delivered(1).await;
+    assert_eq!(proxy.http("PUT", "/api/v1/pauses?topic=Orders", r#"{"for": "24h"}"#).await.0, 200);
+    // Fills the segment that has the first record.
+    let filler = send_v2("Other", 0, "TIMER_DELAY_SEC\u{1}864000", vec![0; 1 << 20]);
+    hold_all(&mut proxy.client().await, vec![filler; 66]).await;
+    let path = format!("/api/v1/timers/{copy}");
+    with_timeout("the removal of the record", async {
+        while !proxy.json(&path).await.1["messages"][0]["uniqueKey"].is_null() {
+            proxies.clock.advance(5_000);
+        }
+    })
+    .await;
+
+    assert_eq!(proxies.cancel(&copy).await["messages"][0]["copies"], json!([id]));
+    proxy.pending(66).await;
+    assert_eq!(outcomes(&proxies.cancel(&id).await), ["delivered"]);
+    assert_eq!(outcomes(&proxies.cancel("A").await), ["never", "delivered"]);
+    assert_eq!(proxy.http("POST", "/api/v1/timers/cancel", "A").await.1, "delivered A\n");
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_cancels_ranges_and_recalls_cover_copies() {
+    let proxies = Proxies::start(2).await;
+    let [_, first] = proxies.send_twice([0, 1], "A", HOUR).await;
+    let [_, second] = proxies.send_twice([1, 0], "B", HOUR).await;
+    let ids = format!("{first}\n{second}");
+    let (_, text) = proxies.last().http("POST", "/api/v1/timers/cancel", &ids).await;
+    assert_eq!(text, format!("never {first}\nnever {second}\n"));
+    proxies.pending(&[0, 0]).await;
+
+    let [_, outside] = proxies.send_twice([0, 1], "C", HOUR).await;
+    let range = format!("?topic=Orders&to={}", proxies.clock.now() + HOUR);
+    let (_, preview) =
+        proxies.last().http_json("DELETE", &format!("/api/v1/timers{range}"), "").await;
+    assert_eq!(preview["count"], 1, "{preview}");
+    let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+    let response = proxies.change("DELETE", &confirm, "").await;
+    assert_eq!(response["messages"][0]["copies"], json!([outside]));
+    proxies.pending(&[0, 0]).await;
+
+    proxies.send(0, "D", HOUR).await;
+    proxies.clock.advance(TIMEOUT);
+    let handle = field(&proxies.send(1, "D", HOUR).await, "recallHandle");
+    let ext = [("topic", "Orders"), ("recallHandle", &handle)];
+    let recall = Command::request(370, &ext, bytes::Bytes::new());
+    assert_eq!(proxies.last().client().await.call(recall, 1).await.header.code, 0);
+    proxies.pending(&[0, 0]).await;
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_peer_may_hold_a_copy() {
+    let mut proxies = Proxies::start(2).await;
+    let [_, id] = proxies.send_twice([0, 1], "A", HOUR).await;
+    proxies.all.remove(0).stop().await;
+    let (code, text) = run_cli(proxies.last(), &["cancel", &id, "--json"]).await;
+    assert!(code == 1 && text.contains(r#""complete": false"#), "{code} {text}");
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_messages_than_retries_can_leave_are_not_cancelled_as_copies() {
+    let proxies = Proxies::start(1).await;
+    let id = id_of(&proxies.send(0, "A", HOUR).await);
+    hold_all(&mut proxies.last().client().await, vec![delayed("A", HOUR); 101]).await;
+    let (code, text) = run_cli(proxies.last(), &["cancel", &id]).await;
+    assert!(code == 1 && text.contains("more than 100 other messages"), "{code} {text}");
+    proxies.pending(&[101]).await;
+    proxies.stop().await;
+}
