@@ -2,10 +2,11 @@
 //!
 //! ```text
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
-//! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten │ 45 u8 origins │ 46 u16 zero
+//! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction
+//! 45 u8 origins │ 46 u16 zero
 //! ```
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
@@ -15,6 +16,9 @@ use super::message_key::{KeyFields, MessageKey};
 use crate::clock::EpochMs;
 
 pub(super) const CANCEL_RECORD_LEN: usize = 48;
+
+/// Brokers stop checking a transaction back after about 15 minutes.
+pub(super) const CHECK_BACK_WINDOW_MS: i64 = 3_600_000;
 
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
 const NO_PLACE: Place = (EpochMs::MIN, Lsn(0));
@@ -29,6 +33,8 @@ pub(crate) enum CancelCause {
     Unknown,
     /// Not about one message: a former owner's cancels up to the latest due time may be missing.
     Forgotten,
+    /// The key is that of a transaction mark, whose message has been withdrawn.
+    Transaction,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +86,19 @@ impl CancelRecord {
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
     }
 
+    /// For a message that a commit has held. A check-back searches for the marks that have no
+    /// suffix, so the last of those is enough.
+    pub(super) fn of_transaction(message: KeyFields<'_>, now_ms: EpochMs) -> Option<Self> {
+        let is_plain = |mark: &Mark<'_>| match mark {
+            Mark::Transaction(text) => !text.contains(['.', '@']),
+            _ => false,
+        };
+        let mark = Mark::all(message.keys).filter(is_plain).last()?;
+        let key = transaction_key(message.topic, &mark.to_string());
+        let until_ms = now_ms.saturating_add(CHECK_BACK_WINDOW_MS);
+        Some(Self { key, ..Self::without_key(until_ms, CancelCause::Transaction) })
+    }
+
     pub(crate) fn forgotten(until_ms: EpochMs) -> Self {
         Self::without_key(until_ms, CancelCause::Forgotten)
     }
@@ -117,6 +136,7 @@ impl CancelRecord {
             CancelCause::Replaced => 4,
             CancelCause::Unknown => 5,
             CancelCause::Forgotten => 6,
+            CancelCause::Transaction => 7,
         };
         out.extend([cause, self.origins, 0, 0]);
     }
@@ -126,6 +146,7 @@ impl CancelRecord {
             4 => CancelCause::Replaced,
             5 => CancelCause::Unknown,
             6 => CancelCause::Forgotten,
+            7 => CancelCause::Transaction,
             code => CancelCause::Completed(Completion::from_code(code)?),
         };
         Some(Self {
@@ -137,6 +158,10 @@ impl CancelRecord {
             cause,
         })
     }
+}
+
+pub(super) fn transaction_key(topic: &[u8], mark: &str) -> MessageKey {
+    MessageKey { hash: xxh3_64_with_seed(mark.as_bytes(), xxh3_64(topic)), ..NO_KEY }
 }
 
 fn lane_hash(broker: &str) -> u32 {

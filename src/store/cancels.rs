@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use super::cancel_record::{CancelCause, CancelRecord};
+use super::cancel_record::{CHECK_BACK_WINDOW_MS, CancelCause, CancelRecord, transaction_key};
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
@@ -45,6 +45,23 @@ impl Store {
             by_key.entry(record.key).or_default().push(record);
         }
         Ok(CancelMatches { by_key, horizon })
+    }
+
+    /// Whether a message with one of these transaction marks was cancelled or transferred in the
+    /// last two hours. Reads the cancel files of the hours around the current time.
+    pub(crate) async fn has_withdrawn_transaction(
+        &self,
+        topic: &[u8],
+        marks: &[String],
+    ) -> Result<bool, LookupError> {
+        let keys: Vec<_> = marks.iter().map(|mark| transaction_key(topic, mark)).collect();
+        let is_wanted = move |record: &CancelRecord| {
+            record.cause == CancelCause::Transaction && keys.contains(&record.key)
+        };
+        // The margin is for a clock that has been set back.
+        let until_ms = self.shared.history.now_ms().saturating_add(2 * CHECK_BACK_WINDOW_MS);
+        let (records, _) = self.scan_cancels(EpochMs::MIN..until_ms, is_wanted).await?;
+        Ok(!records.is_empty())
     }
 
     /// Lists the cancels with one broker field by their latest due time, from `from_ms` on. Those

@@ -15,7 +15,7 @@ use super::replication::{Replicated, Replicator};
 
 pub(super) struct Removal {
     identity: Identity,
-    /// Their cause is set when they are written.
+    /// [`CancelCause::Unknown`] is replaced when they are written.
     cancels: Vec<CancelRecord>,
     queue: Arc<CommitQueue>,
     history: Arc<History>,
@@ -30,9 +30,10 @@ impl Store {
         let message = KeyFields::of(held.id, hold);
         let place = (hold.due_ms, lsn);
         let cancels = CancelRecord::all_of(message, place, &hold.lane.broker, CancelCause::Unknown);
+        let transaction = CancelRecord::of_transaction(message, shared.history.now_ms());
         Removal {
             identity: Identity::of(held),
-            cancels: cancels.collect(),
+            cancels: transaction.into_iter().chain(cancels).collect(),
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
             journal: shared.replicator.clone().map(|it| (it, hold.lane.clone())),
@@ -85,7 +86,9 @@ impl Removal {
         let last = cancels.len();
         // The completion goes with the last record, so it is never durable without the others.
         let cancels = cancels.into_iter().zip(1..).map(|(mut record, number)| {
-            record.cause = cause;
+            if record.cause == CancelCause::Unknown {
+                record.cause = cause;
+            }
             QueuedCancel { due: (number == last).then_some(due), record }
         });
         let on_durable = move |outcome: Result<(), HoldError>| {

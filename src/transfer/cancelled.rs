@@ -63,7 +63,7 @@ fn evidence_of(record: &CancelRecord, message: &ImportedMessage) -> Option<Cance
         }
         CancelCause::Completed(_) => Some(CancelEvidence::Completed),
         CancelCause::Unknown => is_latest.then_some(CancelEvidence::Ended),
-        CancelCause::Replaced | CancelCause::Forgotten => None,
+        CancelCause::Replaced | CancelCause::Forgotten | CancelCause::Transaction => None,
     }
 }
 

@@ -366,6 +366,13 @@ impl LocalRequests {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
         }
+        if may_be_repeated {
+            // The record and the history of a cancelled message may both be gone.
+            let found = self.parts.store.has_withdrawn_transaction(real_topic(half), &marks.searched);
+            if found.await.map_err(CommitError::retry)? {
+                return Ok(Some(Holding::Here(None)));
+            }
+        }
         if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {
             return Err(CommitError::retry("the disk has not confirmed the write yet"));
         }

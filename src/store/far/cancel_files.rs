@@ -108,9 +108,10 @@ impl CancelFiles {
     ) -> io::Result<()> {
         let AppendContext { dir, format, disk, now_ms, log_end } = *context;
         let own_ids = format.lsn(format.first, 0).0..log_end.0;
-        let is_import = |record: &CancelRecord| {
-            record.cause == CancelCause::Forgotten
-                || (record.cause != CancelCause::Replaced && !own_ids.contains(&record.key.id.0))
+        let is_import = |record: &CancelRecord| match record.cause {
+            CancelCause::Completed(_) | CancelCause::Unknown => !own_ids.contains(&record.key.id.0),
+            CancelCause::Forgotten => true,
+            CancelCause::Replaced | CancelCause::Transaction => false,
         };
         let mut by_slot = BTreeMap::<Slot, Vec<CancelRecord>>::new();
         for record in records {

@@ -265,3 +265,49 @@ async fn a_cancel_does_not_overtake_a_commit() {
     drop(client);
     proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_check_back_does_not_restore_a_cancelled_message_without_record_or_history() {
+    let (broker, _halves) = broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let data = dir.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    let format = r#"{"format":4,"store":"000000000000002a","segment_bytes":262144}"#;
+    std::fs::write(data.join("FORMAT"), format).unwrap();
+    let start = async || {
+        let name_servers = vec![namesrv.address()];
+        let mut proxy = Proxy::with_settings(dir.clone(), name_servers, TestClock::new(), |it| {
+            it.config.history = std::time::Duration::ZERO;
+        })
+        .await;
+        proxy.ready().await;
+        proxy
+    };
+    let proxy = start().await;
+    let mut client = proxy.client().await;
+    client.call(half("TIMER_DELAY_SEC\u{1}60", "x"), 1).await;
+    assert_eq!(commit(&mut client, 0, false).await.header.code, 0);
+    let cancel = send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A1", "x");
+    assert_eq!(client.call(cancel, 2).await.header.code, 0);
+    // The index of a sealed segment omits the messages that have completed in it.
+    for opaque in 3..9 {
+        let filler = send_v2("Orders", 0, "TIMER_DELAY_SEC\u{1}60", "x".repeat(100_000));
+        assert_eq!(client.call(filler, opaque).await.header.code, 0);
+    }
+    drop(client);
+    proxy.stop().await;
+
+    let proxy = start().await;
+    let mut status = 503;
+    while status == 503 {
+        status = proxy.get("/api/v1/timers/A1").await.0;
+    }
+    assert_eq!(status, 404);
+    let mut client = proxy.client().await;
+    assert_eq!(commit(&mut client, 0, true).await.header.code, 0);
+    assert_eq!(decisions(&broker), [ROLLBACK, ROLLBACK]);
+    assert_eq!(proxy.metrics.store_accepted.get(), 0);
+    drop(client);
+    proxy.stop().await;
+}
