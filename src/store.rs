@@ -41,6 +41,7 @@ mod recovery;
 mod removal;
 mod replication;
 mod set_aside;
+mod startup;
 mod thread;
 mod topic_counts;
 mod transfer;
@@ -54,6 +55,7 @@ pub use self::check::inspect::{Damaged, Depth, InspectReport, SegmentReport, Slo
 pub(crate) use self::completion::Completion;
 pub(crate) use self::completion_waiters::DeliverySubscription;
 pub use self::error::{HoldError, OpenError, ReadError};
+pub(crate) use self::far::purged::PURGED_RETENTION;
 pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};

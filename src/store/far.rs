@@ -31,7 +31,7 @@ mod index_entry;
 mod job_scheduler;
 mod merge_iterator;
 mod pending_reader;
-mod purged;
+pub(super) mod purged;
 mod sealed_slot;
 mod slot_block;
 mod slot_file;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{SetOnce, oneshot, watch};
 
 use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::counts::PendingCounts;
@@ -64,7 +64,7 @@ pub(super) struct Inner {
     pub(super) delivery_waiters: Arc<DeliveryWaiters>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
     pub(super) replicator: Option<Arc<dyn Replicator>>,
-    pub(super) recovered_end: Arc<OnceLock<Lsn>>,
+    pub(super) recovered_end: Arc<SetOnce<Lsn>>,
 }
 
 impl Drop for Inner {
@@ -84,6 +84,14 @@ impl Store {
             Ok(len) => callback(Outcome::Refused(HoldError::TooLarge { len, limit })),
             Err(rejection) => callback(Outcome::Refused(rejection)),
         }
+    }
+
+    /// Like [`Store::submit`], and the message is queued when this returns. `None`: the store has
+    /// closed without an outcome.
+    pub(crate) fn submit_async(&self, hold: Hold) -> impl Future<Output = Option<Outcome>> + use<> {
+        let (sender, outcome) = oneshot::channel();
+        self.submit(hold, Box::new(|outcome| drop(sender.send(outcome))));
+        async { outcome.await.ok() }
     }
 
     /// Like [`Store::submit`] for a group of messages: all are committed together, or none.

@@ -17,11 +17,6 @@ use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::replication::ChangeConfirmation;
 
 impl Store {
-    /// Every record from this position on was written by this process. `None` during recovery.
-    pub(crate) fn recovered_end(&self) -> Option<Lsn> {
-        self.shared.recovered_end.get().copied()
-    }
-
     /// See [`super::Replicator::begin_change`]. `None` without a journal.
     pub(crate) fn begin_change(
         &self,

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{SetOnce, oneshot, watch};
 
 use super::check::scrub::{ScrubStop, Scrubber};
 use super::counts::PendingCounts;
@@ -66,7 +66,7 @@ struct Engine {
     far: Arc<FarInbox>,
     source: RecordFiles,
     replicator: Option<Arc<dyn Replicator>>,
-    recovered_end: Arc<OnceLock<Lsn>>,
+    recovered_end: Arc<SetOnce<Lsn>>,
     /// Held until the last write is done.
     _lock: DirLock,
 }
@@ -203,8 +203,9 @@ impl Engine {
         });
         match outcome {
             Ok((writer, threads, report)) => {
-                self.recovered_end.get_or_init(|| writer.log.end());
                 self.queue.open();
+                // Nothing else sets it.
+                let _set = self.recovered_end.set(writer.log.end());
                 drop(recovered.send(Ok(report)));
                 writer.run();
                 self.far.stop();

@@ -19,14 +19,14 @@ use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{Filter, Held, HistoryQuery, LookupError, TimerId};
+use crate::store::{Filter, Held, HistoryQuery, LookupError, PURGED_RETENTION, TimerId};
 use crate::sync::{Mutex, MutexGuard};
 use crate::timers::export_format;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
 const MAX_PREVIEWS: usize = 64;
-/// The store recognizes a record that it has compacted away for only ten minutes.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Leaves the other half for the cancels.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(PURGED_RETENTION.as_secs() / 2);
 
 /// Recent previews. They pin the message set, which changes for a range such as "the next hour".
 #[derive(Default)]

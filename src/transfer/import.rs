@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
@@ -69,12 +69,7 @@ impl Importer {
 
     /// Settles the receipts that a crash interrupted, while their records still exist.
     pub(crate) async fn recover(self: Arc<Self>) {
-        while let Err(
-            TransferError::Store(HoldError::Recovering) | TransferError::Lookup(LookupError::Busy),
-        ) = self.sync().await
-        {
-            sleep(RECOVERY_INTERVAL).await;
-        }
+        self.timers.store.wait_recovered().await;
         for source in self.files.sources() {
             let settle = async || {
                 let _permit = self.permit.acquire().await;
@@ -258,23 +253,22 @@ impl Importer {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
                 allow_topic_creation(&hold);
-                let (sender, receiver) = oneshot::channel();
-                submitted.push((position, hold.original_id(), receiver));
-                self.timers.store.submit(hold, Box::new(|outcome| drop(sender.send(outcome))));
+                let original_id = hold.original_id();
+                submitted.push((position, original_id, self.timers.store.submit_async(hold)));
             }
         }
         let mut written = Vec::with_capacity(submitted.len());
-        for (position, original_id, receiver) in submitted {
-            match receiver.await {
-                Ok(
+        for (position, original_id, outcome) in submitted {
+            match outcome.await {
+                Some(
                     Outcome::Held(id)
                     | Outcome::Unconfirmed { id, .. }
                     | Outcome::Unreplicated { id, .. },
                 ) => written.push((position, original_id.unwrap_or(id))),
-                Ok(Outcome::Refused(cause)) => {
+                Some(Outcome::Refused(cause)) => {
                     results[position].outcome = ImportOutcome::Refused(cause.to_string())
                 }
-                Err(_) => {}
+                None => {}
             }
         }
         // The source drops its copy on this response, so `--flush async` is not enough.

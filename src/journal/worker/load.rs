@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -223,20 +222,17 @@ impl Loader {
     /// Retries the messages that the store rejects for lack of memory or disk space.
     async fn store_all(&self, mut holds: Vec<Hold>) -> anyhow::Result<()> {
         while !holds.is_empty() {
-            let submit = |hold: &Hold| {
-                let (sender, outcome) = oneshot::channel();
-                self.context.store().submit(hold.clone(), Box::new(|it| drop(sender.send(it))));
-                outcome
-            };
-            let (outcomes, mut rejection): (Vec<_>, _) = (holds.iter().map(submit).collect(), None);
+            let submit = |hold: &Hold| self.context.store().submit_async(hold.clone());
+            let outcomes: Vec<_> = holds.iter().map(submit).collect();
+            let mut rejection = None;
             for (hold, outcome) in std::mem::take(&mut holds).into_iter().zip(outcomes) {
                 match outcome.await {
-                    Ok(Outcome::Refused(cause)) => {
+                    Some(Outcome::Refused(cause)) => {
                         holds.push(hold);
                         rejection = Some(cause);
                     }
-                    Ok(_) => {}
-                    Err(_) => bail!("the store has closed"),
+                    Some(_) => {}
+                    None => bail!("the store has closed"),
                 }
             }
             if let Some(cause) = rejection {

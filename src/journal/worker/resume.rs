@@ -15,7 +15,7 @@ use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::{LastEntry, QueueView};
-use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
+use crate::store::{HistoryRecord, MessageKey, TimerId};
 
 /// If the key index is not ready by then, the messages are loaded from the queue instead.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -208,16 +208,10 @@ impl Worker {
         if tombstones.is_empty() {
             return Ok(());
         }
-        let (store, deadline) = (self.context.store(), Instant::now() + LOOKUP_TIMEOUT);
+        let store = self.context.store();
+        store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
         let ids: Vec<_> = tombstones.keys().copied().map(Some).collect();
-        let records = loop {
-            match store.find_all(None, &[], &ids, usize::MAX / 2).await {
-                Err(LookupError::NotReady | LookupError::Busy) if Instant::now() < deadline => {
-                    sleep(POLL_INTERVAL).await;
-                }
-                result => break result?,
-            }
-        };
+        let records = store.find_all(None, &[], &ids, usize::MAX / 2).await?;
         let discards = records.iter().filter_map(|(_, found)| {
             let (key, record) = tombstones.remove(&found.held.id)?;
             let is_same = key == MessageKey::of(found.held.id, &found.held.hold);

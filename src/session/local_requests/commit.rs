@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::DashSet;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use self::end_half::{forward, roll_back};
@@ -56,7 +56,6 @@ const COMMIT: u64 = 8;
 const ROLLBACK: u64 = 12;
 /// How long an attempt waits for the store to recover and open its key index.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-const LOOKUP_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_IN_FLIGHT: usize = 20_000;
 /// A larger request is not kept for retries. Clients send about 300 bytes.
 const MAX_RETRIED_BYTES: usize = 4_096;
@@ -366,9 +365,10 @@ impl LocalRequests {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
         }
-        if may_be_repeated {
+        if is_check_back(request) {
             // The record and the history of a cancelled message may both be gone.
-            let found = self.parts.store.has_withdrawn_transaction(real_topic(half), &marks.searched);
+            let found =
+                self.parts.store.has_withdrawn_transaction(real_topic(half), &marks.searched);
             if found.await.map_err(CommitError::retry)? {
                 return Ok(Some(Holding::Here(None)));
             }
@@ -404,20 +404,14 @@ impl LocalRequests {
         topic: &[u8],
         marks: &TransactionMarks,
     ) -> Result<Option<Holding>, LookupError> {
-        let (store, started) = (&self.parts.store, Instant::now());
+        let store = &self.parts.store;
         let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
-        loop {
-            match store.find_all(Some(topic), &names, &[], names.len()).await {
-                Ok(held) if held.is_empty() => break,
-                Ok(mut held) => {
-                    return Ok(Some(Holding::Here(held.pop().map(|(_, it)| it.into()))));
-                }
-                Err(LookupError::TooMany) => return Ok(Some(Holding::Here(None))),
-                Err(_) if started.elapsed() < LOOKUP_TIMEOUT && !store.key_index_failed() => {
-                    sleep(LOOKUP_INTERVAL).await
-                }
-                Err(err) => return Err(err),
-            }
+        store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
+        match store.find_all(Some(topic), &names, &[], names.len()).await {
+            Ok(held) if held.is_empty() => {}
+            Ok(mut held) => return Ok(Some(Holding::Here(held.pop().map(|(_, it)| it.into())))),
+            Err(LookupError::TooMany) => return Ok(Some(Holding::Here(None))),
+            Err(err) => return Err(err),
         }
         let filter =
             names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
@@ -443,23 +437,21 @@ impl LocalRequests {
             signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
         hold.keys = marks.append_to(&hold.keys);
         let record = parts.journal.as_ref().map(|_| Hold { body: Bytes::new(), ..hold.clone() });
-        let (sender, outcome) = oneshot::channel();
-        parts.store.submit(hold, Box::new(move |outcome| drop(sender.send(outcome))));
-        match outcome.await {
-            Ok(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
+        match parts.store.submit_async(hold).await {
+            Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
                 Ok(Holding::Here(
                     record.map(|hold| Found { lsn: Lsn(id.0), held: Held { id, hold } }.into()),
                 ))
             }
-            Ok(Outcome::Unconfirmed { why, .. }) => {
+            Some(Outcome::Unconfirmed { why, .. }) => {
                 for mark in marks.written {
                     self.commits.unconfirmed.insert(mark);
                 }
                 Err(CommitError::retry(why))
             }
-            Ok(Outcome::Refused(why)) => Err(CommitError::retry(why)),
-            Err(_) => Err(CommitError::retry("shutting down")),
+            Some(Outcome::Refused(why)) => Err(CommitError::retry(why)),
+            None => Err(CommitError::retry("shutting down")),
         }
     }
 }

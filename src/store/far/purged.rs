@@ -6,14 +6,16 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use crate::clock::EpochMs;
 use crate::store::message::{Lsn, Place};
 
 /// Time is counted in ticks, so that a suspended process or a clock step counts only once.
 const TICK_MS: u64 = 15_000;
-/// At least ten minutes.
-const RETAINED_TICKS: u64 = 40;
+/// How long after a lookup a withdrawal still recognizes a record that has been removed since.
+pub(crate) const PURGED_RETENTION: Duration = Duration::from_secs(600);
+const RETAINED_TICKS: u64 = PURGED_RETENTION.as_secs() * 1_000 / TICK_MS;
 
 #[derive(Debug, Default)]
 pub(super) struct Purged {

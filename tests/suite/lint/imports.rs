@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 36] = [
+const STORE: [&str; 37] = [
     "error",
     "message",
     "marks",
@@ -39,6 +39,7 @@ const STORE: [&str; 36] = [
     "cancel_reschedule",
     "cancels",
     "set_aside",
+    "startup",
     "transfer",
     "journaled",
     "compat",

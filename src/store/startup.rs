@@ -1,0 +1,39 @@
+//! How far the store has come since it was opened.
+
+use tokio::time::{Instant, timeout_at};
+
+use super::handle::Store;
+use super::message::Lsn;
+use super::query::LookupError;
+
+impl Store {
+    /// Every record from this position on was written by this process. `None` during recovery.
+    pub(crate) fn recovered_end(&self) -> Option<Lsn> {
+        self.shared.recovered_end.get().copied()
+    }
+
+    /// Returns when recovery has ended, or the store has closed.
+    pub(crate) async fn wait_recovered(&self) {
+        let mut closed = self.shared.closed.clone();
+        tokio::select! {
+            _ = self.shared.recovered_end.wait() => {}
+            _ = closed.wait_for(|closed| *closed) => {}
+        }
+    }
+
+    /// Waits until lookups can succeed. Fails at once if the key index has failed.
+    pub(crate) async fn wait_ready(&self, deadline: Instant) -> Result<(), LookupError> {
+        let key_index = &self.shared.finder.key_index;
+        let ready = async {
+            self.wait_recovered().await;
+            key_index.latest()?;
+            while !key_index.has_caught_up() && key_index.wait_caught_up().await.is_err() {
+                if key_index.has_failed() {
+                    return Err(LookupError::NotReady);
+                }
+            }
+            Ok(())
+        };
+        timeout_at(deadline, ready).await.unwrap_or(Err(LookupError::NotReady))
+    }
+}
