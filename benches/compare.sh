@@ -14,25 +14,28 @@ done
 
 readonly OLD=4.9.7
 readonly NEW=5.3.3
+readonly ROCKSDB=5.5.0
 # Names in the tables, which report.jq knows.
 readonly OLD_NAME="stock $OLD" NEW_NAME="stock $NEW" BOTH_NAME="proxy + $OLD"
 readonly SYNC_NAME="$NEW_NAME sync" UNBATCHED_NAME="$BOTH_NAME, batches off"
+readonly ROCKSDB_NAME="stock $ROCKSDB RocksDB"
 
 # Percent of the machine's time: that others may use before, and other guests of its host meanwhile.
 readonly BUSY=5 STOLEN=3
 
 usage() {
     cat <<-TEXT
-		Usage: benches/compare.sh [--quick] [--only journal] [--binary FILE] [--out FILE]
+		Usage: benches/compare.sh [--quick] [--only cancel|journal] [--binary FILE] [--out FILE]
 
 		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
-		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. The journal
-		is measured on a stock $OLD SYNC_MASTER with a slave. Takes 30 minutes on 2 cores once everything is built and
+		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. Holds and
+		cancels are also compared with a stock $ROCKSDB that has its RocksDB timer store, which needs 16 GiB of free disk space. The
+		journal is measured on a stock $OLD SYNC_MASTER with a slave. Takes 40 minutes on 2 cores once everything is built and
 		fetched. Waits up to 10 minutes until nothing else uses the machine; if something always does, or other guests of its
 		host do while it measures, it says so and leaves the report as it is.
 
 		  --quick         small sizes, 5 minutes, whatever else runs: to see that it works, not for its figures
-		  --only journal  measure only the journal, and write its JSON report to --out, which is then required
+		  --only PART     measure only cancel or journal, and write its JSON report to --out, which is then required
 		  --binary FILE   measure this release build instead of building one
 		  --out FILE      another file for the report
 		  --help          this text
@@ -55,21 +58,21 @@ main() {
     local stolen all
     stolen=$(ticks 8) all=$(ticks)
     [[ -n $ONLY ]] || measure_unreplicated
-    measure_journal
+    [[ $ONLY == journal ]] || measure_cancels
+    [[ $ONLY == cancel ]] || measure_journal
     stolen=$((100 * ($(ticks 8) - stolen) / ($(ticks) - all)))
     ((stolen <= STOLEN)) || [[ -n $QUICK ]] || not_quiet "$stolen % of its time went to other guests of its host meanwhile"
     if [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
         jq --slurp --raw-output --from-file "$ROOT/benches/report.jq" \
-            "$SCRATCH"/{disk,orders,hold,steady,storm,mixed,relay,journal}.json >"$OUT"
+            "$SCRATCH"/{disk,orders,hold,steady,storm,mixed,relay,cancel,journal}.json >"$OUT"
     fi
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
 }
 
-# measure_unreplicated: every scenario but the journal. Stops its brokers and proxies afterwards.
+# measure_unreplicated: every scenario but the cancels and the journal. Stops its brokers and proxies afterwards.
 measure_unreplicated() {
-    local pid
     # Before anything else runs on this machine.
     measure disk disk pending "${PENDING[@]}"
     measure orders orders reclaim "${ORDERS[@]}"
@@ -82,6 +85,19 @@ measure_unreplicated() {
     measure storm storm "${STORM[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure mixed mixed "${MIXED[@]}" --target "$BOTH_NAME=$BOTH_AT" --target "$UNBATCHED_NAME=$UNBATCHED_AT"
     measure relay relay "${RELAY[@]}" --target "$OLD_NAME=$OLD_AT" --target "$BOTH_NAME=$BOTH_AT"
+    stop_all
+}
+
+measure_cancels() {
+    say "Starting a stock $ROCKSDB with its RocksDB timer store"
+    start_stock "$ROCKSDB-broker" rocksdb ROCKSDB_AT timerRocksDBEnable=true timerStopEnqueue=true
+    bench hold "${WARM[@]}" --runs 1 --shapes 1x32 --target "$ROCKSDB_NAME=$ROCKSDB_AT" >>"$SCRATCH/warm.log" 2>&1
+    measure cancel cancel "${CANCEL[@]}" --target "$ROCKSDB_NAME=$ROCKSDB_AT"
+    stop_all
+}
+
+stop_all() {
+    local pid
     for pid in "${STARTED_PIDS[@]}"; do
         stop_process "$pid" KILL
     done
@@ -110,6 +126,8 @@ parse_options() {
     STORM=(--runs 3 --messages 200000)
     MIXED=(--runs 2 --messages 100000)
     RELAY=(--runs 3 --slice 1s --shapes '1x1,4x16,4x64')
+    # Small bodies keep ten million messages within 8 GB.
+    CANCEL=(--runs 3 --slice 3s --pending 10000000 --body 64B)
     JOURNAL=(--runs 3 --slice 3s --pending 1000000)
     while (($#)); do
         case $1 in
@@ -123,10 +141,11 @@ parse_options() {
                 STORM=(--quick)
                 MIXED=(--quick)
                 RELAY=(--quick --shapes '1x1,4x16,4x64')
+                CANCEL=(--quick)
                 JOURNAL=(--quick)
                 ;;
             --only)
-                [[ ${2:-} == journal ]] || usage_error "--only accepts only journal"
+                [[ ${2:-} == @(cancel|journal) ]] || usage_error "--only accepts only cancel or journal"
                 ONLY=$2
                 shift
                 ;;
@@ -190,11 +209,12 @@ prepare() {
     install_java
     command -v jq >/dev/null || apt_install jq
     [[ -n $BINARY ]] || build_proxy
-    fetch_jars "$OLD"
+    [[ $ONLY == cancel ]] || fetch_jars "$OLD"
+    [[ $ONLY == journal ]] || fetch_jars "$ROCKSDB-broker"
     [[ -n $ONLY ]] || fetch_jars "$NEW-broker"
     # On a disk, which the usual place for such folders may not be.
     TMPDIR=$CACHE scratch_dir SCRATCH
-    mkdir "$SCRATCH"/{old,new,sync,pair}-{namesrv,broker} "$SCRATCH"/{proxy,unbatched,pair-slave}
+    mkdir "$SCRATCH"/{old,new,sync,rocksdb,pair}-{namesrv,broker} "$SCRATCH"/{proxy,unbatched,pair-slave}
     PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
     if [[ -n $BINARY ]]; then cp "$BINARY" "$PROXY_BINARY"; else take_binary "$PROXY_BINARY"; fi
     BEGAN_MS=$(now_ms)

@@ -32,6 +32,21 @@ def slower_relay:
     .relay[] | select(.subject == "proxy + 4.9.7") | select(.figures.sends_per_s.ratio | . != null and . < 0.98)
     | "- Plain sends, \(.case | split(",")[0]): \(.figures.sends_per_s.ratio | short) times the rate of a direct connection.";
 
+# The tables of the cancel scenario.
+def cancel:
+    "Requests per second with 32 in flight and 64-byte bodies, and in parentheses the CPU time of each in µs. Cancelled messages are picked at random, and are due in an hour to a year, or to two days on the stock broker. \"Recent\" ones were sent within the last seconds. With a peer, each proxy has half of the messages, and one gets all requests. The stock broker has `timerRocksDBEnable=true` and `timerStopEnqueue=true`; it neither syncs a cancel nor reports its outcome, and indexes after it responds.", "",
+    "| Subject | Pending | Holds | Cancels by key, HTTP | The same, recent | Cancels from a client |", "|---|---|---|---|---|---|",
+    (.[] | select(.case | endswith(" in flight"))
+        | [.figures | [.accepted_per_s, .cpu_us_per_hold], [.http_cancels_per_s, .cpu_us_per_http_cancel], [.recent_cancels_per_s, .cpu_us_per_recent_cancel], [.client_cancels_per_s, .cpu_us_per_client_cancel]
+            | if .[0] then "\(.[0].median | short) (\(.[1].median | short))" else "–" end] as $cells
+        | "| \(.subject) | \(.case | split(" ")[1]) | \($cells | join(" | ")) |"),
+    "",
+    "Milliseconds to cancel the one pending message of a key, one request at a time. The first request examines each earlier message of the key once.", "",
+    "| Key | First request | Median of 300 | Median with a fresh key |", "|---|---|---|---|",
+    (.[] | select(.case | startswith("a key"))
+        | "| \(.case) | \([.figures | .reused_key_first_ms, .reused_key_p50_ms, .fresh_key_p50_ms | .median | short] | join(" | ")) |"),
+    "";
+
 # The tables of the journal scenario.
 def journal:
     "Delayed sends accepted per second on a stock 4.9.7 `SYNC_MASTER` with one slave. Here \"proxy\" has `--journal`, and \"stock levels\" sends delay level 18 directly to the master. Only code 0 counts.", "",
@@ -58,6 +73,7 @@ def journal:
   ($parts.mixed | table("Burst"; "last_after_s")),
   "Order timeouts accepted per second, with 32 senders on one connection and mixed sizes:", "",
   ($parts.orders | table("Workload"; "accepted_per_s")),
+  ($parts.cancel // empty | cancel),
   ($parts.journal // empty | journal),
   "### Targets", "",
   "Targets were set before the measurement.", "",

@@ -3,6 +3,7 @@
 mod admin_api;
 mod batches;
 mod burst;
+mod cancel;
 mod cold_read;
 mod disk;
 mod export_import;
@@ -27,6 +28,7 @@ pub(crate) enum Scenario {
     Part(Part),
     Mixed,
     Orders,
+    Cancel,
     Reclaim,
     Journal,
 }
@@ -40,7 +42,7 @@ impl From<Part> for Scenario {
 impl Scenario {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let parts = Part::ALL.into_iter().map(|(_, _, part)| Self::Part(part));
-        parts.chain([Self::Mixed, Self::Orders, Self::Reclaim, Self::Journal])
+        parts.chain([Self::Mixed, Self::Orders, Self::Cancel, Self::Reclaim, Self::Journal])
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -48,6 +50,7 @@ impl Scenario {
             Self::Part(part) => part.name(),
             Self::Mixed => "mixed",
             Self::Orders => "orders",
+            Self::Cancel => "cancel",
             Self::Reclaim => "reclaim",
             Self::Journal => "journal",
         }
@@ -58,6 +61,7 @@ impl Scenario {
             Self::Part(part) => part.about(),
             Self::Mixed => "bursts from mixed clients, and the lateness of another topic meanwhile",
             Self::Orders => "order timeouts from 32 synchronous senders, 90% cancelled by key",
+            Self::Cancel => "cancel rates beside the hold rate, with a peer, and with a reused key",
             Self::Reclaim => "disk space after cancelling 95% of the pending messages",
             Self::Journal => "hold rate, standby lag and takeover with --journal; needs a --target",
         }
@@ -80,6 +84,7 @@ impl Scenario {
             Self::Part(Part::Pending) | Self::Reclaim => options.pending + options.near,
             Self::Part(Part::Relay) => 0,
             Self::Orders => orders::SCALE * options.messages,
+            Self::Cancel => cancel::peak_pending(options) + options.max_slice_messages() / 6,
             // The owner's store, and the standby's copies and store.
             Self::Journal => (3 * options.pending).max(options.max_slice_messages() / 6),
         }
@@ -91,6 +96,7 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
     match scenario {
         Scenario::Mixed => mixed_bursts::measure(bench),
         Scenario::Orders => orders::measure(bench),
+        Scenario::Cancel => cancel::measure(bench),
         Scenario::Reclaim => reclaim::measure(bench),
         Scenario::Journal => journal::measure(bench),
         Scenario::Part(Part::Disk) => disk::measure(bench),

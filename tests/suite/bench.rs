@@ -94,6 +94,24 @@ fn optional_scenarios_count_correctly() {
 }
 
 #[test]
+fn the_cancel_scenario_measures_and_verifies_every_kind_of_cancel() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new(crate::BINARY)
+        .args(["bench", "cancel", "--json", "--quick", "--slice", "50ms", "--pending", "300"])
+        .arg("--data-dir")
+        .arg(dir.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let rows = rows(&report, "cancel");
+    let subjects: Vec<_> = rows.iter().map(|row| row["subject"].as_str().unwrap()).collect();
+    assert_eq!(subjects, ["proxy", "proxy with a peer", "proxy", "proxy"]);
+    let bars = report["bars"].as_array().unwrap().iter();
+    assert_eq!(bars.filter(|bar| bar["target"] == true).count(), 6, "{report:#}");
+}
+
+#[test]
 fn the_journal_scenario_says_which_cluster_it_needs() {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(crate::BINARY)

@@ -4,7 +4,7 @@ use anyhow::Context;
 use bytes::Bytes;
 
 use super::{FIRST_OPAQUE, QUEUES, UNIQUE_KEY_PREFIX, Workload};
-use crate::bench::traffic::{Traffic, is_for_other_topic};
+use crate::bench::traffic::{SHARED_KEY, Selection, Traffic, is_for_other_topic};
 use crate::clock::EpochMs;
 use crate::remoting::code::request::{SEND_MESSAGE, SEND_MESSAGE_V2};
 use crate::remoting::command::Command;
@@ -13,6 +13,8 @@ use crate::remoting::send::SendField;
 const DUE_PLACEHOLDER: &str = "1000000000000";
 const NUMBER_PLACEHOLDER: &str = "0000000000";
 const TOPIC_PLACEHOLDER: &str = "0000";
+/// The unique key of a cancelling send itself.
+const CANCEL_UNIQUE_KEY: &str = "7F0000010A2B63947C6B1B0000000000";
 /// The body sizes of [`Traffic::Orders`], in eighths of the average.
 const ORDER_SIZES: [usize; 8] = [1, 2, 2, 4, 4, 8, 11, 32];
 
@@ -32,6 +34,8 @@ enum Variant {
         eighths: usize,
     },
     OtherTopic,
+    Keyed,
+    Cancel,
 }
 
 /// Renders the requests of a workload.
@@ -49,6 +53,8 @@ impl SendTemplates {
             Traffic::MixedClients => vec![Java, OtherGroup, OldJava, Go(3), Go(7), Cpp, Resent],
             Traffic::Compressed(interval) => [vec![Compressed], vec![Java; interval - 1]].concat(),
             Traffic::Orders { .. } => ORDER_SIZES.map(|eighths| Order { eighths }).to_vec(),
+            Traffic::Keyed => vec![Variant::Keyed],
+            Traffic::Cancels(_) => vec![Variant::Cancel],
         };
         let templates = variants.into_iter().map(|variant| SendTemplate::new(load, variant));
         let other_topic = load.other_topic.map(|_| SendTemplate::new(load, Variant::OtherTopic));
@@ -78,8 +84,12 @@ struct SendTemplate {
     opaque_at: usize,
     number_at: usize,
     queue_at: usize,
-    /// The digits of the topic and of the key, for orders.
-    order_at: Option<(usize, usize)>,
+    /// The digits of the topic, if there are several.
+    topic_at: Option<usize>,
+    /// The digits of the key, if each message has its own.
+    key_at: Option<usize>,
+    /// The messages that the sends cancel.
+    cancelled: Option<Selection>,
     /// `None` for messages without a due time.
     due_at: Option<usize>,
     body_at: usize,
@@ -97,17 +107,19 @@ impl SendTemplate {
             let at = find(needle).context("the send template lacks a placeholder")?;
             anyhow::Ok(at + needle.len())
         };
-        let order_at = match variant {
-            Variant::Order { .. } => {
-                Some((after(&format!(":\"{}", load.topic))?, after("order-")?))
-            }
+        let is_order = matches!(variant, Variant::Order { .. });
+        let has_own_key = is_order || matches!(variant, Variant::Keyed);
+        let cancelled = match load.traffic {
+            Traffic::Cancels(selection) => Some(selection),
             _ => None,
         };
         Ok(Self {
             opaque_at: after("\"opaque\":")?,
             number_at: after(UNIQUE_KEY_PREFIX)?,
             queue_at: after(&format!("\"{}\":\"", SendField::QueueId.key(command.header.code)))?,
-            order_at,
+            topic_at: is_order.then(|| after(&format!(":\"{}", load.topic))).transpose()?,
+            key_at: has_own_key.then(|| after("order-")).transpose()?,
+            cancelled,
             due_at: has_due_time(load).then(|| after("TIMER_DELIVER_MS\\u0001")).transpose()?,
             body_at: frame.len() - command.body.len(),
             clock_offset_ms: load.clock_offset.as_millis() as i64,
@@ -120,14 +132,15 @@ impl SendTemplate {
     fn render(&mut self, id: usize, topic: usize, queue: usize, due_ms: EpochMs) -> &[u8] {
         let frame = &mut self.frame;
         write_digits(&mut frame[self.opaque_at..][..10], FIRST_OPAQUE + id);
-        write_digits(
-            &mut frame[self.number_at..][..NUMBER_PLACEHOLDER.len()],
-            self.first_number + id,
-        );
+        let number = self.first_number + id;
+        let number = self.cancelled.map_or(number, |selection| selection.get(number));
+        write_digits(&mut frame[self.number_at..][..NUMBER_PLACEHOLDER.len()], number);
         write_digits(&mut frame[self.queue_at..][..1], queue);
-        if let Some((topic_at, key_at)) = self.order_at {
+        if let Some(topic_at) = self.topic_at {
             write_digits(&mut frame[topic_at..][..TOPIC_PLACEHOLDER.len()], topic);
-            write_digits(&mut frame[key_at..][..NUMBER_PLACEHOLDER.len()], id);
+        }
+        if let Some(key_at) = self.key_at {
+            write_digits(&mut frame[key_at..][..NUMBER_PLACEHOLDER.len()], number);
         }
         if let Some(due_at) = self.due_at {
             let due_ms = (due_ms + self.clock_offset_ms) as usize;
@@ -144,13 +157,20 @@ fn has_due_time(load: &Workload<'_>) -> bool {
 
 fn properties(load: &Workload<'_>, variant: Variant) -> String {
     let keys = match variant {
-        Variant::Order { .. } => format!("order-{NUMBER_PLACEHOLDER}"),
-        _ => "order-4711 user-17".to_owned(),
+        Variant::Order { .. } | Variant::Keyed => format!("order-{NUMBER_PLACEHOLDER}"),
+        _ => format!("order-4711 {SHARED_KEY}"),
     };
-    let mut properties = format!(
-        "KEYS\u{1}{keys}\u{2}UNIQ_KEY\u{1}{UNIQUE_KEY_PREFIX}{NUMBER_PLACEHOLDER}\u{2}\
-         WAIT\u{1}true\u{2}TAGS\u{1}created"
-    );
+    let unique_key = format!("{UNIQUE_KEY_PREFIX}{NUMBER_PLACEHOLDER}");
+    let mut properties = match variant {
+        Variant::Cancel => format!(
+            "TIMER_DEL_UNIQKEY\u{1}{}+{unique_key}\u{2}UNIQ_KEY\u{1}{CANCEL_UNIQUE_KEY}\u{2}\
+             WAIT\u{1}true",
+            load.topic
+        ),
+        _ => format!(
+            "KEYS\u{1}{keys}\u{2}UNIQ_KEY\u{1}{unique_key}\u{2}WAIT\u{1}true\u{2}TAGS\u{1}created"
+        ),
+    };
     if let Variant::Resent = variant {
         properties.push_str("\u{2}BORN_TIMESTAMP\u{1}1600000000123");
     }
@@ -170,6 +190,7 @@ fn request(load: &Workload<'_>, variant: Variant) -> Command {
             (format!("{}{TOPIC_PLACEHOLDER}", load.topic), load.body_size * eighths / 8)
         }
         Variant::OtherTopic => (load.other_topic.unwrap_or_default().to_owned(), load.body_size),
+        Variant::Cancel => (load.topic.to_owned(), 0),
         _ => (load.topic.to_owned(), load.body_size),
     };
     let (code, language, version, group) = match variant {
@@ -272,10 +293,18 @@ mod tests {
     }
 
     #[test]
+    fn a_cancelling_send_names_the_selected_message() {
+        let command = render(Traffic::Cancels(Selection { first: 42, count: 1 }), 7);
+        let send = Send::of(&command.header).unwrap();
+        let target = b"t+7F0000010A2B63947C6B1A0000000042";
+        assert_eq!(send.properties().get("TIMER_DEL_UNIQKEY"), Some(&target[..]));
+    }
+
+    #[test]
     fn an_order_has_the_topic_and_key_that_cancel_it() {
         let command = render(Traffic::Orders { topics: 1_000 }, 4_711);
-        let (send, (topic, key)) =
-            (Send::of(&command.header).unwrap(), order_of("t", 1_000, 4_711));
+        let send = Send::of(&command.header).unwrap();
+        let (topic, key) = order_of("t", 1_000, 1_004_711);
         assert_eq!((topic.as_str(), send.topic()), ("t0711", topic.as_bytes()));
         assert_eq!(send.properties().get("KEYS"), Some(key.as_bytes()));
     }

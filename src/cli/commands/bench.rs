@@ -93,9 +93,9 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", value_parser = count(1..=10_000_000))]
     messages: Option<usize>,
 
-    /// Number of messages in the pending, reclaim and journal scenarios; journal also measures a
-    /// takeover with a tenth of them. Lookup, cancel, export and import are measured only with
-    /// 200000 or more [default: 200000, or 20000 with --quick].
+    /// Number of messages in the pending, cancel, reclaim and journal scenarios; journal also
+    /// measures a takeover with a tenth of them. In pending, lookup, cancel, export and import are
+    /// measured only with 200000 or more [default: 200000, or 20000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=100_000_000))]
     pending: Option<usize>,
 

@@ -1,0 +1,282 @@
+//! One proxy, two peers or a target, filled with messages that are then cancelled.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::http_cancels::cancel_by_key;
+use crate::bench::environment::{BenchContext, Subject};
+use crate::bench::ledger::TimingLedger;
+use crate::bench::load_generator::Workload;
+use crate::bench::options::Shape;
+use crate::bench::process::{ProxyProcess, cpu_us};
+use crate::bench::report::Sample;
+use crate::bench::scenarios::pending::far_delay;
+use crate::bench::traffic::{Selection, Traffic, key_of};
+use crate::clock::{Clock, EpochMs, SystemClock};
+
+const SHAPE: Shape = Shape { connections: 1, window: 32 };
+const FILL_SHAPE: Shape = Shape { connections: 4, window: 256 };
+/// Messages sent before waiting for the slot files to catch up.
+const FILL_ROUND: usize = 1_000_000;
+/// A target is idle if it uses less than a tenth of a core during this time.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_IDLE_WAIT: Duration = Duration::from_secs(60);
+const HOUR_MS: EpochMs = 3_600_000;
+/// Stock brokers accept delays of up to three days.
+const TARGET_SPREAD_MS: EpochMs = 48 * HOUR_MS;
+
+pub(super) struct Deployment<'a> {
+    bench: &'a BenchContext,
+    /// Empty for a target. The first one gets the requests.
+    proxies: Vec<ProxyProcess>,
+    /// The endpoints that share the messages equally.
+    brokers: Vec<SocketAddr>,
+    /// The processes whose CPU time counts.
+    processes: Vec<u32>,
+    topic: String,
+    start_ms: EpochMs,
+    /// Messages sent, which is also the number of the next one.
+    sent: usize,
+    cancelled: usize,
+    /// The messages of the last fill, and how many of them have been cancelled.
+    selection: Selection,
+    selected: usize,
+}
+
+/// The names of the figures for one kind of request.
+struct Figures {
+    per_s: &'static str,
+    cpu_us: &'static str,
+}
+
+const HOLDS: Figures = Figures { per_s: "accepted_per_s", cpu_us: "cpu_us_per_hold" };
+const HTTP: Figures = Figures { per_s: "http_cancels_per_s", cpu_us: "cpu_us_per_http_cancel" };
+const CLIENT: Figures =
+    Figures { per_s: "client_cancels_per_s", cpu_us: "cpu_us_per_client_cancel" };
+/// Cancels over HTTP of messages that were sent within the last seconds.
+const RECENT: Figures =
+    Figures { per_s: "recent_cancels_per_s", cpu_us: "cpu_us_per_recent_cancel" };
+
+impl<'a> Deployment<'a> {
+    pub(super) fn start(
+        bench: &'a BenchContext,
+        subject: &Subject,
+        dir: &Path,
+    ) -> anyhow::Result<Self> {
+        let binary = match subject {
+            Subject::Build(binary) => binary,
+            Subject::Unbatched => &bench.binary,
+            Subject::Target(target) => {
+                let topic = bench.create_topic(target)?;
+                return Ok(Self {
+                    brokers: vec![topic.broker],
+                    processes: target.process.into_iter().collect(),
+                    topic: topic.name,
+                    ..Self::of(bench, Vec::new())
+                });
+            }
+        };
+        Ok(Self::of(bench, vec![start_proxy(bench, binary, dir, &[])?]))
+    }
+
+    pub(super) fn start_pair(
+        bench: &'a BenchContext,
+        binary: &Path,
+        dir: &Path,
+    ) -> anyhow::Result<Self> {
+        let peer = start_proxy(bench, binary, &dir.join("peer"), &[])?;
+        let flags = ["--peers", &peer.admin.to_string()];
+        let first = start_proxy(bench, binary, &dir.join("first"), &flags)?;
+        Ok(Self::of(bench, vec![first, peer]))
+    }
+
+    fn of(bench: &'a BenchContext, proxies: Vec<ProxyProcess>) -> Self {
+        Self {
+            bench,
+            brokers: proxies.iter().map(|proxy| proxy.broker).collect(),
+            processes: proxies.iter().map(|proxy| proxy.process.id).collect(),
+            proxies,
+            topic: "bench".to_owned(),
+            start_ms: SystemClock::new().wall_ms(),
+            sent: 0,
+            cancelled: 0,
+            selection: Selection { first: 0, count: 0 },
+            selected: 0,
+        }
+    }
+
+    pub(super) fn is_one_proxy(&self) -> bool {
+        self.proxies.len() == 1
+    }
+
+    /// Sends messages until `pending` are pending.
+    pub(super) fn fill(&mut self, pending: usize) -> anyhow::Result<()> {
+        let first = self.sent;
+        let share = pending.saturating_sub(self.pending()) / self.brokers.len();
+        for broker in self.brokers.clone() {
+            for done in (0..share).step_by(FILL_ROUND) {
+                self.proxies.iter().try_for_each(|proxy| proxy.await_slot_files(FILL_ROUND))?;
+                self.hold(broker, FILL_SHAPE, FILL_ROUND.min(share - done), Duration::MAX)?;
+            }
+        }
+        self.selection = Selection { first, count: self.sent - first };
+        self.selected = 0;
+        Ok(())
+    }
+
+    pub(super) fn await_background_work(&self) -> anyhow::Result<()> {
+        for proxy in &self.proxies {
+            proxy.await_slot_files(0)?;
+            proxy.await_key_index()?;
+        }
+        self.await_idle_target();
+        Ok(())
+    }
+
+    /// A stock broker indexes timers after it has responded, which would slow the next subject.
+    fn await_idle_target(&self) {
+        let clock = SystemClock::new();
+        while self.proxies.is_empty() && clock.monotonic() < MAX_IDLE_WAIT {
+            let before = self.cpu_us();
+            std::thread::sleep(IDLE_INTERVAL);
+            let used_us = self.cpu_us().zip(before).map_or(0.0, |(now, before)| now - before);
+            if used_us < IDLE_INTERVAL.as_micros() as f64 / 10.0 {
+                return;
+            }
+        }
+    }
+
+    /// Measures each kind of request for one slice, and checks what remains pending.
+    pub(super) fn run_slice(&mut self) -> anyhow::Result<Sample> {
+        let options = &self.bench.options;
+        let admin = self.proxies.first().map(|proxy| proxy.admin);
+        let share = self.selection.count / options.runs / 2;
+        let broker = self.brokers[0];
+        let first_new = self.sent;
+        let hold =
+            |it: &mut Self| it.hold(broker, SHAPE, options.max_slice_messages(), options.slice);
+        let mut sample = self.timed(Sample::default(), &HOLDS, hold)?;
+        let recent = Selection { first: first_new, count: self.sent - first_new };
+        if let Some(admin) = admin {
+            let numbers = (0..recent.count).map(|position| recent.get(position));
+            sample = self.timed(sample, &RECENT, |it| it.cancel_over_http(admin, numbers))?;
+            let selection = self.selection;
+            let numbers = (self.selected..).take(share).map(|position| selection.get(position));
+            sample = self.timed(sample, &HTTP, |it| it.cancel_over_http(admin, numbers))?;
+            self.selected += share;
+        }
+        sample = self.timed(sample, &CLIENT, |it| it.cancel_as_client(broker, share))?;
+        self.selected += share;
+        if admin.is_none() {
+            self.await_idle_target();
+            return Ok(sample);
+        }
+        let counts = self.proxies.iter().map(|proxy| proxy.metric("store_pending"));
+        let pending = counts.sum::<anyhow::Result<f64>>()? as usize;
+        let expected = self.pending();
+        ensure!(pending <= expected, "{pending} messages are pending instead of {expected}");
+        Ok(sample.counted("missing", expected - pending))
+    }
+
+    fn pending(&self) -> usize {
+        self.sent - self.cancelled
+    }
+
+    /// Adds the rate and the CPU time of the requests that `run` makes and counts.
+    fn timed(
+        &mut self,
+        sample: Sample,
+        figures: &Figures,
+        run: impl FnOnce(&mut Self) -> anyhow::Result<usize>,
+    ) -> anyhow::Result<Sample> {
+        let cpu_before = self.cpu_us();
+        let clock = SystemClock::new();
+        let requests = run(self)? as f64;
+        let per_s = requests / clock.monotonic().as_secs_f64();
+        let cpu_us = self.cpu_us().zip(cpu_before).map(|(now, before)| (now - before) / requests);
+        Ok(sample.measured(figures.per_s, per_s).measured_opt(figures.cpu_us, cpu_us))
+    }
+
+    fn cpu_us(&self) -> Option<f64> {
+        let total: Option<f64> = self.processes.iter().map(|id| cpu_us(*id)).sum();
+        total.filter(|_| !self.processes.is_empty())
+    }
+
+    fn due_ms(&self, number: usize) -> EpochMs {
+        let delay = far_delay(number);
+        let is_target = self.proxies.is_empty();
+        self.start_ms + if is_target { HOUR_MS + delay % TARGET_SPREAD_MS } else { delay }
+    }
+
+    fn workload<'b>(&'b self, broker: SocketAddr, ledger: &'b TimingLedger) -> Workload<'b> {
+        Workload::delayed(broker, &self.topic, self.bench.options.body, ledger)
+    }
+
+    fn hold(
+        &mut self,
+        broker: SocketAddr,
+        shape: Shape,
+        most: usize,
+        time: Duration,
+    ) -> anyhow::Result<usize> {
+        let ledger = TimingLedger::new(most);
+        let clock = SystemClock::new();
+        let first_number = self.sent;
+        Workload { traffic: Traffic::Keyed, first_number, ..self.workload(broker, &ledger) }
+            .run_closed_loop(shape, |id| {
+                (clock.monotonic() < time).then(|| self.due_ms(first_number + id))
+            })?;
+        self.check_accepted(&ledger, "delayed")?;
+        self.sent += ledger.accepted_count() + ledger.rejected_count();
+        Ok(ledger.accepted_count())
+    }
+
+    fn cancel_as_client(&mut self, broker: SocketAddr, most: usize) -> anyhow::Result<usize> {
+        let ledger = TimingLedger::new(most);
+        let clock = SystemClock::new();
+        let traffic = Traffic::Cancels(self.selection);
+        Workload { traffic, first_number: self.selected, ..self.workload(broker, &ledger) }
+            .run_closed_loop(SHAPE, |id| {
+                let due_ms = self.due_ms(self.selection.get(self.selected + id));
+                (clock.monotonic() < self.bench.options.slice).then_some(due_ms)
+            })?;
+        self.check_accepted(&ledger, "cancelling")?;
+        self.cancelled += ledger.accepted_count();
+        Ok(ledger.accepted_count())
+    }
+
+    fn cancel_over_http(
+        &mut self,
+        admin: SocketAddr,
+        numbers: impl Iterator<Item = usize>,
+    ) -> anyhow::Result<usize> {
+        let clock = SystemClock::new();
+        let keys = numbers.take_while(|_| clock.monotonic() < self.bench.options.slice).map(key_of);
+        let cancelled = cancel_by_key(admin, &self.topic, keys, SHAPE.window)?;
+        self.cancelled += cancelled;
+        Ok(cancelled)
+    }
+
+    /// A stock broker rejects sends while it is busy, which only lowers its rate.
+    fn check_accepted(&self, ledger: &TimingLedger, kind: &str) -> anyhow::Result<()> {
+        let rejected = ledger.rejected_count();
+        ensure!(
+            rejected == 0 || self.proxies.is_empty(),
+            "the proxy rejected {rejected} {kind} sends; check for a busy or full disk"
+        );
+        Ok(())
+    }
+}
+
+fn start_proxy(
+    bench: &BenchContext,
+    binary: &Path,
+    data: &Path,
+    flags: &[&str],
+) -> anyhow::Result<ProxyProcess> {
+    std::fs::create_dir_all(data)?;
+    ProxyProcess::start(&bench.scratch, binary, data, bench.stub.address, Duration::ZERO, flags)
+}
