@@ -1,6 +1,6 @@
 //! The inbox of the far thread: new far messages, completions, withdrawals and the synced position.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::mailbox::Mailbox;
@@ -28,6 +28,8 @@ pub(crate) struct FarInbox {
 pub(crate) struct FarUpdates {
     /// New far messages, sorted by LSN.
     pub(crate) uncopied: Vec<UncopiedMessage>,
+    /// Those of them that are withdrawn. Removing each at once would move the whole list.
+    withdrawn: HashSet<Lsn>,
     pub(crate) completions: Vec<(EpochMs, Lsn)>,
     /// All far messages and completions before this LSN have been reported.
     pub(crate) position: Lsn,
@@ -137,13 +139,16 @@ impl FarInbox {
     pub(crate) fn take_withdrawals(&self) -> (Vec<Withdrawal>, HashMap<Lsn, Due>) {
         let mut updates = self.updates.lock();
         let wanted = std::mem::take(&mut updates.withdrawals);
-        let found = extract_withdrawn(&mut updates.uncopied, &wanted);
+        let mut found = find_withdrawn(&updates.uncopied, &wanted);
+        found.retain(|lsn, _| updates.withdrawn.insert(*lsn));
         (wanted, found)
     }
 
     /// Whether the message is still in the inbox.
     pub(crate) fn has_uncopied(&self, lsn: Lsn) -> bool {
-        self.updates.lock().uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).is_ok()
+        let updates = self.updates.lock();
+        updates.uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).is_ok()
+            && !updates.withdrawn.contains(&lsn)
     }
 
     /// Undoes the withdrawal of a message that is in a slot file.
@@ -173,7 +178,11 @@ impl FarInbox {
             returned: std::mem::take(&mut updates.returned),
             ..FarUpdates::default()
         };
-        std::mem::replace(&mut updates, next)
+        let mut taken = std::mem::replace(&mut *updates, next);
+        drop(updates);
+        let withdrawn = std::mem::take(&mut taken.withdrawn);
+        taken.uncopied.retain(|message| !withdrawn.contains(&message.lsn()));
+        taken
     }
 
     pub(crate) fn status(&self) -> FarInboxStatus {
@@ -200,7 +209,9 @@ impl FarInbox {
 
     /// The lowest LSN of the messages in the inbox.
     pub(crate) fn first_uncopied(&self) -> Option<Lsn> {
-        self.updates.lock().uncopied.first().map(UncopiedMessage::lsn)
+        let updates = self.updates.lock();
+        let mut lsns = updates.uncopied.iter().map(UncopiedMessage::lsn);
+        lsns.find(|lsn| !updates.withdrawn.contains(lsn))
     }
 
     /// Makes the next [`FarInbox::memory_released`] wake the thread.
@@ -214,15 +225,20 @@ impl FarInbox {
     }
 }
 
-/// Removes and returns the messages that `withdrawals` ask for. `uncopied` is sorted by LSN.
+/// Returns the messages that `wanted` ask for. `uncopied` is sorted by LSN.
+fn find_withdrawn(uncopied: &[UncopiedMessage], wanted: &[Withdrawal]) -> HashMap<Lsn, Due> {
+    let find = |lsn| uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).ok();
+    let wanted = wanted.iter().filter(|wanted| !wanted.is_probe());
+    let found = wanted.filter_map(|wanted| uncopied.get(find(wanted.place.1)?));
+    found.map(|message| (message.lsn(), message.due)).collect()
+}
+
+/// Like [`find_withdrawn`], but also removes them.
 pub(crate) fn extract_withdrawn(
     uncopied: &mut Vec<UncopiedMessage>,
     wanted: &[Withdrawal],
 ) -> HashMap<Lsn, Due> {
-    let find = |lsn| uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).ok();
-    let wanted = wanted.iter().filter(|wanted| !wanted.is_probe());
-    let found = wanted.filter_map(|wanted| uncopied.get(find(wanted.place.1)?));
-    let found: HashMap<_, _> = found.map(|message| (message.lsn(), message.due)).collect();
+    let found = find_withdrawn(uncopied, wanted);
     if !found.is_empty() {
         let mut removed: Vec<_> = found.keys().copied().collect();
         removed.sort_unstable();
